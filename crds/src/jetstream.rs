@@ -62,9 +62,9 @@ pub fn own_config(metadata_name: &str, spec: &StreamSpec, server: &Value) -> Res
         allow_msg_schedules: spec.allow_msg_schedules,
         ..spec.defaults(metadata_name)
     };
-    let mut wish = set_keys(&filled)?;
-    wish.insert("name".into(), filled.name.into());
-    Ok(origins::apply(features::complete(overlay(server, wish, Unset::Removes), spec), spec, server))
+    let mut keys_set = set_keys(&filled)?;
+    keys_set.insert("name".into(), filled.name.into());
+    Ok(origins::apply(features::complete(overlay(server, keys_set, Unset::Removes), spec), spec, server))
 }
 
 /// The desired configuration of an adopted stream. Keys that the spec does not set keep the server's values.
@@ -79,7 +79,7 @@ enum Unset {
     Keeps,
 }
 
-fn overlay(server: &Value, wish: Map<String, Value>, unset: Unset) -> Value {
+fn overlay(server: &Value, keys_set: Map<String, Value>, unset: Unset) -> Value {
     let mut config = server.as_object().cloned().unwrap_or_default();
     let kept: Map<String, Value> = config
         .get("metadata")
@@ -92,7 +92,7 @@ fn overlay(server: &Value, wish: Map<String, Value>, unset: Unset) -> Value {
                 .collect()
         })
         .unwrap_or_default();
-    for (key, value) in wish {
+    for (key, value) in keys_set {
         if let ("metadata", Value::Object(wanted)) = (key.as_str(), &value) {
             let mut merged = kept.clone();
             merged.extend(wanted.clone());

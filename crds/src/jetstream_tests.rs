@@ -99,12 +99,12 @@ fn an_unset_field_keeps_the_value_of_an_adopted_stream() {
     });
     let same = adopted_config(&StreamSpec::default(), &server).unwrap();
     assert_eq!(differences(&server, &same), []);
-    let wish = StreamSpec {
+    let edited = StreamSpec {
         discard: Some(Discard::Old),
         metadata: Some([("owner".to_owned(), "me".to_owned())].into()),
         ..StreamSpec::default()
     };
-    let wanted = adopted_config(&wish, &server).unwrap();
+    let wanted = adopted_config(&edited, &server).unwrap();
     assert_eq!(fields(&differences(&server, &wanted)), ["discard", "metadata.owner"]);
     assert_eq!(wanted["metadata"]["team"], "shop");
 }
@@ -122,8 +122,8 @@ fn an_interval_left_over_from_another_mode_is_no_difference() {
 #[test]
 fn a_changed_storage_is_a_difference_although_it_cannot_be_applied() {
     let server = json!({"name": "s", "storage": "memory", "subjects": ["s"]});
-    let wish = StreamSpec { storage: Some(Storage::File), ..StreamSpec::default() };
-    let wanted = adopted_config(&wish, &server).unwrap();
+    let edited = StreamSpec { storage: Some(Storage::File), ..StreamSpec::default() };
+    let wanted = adopted_config(&edited, &server).unwrap();
     assert_eq!(fields(&differences(&server, &wanted)), ["storage"]);
 }
 

@@ -104,8 +104,9 @@ impl RunArgs {
             // Operators that watch the same namespace must share a Lease, or they would take its clusters from each
             // other.
             (Some(watched), Some(name)) if name != watched => {
-                problems
-                    .push(format!("--lease-namespace: leave it out, operators of {watched:?} elect one of them there"));
+                problems.push(format!(
+                    "--lease-namespace: leave it out; the Lease must be in the watched namespace {watched:?}"
+                ));
             }
             (None, Some(name)) => check_label(name, "--lease-namespace", &mut problems),
             _ => {}
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_of_one_namespace_meet_there() {
+    fn the_lease_of_a_namespaced_operator_must_be_in_that_namespace() {
         let mut local = args("team-a", "127.0.0.1:1", "20");
         local.lease_namespace = Some("team-a".to_owned());
         assert!(local.validate().is_ok());

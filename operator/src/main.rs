@@ -33,7 +33,7 @@ fn main() -> ExitCode {
             Ok(settings) => run_until_stopped(&settings),
             Err(problems) => {
                 for problem in problems {
-                    complain(&problem);
+                    print_error(&problem);
                 }
                 ExitCode::from(2)
             }
@@ -58,13 +58,13 @@ fn run_until_stopped(settings: &Settings) -> ExitCode {
     start_log(settings.log_format);
     // Both HTTP clients take the process-wide provider; a second installation would fail, and there is none before.
     if rustls::crypto::ring::default_provider().install_default().is_err() {
-        complain("a TLS provider was installed already");
+        print_error("a TLS provider was installed already");
         return ExitCode::FAILURE;
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            complain(&format!("cannot start: {error}"));
+            print_error(&format!("cannot start: {error}"));
             return ExitCode::FAILURE;
         }
     };
@@ -97,13 +97,13 @@ fn print(text: &str) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
-            complain(&format!("cannot write: {error}"));
+            print_error(&format!("cannot write: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
 /// Writes one line to standard error. A failure to do so cannot be reported, and is ignored.
-fn complain(text: &str) {
+fn print_error(text: &str) {
     let _ = writeln!(std::io::stderr(), "headwater-operator: {text}");
 }

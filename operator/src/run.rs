@@ -28,12 +28,12 @@ use crate::{access, backup, cluster, reconciler};
 /// Longest wait for an answer of the API server to a call that must not be retried.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two attempts to reach the API server at start.
-const KNOCK_PAUSE: Duration = Duration::from_secs(2);
+const CONNECT_PAUSE: Duration = Duration::from_secs(2);
 /// Longest wait for running reconciles after SIGTERM; Kubernetes kills after 30 s by default.
 const DRAIN_LIMIT: Duration = Duration::from_secs(20);
 
 /// The longest wait for the nodes to release this process's fences.
-const FAREWELL_LIMIT: Duration = Duration::from_secs(3);
+const FENCE_RELEASE_LIMIT: Duration = Duration::from_secs(3);
 
 /// Runs until SIGTERM or SIGINT.
 ///
@@ -84,7 +84,7 @@ async fn lead(
     own_namespace: &str,
 ) -> anyhow::Result<()> {
     tokio::select! {
-        () = knock(&quick) => {}
+        () = await_api_server(&quick) => {}
         () = until_stopped(stop.clone()) => return Ok(()),
     }
     let namespace = settings.lease_namespace.as_deref().or(settings.namespace.as_deref()).unwrap_or(own_namespace);
@@ -119,7 +119,7 @@ async fn lead(
         }
         lost = held.renew_until_lost() => Some(lost),
         () = drained(stop.clone()) => {
-            warn!(limit_s = DRAIN_LIMIT.as_secs(), "reconciles did not end in time; leaving anyway");
+            warn!(limit_s = DRAIN_LIMIT.as_secs(), "reconciles did not finish in time; stopping anyway");
             None
         }
     };
@@ -128,8 +128,8 @@ async fn lead(
         // Running reconciles end with the process. The nodes reject any late request by its stale fencing token.
         Some(lost) => Err(anyhow!(lost).context("leadership lost")),
         None => {
-            if timeout(FAREWELL_LIMIT, context.observer.release_fences()).await.is_err() {
-                warn!("fences not given back in time; they run out by themselves");
+            if timeout(FENCE_RELEASE_LIMIT, context.observer.release_fences()).await.is_err() {
+                warn!("fences not released in time; they will expire");
             }
             held.release().await;
             Ok(())
@@ -152,7 +152,7 @@ async fn controllers(context: Arc<Context>, stop: watch::Receiver<bool>) -> anyh
 }
 
 /// Waits until the API server serves our kinds.
-async fn knock(client: &Client) {
+async fn await_api_server(client: &Client) {
     loop {
         match discovery::group(client, headwater_crds::GROUP).await {
             Ok(group) => {
@@ -169,7 +169,7 @@ async fn knock(client: &Client) {
             }
             Err(error) => warn!(%error, "the Kubernetes API does not answer"),
         }
-        sleep(KNOCK_PAUSE).await;
+        sleep(CONNECT_PAUSE).await;
     }
 }
 

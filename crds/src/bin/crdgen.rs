@@ -1,4 +1,5 @@
-//! Writes the CRDs to `crds/yaml` and into the chart `headwater-crds`, and the schema of the chart `headwater`'s values.
+//! Writes the CRDs to `crds/yaml` and into the chart `headwater-crds`, and the schema of the chart `headwater`'s
+//! values.
 //!
 //! Usage: `cargo run -p headwater-crds --bin crdgen [repository root]`
 

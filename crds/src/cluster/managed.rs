@@ -91,7 +91,7 @@ pub struct QuantityError(String);
 
 impl fmt::Display for QuantityError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is no number of bytes; write one such as 1048576, 1Mi or 1M", self.0)
+        write!(f, "{:?} is not a number of bytes; write one such as 1048576, 1Mi or 1M", self.0)
     }
 }
 
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_that_says_nothing_has_the_defaults() {
+    fn an_empty_rollout_has_the_defaults() {
         let silent = Rollout::default();
         assert!(!silent.is_paused());
         assert_eq!((silent.recovery_timeout_ms(), silent.leader_transfer_timeout_ms()), (900_000, 30_000));

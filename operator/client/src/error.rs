@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_word_after_the_sentence() {
+    fn a_refusal_shows_its_code_after_its_message() {
         let ours = ClientError::refused(StatusCode::CONFLICT, br#"{"code":"busy","message":"n2 moves"}"#);
         assert_eq!(ours.to_string(), "n2 moves (409 busy)");
         let other = ClientError::refused(StatusCode::BAD_GATEWAY, b"no upstream\n");

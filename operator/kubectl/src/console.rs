@@ -64,7 +64,7 @@ pub(crate) async fn run(kubernetes: Kubernetes, args: &ConsoleArgs) -> anyhow::R
     // Returning, instead of dying from the signal, ends `kubectl port-forward` too.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     crate::print(&format!("{url}\n"))?;
-    crate::tell("The console is available at this address until you press Ctrl-C.\n");
+    crate::print_stderr("The console is available at this address until you press Ctrl-C.\n");
     if !args.no_browser {
         std::thread::spawn(move || open_browser(&url));
     }
@@ -80,7 +80,7 @@ fn open_browser(url: &str) {
     let chosen = std::env::var("BROWSER").unwrap_or_default();
     let run = |program| Command::new(program).arg(url).stdin(Stdio::null()).stderr(Stdio::null()).status().ok();
     if ![chosen.as_str(), "xdg-open", "open"].into_iter().find_map(run).is_some_and(|status| status.success()) {
-        crate::tell("warning: cannot start a browser; open the address yourself, or set BROWSER\n");
+        crate::print_stderr("warning: cannot start a browser; open the address yourself, or set BROWSER\n");
     }
 }
 
@@ -90,7 +90,7 @@ async fn serve(State(relay): State<Arc<Relay>>, uri: Uri) -> Response {
         // The console's next poll chooses a node and reads the token again.
         *relay.upstream.lock().await = None;
     }
-    response.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, crate::said(&error)).into_response())
+    response.unwrap_or_else(|error| (StatusCode::BAD_GATEWAY, crate::error_text(&error)).into_response())
 }
 
 impl Relay {

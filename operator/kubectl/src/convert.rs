@@ -18,7 +18,7 @@ use headwater_crds::{GoDuration, StreamSpec};
 use headwater_manifest::{File, Finding, FindingKind, Object};
 use serde_yaml::{Mapping, Value};
 
-use fields::{Fate, fate, says_nothing};
+use fields::{Conversion, conversion, is_unset};
 use kinds::Kind;
 
 /// How to convert.
@@ -250,38 +250,42 @@ impl Work<'_> {
         for (key, value) in old {
             let key = key.as_str().unwrap_or_default();
             let field = format!("spec.{key}");
-            match fate(kind, key, value) {
+            match conversion(kind, key, value) {
                 // `maxAge: ""` is how NACK writes an unset field, but `maxMsgs: no` is a mistake.
-                Fate::Nothing if value.is_bool() && kind.parse_spec(alone(key, value.clone()).into()).is_err() => {
+                Conversion::Nothing
+                    if value.is_bool() && kind.parse_spec(alone(key, value.clone()).into()).is_err() =>
+                {
                     self.warn(place, &field, "left out: it takes no boolean".to_owned());
                 }
-                Fate::Nothing => {}
-                Fate::Same => self.copy(kind, place, key, value.clone(), &mut spec),
-                Fate::Nested(names) if says_nothing(value) => drop(self.nested(kind, place, &field, value, names)),
-                Fate::Origins if says_nothing(value) => drop(self.origins(kind, place, &field, value)),
-                Fate::Nested(names) => {
+                Conversion::Nothing => {}
+                Conversion::Same => self.copy(kind, place, key, value.clone(), &mut spec),
+                Conversion::Nested(names) if is_unset(value) => drop(self.nested(kind, place, &field, value, names)),
+                Conversion::Origins if is_unset(value) => drop(self.origins(kind, place, &field, value)),
+                Conversion::Nested(names) => {
                     let value = self.nested(kind, place, &field, value, names);
                     self.copy(kind, place, key, value, &mut spec);
                 }
-                Fate::Becomes(new, new_value, why) => {
+                Conversion::Becomes(new, new_value, why) => {
                     spec.insert(new.into(), new_value.into());
                     if let Some(why) = why {
                         self.warn(place, &field, why.to_owned());
                     }
                 }
-                Fate::LeftOut(why) => self.warn(place, &field, format!("left out: {why}")),
-                Fate::Origins => {
+                Conversion::LeftOut(why) => self.warn(place, &field, format!("left out: {why}")),
+                Conversion::Origins => {
                     if let Some(value) = self.origins(kind, place, &field, value) {
                         self.copy(kind, place, key, value, &mut spec);
                     }
                 }
-                Fate::Nanoseconds(ns) => {
+                Conversion::Nanoseconds(ns) => {
                     self.copy(kind, place, key, GoDuration::from_nanos(ns).to_string().into(), &mut spec)
                 }
-                Fate::Invalid(why) => self.problem(place, &field, why.to_owned()),
-                Fate::Unknown => {
-                    self.problem(place, &field, format!("is no field of NACK's {}; correct or remove it", kind.name()))
-                }
+                Conversion::Invalid(why) => self.problem(place, &field, why.to_owned()),
+                Conversion::Unknown => self.problem(
+                    place,
+                    &field,
+                    format!("is not a field of NACK's {}; correct or remove it", kind.name()),
+                ),
             }
         }
         if !spec.contains_key("mirror") && spec.shift_remove("mirrorDirect").is_some() {
@@ -294,7 +298,7 @@ impl Work<'_> {
         }
         if kind == Kind::Stream && !spec.contains_key("storage") {
             spec.insert("storage".into(), "memory".into());
-            let why = "was not set, which is memory to NACK and file here; Headwater keeps both kinds in files";
+            let why = "was not set, so it keeps the NACK default, memory; Headwater keeps both kinds in files";
             self.warn(place, "spec.storage", why.to_owned());
         }
         if !spec.contains_key("deletionPolicy") {
@@ -323,16 +327,16 @@ impl Work<'_> {
         for (key, value) in fields {
             let key = key.as_str().unwrap_or_default();
             match names.iter().find(|(theirs, ours)| key == *theirs || key == *ours) {
-                Some(_) if says_nothing(value) => {}
+                Some(_) if is_unset(value) => {}
                 Some(&(_, ours)) => drop(new.insert(ours.into(), value.clone())),
-                None if (field, key) == ("spec.placement", "cluster") && says_nothing(value) => {}
+                None if (field, key) == ("spec.placement", "cluster") && is_unset(value) => {}
                 None if (field, key) == ("spec.placement", "cluster") => {
                     self.warn(place, "spec.placement.cluster", "left out: clusterRef selects the cluster".to_owned());
                 }
                 None => self.problem(
                     place,
                     &format!("{field}.{key}"),
-                    format!("is no field of NACK's {}; correct or remove it", kind.name()),
+                    format!("is not a field of NACK's {}; correct or remove it", kind.name()),
                 ),
             }
         }

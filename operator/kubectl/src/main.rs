@@ -25,7 +25,7 @@ use cli::{Cli, Command, ListArgs, RecoveryArgs, RollArgs};
 use objects::Kubernetes;
 
 /// The poll interval of `--watch`.
-const PACE: Duration = Duration::from_secs(2);
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -37,14 +37,14 @@ fn main() -> ExitCode {
     match result {
         Ok(code) => code,
         Err(error) => {
-            tell(&format!("error: {}\n", said(&error)));
+            print_stderr(&format!("error: {}\n", error_text(&error)));
             ExitCode::FAILURE
         }
     }
 }
 
 /// The error chain as one line, outermost first. Of an API server's response, only the message is shown.
-fn said(error: &anyhow::Error) -> String {
+fn error_text(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain() {
         // Some errors include their cause in their own text.
@@ -64,7 +64,7 @@ fn said(error: &anyhow::Error) -> String {
 }
 
 /// Writes to standard error, and ignores a failure to do so.
-fn tell(text: &str) {
+fn print_stderr(text: &str) {
     let _ = std::io::stderr().write_all(printable(text).as_bytes());
 }
 
@@ -150,7 +150,7 @@ async fn recovery(kubernetes: &Kubernetes, args: &RecoveryArgs) -> anyhow::Resul
         if recovered || !args.watch || !is_open {
             return Ok(if recovered { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
 

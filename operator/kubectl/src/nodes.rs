@@ -27,7 +27,7 @@ const HOLDER: &str = "kubectl-headwater";
 /// The TTL of the fence (ms). One change takes less.
 const FENCE_TTL_MS: u64 = 10_000;
 /// How long to wait for another holder's fence. The operator keeps its own for 15 s after a change.
-const FENCE_PATIENCE: Duration = Duration::from_secs(20);
+const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One node, and how to reach it.
 pub(crate) struct Node {
@@ -35,7 +35,7 @@ pub(crate) struct Node {
     pub(crate) name: String,
     /// The URL of its admin API, or why it cannot be reached.
     pub(crate) url: Result<String, String>,
-    _way: Option<Forward>,
+    _forward: Option<Forward>,
 }
 
 /// A `kubectl port-forward` process, which is killed on drop.
@@ -52,7 +52,7 @@ impl Drop for Forward {
 /// Every node of a cluster.
 pub(crate) async fn all(kubernetes: &Kubernetes, cluster: &StreamCluster) -> anyhow::Result<Vec<Node>> {
     if let Some(external) = &cluster.spec.external {
-        let node = |url: &String| Node { name: url.clone(), url: Ok(url.clone()), _way: None };
+        let node = |url: &String| Node { name: url.clone(), url: Ok(url.clone()), _forward: None };
         return Ok(external.admin_urls.iter().map(node).collect());
     }
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
@@ -70,24 +70,24 @@ pub(crate) async fn reach(kubernetes: &Kubernetes, pod: &Pod) -> Node {
     command.args([format!("pod/{name}"), format!(":{ADMIN_PORT}")]);
     let opened = tokio::task::spawn_blocking(move || open(command)).await;
     match opened.map_err(anyhow::Error::from).and_then(|opened| opened) {
-        Ok((way, port)) => Node { name, url: Ok(format!("{scheme}://127.0.0.1:{port}")), _way: Some(way) },
-        Err(why) => Node { name, url: Err(format!("{why:#}")), _way: None },
+        Ok((forward, port)) => Node { name, url: Ok(format!("{scheme}://127.0.0.1:{port}")), _forward: Some(forward) },
+        Err(why) => Node { name, url: Err(format!("{why:#}")), _forward: None },
     }
 }
 
 fn open(mut command: Command) -> anyhow::Result<(Forward, u16)> {
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-    let mut way = Forward(child.context("kubectl cannot be started")?);
+    let mut forward = Forward(child.context("kubectl cannot be started")?);
     let mut line = String::new();
-    if let Some(out) = &mut way.0.stdout {
+    if let Some(out) = &mut forward.0.stdout {
         // Keep the pipe open afterwards, because kubectl exits when it cannot write.
         BufReader::new(out).read_line(&mut line)?;
     }
     if let Some(port) = forwarded(&line) {
-        return Ok((way, port));
+        return Ok((forward, port));
     }
     let mut why = String::new();
-    if let Some(mut errors) = way.0.stderr.take() {
+    if let Some(mut errors) = forward.0.stderr.take() {
         errors.read_to_string(&mut why)?;
     }
     bail!("kubectl port-forward: {}; check that the pod runs and that you may create pods/portforward", why.trim())
@@ -141,7 +141,7 @@ async fn client(
 /// Acquires the cluster's fence, and returns the fencing token that a change must carry.
 pub(crate) async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64> {
     let ask = FenceRequest { holder: HOLDER.to_owned(), ttl_ms: FENCE_TTL_MS };
-    let give_up = Instant::now() + FENCE_PATIENCE;
+    let give_up = Instant::now() + FENCE_TIMEOUT;
     loop {
         match client.fence(url, &ask).await {
             Ok(fence) => return Ok(fence.number),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_way_that_does_not_open_says_why() {
+    fn a_failed_port_forward_says_why() {
         let mut command = Command::new("sh");
         command.args(["-c", "echo 'no such pod' >&2; exit 1"]);
         let error = open(command).err().unwrap().to_string();

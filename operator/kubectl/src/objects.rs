@@ -110,5 +110,5 @@ fn cannot_list(error: kube_client::Error) -> anyhow::Error {
         kube_client::Error::Api(status) if status.code == 403 => "check --namespace and your RBAC",
         _ => "check the connection with `kubectl cluster-info`",
     };
-    anyhow::anyhow!("StreamClusters cannot be listed: {}; {advice}", crate::said(&error.into()).trim_end())
+    anyhow::anyhow!("StreamClusters cannot be listed: {}; {advice}", crate::error_text(&error.into()).trim_end())
 }

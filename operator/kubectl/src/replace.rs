@@ -46,8 +46,8 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
         bail!("{pod} is not replaced: {refusal}");
     }
     match &check {
-        Ok(check) => check.at_risk.iter().for_each(|risk| crate::tell(&format!("warning: {risk}\n"))),
-        Err(why) => crate::tell(&format!("warning: the catalog could not be checked: {why}\n")),
+        Ok(check) => check.at_risk.iter().for_each(|risk| crate::print_stderr(&format!("warning: {risk}\n"))),
+        Err(why) => crate::print_stderr(&format!("warning: the catalog could not be checked: {why}\n")),
     }
     ensure!(
         decision.is_ok(),

@@ -31,14 +31,15 @@ pub(crate) async fn dry_run(
 ) -> anyhow::Result<String> {
     check_managed(cluster)?;
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
-    let ways = nodes::all(kubernetes, cluster).await?;
+    let endpoints = nodes::all(kubernetes, cluster).await?;
     let (set, pods) = kubernetes.pods(name).await?;
     let client = nodes::reader(kubernetes, name, &pods).await?;
-    let answers = join_all(ways.iter().map(|node| ask(&client, node))).await;
+    let answers = join_all(endpoints.iter().map(|node| ask(&client, node))).await;
     let now = now();
     let views = pods.iter().map(|pod| {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
-        let answer = ways.iter().zip(&answers).find(|(node, _)| node.name == name).map(|(_, answer)| answer.clone());
+        let answer =
+            endpoints.iter().zip(&answers).find(|(node, _)| node.name == name).map(|(_, answer)| answer.clone());
         PodView::new(pod, answer.unwrap_or_else(|| NodeAnswers::none("it was not asked", now)), now)
     });
     let rollout = cluster.spec.rollout();

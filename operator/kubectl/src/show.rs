@@ -191,12 +191,12 @@ fn causes<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> Strin
         let (named, more) = names.split_at(names.len().min(NAMED_MAX));
         let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
         text.push_str(&format!("{}{more}\n", named.join(", ")));
-        let mut told: Vec<&str> = Vec::new();
+        let mut printed: Vec<&str> = Vec::new();
         for condition in wrong {
             let Condition { r#type, status, reason, message, last_transition_time: since, .. } = condition;
             // Several conditions often have the same message, which is printed once.
-            let message = if told.contains(&message.as_str()) { "as above" } else { message };
-            told.push(message);
+            let message = if printed.contains(&message.as_str()) { "as above" } else { message };
+            printed.push(message);
             text.push_str(&format!("  {type} is {} ({reason}) since {since}: {message}\n", status.as_str()));
         }
     }

@@ -23,17 +23,17 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
     let account = stream.spec.account();
     let server_name = stream.spec.name.clone().unwrap_or_else(|| name.clone());
     let client = nodes::admin(kubernetes, &cluster).await?;
-    let ways = nodes::all(kubernetes, &cluster).await?;
+    let endpoints = nodes::all(kubernetes, &cluster).await?;
     // Status may be a minute old; the nodes know who leads now.
     let mut leader = None;
-    for url in ways.iter().filter_map(|node| node.url.as_ref().ok()) {
+    for url in endpoints.iter().filter_map(|node| node.url.as_ref().ok()) {
         let Ok(report) = client.recovery(url).await else { continue };
         let group = report.stream(account, &server_name);
         if group.is_some_and(|group| group.role == headwater_crds::ReplicaRole::Leader) {
             leader = Some((report.node.clone(), url.clone()));
         }
     }
-    let (from, url) = leader.with_context(|| format!("no node that answers leads {server_name}"))?;
+    let (from, url) = leader.with_context(|| format!("no reachable node leads {server_name}"))?;
     let result = json!({"account": account, "stream": server_name, "from": from, "to": args.to});
     if args.to.as_ref() == Some(&from) {
         return Ok(args.output.choose(format!("{from} leads {server_name} already\n"), &result));
@@ -53,8 +53,8 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
 async fn everything(kubernetes: &Kubernetes, args: &TransferArgs, from: &str) -> anyhow::Result<String> {
     let cluster = kubernetes.cluster(&args.cluster).await?;
     let client = nodes::admin(kubernetes, &cluster).await?;
-    let ways = nodes::all(kubernetes, &cluster).await?;
-    let url = find(&client, &ways, from).await?;
+    let endpoints = nodes::all(kubernetes, &cluster).await?;
+    let url = find(&client, &endpoints, from).await?;
     let order = Maintenance { ttl_ms: MAINTENANCE_MS, fence: nodes::fence(&client, &url).await? };
     client.maintenance(&url, &order).await?;
     let result = json!({"from": from, "maintenanceMs": MAINTENANCE_MS});
@@ -65,8 +65,8 @@ async fn everything(kubernetes: &Kubernetes, args: &TransferArgs, from: &str) ->
 }
 
 /// The URL of the named node. The nodes of an external cluster must be asked for their names.
-async fn find(client: &AdminClient, ways: &[Node], name: &str) -> anyhow::Result<String> {
-    for node in ways {
+async fn find(client: &AdminClient, endpoints: &[Node], name: &str) -> anyhow::Result<String> {
+    for node in endpoints {
         match &node.url {
             Ok(url) if node.name == name => return Ok(url.clone()),
             Ok(url) if client.recovery(url).await.is_ok_and(|report| report.node == name) => return Ok(url.clone()),
@@ -74,5 +74,5 @@ async fn find(client: &AdminClient, ways: &[Node], name: &str) -> anyhow::Result
             Ok(_) | Err(_) => {}
         }
     }
-    bail!("there is no node {name} that answers")
+    bail!("no reachable node is named {name}")
 }

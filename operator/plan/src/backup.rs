@@ -1,4 +1,5 @@
-//! Plans for `Backup` and `Restore`: the Job or CronJob that runs `headwater backup`, and the status that its runs give.
+//! Plans for `Backup` and `Restore`: the Job or CronJob that runs `headwater backup`, and the status that its runs
+//! give.
 
 mod hold;
 mod runs;

@@ -16,8 +16,8 @@ pub struct Place<'a> {
 /// The pods that should transfer their leaderships: those on cordoned Kubernetes nodes, provided that a ready pod
 /// exists on an uncordoned one.
 pub fn hand_over<'a>(places: &[Place<'a>]) -> Vec<&'a str> {
-    let somebody = places.iter().any(|place| place.is_ready && !place.is_cordoned);
-    let leaving = places.iter().filter(|place| somebody && place.is_cordoned && place.leads > 0);
+    let has_target = places.iter().any(|place| place.is_ready && !place.is_cordoned);
+    let leaving = places.iter().filter(|place| has_target && place.is_cordoned && place.leads > 0);
     leaving.map(|place| place.pod).collect()
 }
 
@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leadership_moves_only_where_somebody_can_take_it() {
+    fn leadership_moves_only_if_an_uncordoned_pod_is_ready() {
         let place = |pod, is_cordoned, is_ready, leads| Place { pod, is_cordoned, is_ready, leads };
         let one = [place("a", true, true, 2), place("b", false, true, 1), place("c", true, true, 0)];
         assert_eq!(hand_over(&one), ["a"]);

@@ -192,12 +192,12 @@ impl Desired {
         {
             metadata.remove(jetstream::META_DECLARED);
         }
-        let wish = if adopted {
+        let built = if adopted {
             jetstream::adopted_config(if_adopted.as_ref().unwrap_or(spec), &stored)
         } else {
             jetstream::own_config(metadata_name, spec, &stored)
         };
-        let mut config = wish.expect("from_stream has built this configuration once");
+        let mut config = built.expect("from_stream has built this configuration once");
         // A bucket's subjects are implied, and a mirror has none.
         if if_adopted.is_some() && server.config["mirror"].is_object() && config["mirror"].is_object() {
             config["subjects"] = Value::Array(Vec::new());
@@ -436,14 +436,14 @@ spec:
             let manifest = stream(&format!("metadata: {{name: s}}\nspec: {{subjects: [{list}]}}"));
             Desired::from_stream(&manifest).map_err(|problems| problems.to_string())
         };
-        for (list, told) in [
+        for (list, expected) in [
             ("a, a", "spec.subjects[1]: \"a\" overlaps \"a\""),
             ("a.>, a..b, a.b.c", "spec.subjects[2]: \"a.b.c\" overlaps \"a.>\""),
             ("a.*, x, '*.b'", "spec.subjects[2]: \"*.b\" overlaps \"a.*\""),
             ("x, '>'", "spec.subjects[1]: \">\" overlaps \"x\""),
         ] {
             let problems = subjects(list).unwrap_err();
-            assert!(problems.contains(told), "{problems} lacks {told}");
+            assert!(problems.contains(expected), "{problems} lacks {expected}");
         }
         assert!(subjects("a.>, a, a*.b, b.*.c, b.b").is_ok());
     }

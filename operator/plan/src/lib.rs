@@ -29,6 +29,7 @@ pub mod roll;
 pub mod rollout;
 pub mod scale;
 pub mod status;
+mod switch;
 pub mod wording;
 
 pub use desired::{Desired, Problem, Problems};

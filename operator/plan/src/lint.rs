@@ -22,7 +22,7 @@ pub fn lint(desired: &Desired, observed: &Observed, plan: &Plan, now: Now) -> Re
     let mut lint = Lint { desired, observed, checks: Checks::new(observed, now) };
     match &plan.step {
         Some(step) => lint.step(step),
-        None => lint.rest(plan),
+        None => lint.without_step(plan),
     }
     lint.checks.finish()
 }
@@ -86,7 +86,7 @@ impl Lint<'_> {
         self.checks.require(allowed, Rule::PolicyAllows, "creation under ObserveOnly");
         self.checks.require(!self.desired.deleting, Rule::DeletingMeansDelete, "creation");
         let named = config.get("name").and_then(Value::as_str) == Some(&self.desired.name);
-        self.checks.require(named, Rule::ImmutableStays, "the name differs from the wish");
+        self.checks.require(named, Rule::ImmutableStays, "the name differs from the manifest");
     }
 
     fn put(&mut self, server: &ServerStream, config: &Value, generation: u64) {
@@ -104,7 +104,7 @@ impl Lint<'_> {
     }
 
     /// A plan without a step must either give a reason for waiting, or find everything in sync.
-    fn rest(&mut self, plan: &Plan) {
+    fn without_step(&mut self, plan: &Plan) {
         if !plan.waiting.is_empty() {
             return;
         }
@@ -120,11 +120,11 @@ impl Lint<'_> {
         }
         match &self.observed.stream {
             StreamView::Unknown { .. } => {
-                self.checks.require(false, Rule::WaitingSaysWhy, "nothing is known of the stream");
+                self.checks.require(false, Rule::WaitingSaysWhy, "the state of the stream is unknown");
             }
             StreamView::Absent => {
-                let nobody = !self.desired.is_managed();
-                self.checks.require(nobody, Rule::WaitingSaysWhy, "the stream is missing");
+                let is_unmanaged = !self.desired.is_managed();
+                self.checks.require(is_unmanaged, Rule::WaitingSaysWhy, "the stream is missing");
             }
             StreamView::Present(server) => {
                 self.checks.durability_in_sync(server);

@@ -49,8 +49,8 @@ pub struct Electorate {
 impl Electorate {
     /// Reads the voters from a node's report; `None` if that node knows of none yet.
     pub fn of(report: &RecoveryReport) -> Option<Self> {
-        let catalogue = report.groups.iter().find(|group| group.stream.is_empty())?;
-        let voters: Vec<String> = catalogue.voters.iter().map(|voter| voter.node.clone()).collect();
+        let catalog = report.groups.iter().find(|group| group.stream.is_empty())?;
+        let voters: Vec<String> = catalog.voters.iter().map(|voter| voter.node.clone()).collect();
         (!voters.is_empty()).then(|| Self { node: report.node.clone(), voters })
     }
 }
@@ -144,14 +144,14 @@ impl ScaleStep {
 impl fmt::Display for ScaleStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Done => f.write_str("as many nodes as there are to be"),
-            Self::Grow { to } => write!(f, "start pods until there are {to}"),
+            Self::Done => f.write_str("the cluster has the desired number of nodes"),
+            Self::Grow { to } => write!(f, "scale up to {to} pods"),
             Self::Resume { to } => {
-                write!(f, "start pods until there are {to}: the cluster has nodes there that have not left")
+                write!(f, "scale up to {to} pods, because members that have not left need a pod")
             }
             Self::Stay { node } => write!(f, "keep {node}, which was leaving"),
             Self::Leave { node } => write!(f, "move the replicas off {node}"),
-            Self::Shrink { node, .. } => write!(f, "end {node}, which keeps nothing any more"),
+            Self::Shrink { node, .. } => write!(f, "stop {node}, which has no replicas left"),
             Self::Forget { node } => write!(f, "forget {node}"),
             Self::Wait { why, .. } => f.write_str(why),
         }
@@ -181,7 +181,7 @@ pub fn decide(view: &ScaleView<'_>) -> ScaleStep {
     }
     let last = name(view.have - 1);
     if let Some(why) = view.busy {
-        return ScaleStep::Wait { node: None, why: format!("{last} leaves later: {why}") };
+        return ScaleStep::Wait { node: None, why: format!("{last} cannot leave yet: {why}") };
     }
     let report = match view.nodes {
         Ok(report) => report,
@@ -191,7 +191,9 @@ pub fn decide(view: &ScaleView<'_>) -> ScaleStep {
         // The node never joined, or has already been removed from the catalog.
         None => ScaleStep::Shrink { to: view.have - 1, node: last },
         Some(node) if node.has_left() => ScaleStep::Shrink { to: view.have - 1, node: last },
-        Some(node) if node.state == NodeState::Leaving => ScaleStep::Wait { why: keeps(node), node: Some(last) },
+        Some(node) if node.state == NodeState::Leaving => {
+            ScaleStep::Wait { why: why_still_leaving(node), node: Some(last) }
+        }
         Some(_) => ScaleStep::Leave { node: last },
     }
 }
@@ -264,16 +266,16 @@ fn settle(view: &ScaleView<'_>, report: &NodesReport) -> Option<ScaleStep> {
 }
 
 /// Why a leaving node has not left yet.
-fn keeps(node: &NodeReport) -> String {
+fn why_still_leaving(node: &NodeReport) -> String {
     let NodeReport { name, replicas, waits, .. } = node;
     let streams: Vec<String> = waits
         .iter()
         .map(|wait| format!("{}: {}", crate::qualified_name(&wait.account, &wait.stream), wait.why))
         .collect();
     match streams.as_slice() {
-        [] if *replicas == 0 => format!("{name} leaves: it still votes on the catalog"),
-        [] => format!("{name} leaves: it still has {}", counted(replicas, "replica")),
-        _ => format!("{name} leaves: it still has {}; {}", counted(replicas, "replica"), streams.join("; ")),
+        [] if *replicas == 0 => format!("{name} is leaving: it still votes in the catalog's Raft group"),
+        [] => format!("{name} is leaving: it still has {}", counted(replicas, "replica")),
+        _ => format!("{name} is leaving: it still has {}; {}", counted(replicas, "replica"), streams.join("; ")),
     }
 }
 
@@ -328,25 +330,25 @@ mod tests {
     }
 
     /// A cluster whose catalog has no leader.
-    fn silent(have: usize, want: usize, electorates: &[Electorate]) -> ScaleView<'_> {
-        ScaleView { have, want, cluster: "hw", pods: &[], nodes: Err("nobody leads"), electorates, busy: None }
+    fn leaderless(have: usize, want: usize, electorates: &[Electorate]) -> ScaleView<'_> {
+        ScaleView { have, want, cluster: "hw", pods: &[], nodes: Err("no leader"), electorates, busy: None }
     }
 
     #[test]
-    fn a_cluster_made_anew_gets_its_nodes_back_before_it_becomes_smaller() {
+    fn a_recreated_cluster_gets_its_nodes_back_before_it_is_scaled_in() {
         let nodes = (0..5).map(|ordinal| node(ordinal, NodeState::Active, 0)).collect();
         let steps = play(3, 3, NodesReport { nodes, current: true, format_level: 1 });
         assert_eq!(
             steps,
             [
-                "start pods until there are 5: the cluster has nodes there that have not left",
+                "scale up to 5 pods, because members that have not left need a pod",
                 "move the replicas off hw-4",
-                "end hw-4, which keeps nothing any more",
+                "stop hw-4, which has no replicas left",
                 "forget hw-4",
                 "move the replicas off hw-3",
-                "end hw-3, which keeps nothing any more",
+                "stop hw-3, which has no replicas left",
                 "forget hw-3",
-                "as many nodes as there are to be",
+                "the cluster has the desired number of nodes",
             ]
         );
     }
@@ -359,15 +361,15 @@ mod tests {
         other.name = "other-7".to_owned();
         nodes.push(other);
         let steps = play(3, 3, NodesReport { nodes: nodes.clone(), current: true, format_level: 1 });
-        assert_eq!(steps, ["forget hw-3", "as many nodes as there are to be"]);
+        assert_eq!(steps, ["forget hw-3", "the cluster has the desired number of nodes"]);
         // The node was stopped while it was still moving its replicas.
         nodes[3].replicas = 1;
         let steps = play(3, 3, NodesReport { nodes, current: true, format_level: 1 });
-        assert_eq!(steps[0], "start pods until there are 4: the cluster has nodes there that have not left");
+        assert_eq!(steps[0], "scale up to 4 pods, because members that have not left need a pod");
     }
 
     #[test]
-    fn a_catalogue_without_a_majority_gets_one_and_no_pod_more() {
+    fn a_catalog_without_a_quorum_gets_just_enough_pods_for_one() {
         let says = |node: usize, voters: usize| Electorate {
             node: format!("hw-{node}"),
             voters: (0..voters).map(|ordinal| format!("hw-{ordinal}")).collect(),
@@ -390,7 +392,7 @@ mod tests {
             // The pods that did not report may have a newer membership.
             (3, vec![says(0, 5)], ScaleStep::Done),
         ] {
-            assert_eq!(decide(&silent(have, have, &seen)), expected, "{have} {seen:?}");
+            assert_eq!(decide(&leaderless(have, have, &seen)), expected, "{have} {seen:?}");
         }
     }
 
@@ -411,13 +413,13 @@ mod tests {
             steps,
             [
                 "move the replicas off hw-4",
-                "hw-4 leaves: it still has 2 replicas",
-                "end hw-4, which keeps nothing any more",
+                "hw-4 is leaving: it still has 2 replicas",
+                "stop hw-4, which has no replicas left",
                 "forget hw-4",
                 "move the replicas off hw-3",
-                "end hw-3, which keeps nothing any more",
+                "stop hw-3, which has no replicas left",
                 "forget hw-3",
-                "as many nodes as there are to be",
+                "the cluster has the desired number of nodes",
             ]
         );
     }
@@ -432,15 +434,15 @@ mod tests {
     }
 
     #[test]
-    fn more_pods_are_asked_for_whatever_is_known() {
-        let view = silent(3, 5, &[]);
+    fn scaling_out_needs_no_catalog_leader_and_scaling_in_does() {
+        let view = leaderless(3, 5, &[]);
         assert_eq!(decide(&view), ScaleStep::Grow { to: 5 });
         let fewer = ScaleView { have: 5, want: 3, ..view };
         assert!(matches!(decide(&fewer), ScaleStep::Wait { node: None, .. }));
     }
 
     #[test]
-    fn only_what_adds_goes_beside_a_roll() {
+    fn only_steps_that_add_capacity_run_during_a_roll() {
         let (grow, node) = (ScaleStep::Grow { to: 5 }, || "hw-4".to_owned());
         assert!(grow.goes_beside_a_roll(3) && !grow.goes_beside_a_roll(1));
         assert!(ScaleStep::Stay { node: node() }.goes_beside_a_roll(5));
@@ -450,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn what_still_keeps_a_node_is_told() {
+    fn a_leaving_node_reports_what_it_waits_for() {
         let mut leaving = node(4, NodeState::Leaving, 1);
         leaving.waits.push(StreamWait { account: "$G".into(), stream: "ORDERS".into(), why: "hw-1 learns".into() });
         let report = NodesReport { nodes: vec![leaving], current: true, format_level: 1 };
@@ -463,7 +465,7 @@ mod tests {
             electorates: &[],
             busy: None,
         };
-        let why = "hw-4 leaves: it still has 1 replica; ORDERS: hw-1 learns".to_owned();
+        let why = "hw-4 is leaving: it still has 1 replica; ORDERS: hw-1 learns".to_owned();
         assert_eq!(decide(&view), ScaleStep::Wait { node: Some("hw-4".into()), why });
     }
 }

@@ -21,6 +21,7 @@ use crate::observed::{GroupView, Observed, Reach, ReplicaView, ServerStream, Str
 use crate::rollout;
 use crate::safety::{self, Acting, Progress};
 use crate::step::{Plan, Step, WaitingOn};
+use crate::switch::Switch;
 use crate::time::Now;
 use crate::wire::{Durability, LossKind};
 
@@ -82,9 +83,11 @@ impl Report<'_> {
         let stalled = match self.plan.stalled() {
             Some(waiting) => (YES, waiting.reason(), waiting.to_string()),
             None => match self.lost(LossKind::Damaged) {
-                Some(lost) if self.plan.step.is_none() && self.plan.waiting.is_empty() => {
-                    (YES, Reason::MessagesDamaged, format!("{lost}; purge up to there, or accept the loss"))
-                }
+                Some(lost) if self.plan.step.is_none() && self.plan.waiting.is_empty() => (
+                    YES,
+                    Reason::MessagesDamaged,
+                    format!("{lost}; purge up to the last damaged message, or accept the loss"),
+                ),
                 _ => (NO, Reason::NotStalled, String::new()),
             },
         };
@@ -211,7 +214,7 @@ impl Report<'_> {
             return (NO, Reason::VolumeFull, why);
         }
         if let Some(lost) = self.lost(LossKind::Damaged) {
-            return (NO, Reason::MessagesDamaged, format!("it serves all else: {lost}"));
+            return (NO, Reason::MessagesDamaged, format!("all other messages are available: {lost}"));
         }
         if config.0 != YES {
             // Drift that the update policy or a pause leaves uncorrected does not make the stream unready. Nor does a
@@ -233,7 +236,7 @@ impl Report<'_> {
             }
             return (YES, config.1, config.2.clone());
         }
-        let text = format!("{} leads in term {}; promises {}", group.leader, group.term, group.promise);
+        let text = format!("{} leads in term {}; durability is {}", group.leader, group.term, group.promise);
         (YES, Reason::Available, text)
     }
 
@@ -253,7 +256,10 @@ impl Report<'_> {
                 Step::ProposeDurability { .. } => Reason::Proposing,
                 Step::GrantDurability { .. } | Step::TransferLeadership { .. } => Reason::Rolling,
             };
-            return answer(YES, reason, step);
+            return match Switch::of(step, self.observed) {
+                Some(switch) => (YES, reason, switch.planned()),
+                None => answer(YES, reason, step),
+            };
         }
         let awaited: Vec<&WaitingOn> =
             self.plan.waiting.iter().filter(|waiting| !matches!(waiting, WaitingOn::DriftIgnored { .. })).collect();
@@ -268,7 +274,7 @@ impl Report<'_> {
         if let Some(why) = self.observed.no_room() {
             return (YES, Reason::VolumeFull, why);
         }
-        (NO, Reason::Converged, "nothing is awaited".to_owned())
+        (NO, Reason::Converged, "no change is in progress".to_owned())
     }
 
     fn recovered(&self) -> Answer {
@@ -344,10 +350,10 @@ impl Report<'_> {
                 }
                 Progress::Moving => {
                     reason = Reason::Draining;
-                    "drains"
+                    "is flushing"
                 }
-                Progress::Settling => "settles",
-                Progress::Pending => "waits for its turn",
+                Progress::Settling => "has not reported the change yet",
+                Progress::Pending => "is waiting for its turn",
             };
             if reason == Reason::InSync {
                 reason = Reason::Rolling;
@@ -355,10 +361,10 @@ impl Report<'_> {
             texts.push(format!("{} {stage}", voter.node));
         }
         if texts.is_empty() {
-            let text = format!("every voter has {target}");
+            let text = format!("every voter uses {target}");
             return (YES, Reason::InSync, text);
         }
-        (NO, reason, format!("to {target}: {}", texts.join(", ")))
+        (NO, reason, format!("changing to {target}: {}", texts.join(", ")))
     }
 
     fn flush(&self) -> Option<FlushStatus> {
@@ -465,8 +471,8 @@ impl Report<'_> {
     /// The losses of this kind that the replicas report, if any.
     fn lost(&self, kind: LossKind) -> Option<String> {
         let of = |replica: &'_ ReplicaView| {
-            let said = replica.losses.iter().filter(|loss| loss.kind == kind);
-            said.map(|loss| format!("{}: {loss}", replica.node)).collect::<Vec<_>>()
+            let losses = replica.losses.iter().filter(|loss| loss.kind == kind);
+            losses.map(|loss| format!("{}: {loss}", replica.node)).collect::<Vec<_>>()
         };
         let texts: Vec<String> = self.observed.replicas.iter().flat_map(of).collect();
         (!texts.is_empty()).then(|| texts.join("; "))
@@ -545,7 +551,7 @@ fn flush_note(desired: Durability, acting: Acting) -> Option<String> {
     let text = if acting.storage == Storage::Memory {
         "allowAsyncFlush has no effect: a memory stream has no files"
     } else if acting.replicas <= 1 {
-        "allowAsyncFlush has no effect: with one replica there is no log behind the store"
+        "allowAsyncFlush has no effect: with one replica there is no Raft log for the store to lag behind"
     } else if desired.sync_mode == SyncMode::NoWait && !desired.allow_async_flush {
         "allowAsyncFlush: false has no effect: syncMode noWait implies asynchronous flush"
     } else {

@@ -17,7 +17,7 @@ pub const REPLACED: &str = "headwater.dev/replaced";
 #[derive(Clone, Debug)]
 pub struct Target {
     pod: Pod,
-    claim: PersistentVolumeClaim,
+    pvc: PersistentVolumeClaim,
     volume: PersistentVolume,
     is_dead: bool,
 }
@@ -42,9 +42,9 @@ impl Target {
     async fn apply(&self, client: &Client, dry_run: bool) -> kube_client::Result<()> {
         let namespace = self.pod.namespace().unwrap_or_default();
         let volumes: Api<PersistentVolume> = Api::all(client.clone());
-        let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
+        let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
         let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
-        let (pod, claim) = (self.pod.name_any(), self.claim.name_any());
+        let (pod, pvc) = (self.pod.name_any(), self.pvc.name_any());
         let patch = PatchParams { dry_run, ..PatchParams::default() };
         let delete = |uid: Option<String>, grace_period_seconds: Option<u32>| DeleteParams {
             dry_run,
@@ -58,12 +58,12 @@ impl Target {
             "spec": {"persistentVolumeReclaimPolicy": "Retain"},
         });
         volumes.patch(&self.volume(), &patch, &Patch::Merge(retain)).await?;
-        let annotations = json!({REPLACED: pod, "headwater.dev/confirm-delete": claim});
-        let confirm = json!({"metadata": {"uid": self.claim.uid(), "annotations": annotations}});
-        claims.patch(&claim, &patch, &Patch::Merge(confirm)).await?;
+        let annotations = json!({REPLACED: pod, "headwater.dev/confirm-delete": pvc});
+        let confirm = json!({"metadata": {"uid": self.pvc.uid(), "annotations": annotations}});
+        pvcs.patch(&pvc, &patch, &Patch::Merge(confirm)).await?;
         // The deletion guard would deny a dry run, which has not stored the confirmation.
         if !dry_run {
-            claims.delete(&claim, &delete(self.claim.uid(), None)).await?;
+            pvcs.delete(&pvc, &delete(self.pvc.uid(), None)).await?;
         }
         // A dead kubelet never confirms that the pod has stopped. If it still runs, the cluster bans its incarnation.
         pods.delete(&pod, &delete(self.pod.uid(), self.is_dead.then_some(0))).await?;

@@ -28,7 +28,7 @@ pub async fn survey(client: &Client, namespace: &str, cluster: &str) -> kube_cli
     let ours = ListParams::default().labels(&format!("headwater.dev/cluster={cluster}"));
     let set = Api::<StatefulSet>::namespaced(client.clone(), namespace).get_opt(cluster).await?;
     let pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
-    let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace);
+    let pvcs = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace);
     let volumes = Api::<PersistentVolume>::all(client.clone());
     let mut survey = Survey::default();
     for ordinal in 0..set.and_then(|set| set.spec?.replicas).unwrap_or(0) {
@@ -36,15 +36,15 @@ pub async fn survey(client: &Client, namespace: &str, cluster: &str) -> kube_cli
         let mut member = Member { name: name.clone(), ..Member::default() };
         let pod = pods.iter().find(|pod| pod.name_any() == name);
         if let Some(pod) = pod
-            && let Some(claim) = claims.get_opt(&format!("data-{name}")).await?
-            && let Some(bound) = claim.spec.as_ref().and_then(|spec| spec.volume_name.clone())
+            && let Some(pvc) = pvcs.get_opt(&format!("data-{name}")).await?
+            && let Some(bound) = pvc.spec.as_ref().and_then(|spec| spec.volume_name.clone())
             && let Some(volume) = volumes.get_opt(&bound).await?
         {
             let unready_since = unready_since(pod);
             member.ready = unready_since.is_none();
             member.dead_since = hosts(client, pod, &volume).await?.and_then(|hosts| dead_since(&hosts, unready_since));
-            member.begun = claim.metadata.deletion_timestamp.is_some() && claim.annotations().contains_key(REPLACED);
-            let target = Target { pod: pod.clone(), claim, volume, is_dead: member.dead_since.is_some() };
+            member.begun = pvc.metadata.deletion_timestamp.is_some() && pvc.annotations().contains_key(REPLACED);
+            let target = Target { pod: pod.clone(), pvc, volume, is_dead: member.dead_since.is_some() };
             survey.targets.insert(name, target);
         }
         survey.members.push(member);
@@ -61,7 +61,8 @@ fn unready_since(pod: &Pod) -> Option<Now> {
     changed.or(pod.metadata.creation_timestamp.as_ref()).map(|time| Now::from_unix_ms(time.0.as_millisecond()))
 }
 
-/// The pod's Kubernetes node or, for an unscheduled pod, those that its volume is tied to. `None` if it can run anywhere.
+/// The pod's Kubernetes node or, for an unscheduled pod, those that its volume is tied to. `None` if it can run
+/// anywhere.
 async fn hosts(client: &Client, pod: &Pod, volume: &PersistentVolume) -> kube_client::Result<Option<Vec<Node>>> {
     let nodes = Api::<Node>::all(client.clone());
     if let Some(name) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) {

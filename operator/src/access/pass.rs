@@ -42,7 +42,7 @@ const OBSERVATION_MAX_AGE: Duration = Duration::from_secs(12);
 /// The API server's.
 pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut Checks) -> kube_client::Result<Next> {
     let Ok(objects) = context.access.of(key) else { return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL)) };
-    let Some(cluster) = context.remembered_cluster(&key.namespace, &key.name) else {
+    let Some(cluster) = context.cached_cluster(&key.namespace, &key.name) else {
         let why = format!("StreamCluster {} does not exist in namespace {}", key.name, key.namespace);
         return reject_all(context, &objects, &Obstacle::new(AccessReason::ClusterNotFound, why)).await;
     };

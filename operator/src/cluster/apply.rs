@@ -15,7 +15,7 @@ use headwater_plan::Now;
 use headwater_plan::cluster::Problem;
 
 use crate::cluster::certificates::Data;
-use crate::cluster::ownership::{check_claims, conflict, find, is_numbered, is_ours};
+use crate::cluster::ownership::{check_pvcs, conflict, find, is_numbered, is_ours};
 use crate::cluster::resources::{self, GeneratedSecret, Manifest};
 use crate::kubernetes::writes::{code, error_message};
 use crate::observer::now;
@@ -38,7 +38,8 @@ pub(crate) async fn apply(
     let mut object = manifest.object.clone();
     let cluster = manifest.object["metadata"]["labels"][resources::CLUSTER_LABEL].as_str().unwrap_or_default();
     let existing = find(&api, &manifest.name).await?;
-    // Both preconditions fail if another object takes the name in between. No object has version 1, and a create ignores it.
+    // Both preconditions fail if another object takes the name in between. No object has version 1, and a create
+    // ignores it.
     match &existing {
         Some(found) if is_ours(&found.metadata, cluster) => object["metadata"]["uid"] = json!(found.metadata.uid),
         Some(_) => return Ok(Err(conflict(&manifest.resource.kind, &manifest.name))),
@@ -46,8 +47,8 @@ pub(crate) async fn apply(
     }
     if let Some(wanted) = manifest.object["spec"]["replicas"].as_u64() {
         let running = existing.and_then(|set| set.data["spec"]["replicas"].as_u64()).unwrap_or_default();
-        let claims = Api::namespaced(client.clone(), namespace);
-        if let Some(problem) = check_claims(&claims, cluster, running..wanted).await? {
+        let pvcs = Api::namespaced(client.clone(), namespace);
+        if let Some(problem) = check_pvcs(&pvcs, cluster, running..wanted).await? {
             return Ok(Err(problem));
         }
     }
@@ -121,23 +122,23 @@ pub(crate) async fn grow_volumes(
     let storage = spec.storage.clone().unwrap_or_default();
     let bytes = |size: &str| Quantity::from(size).bytes().ok();
     let mut waits = None;
-    for claim in api.list(&ListParams::default().labels(&resources::selector(cluster))).await? {
-        let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
+    for pvc in api.list(&ListParams::default().labels(&resources::selector(cluster))).await? {
+        let requests = pvc.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let has = requests.and_then(|requests| bytes(&requests.get("storage")?.0));
-        let name = claim.name_any();
+        let name = pvc.name_any();
         if !is_numbered(&name, &format!("data-{cluster}")) {
             continue;
         }
         if has >= bytes(storage.size()) {
-            if let Some(why) = waits_for_restart(&claim, now()) {
-                let why = format!("storage.size: the volume {name} is larger only once its pod was restarted: {why}");
+            if let Some(why) = waits_for_restart(&pvc, now()) {
+                let why = format!("storage.size: the volume {name} grows only after its pod is restarted: {why}");
                 waits = waits.or(Some(Problem::new(ClusterReason::VolumeProblem, why)));
             }
             continue;
         }
         let larger = json!({"spec": {"resources": {"requests": {"storage": storage.size()}}}});
         match api.patch(&name, &PatchParams::default(), &Patch::Merge(&larger)).await {
-            Ok(_) => info!(namespace, claim = name, size = storage.size(), "larger volume asked for"),
+            Ok(_) => info!(namespace, pvc = name, size = storage.size(), "volume expansion requested"),
             Err(error) if matches!(code(&error), Some(403 | 422)) => {
                 let why = format!("storage.size: the volume {name} cannot grow: {}", error_message(&error));
                 return Ok(Some(Problem::new(ClusterReason::VolumeProblem, why)));
@@ -149,12 +150,12 @@ pub(crate) async fn grow_volumes(
 }
 
 /// Kubernetes' message for a PVC whose file system resize is waiting for a pod restart.
-fn waits_for_restart(claim: &PersistentVolumeClaim, now: Now) -> Option<String> {
-    let conditions = claim.status.as_ref()?.conditions.as_ref()?;
+fn waits_for_restart(pvc: &PersistentVolumeClaim, now: Now) -> Option<String> {
+    let conditions = pvc.status.as_ref()?.conditions.as_ref()?;
     let pending = conditions.iter().find(|condition| condition.type_ == "FileSystemResizePending")?;
     let since = Now::from_unix_ms(pending.last_transition_time.as_ref()?.0.as_millisecond());
-    let told = || pending.message.clone().unwrap_or_else(|| pending.type_.clone());
-    (pending.status == "True" && now.since_ms(since) > RESIZE_MS).then(told)
+    let describe = || pending.message.clone().unwrap_or_else(|| pending.type_.clone());
+    (pending.status == "True" && now.since_ms(since) > RESIZE_MS).then(describe)
 }
 
 /// Why the StatefulSet controller cannot create a pod or its PVC, such as a quota or a policy, if that is its latest
@@ -243,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_pod_is_told_until_one_is_made() {
+    fn a_refused_pod_is_reported_until_one_is_created() {
         let event = |second: u8, reason: &str| -> Event {
             let at = format!("2026-01-01T00:00:{second:02}Z");
             let event = serde_json::json!({"metadata": {}, "reason": reason, "note": "exceeded quota",
@@ -258,17 +259,17 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_that_does_not_grow_in_use_is_told_after_a_while() {
+    fn a_pending_file_system_resize_is_reported_after_a_timeout() {
         let condition = json!({"type": "FileSystemResizePending", "status": "True", "message": "restart the pod",
             "lastTransitionTime": "1970-01-01T00:00:00Z"});
-        let claim = serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [condition]}})).unwrap();
-        assert_eq!(waits_for_restart(&claim, Now::from_unix_ms(RESIZE_MS)), None);
-        let late = waits_for_restart(&claim, Now::from_unix_ms(RESIZE_MS + 1));
+        let pvc = serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [condition]}})).unwrap();
+        assert_eq!(waits_for_restart(&pvc, Now::from_unix_ms(RESIZE_MS)), None);
+        let late = waits_for_restart(&pvc, Now::from_unix_ms(RESIZE_MS + 1));
         assert_eq!(late.as_deref(), Some("restart the pod"));
     }
 
     #[test]
-    fn a_refused_object_is_told_from_a_server_in_trouble() {
+    fn a_rejected_object_is_distinguished_from_a_server_failure() {
         let answer = |code, message: &str| {
             let status = Status { code, message: message.to_owned(), ..Status::default() };
             kube_client::Error::Api(Box::new(status))
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn every_secret_of_the_spec_is_looked_for_with_its_keys() {
+    fn every_secret_of_the_spec_is_listed_with_its_keys() {
         let spec = "{tls: {secretName: t, clientCertificates: true}, auth: {secretName: a}}";
         let spec: StreamClusterSpec = serde_yaml::from_str(spec).unwrap();
         let expected = [("tls", "t", vec!["tls.crt", "tls.key", "ca.crt"]), ("auth", "a", vec!["auth.toml"])];

@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_operator_of_one_namespace_goes_before_one_of_all_that_elects_there_too() {
+    async fn a_namespaced_operator_takes_precedence_over_a_cluster_wide_one() {
         // Another test may have installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut nowhere = Config::new("http://127.0.0.1:1".parse().unwrap());
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_operator_is_gone_once_its_lease_stands_still_for_a_minute() {
+    async fn an_operator_is_gone_once_its_lease_is_not_renewed_for_a_minute() {
         let mut other = Other::default();
         let mut poll = |version: &str| other.is_over(Some(version.to_owned()), Instant::now());
         assert!(!poll("1"));

@@ -42,7 +42,7 @@ const ACTIVE_POLL: Duration = Duration::from_secs(4);
 /// The poll interval of a healthy cluster, so that any fault reaches its status within 10 s.
 pub(crate) const IDLE_POLL: Duration = Duration::from_secs(7);
 /// The poll interval of a cluster that another operator manages.
-const LEFT_ALONE: Duration = Duration::from_secs(10);
+const UNMANAGED_POLL: Duration = Duration::from_secs(10);
 /// The pause after this operator has claimed a cluster.
 const AFTER_CLAIM: Duration = Duration::from_millis(100);
 /// Shortest pause between two writes that change only the wording of messages.
@@ -139,7 +139,7 @@ async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) ->
     match context.claims.of(cluster).await {
         Claim::Ours => {}
         Claim::Free => return claim(context, cluster).await,
-        Claim::Theirs(other) => return leave_alone(context, cluster, &other).await,
+        Claim::Theirs(other) => return leave_to_other(context, cluster, &other).await,
     }
     if cluster.spec.external.is_none() {
         Box::pin(crate::cluster::replace::reconcile(context, cluster)).await;
@@ -172,20 +172,20 @@ async fn claim(context: &Context, cluster: &StreamCluster) -> kube_client::Resul
         let operator = Some(context.claims.ours().to_owned());
         let status = StreamClusterStatus { operator, ..cluster.status.clone().unwrap_or_default() };
         write_status_at(&context.client, cluster, &status).await?;
-        info!(cluster = %cluster.name_any(), namespace = cluster.namespace(), "this operator runs it from now on");
+        info!(cluster = %cluster.name_any(), namespace = cluster.namespace(), "this operator now manages the cluster");
     }
     Ok(Next::new(Outcome::Progressing, AFTER_CLAIM))
 }
 
-async fn leave_alone(context: &Context, cluster: &StreamCluster, other: &str) -> kube_client::Result<Next> {
+async fn leave_to_other(context: &Context, cluster: &StreamCluster, other: &str) -> kube_client::Result<Next> {
     let uid = cluster.uid().unwrap_or_default();
-    let told = context.note(&uid, |note| note.left_to.replace(other.to_owned()));
-    if told.as_deref() != Some(other) {
+    let reported = context.note(&uid, |note| note.other_operator.replace(other.to_owned()));
+    if reported.as_deref() != Some(other) {
         let ours = context.claims.ours();
-        let note = format!("the operator {other} runs this cluster; {ours} leaves it alone while that one is there");
+        let note = format!("the operator {other} manages this cluster; {ours} ignores it while that operator runs");
         context.events.publish(&cluster.object_ref(&()), Reason::LeftToAnother, note).await;
     }
-    Ok(Next::new(Outcome::Settled, LEFT_ALONE))
+    Ok(Next::new(Outcome::Settled, UNMANAGED_POLL))
 }
 
 pub(crate) fn outcome(status: &StreamClusterStatus) -> Outcome {

@@ -8,8 +8,8 @@ use serde_json::json;
 
 /// Evicts the pod with this UID, and never a successor of the same name.
 ///
-/// `Api::evict` of kube 5.0 misspells `deleteOptions`, so the API server ignores its preconditions. The resource version
-/// is left out: a failed precondition still uses up the disruption budget for two minutes.
+/// `Api::evict` of kube 5.0 misspells `deleteOptions`, so the API server ignores its preconditions. The resource
+/// version is left out: a failed precondition still uses up the disruption budget for two minutes.
 ///
 /// # Errors
 /// The API server's; 409 if the pod was replaced.

@@ -48,14 +48,14 @@ where
 ///
 /// # Errors
 /// The API server's.
-pub(crate) async fn check_claims(
+pub(crate) async fn check_pvcs(
     api: &Api<PersistentVolumeClaim>,
     cluster: &str,
     ordinals: std::ops::Range<u64>,
 ) -> kube_client::Result<Option<Problem>> {
     for ordinal in ordinals {
         let name = format!("data-{cluster}-{ordinal}");
-        if find(api, &name).await?.is_some_and(|claim| is_foreign_claim(&claim.metadata, cluster)) {
+        if find(api, &name).await?.is_some_and(|pvc| is_foreign_pvc(&pvc.metadata, cluster)) {
             return Ok(Some(conflict("PersistentVolumeClaim", &name)));
         }
     }
@@ -63,10 +63,10 @@ pub(crate) async fn check_claims(
 }
 
 /// Administrators create PVCs in advance to restore volumes, so one counts as foreign only if it says so.
-fn is_foreign_claim(claim: &ObjectMeta, cluster: &str) -> bool {
-    let names_another = |key: &str| label(claim, key).is_some_and(|app| app != "headwater");
-    let has_workload = claim.owner_references.iter().flatten().any(|owner| owner.kind == "StatefulSet");
-    label(claim, CLUSTER_LABEL) != Some(cluster)
+fn is_foreign_pvc(pvc: &ObjectMeta, cluster: &str) -> bool {
+    let names_another = |key: &str| label(pvc, key).is_some_and(|app| app != "headwater");
+    let has_workload = pvc.owner_references.iter().flatten().any(|owner| owner.kind == "StatefulSet");
+    label(pvc, CLUSTER_LABEL) != Some(cluster)
         && (has_workload || names_another("app") || names_another("app.kubernetes.io/name"))
 }
 
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_pvc_created_in_advance_is_not_foreign() {
-        let foreign = |labels: Value| is_foreign_claim(&metadata(&json!({"labels": labels})), "orders");
+        let foreign = |labels: Value| is_foreign_pvc(&metadata(&json!({"labels": labels})), "orders");
         assert!(!foreign(json!({"team": "shop"})));
         assert!(!foreign(json!({"app": "shop", CLUSTER_LABEL: "orders"})));
         assert!(foreign(json!({"app": "postgres"})));

@@ -28,7 +28,7 @@ pub(crate) use headwater_plan::cluster::names::{CLUSTER_LABEL, HTTP_PORT, select
 pub(crate) use network::policy_name;
 pub(crate) use overrides::check_overrides;
 pub(crate) use platform::Platform;
-pub(crate) use pods::{claim_size, founders, security_context};
+pub(crate) use pods::{bootstrap_size, pvc_size, security_context};
 pub(crate) use remotes::REMOTES_KEY;
 pub(crate) use revision::WantedSet;
 pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, retained_metadata};
@@ -57,11 +57,11 @@ pub(crate) struct Blueprint<'a> {
     /// The image for a cluster whose spec names none.
     pub(crate) default_image: &'a str,
     /// The number of nodes in the bootstrap peer list, normally the size of the first StatefulSet. Later nodes join.
-    pub(crate) founders: i32,
+    pub(crate) bootstrap_size: i32,
     /// The StatefulSet's replica count.
     pub(crate) replicas: i32,
     /// The size in the StatefulSet's immutable `volumeClaimTemplates`; `None` before the StatefulSet exists.
-    pub(crate) claim_size: Option<&'a str>,
+    pub(crate) pvc_size: Option<&'a str>,
     pub(crate) security: SecurityPlan,
 }
 

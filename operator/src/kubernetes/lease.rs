@@ -48,14 +48,14 @@ pub(crate) enum Lost {
 
 /// The fields of a Lease that change while its holder is alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Sighting {
+struct LeaseState {
     holder: String,
     renewed: Option<MicroTime>,
     transitions: i32,
     duration: Duration,
 }
 
-impl Sighting {
+impl LeaseState {
     fn of(lease: &Lease, default_duration: Duration) -> Self {
         let spec = lease.spec.as_ref();
         let seconds = spec.and_then(|s| s.lease_duration_seconds).and_then(|s| u64::try_from(s).ok());
@@ -71,12 +71,12 @@ impl Sighting {
 /// The last observed state of the Lease, and when this process first saw that state.
 #[derive(Debug, Default)]
 struct View {
-    last: Option<(Sighting, Instant)>,
+    last: Option<(LeaseState, Instant)>,
 }
 
 impl View {
     /// Records what was read at `now` and says whether the Lease may be taken.
-    fn may_take(&mut self, seen: &Sighting, me: &str, now: Instant) -> bool {
+    fn may_take(&mut self, seen: &LeaseState, me: &str, now: Instant) -> bool {
         let since = match &self.last {
             Some((last, since)) if last == seen => *since,
             _ => {
@@ -182,7 +182,7 @@ impl Elector {
             let made = self.api.create(&PostParams::default(), &lease).await?;
             return Ok(Attempt::Got(Box::new(made)));
         };
-        let seen = Sighting::of(&lease, self.timing.duration);
+        let seen = LeaseState::of(&lease, self.timing.duration);
         if !view.may_take(&seen, &self.me, Instant::now()) {
             return Ok(Attempt::HeldBy(seen.holder));
         }
@@ -258,7 +258,7 @@ impl Held {
             Err(error) if is_conflict(&error) => {
                 // The conflict may come from a rival or only from a changed label, so read the holder before giving up.
                 let lease = api.get(&self.elector.name).await?;
-                let holder = Sighting::of(&lease, self.elector.timing.duration).holder;
+                let holder = LeaseState::of(&lease, self.elector.timing.duration).holder;
                 if holder == self.elector.me {
                     self.lease = lease;
                     Err(error)
@@ -271,7 +271,8 @@ impl Held {
         }
     }
 
-    /// Gives the Lease back, so that a successor need not wait for its expiry. Best effort, bounded by the retry period.
+    /// Gives the Lease back, so that a successor need not wait for its expiry. Best effort, bounded by the retry
+    /// period.
     pub(crate) async fn release(mut self) {
         if let Some(spec) = &mut self.lease.spec {
             spec.holder_identity = Some(String::new());
@@ -300,29 +301,29 @@ fn is_gone(error: &kube_client::Error) -> bool {
 mod tests {
     use super::*;
 
-    fn sighting(holder: &str, transitions: i32) -> Sighting {
-        Sighting { holder: holder.to_owned(), renewed: None, transitions, duration: Duration::from_secs(15) }
+    fn lease_state(holder: &str, transitions: i32) -> LeaseState {
+        LeaseState { holder: holder.to_owned(), renewed: None, transitions, duration: Duration::from_secs(15) }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_rivals_lease_is_taken_only_after_its_own_duration_without_change() {
         let mut view = View::default();
-        assert!(!view.may_take(&sighting("rival", 1), "me", Instant::now()));
+        assert!(!view.may_take(&lease_state("rival", 1), "me", Instant::now()));
         tokio::time::advance(Duration::from_secs(14)).await;
-        assert!(!view.may_take(&sighting("rival", 1), "me", Instant::now()));
+        assert!(!view.may_take(&lease_state("rival", 1), "me", Instant::now()));
         // A renewal restarts the wait.
-        assert!(!view.may_take(&sighting("rival", 2), "me", Instant::now()));
+        assert!(!view.may_take(&lease_state("rival", 2), "me", Instant::now()));
         tokio::time::advance(Duration::from_secs(14)).await;
-        assert!(!view.may_take(&sighting("rival", 2), "me", Instant::now()));
+        assert!(!view.may_take(&lease_state("rival", 2), "me", Instant::now()));
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert!(view.may_take(&sighting("rival", 2), "me", Instant::now()));
+        assert!(view.may_take(&lease_state("rival", 2), "me", Instant::now()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_released_lease_and_our_own_are_taken_at_once() {
         let mut view = View::default();
-        assert!(view.may_take(&sighting("", 1), "me", Instant::now()));
-        assert!(view.may_take(&sighting("me", 1), "me", Instant::now()));
+        assert!(view.may_take(&lease_state("", 1), "me", Instant::now()));
+        assert!(view.may_take(&lease_state("me", 1), "me", Instant::now()));
     }
 
     #[tokio::test(start_paused = true)]

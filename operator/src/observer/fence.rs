@@ -72,7 +72,7 @@ impl Observer {
             for answer in answering(&observation) {
                 match observation.nodes.fence(&answer.url, &ask).await {
                     Ok(_) => break,
-                    Err(error) => debug!(node = %answer.name, %error, "fence not given back"),
+                    Err(error) => debug!(node = %answer.name, %error, "fence not released"),
                 }
             }
         }

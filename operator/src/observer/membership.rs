@@ -5,7 +5,7 @@ use headwater_plan::qualified_name;
 use headwater_plan::wire::NodesReport;
 use headwater_plan::{StreamView, scale};
 
-use super::{NodeOrder, Observation, Observer, answering};
+use super::{MembershipChange, Observation, Observer, answering};
 use crate::telemetry::metrics::NodeCall;
 
 impl Observer {
@@ -61,15 +61,19 @@ impl Observer {
     ///
     /// # Errors
     /// The refusal, or the last node's failure.
-    pub(crate) async fn order(&self, observation: &Observation, order: NodeOrder<'_>) -> Result<(), ClientError> {
+    pub(crate) async fn order(
+        &self,
+        observation: &Observation,
+        order: MembershipChange<'_>,
+    ) -> Result<(), ClientError> {
         let fence = self.fence(observation).await?;
         let mut last = Err(ClientError::nobody(observation.answers.len()));
         for answer in answering(observation) {
             let (nodes, via) = (&observation.nodes, &answer.url);
             last = match order {
-                NodeOrder::Leave(node) => nodes.leave(via, node, fence).await.map(|_| ()),
-                NodeOrder::Stay(node) => nodes.stay(via, node, fence).await.map(|_| ()),
-                NodeOrder::Forget(node) => nodes.forget(via, node, fence).await,
+                MembershipChange::Leave(node) => nodes.leave(via, node, fence).await.map(|_| ()),
+                MembershipChange::Stay(node) => nodes.stay(via, node, fence).await.map(|_| ()),
+                MembershipChange::Forget(node) => nodes.forget(via, node, fence).await,
             };
             self.metrics.node_called(NodeCall::Membership, last.is_ok());
             if last.as_ref().err().is_none_or(|error| error.class() != FailureClass::Transient) {

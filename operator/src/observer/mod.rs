@@ -129,7 +129,7 @@ impl Observation {
 
 /// A membership change for the named node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum NodeOrder<'a> {
+pub(crate) enum MembershipChange<'a> {
     /// Move all its replicas to other nodes.
     Leave(&'a str),
     /// Cancel its departure.
@@ -245,11 +245,11 @@ impl Observer {
             }
         }
         let nodes = nodes.with_token(token.as_ref().ok().cloned().flatten());
-        let told = join_all(targets.into_iter().map(|target| self.answer(&nodes, target, &memory.names))).await;
+        let results = join_all(targets.into_iter().map(|target| self.answer(&nodes, target, &memory.names))).await;
         let mut refused = memory.token_refused.clone();
-        let mut answers = Vec::with_capacity(told.len());
-        let mut details = Vec::with_capacity(told.len());
-        for (answer, of_node, class) in told {
+        let mut answers = Vec::with_capacity(results.len());
+        let mut details = Vec::with_capacity(results.len());
+        for (answer, of_node, class) in results {
             details.push(of_node);
             match &answer.report {
                 Ok(report) => {
@@ -338,7 +338,7 @@ fn pod_targets(cluster: &str, replicas: i32, pods: Result<&[Pod], &String>) -> V
 fn pod_url(pod: &Pod) -> Result<String, String> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
     let address = address.ok_or_else(|| "its pod has no address yet".to_owned())?;
-    let ip: IpAddr = address.parse().map_err(|_| format!("its pod has the address {address:?}"))?;
+    let ip: IpAddr = address.parse().map_err(|_| format!("its pod has the invalid address {address:?}"))?;
     Ok(format!("{}://{}", AdminAccess::of(&pod.metadata).scheme(), SocketAddr::new(ip, resources::HTTP_PORT)))
 }
 

@@ -57,7 +57,7 @@ impl Observer {
             self.metrics.node_called(call, result.is_ok());
             match &result {
                 Err(error) if error.class() == FailureClass::Transient => {
-                    debug!(node = %answer.name, %error, "change not taken; asking the next node");
+                    debug!(node = %answer.name, %error, "change not accepted; trying the next node");
                 }
                 _ => break,
             }

@@ -97,7 +97,7 @@ impl Context {
     }
 
     /// A cluster from the watch cache. One that is being deleted counts as gone.
-    pub(crate) fn remembered_cluster(&self, namespace: &str, name: &str) -> Option<StreamCluster> {
+    pub(crate) fn cached_cluster(&self, namespace: &str, name: &str) -> Option<StreamCluster> {
         let name = ObjectRef::new(name).within(namespace);
         let cluster = self.clusters.get()?.get(&name)?;
         let cluster = cluster.0.as_ref().ok().filter(|cluster| cluster.metadata.deletion_timestamp.is_none());
@@ -155,11 +155,11 @@ pub(crate) struct Note {
     /// Why an unattended replacement is blocked, as last reported.
     pub(crate) replace_blocked: Option<String>,
     /// The stage of the roll, with its start time, for which a `RollBlocked` event was published.
-    pub(crate) wait_told: Option<(Stage, Now)>,
+    pub(crate) wait_reported: Option<(Stage, Now)>,
     /// Boot IDs of the canaries that have taken a test write.
     pub(crate) test_writes: Vec<String>,
     /// The other operator that manages the cluster, as last reported.
-    pub(crate) left_to: Option<String>,
+    pub(crate) other_operator: Option<String>,
     /// The last reconcile found nothing to do or wait for, so the next may use cached observations.
     pub(crate) is_settled: bool,
     /// When this process first saw that it is being deleted.
@@ -190,9 +190,9 @@ impl Notes {
             step_refused: None,
             leave_refused: None,
             replace_blocked: None,
-            wait_told: None,
+            wait_reported: None,
             test_writes: Vec::new(),
-            left_to: None,
+            other_operator: None,
             is_settled: false,
             deletion_seen: None,
             touched: now,

@@ -55,7 +55,7 @@ async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
         .inspect(context.access.track(reader))
         .reflect(writer)
         .touched_objects()
-        .predicate_filter(predicates::generation.combine(standing), kube_runtime::PredicateConfig::default())
+        .predicate_filter(predicates::generation.combine(status_hash), kube_runtime::PredicateConfig::default())
         .for_each(|changed| {
             if let Ok(cluster) = changed {
                 subscribers.borrow_mut().retain(|subscriber| subscriber.unbounded_send(cluster.clone()).is_ok());
@@ -108,7 +108,7 @@ pub(crate) fn shrink<K: ResourceExt>(object: &mut K) {
 }
 
 /// A hash of the parts of a cluster's status that affect its streams: its operator, its health and its boot IDs.
-fn standing(cluster: &Guarded<StreamCluster>) -> Option<u64> {
+fn status_hash(cluster: &Guarded<StreamCluster>) -> Option<u64> {
     let status = cluster.0.as_ref().ok()?.status.as_ref()?;
     let of = |kind| find(&status.conditions, kind).map(|found| (found.status.as_str(), found.reason.as_str()));
     let mut hasher = DefaultHasher::new();

@@ -54,7 +54,7 @@ impl Release {
 
 /// What to do about the finalizer before anything else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Finality {
+pub(crate) enum FinalizerAction {
     /// Leave it as it is, and continue.
     Keep,
     /// Add it before anything may exist on the server.
@@ -70,26 +70,26 @@ pub(crate) enum Finality {
 }
 
 /// Decides from the object and from whether its cluster object exists.
-pub(crate) fn decide(object: &impl Object, cluster: ClusterObject) -> Finality {
+pub(crate) fn decide(object: &impl Object, cluster: ClusterObject) -> FinalizerAction {
     let held = holds(object);
     let deletes = object.deletion() == DeletionPolicy::Delete;
     if object.meta().deletion_timestamp.is_none() {
         return match (held, deletes) {
-            (false, true) => Finality::Add,
-            (true, false) => Finality::Drop,
-            (true, true) | (false, false) => Finality::Keep,
+            (false, true) => FinalizerAction::Add,
+            (true, false) => FinalizerAction::Drop,
+            (true, true) | (false, false) => FinalizerAction::Keep,
         };
     }
     if !held {
-        Finality::Leave
+        FinalizerAction::Leave
     } else if !deletes {
-        Finality::Remove(Release::Retained)
+        FinalizerAction::Remove(Release::Retained)
     } else if object.annotations().get(FORCE_FINALIZE_ANNOTATION).is_some_and(|value| value == "true") {
-        Finality::Remove(Release::Forced)
+        FinalizerAction::Remove(Release::Forced)
     } else if cluster == ClusterObject::Gone {
-        Finality::Remove(Release::ClusterGone)
+        FinalizerAction::Remove(Release::ClusterGone)
     } else {
-        Finality::Delete
+        FinalizerAction::Delete
     }
 }
 
@@ -128,17 +128,17 @@ mod tests {
         use ClusterObject::{Gone, Present};
         let table = [
             // policy, held, deleting, forced, cluster, decision
-            ("Retain", false, false, false, Present, Finality::Keep),
-            ("Retain", true, false, false, Present, Finality::Drop),
-            ("Retain", false, true, false, Present, Finality::Leave),
-            ("Retain", true, true, false, Present, Finality::Remove(Release::Retained)),
-            ("Retain", true, true, true, Gone, Finality::Remove(Release::Retained)),
-            ("Delete", false, false, false, Gone, Finality::Add),
-            ("Delete", true, false, true, Gone, Finality::Keep),
-            ("Delete", true, true, false, Present, Finality::Delete),
-            ("Delete", true, true, false, Gone, Finality::Remove(Release::ClusterGone)),
-            ("Delete", true, true, true, Present, Finality::Remove(Release::Forced)),
-            ("Delete", false, true, false, Present, Finality::Leave),
+            ("Retain", false, false, false, Present, FinalizerAction::Keep),
+            ("Retain", true, false, false, Present, FinalizerAction::Drop),
+            ("Retain", false, true, false, Present, FinalizerAction::Leave),
+            ("Retain", true, true, false, Present, FinalizerAction::Remove(Release::Retained)),
+            ("Retain", true, true, true, Gone, FinalizerAction::Remove(Release::Retained)),
+            ("Delete", false, false, false, Gone, FinalizerAction::Add),
+            ("Delete", true, false, true, Gone, FinalizerAction::Keep),
+            ("Delete", true, true, false, Present, FinalizerAction::Delete),
+            ("Delete", true, true, false, Gone, FinalizerAction::Remove(Release::ClusterGone)),
+            ("Delete", true, true, true, Present, FinalizerAction::Remove(Release::Forced)),
+            ("Delete", false, true, false, Present, FinalizerAction::Leave),
         ];
         for (policy, held, deleting, forced, cluster, decision) in table {
             let found = decide(&stream(policy, held, deleting, forced), cluster);

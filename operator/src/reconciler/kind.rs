@@ -80,6 +80,10 @@ pub(crate) trait Target: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), ClientError>> + Send;
     fn step_name(step: &Step) -> &'static str;
     fn step_event(&self, step: &Step, published: Option<&Self::Status>) -> (Reason, String);
+    /// Replaces the note of [`Self::step_event`] after a successful step, if the observation allows a better one.
+    fn step_result(_step: &Step, _observed: &Self::Observed) -> Option<String> {
+        None
+    }
     fn wait_text(waiting: &WaitingOn) -> String;
 }
 

@@ -16,7 +16,7 @@ pub(crate) async fn is_gone<K: Object>(context: &Context, namespace: &str, name:
 }
 
 /// The other object that owns the stream, if adoption depends on whether that object still exists.
-pub(crate) fn in_the_way<'a>(desired: &Desired, entry: &'a StreamView) -> Option<&'a Owner> {
+pub(crate) fn conflicting_owner<'a>(desired: &Desired, entry: &'a StreamView) -> Option<&'a Owner> {
     let StreamView::Present(server) = entry else { return None };
     let adopts = desired.adoption == AdoptionPolicy::IfUnowned
         && desired.update != UpdatePolicy::ObserveOnly
@@ -40,22 +40,22 @@ mod tests {
 
     #[test]
     fn only_a_404_that_names_the_object_says_that_it_is_gone() {
-        let said = |code: u16, details: serde_json::Value| {
+        let response = |code: u16, details: serde_json::Value| {
             let status = serde_json::json!({"status": "Failure", "code": code, "details": details});
             kube_client::Error::Api(serde_json::from_value(status).unwrap())
         };
         let named = serde_json::json!({"name": "nat", "group": "headwater.dev", "kind": "streams"});
-        assert!(says_gone(&said(404, named.clone()), "nat"));
-        assert!(!says_gone(&said(403, named.clone()), "nat"), "nobody who may not look knows");
-        assert!(!says_gone(&said(500, named), "nat"));
-        assert!(!says_gone(&said(404, serde_json::json!({})), "nat"), "the kind is not known");
-        assert!(!says_gone(&said(404, serde_json::Value::Null), "nat"));
+        assert!(says_gone(&response(404, named.clone()), "nat"));
+        assert!(!says_gone(&response(403, named.clone()), "nat"), "a caller without permission cannot know");
+        assert!(!says_gone(&response(500, named), "nat"));
+        assert!(!says_gone(&response(404, serde_json::json!({})), "nat"), "the kind is not known");
+        assert!(!says_gone(&response(404, serde_json::Value::Null), "nat"));
         assert!(!says_gone(&kube_client::Error::LinesCodecMaxLineLengthExceeded, "nat"));
     }
 
     #[test]
-    fn the_owner_is_asked_for_only_where_that_decides() {
-        let wish = |name: &str, spec: serde_json::Value| {
+    fn the_owner_is_looked_up_only_if_adoption_depends_on_it() {
+        let object = |name: &str, spec: serde_json::Value| {
             let manifest = serde_json::json!({
                 "apiVersion": "headwater.dev/v1alpha1",
                 "kind": "Stream",
@@ -64,22 +64,22 @@ mod tests {
             });
             Desired::from_stream(&serde_json::from_value(manifest).unwrap()).unwrap()
         };
-        let nat = wish("nat", serde_json::json!({}));
+        let nat = object("nat", serde_json::json!({}));
         let owned_by = |owner| {
             let config = nat.new_config().unwrap().clone();
             StreamView::Present(ServerStream { config, owner, generation: 1, created: String::new() })
         };
         let entry = owned_by(Some(nat.owner.clone()));
-        let asks = |wish: &Desired| in_the_way(wish, &entry).is_some();
-        assert!(asks(&wish("nat2", serde_json::json!({"name": "nat"}))));
+        let asks = |object: &Desired| conflicting_owner(object, &entry).is_some();
+        assert!(asks(&object("nat2", serde_json::json!({"name": "nat"}))));
         assert!(!asks(&nat));
         for spec in [
             serde_json::json!({"name": "nat", "adoptionPolicy": "Always"}),
             serde_json::json!({"name": "nat", "adoptionPolicy": "Never"}),
             serde_json::json!({"name": "nat", "updatePolicy": "ObserveOnly"}),
         ] {
-            assert!(!asks(&wish("nat2", spec)));
+            assert!(!asks(&object("nat2", spec)));
         }
-        assert_eq!(in_the_way(&wish("nat2", serde_json::json!({"name": "nat"})), &owned_by(None)), None);
+        assert_eq!(conflicting_owner(&object("nat2", serde_json::json!({"name": "nat"})), &owned_by(None)), None);
     }
 }

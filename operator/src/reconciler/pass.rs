@@ -22,7 +22,7 @@ use crate::kubernetes::definitions;
 use crate::kubernetes::writes::write_status;
 use crate::observer::{ClusterKey, Observation, now};
 use crate::reconciler::context::Context;
-use crate::reconciler::finalizer::{self, ClusterObject, Finality};
+use crate::reconciler::finalizer::{self, ClusterObject, FinalizerAction};
 use crate::reconciler::kind::{Freshness, Object, Status, Target};
 use crate::reconciler::owner;
 use crate::reconciler::requeue::Next;
@@ -73,10 +73,10 @@ struct Pass<'a, K> {
 }
 
 impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
-    /// Confirms from cached observations that a settled object still is. `None` calls for a full pass.
+    /// Checks cached observations to see whether the object is still settled. `None` calls for a full pass.
     async fn check_cached(&self) -> kube_client::Result<Option<Next>> {
         let is_unchanged = self.shared().and_then(|status| status.observed_generation) == Some(self.generation());
-        if !is_unchanged || finalizer::decide(self.object, ClusterObject::Present) != Finality::Keep {
+        if !is_unchanged || finalizer::decide(self.object, ClusterObject::Present) != FinalizerAction::Keep {
             return Ok(None);
         }
         let Some(cluster) = self.cached_cluster().await else { return Ok(None) };
@@ -88,7 +88,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if planned.step.is_some() || self.pace(&planned, &computed).outcome != Outcome::Settled {
             return Ok(None);
         }
-        self.rest(&planned, computed).await.map(Some)
+        self.publish_without_step(&planned, computed).await.map(Some)
     }
 
     async fn run(&self) -> kube_client::Result<Next> {
@@ -150,7 +150,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let computed = self.report(&target, &observation, &observed, &planned);
         match &planned.step {
             Some(step) => self.take(step, &target, &observed, &observation, computed).await,
-            None => self.rest(&planned, computed).await,
+            None => self.publish_without_step(&planned, computed).await,
         }
     }
 
@@ -168,7 +168,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
 
     /// The object's StreamCluster from the watch cache, if this operator runs it.
     async fn cached_cluster(&self) -> Option<StreamCluster> {
-        let cluster = self.context.remembered_cluster(&self.object.namespace()?, self.object.cluster())?;
+        let cluster = self.context.cached_cluster(&self.object.namespace()?, self.object.cluster())?;
         (self.context.claims.of(&cluster).await == Claim::Ours).then_some(cluster)
     }
 
@@ -208,7 +208,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         {
             *why = trouble;
         }
-        if let Some(owner) = owner::in_the_way(target.object(), entry).cloned()
+        if let Some(owner) = owner::conflicting_owner(target.object(), entry).cloned()
             && T::is_gone(self.context, &owner).await
             && let StreamView::Present(server) = entry
         {
@@ -242,7 +242,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     }
 
     /// Publishes the status for a plan without a step, and returns when to reconcile next.
-    async fn rest(&self, planned: &Plan, computed: T::Status) -> kube_client::Result<Next> {
+    async fn publish_without_step(&self, planned: &Plan, computed: T::Status) -> kube_client::Result<Next> {
         let next = self.pace(planned, &computed);
         self.publish(computed).await?;
         self.context.note(&self.uid, |note| note.is_settled = next.outcome == Outcome::Settled);
@@ -298,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_a_step_was_not_taken_stays_in_status_until_one_is() {
+    fn a_failed_step_stays_in_the_status_until_one_succeeds() {
         let manifest = serde_json::json!({
             "apiVersion": "headwater.dev/v1alpha1",
             "kind": "Stream",
@@ -308,17 +308,17 @@ mod tests {
         let stream: Stream = serde_json::from_value(manifest).unwrap();
         let desired = Desired::from_stream(&stream).unwrap();
         let observed = assemble(&desired.account, &desired.name, &[], StreamView::Absent, now());
-        let said = |waiting| status::report(&desired, &observed, &Plan::wait(vec![waiting]), None, now());
+        let status_for = |waiting| status::report(&desired, &observed, &Plan::wait(vec![waiting]), None, now());
 
-        let refused = said(WaitingOn::Refused { why: "no room".to_owned() });
+        let refused = status_for(WaitingOn::Refused { why: "volume full".to_owned() });
         assert!(explains_refusal(Some(&refused), 2));
         assert!(!explains_refusal(Some(&refused), 3), "the spec has changed, and with it the step");
         let mut deleting = refused;
-        object_events::hold_deletion(&mut deleting, "no room", 2, None, now());
+        object_events::hold_deletion(&mut deleting, "volume full", 2, None, now());
         assert!(explains_refusal(Some(&deleting), 2));
-        assert!(explains_refusal(Some(&said(WaitingOn::Leader { why: "it was not taken".to_owned() })), 2));
+        assert!(explains_refusal(Some(&status_for(WaitingOn::Leader { why: "it was not taken".to_owned() })), 2));
 
-        let few = said(WaitingOn::TooFewNodes { have: 1, need: 3 });
+        let few = status_for(WaitingOn::TooFewNodes { have: 1, need: 3 });
         assert!(!explains_refusal(Some(&few), 2), "no step was tried");
         assert!(!explains_refusal(None, 2));
     }

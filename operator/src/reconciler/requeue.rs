@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn races_are_told_from_trouble() {
+    fn races_are_distinguished_from_other_failures() {
         let refused = |code, message: &str| {
             let status = Status { code, message: message.to_owned(), ..Status::default() };
             Failure::from(kube_client::Error::Api(Box::new(status)))

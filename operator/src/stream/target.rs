@@ -99,6 +99,10 @@ impl Target for Desired {
         object_events::of_step(step, published, self.generation)
     }
 
+    fn step_result(step: &Step, observed: &Observed) -> Option<String> {
+        object_events::switch_note(step, observed)
+    }
+
     fn wait_text(waiting: &WaitingOn) -> String {
         waiting.to_string()
     }
@@ -136,11 +140,11 @@ mod tests {
 
     /// The plan for a new manifest, given a stream with many settings that the object `nat` with the UID `old` created.
     fn next_for(metadata: &str, spec: &str, status: &str, is_owned: bool) -> String {
-        let wish = |text: &str| {
+        let parse = |text: &str| {
             let manifest = format!("apiVersion: headwater.dev/v1alpha1\nkind: Stream\n{text}");
             Desired::from_stream(&serde_yaml::from_str(&manifest).unwrap()).unwrap()
         };
-        let old = wish(
+        let old = parse(
             "metadata: {name: nat, namespace: default, uid: old}
 spec: {subjects: [ad.>, ae.>], maxMsgs: 1000, maxAge: 1h, discard: new, replicas: 3}",
         );
@@ -151,7 +155,7 @@ spec: {subjects: [ad.>, ae.>], maxMsgs: 1000, maxAge: 1h, discard: new, replicas
             created: "2026-01-01T00:00:00Z".to_owned(),
         };
         let desired =
-            wish(&format!("metadata: {{namespace: default, {metadata}}}\nspec: {{{spec}}}\nstatus: {{{status}}}"));
+            parse(&format!("metadata: {{namespace: default, {metadata}}}\nspec: {{{spec}}}\nstatus: {{{status}}}"));
         let observed = assemble(&desired.account, &desired.name, &[], StreamView::Present(server), now());
         let planned = plan(&desired, &observed, now());
         lint(&desired, &observed, &planned, now()).unwrap();
@@ -159,7 +163,7 @@ spec: {subjects: [ad.>, ae.>], maxMsgs: 1000, maxAge: 1h, discard: new, replicas
     }
 
     #[test]
-    fn an_object_that_was_applied_again_takes_its_stream_over_as_it_is() {
+    fn a_recreated_object_adopts_its_stream_and_keeps_unset_fields() {
         const APPLIED: &str =
             "lastApplied: {configHash: x, time: '2026-01-01T00:00:01Z', created: '2026-01-01T00:00:00Z'}";
         let again = |spec| next_for("name: nat, uid: new", spec, "", true);

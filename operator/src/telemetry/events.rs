@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_words_are_another_event_and_other_numbers_are_not() {
+    fn notes_that_differ_only_in_numbers_are_one_event() {
         assert_eq!(action("n1 is CatchingUp: 12 behind"), action("n1 is CatchingUp: 7 behind"));
         assert_ne!(action("n1 is CatchingUp"), action("n1 is Persisting"));
         assert_ne!(action("n1 is CatchingUp"), action("n2 is CatchingUp"));

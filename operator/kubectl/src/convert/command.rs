@@ -7,18 +7,18 @@ use serde_json::json;
 
 use super::{Options, convert};
 use crate::cli::ConvertArgs;
-use crate::{print, tell};
+use crate::{print, print_stderr};
 
 pub(crate) fn run(args: &ConvertArgs) -> anyhow::Result<ExitCode> {
     let loaded = Sources::new([&args.file[..], &args.filename].concat(), args.recursive).load();
     for (path, why) in &loaded.skipped {
-        tell(&format!("warning: {path}: {why}\n"));
+        print_stderr(&format!("warning: {path}: {why}\n"));
     }
     let options = Options { cluster: args.cluster.clone(), accept_loss: args.accept_loss };
     match convert(&loaded.files, &options) {
         Ok(converted) => {
             for warning in &converted.warnings {
-                tell(&format!("warning: {warning}\n"));
+                print_stderr(&format!("warning: {warning}\n"));
             }
             let list = json!({"apiVersion": "v1", "kind": "List", "items": converted.objects});
             print(&args.output.choose(converted.yaml, &list))?;
@@ -26,7 +26,7 @@ pub(crate) fn run(args: &ConvertArgs) -> anyhow::Result<ExitCode> {
         }
         Err(problems) => {
             for problem in &problems {
-                tell(&format!("error: {problem}\n"));
+                print_stderr(&format!("error: {problem}\n"));
             }
             Ok(ExitCode::FAILURE)
         }

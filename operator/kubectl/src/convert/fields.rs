@@ -6,7 +6,7 @@ use super::kinds::Kind;
 
 /// How a field with a given value is converted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Conversion {
     /// Dropped silently, because the value means "unset". NACK's CRD writes such defaults into every object.
     Nothing,
     /// Same name, same meaning.
@@ -31,33 +31,35 @@ const CONNECTION: &str = "the StreamCluster says where the stream is kept";
 const BY_CLIENT: &str =
     "set it with a NATS client, such as `nats stream edit`, once the stream exists; the operator leaves it alone";
 
-pub(super) fn fate(kind: Kind, field: &str, value: &Value) -> Fate {
+pub(super) fn conversion(kind: Kind, field: &str, value: &Value) -> Conversion {
     match (field, value) {
-        ("preventDelete", Value::Bool(true)) => Fate::Becomes("deletionPolicy", "Retain", None),
-        ("preventUpdate", Value::Bool(true)) => Fate::Becomes("updatePolicy", "CreateOnly", None),
-        ("preventDelete" | "preventUpdate", _) if says_nothing(value) => Fate::Nothing,
+        ("preventDelete", Value::Bool(true)) => Conversion::Becomes("deletionPolicy", "Retain", None),
+        ("preventUpdate", Value::Bool(true)) => Conversion::Becomes("updatePolicy", "CreateOnly", None),
+        ("preventDelete" | "preventUpdate", _) if is_unset(value) => Conversion::Nothing,
         // Copying reports the wrong type.
-        ("preventDelete" | "preventUpdate", _) => Fate::Same,
+        ("preventDelete" | "preventUpdate", _) => Conversion::Same,
         // An empty text is how NACK's CRD writes "unset".
-        (_, Value::String(text)) if text.is_empty() => match fate(kind, field, &Value::Bool(true)) {
-            Fate::Unknown => Fate::LeftOut("it is unknown, and empty"),
-            _ => Fate::Nothing,
+        (_, Value::String(text)) if text.is_empty() => match conversion(kind, field, &Value::Bool(true)) {
+            Conversion::Unknown => Conversion::LeftOut("it is unknown, and empty"),
+            _ => Conversion::Nothing,
         },
         ("discardPerSubject" | "denyDelete" | "denyPurge" | "allowRollup" | "allowDirect", _)
             if kind == Kind::Stream =>
         {
-            Fate::Same
+            Conversion::Same
         }
-        ("description" | "metadata", _) => Fate::Same,
+        ("description" | "metadata", _) => Conversion::Same,
         // An object is walked even if it sets nothing, because it may have unknown fields.
-        _ if says_nothing(value)
+        _ if is_unset(value)
             && !is_walked(field, value)
-            && fate(kind, field, &Value::Bool(true)) != Fate::Unknown =>
+            && conversion(kind, field, &Value::Bool(true)) != Conversion::Unknown =>
         {
-            Fate::Nothing
+            Conversion::Nothing
         }
-        ("account", _) => Fate::LeftOut("NACK's Account is a connection; set spec.account unless this belongs in $G"),
-        ("creds" | "nkey" | "servers" | "tls" | "tlsFirst" | "jsDomain", _) => Fate::LeftOut(CONNECTION),
+        ("account", _) => {
+            Conversion::LeftOut("NACK's Account is a connection; set spec.account unless this belongs in $G")
+        }
+        ("creds" | "nkey" | "servers" | "tls" | "tlsFirst" | "jsDomain", _) => Conversion::LeftOut(CONNECTION),
         _ => match kind {
             Kind::Stream => of_stream(field, value),
             Kind::Consumer => of_consumer(field, value),
@@ -70,73 +72,81 @@ fn is_walked(field: &str, value: &Value) -> bool {
     value.is_mapping() && matches!(field, "placement" | "republish" | "subjectTransform" | "mirror")
 }
 
-fn of_consumer(field: &str, value: &Value) -> Fate {
+fn of_consumer(field: &str, value: &Value) -> Conversion {
     match field {
-        "optStartSeq" if value.as_i64() == Some(0) => Fate::Nothing,
-        "ackWait" if value.as_str() == Some("1ns") => Fate::LeftOut("1ns is NACK's default; the default here is 30s"),
+        "optStartSeq" if value.as_i64() == Some(0) => Conversion::Nothing,
+        "ackWait" if value.as_str() == Some("1ns") => {
+            Conversion::LeftOut("1ns is NACK's default; the default here is 30s")
+        }
         "streamName" | "durableName" | "deliverPolicy" | "optStartSeq" | "optStartTime" | "filterSubject"
         | "filterSubjects" | "ackPolicy" | "ackWait" | "backoff" | "maxDeliver" | "maxAckPending" | "replayPolicy"
         | "sampleFreq" | "headersOnly" | "maxWaiting" | "maxRequestBatch" | "maxRequestExpires"
         | "maxRequestMaxBytes" | "deliverSubject" | "deliverGroup" | "flowControl" | "heartbeatInterval"
         | "rateLimitBps" | "inactiveThreshold" | "pauseUntil" | "priorityPolicy" | "priorityGroups" | "pinnedTtl"
-        | "replicas" | "memStorage" => Fate::Same,
-        _ => Fate::Unknown,
+        | "replicas" | "memStorage" => Conversion::Same,
+        _ => Conversion::Unknown,
     }
 }
 
-fn of_bucket(kind: Kind, field: &str, value: &Value) -> Fate {
+fn of_bucket(kind: Kind, field: &str, value: &Value) -> Conversion {
     match (field, value.as_i64()) {
-        ("bucket" | "ttl" | "maxBytes" | "storage" | "replicas", _) => Fate::Same,
+        ("bucket" | "ttl" | "maxBytes" | "storage" | "replicas", _) => Conversion::Same,
         ("placement" | "compression", _) => of_stream(field, value),
-        _ if kind != Kind::KeyValue => Fate::Unknown,
-        ("history" | "limitMarkerTtl", Some(0)) => Fate::Nothing,
-        ("limitMarkerTtl", Some(ns @ 1..)) => Fate::Nanoseconds(ns),
-        ("history" | "maxValueSize" | "limitMarkerTtl", _) => Fate::Same,
+        _ if kind != Kind::KeyValue => Conversion::Unknown,
+        ("history" | "limitMarkerTtl", Some(0)) => Conversion::Nothing,
+        ("limitMarkerTtl", Some(ns @ 1..)) => Conversion::Nanoseconds(ns),
+        ("history" | "maxValueSize" | "limitMarkerTtl", _) => Conversion::Same,
         ("republish" | "mirror" | "sources", _) => of_stream(field, value),
-        _ => Fate::Unknown,
+        _ => Conversion::Unknown,
     }
 }
 
-fn of_stream(field: &str, value: &Value) -> Fate {
+fn of_stream(field: &str, value: &Value) -> Conversion {
     match (field, value) {
         (
             "name" | "subjects" | "retention" | "maxMsgs" | "maxBytes" | "maxMsgSize" | "maxMsgsPerSubject" | "maxAge"
             | "discard" | "storage" | "replicas" | "duplicateWindow",
             _,
-        ) => Fate::Same,
-        ("persistMode", Value::String(mode)) if mode == "async" => {
-            Fate::Becomes("syncMode", "noWait", Some("is syncMode: noWait here: acknowledged before it is written"))
+        ) => Conversion::Same,
+        ("persistMode", Value::String(mode)) if mode == "async" => Conversion::Becomes(
+            "syncMode",
+            "noWait",
+            Some("is syncMode: noWait here: acknowledged before it is written"),
+        ),
+        ("maxConsumers", Value::Number(most)) if most.as_i64().is_some_and(|most| most <= 0) => Conversion::Nothing,
+        ("firstSequence", Value::Number(first)) if first.as_f64().is_some_and(|first| first <= 1.0) => {
+            Conversion::Nothing
         }
-        ("maxConsumers", Value::Number(most)) if most.as_i64().is_some_and(|most| most <= 0) => Fate::Nothing,
-        ("firstSequence", Value::Number(first)) if first.as_f64().is_some_and(|first| first <= 1.0) => Fate::Nothing,
-        ("compression", Value::String(kind)) if kind == "none" => Fate::Nothing,
-        ("persistMode", Value::String(mode)) if mode == "default" => Fate::Nothing,
-        ("persistMode", _) => Fate::Invalid("must be default or async"),
-        ("maxConsumers" | "noAck" | "sealed" | "consumerLimits" | "allowAtomicPublish", _) => Fate::LeftOut(BY_CLIENT),
-        ("placement", _) => Fate::Nested(&[("tags", "tags")]),
+        ("compression", Value::String(kind)) if kind == "none" => Conversion::Nothing,
+        ("persistMode", Value::String(mode)) if mode == "default" => Conversion::Nothing,
+        ("persistMode", _) => Conversion::Invalid("must be default or async"),
+        ("maxConsumers" | "noAck" | "sealed" | "consumerLimits" | "allowAtomicPublish", _) => {
+            Conversion::LeftOut(BY_CLIENT)
+        }
+        ("placement", _) => Conversion::Nested(&[("tags", "tags")]),
         ("compression", _) => {
-            Fate::LeftOut("it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space")
+            Conversion::LeftOut("it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space")
         }
-        ("mirrorDirect", _) => Fate::Same,
-        ("mirror" | "sources", _) => Fate::Origins,
-        ("subjectTransform", _) => Fate::Nested(&[("source", "source"), ("dest", "dest")]),
+        ("mirrorDirect", _) => Conversion::Same,
+        ("mirror" | "sources", _) => Conversion::Origins,
+        ("subjectTransform", _) => Conversion::Nested(&[("source", "source"), ("dest", "dest")]),
         ("republish", _) => {
-            Fate::Nested(&[("source", "source"), ("destination", "destination"), ("headers_only", "headersOnly")])
+            Conversion::Nested(&[("source", "source"), ("destination", "destination"), ("headers_only", "headersOnly")])
         }
         ("firstSequence" | "allowMsgTtl" | "subjectDeleteMarkerTtl" | "allowMsgCounter" | "allowMsgSchedules", _) => {
-            Fate::Same
+            Conversion::Same
         }
-        _ => Fate::Unknown,
+        _ => Conversion::Unknown,
     }
 }
 
 /// Whether the value is the one that an unset field has.
-pub(super) fn says_nothing(value: &Value) -> bool {
+pub(super) fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::String(text) => text.is_empty(),
         Value::Sequence(items) => items.is_empty(),
-        Value::Mapping(fields) => fields.values().all(says_nothing),
+        Value::Mapping(fields) => fields.values().all(is_unset),
         Value::Bool(true) | Value::Number(_) | Value::Tagged(_) => false,
     }
 }

@@ -130,7 +130,7 @@ items:
   metadata: {name: other}
 "#;
     insta::assert_snapshot!(run(text, false), @r"
-    # spec.storage: was not set, which is memory to NACK and file here; Headwater keeps both kinds in files
+    # spec.storage: was not set, so it keeps the NACK default, memory; Headwater keeps both kinds in files
     apiVersion: headwater.dev/v1alpha1
     kind: Stream
     metadata:
@@ -166,7 +166,7 @@ items:
       ackPolicy: none
       deletionPolicy: Delete
     ======
-    a.yaml, document 1, item 1 (Stream web/clicks), spec.storage: was not set, which is memory to NACK and file here; Headwater keeps both kinds in files
+    a.yaml, document 1, item 1 (Stream web/clicks), spec.storage: was not set, so it keeps the NACK default, memory; Headwater keeps both kinds in files
     a.yaml, document 1, item 2 (Consumer web/reader), spec.ackPolicy: was not set, so it keeps the NACK default, none; the default here is explicit
     a.yaml, document 1, item 3 (ConfigMap other): left out: it is not NACK's
     ");
@@ -190,7 +190,7 @@ spec:
 ";
 
 #[test]
-fn what_would_make_another_stream_of_it_is_an_error_unless_accepted() {
+fn a_lossy_conversion_is_an_error_unless_accepted() {
     insta::assert_snapshot!(run(LOSSY, false), @r"
     ERRORS
     a.yaml, document 1 (Stream jobs), spec.mirror: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest (line 9)
@@ -256,7 +256,7 @@ spec: {storage: file, maxAge: 1w, replicas: 9}
     insta::assert_snapshot!(run(text, false), @r#"
     ERRORS
     a.yaml, document 1 (Stream a), spec.replicas: must be a whole number, not "three" (line 5)
-    a.yaml, document 1 (Stream a), spec.maxMsg: is no field of NACK's Stream; correct or remove it (line 5)
+    a.yaml, document 1 (Stream a), spec.maxMsg: is not a field of NACK's Stream; correct or remove it (line 5)
     a.yaml, document 2 (Stream without a name), metadata.name: is missing
     a.yaml, document 2 (Stream without a name), spec.storage: must be one of file, memory, not "disk" (line 10)
     a.yaml, document 3 (Stream c), spec: is missing
@@ -324,7 +324,7 @@ fn settings_that_nats_server_overrides_are_left_out() {
 #[test]
 fn mistakes_in_subject_mappings_name_the_field() {
     for (spec, expected) in [
-        ("republish: {dest: seen}", "spec.republish.dest: is no field of NACK's Stream"),
+        ("republish: {dest: seen}", "spec.republish.dest: is not a field of NACK's Stream"),
         ("republish: seen", "spec.republish: must be a mapping"),
         ("subjectTransform: {source: jobs}", "spec.subjectTransform.dest: is required"),
     ] {
@@ -380,5 +380,7 @@ fn an_object_is_dropped_only_if_the_loss_is_accepted() {
         assert!(strict.starts_with("ERRORS\na.yaml, document 2") && strict.contains("--accept-loss"), "{strict}");
         assert!(lenient.contains("kind: ObjectStore") && lenient.contains("left out"), "{lenient}");
     }
-    assert!(run(&nack("ObjectStore", "history: 2"), true).contains("spec.history: is no field of NACK's ObjectStore"));
+    assert!(
+        run(&nack("ObjectStore", "history: 2"), true).contains("spec.history: is not a field of NACK's ObjectStore")
+    );
 }

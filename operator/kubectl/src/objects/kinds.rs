@@ -1,4 +1,5 @@
-//! Reads the kinds that an installation may lack. A bucket is shown as a stream named `keyvalue/NAME` or `objectstore/NAME`.
+//! Reads the kinds that an installation may lack. A bucket is shown as a stream named `keyvalue/NAME` or
+//! `objectstore/NAME`.
 
 use std::fmt::Debug;
 
@@ -51,7 +52,7 @@ impl Kubernetes {
             Ok(list) => Ok(list.items),
             Err(Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
             Err(Error::Api(status)) if status.code == 403 => {
-                crate::tell(&format!("warning: {}\n", status.message));
+                crate::print_stderr(&format!("warning: {}\n", status.message));
                 Ok(Vec::new())
             }
             Err(error) => Err(anyhow::Error::from(error).context(format!("{} cannot be listed", K::plural(&())))),

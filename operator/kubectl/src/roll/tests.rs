@@ -2,18 +2,18 @@ use headwater_plan::roll::RollWait;
 
 use super::*;
 
-fn told(step: RollStep, order: &[&str], interrupts: &[&str]) -> String {
+fn rendered(step: RollStep, order: &[&str], interrupts: &[&str]) -> String {
     let texts = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
     let (order, interrupts) = (texts(order), texts(interrupts));
     render(&Decision { step, operation: None, overdue: false, order, interrupts })
 }
 
 #[test]
-fn the_next_pod_the_order_and_what_is_awaited_are_told() {
-    let next = told(RollStep::Grant { pod: "hw-2".into() }, &["hw-2", "hw-0", "hw-1"], &["AUDIT"]);
+fn the_output_has_the_next_pod_the_order_and_the_waits() {
+    let next = rendered(RollStep::Grant { pod: "hw-2".into() }, &["hw-2", "hw-0", "hw-1"], &["AUDIT"]);
     let why = vec![RollWait::Terminating { pod: "hw-2".into() }, RollWait::Leader { stream: "ORDERS".into() }];
-    let waits = told(RollStep::Wait { why }, &["hw-1"], &[]);
-    let done = told(RollStep::Done, &[], &["a", "b", "c", "d", "e", "f", "g"]);
+    let waits = rendered(RollStep::Wait { why }, &["hw-1"], &[]);
+    let done = rendered(RollStep::Done, &[], &["a", "b", "c", "d", "e", "f", "g"]);
     insta::assert_snapshot!([next, waits, done].join("--\n"), @r"
     next: hw-2
     current order: hw-2, hw-0, hw-1

@@ -91,7 +91,7 @@ fn recovery_has_a_line_for_each_replica_and_is_over_when_all_have_recovered() {
 }
 
 #[test]
-fn what_is_blocked_is_told_once_with_its_reason() {
+fn a_blocked_object_is_listed_with_each_message_once() {
     insta::assert_snapshot!(blocked(&objects(true)), @r"
     StreamCluster shop/headwater
       Reconciling is True (Rolling) since 2026-01-01T00:01:00Z: headwater-2 recovers

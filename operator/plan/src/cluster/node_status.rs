@@ -32,12 +32,12 @@ pub fn report(
     let make =
         |kind, status, reason: &str, text: String| Condition::new(kind, status, reason, text, generation, old, &at);
     let (ready, reason, text) = verdict.ready;
-    let calm = |found: Option<(&'static str, String)>, otherwise: ClusterReason| match found {
+    let true_if_some = |found: Option<(&'static str, String)>, otherwise: ClusterReason| match found {
         Some((reason, text)) => (ConditionStatus::True, reason, text),
         None => (ConditionStatus::False, otherwise.as_str(), String::new()),
     };
-    let (reconciling, why, awaited) = calm(verdict.reconciling, ClusterReason::Converged);
-    let (stalled, stall, settle) = calm(verdict.stalled, ClusterReason::NotStalled);
+    let (reconciling, why, awaited) = true_if_some(verdict.reconciling, ClusterReason::Converged);
+    let (stalled, stall, settle) = true_if_some(verdict.stalled, ClusterReason::NotStalled);
     let answering = answers.iter().filter(|answer| answer.report.is_ok()).count();
     StreamClusterStatus {
         observed_generation: Some(generation),
@@ -67,7 +67,7 @@ pub fn format_level(answers: &[NodeAnswer]) -> Option<i32> {
 /// Whether a new status differs in more than its messages. A reworded `Stalled` message does count, because it tells an
 /// administrator what to do.
 pub fn differs(old: &StreamClusterStatus, new: &StreamClusterStatus) -> bool {
-    let quiet = |status: &StreamClusterStatus| {
+    let without_messages = |status: &StreamClusterStatus| {
         let mut status = status.clone();
         for node in &mut status.nodes {
             node.message = None;
@@ -78,7 +78,7 @@ pub fn differs(old: &StreamClusterStatus, new: &StreamClusterStatus) -> bool {
         }
         status
     };
-    quiet(old) != quiet(new)
+    without_messages(old) != without_messages(new)
 }
 
 fn judge(answers: &[NodeAnswer], token: Result<(), &TokenProblem>) -> Verdict {
@@ -165,7 +165,7 @@ pub fn cluster_ids(answers: &[NodeAnswer]) -> Vec<&str> {
 
 /// A message for each node that has too little free space to accept new messages.
 pub fn full<'a>(answers: impl IntoIterator<Item = &'a NodeAnswer>) -> Vec<String> {
-    let told = |answer: &NodeAnswer| {
+    let describe = |answer: &NodeAnswer| {
         let space = answer.report.as_ref().ok()?.space.filter(|space| space.is_low)?;
         let (free, least) = (space.free_bytes >> 20, space.min_free_bytes >> 20);
         let name = &answer.name;
@@ -175,10 +175,10 @@ pub fn full<'a>(answers: impl IntoIterator<Item = &'a NodeAnswer>) -> Vec<String
             return Some(format!("the store of {name} is full: raise config.maxStoreSize, or remove messages"));
         }
         Some(format!(
-            "the volume of {name} is full: {free} MiB are free, {least} MiB must be for new messages; enlarge it, or remove messages"
+            "the volume of {name} is full: {free} MiB are free, {least} MiB are required for new messages; enlarge it, or remove messages"
         ))
     };
-    answers.into_iter().filter_map(told).collect()
+    answers.into_iter().filter_map(describe).collect()
 }
 
 /// Two URLs that lead to the same node, and that node's name.
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn full_volumes_are_told_and_end_readiness_where_most_are() {
+    fn full_volumes_are_reported_and_a_majority_of_them_ends_readiness() {
         let mut answers = [answer(1, Ok("c")), answer(2, Ok("c")), answer(3, Ok("c"))];
         for (node, ready) in [(0, "True"), (1, "False")] {
             let space = crate::wire::StoreSpace { free_bytes: 1 << 20, min_free_bytes: 9 << 20, is_low: true };
@@ -297,11 +297,11 @@ mod tests {
             assert_eq!((found[0].1, found[0].2.as_str()), (ready, "VolumeProblem"));
             assert_eq!(found[2], ("Stalled".to_owned(), "True", "VolumeProblem".to_owned()));
         }
-        assert!(full(&answers)[0].starts_with("the volume of n1 is full: 1 MiB are free, 9 MiB must be"));
+        assert!(full(&answers)[0].starts_with("the volume of n1 is full: 1 MiB are free, 9 MiB are required"));
     }
 
     #[test]
-    fn another_full_volume_is_news_and_a_little_less_room_is_none() {
+    fn another_full_volume_changes_the_status_and_a_change_of_free_space_does_not() {
         let status = |node: usize, free_bytes| {
             let mut answers = [answer(1, Ok("c")), answer(2, Ok("c")), answer(3, Ok("c"))];
             let space = crate::wire::StoreSpace { free_bytes, min_free_bytes: 99 << 20, is_low: true };
@@ -313,14 +313,14 @@ mod tests {
     }
 
     #[test]
-    fn one_node_under_two_urls_is_told() {
+    fn one_node_under_two_urls_is_an_invalid_spec() {
         let mut twin = answer(1, Ok("c"));
         twin.url = "http://other".to_owned();
         assert_eq!(judged(&[answer(1, Ok("c")), twin], Ok(()))[0].2, "InvalidSpec");
     }
 
     #[test]
-    fn a_silent_node_keeps_its_name() {
+    fn an_unreachable_node_keeps_its_name() {
         let before = report(1, &[answer(1, Ok("c"))], Ok(()), None, Now::from_unix_ms(0));
         let after = report(1, &[answer(1, Err("gone"))], Ok(()), Some(&before), Now::from_unix_ms(0));
         assert_eq!(after.nodes[0].name.as_deref(), Some("n1"));

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_as_it_was() {
+    fn an_operation_round_trips_through_the_status() {
         let pod = PodRef { name: "hw-1".into(), uid: "u".into(), boot_id: Some("b".into()) };
         for stage in [Stage::Choose, Stage::TransferLeaders, Stage::Evict, Stage::DeleteBroken, Stage::WaitReady] {
             let operation = Operation {

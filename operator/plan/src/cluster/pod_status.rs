@@ -177,13 +177,13 @@ mod tests {
         PodView { name, uid, resource_version: "1".to_owned(), revision, state, node }
     }
 
-    fn status(states: [PodState; 3], problem: Option<&Problem>, last_words: &str) -> StreamClusterStatus {
-        status_of((0..).zip(states).map(|(ordinal, state)| pod(ordinal, state)).collect(), problem, last_words)
+    fn status(states: [PodState; 3], problem: Option<&Problem>, last_log: &str) -> StreamClusterStatus {
+        status_of((0..).zip(states).map(|(ordinal, state)| pod(ordinal, state)).collect(), problem, last_log)
     }
 
-    fn status_of(pods: Vec<PodView>, problem: Option<&Problem>, last_words: &str) -> StreamClusterStatus {
+    fn status_of(pods: Vec<PodView>, problem: Option<&Problem>, last_log: &str) -> StreamClusterStatus {
         let objects = pods.iter().map(|pod| {
-            let ended = json!({"terminated": {"exitCode": 2, "message": last_words}});
+            let ended = json!({"terminated": {"exitCode": 2, "message": last_log}});
             let container = json!({"name": "node", "image": "", "imageID": "", "ready": false, "restartCount": 1, "lastState": ended});
             let object = json!({
                 "metadata": {"name": pod.name},
@@ -225,12 +225,12 @@ mod tests {
     }
 
     fn reasons(status: &StreamClusterStatus) -> Vec<String> {
-        let told = |c: &Condition| format!("{}={} {}", c.r#type, c.status.as_str(), c.reason);
-        status.conditions.iter().map(told).collect()
+        let summary = |c: &Condition| format!("{}={} {}", c.r#type, c.status.as_str(), c.reason);
+        status.conditions.iter().map(summary).collect()
     }
 
     #[test]
-    fn a_sound_cluster_says_so_in_every_condition() {
+    fn a_healthy_cluster_says_so_in_every_condition() {
         let found = status([PodState::Ready, PodState::Ready, PodState::Ready], None, "");
         assert_eq!(
             reasons(&found),
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_a_pod_from_running_is_the_reason() {
+    fn the_cause_of_a_broken_pod_is_the_stalled_reason() {
         for (why, reason, helps) in [
             ("ImagePullBackOff: Back-off pulling image", "ImagePullFailed", "set spec.image or spec.imagePullSecrets"),
             ("ErrImageNeverPull", "ImagePullFailed", "set spec.image or spec.imagePullSecrets"),
@@ -260,14 +260,14 @@ mod tests {
             (
                 "CrashLoopBackOff: back-off 10s restarting failed container",
                 "PodFailed",
-                "it last said: --max-payload: too much",
+                "last log line: --max-payload: too much",
             ),
         ] {
             let broken = || PodState::Broken { why: why.to_owned() };
             let one = status([PodState::Ready, PodState::Ready, broken()], None, "log\n--max-payload: too much\n");
-            let told = reasons(&one);
-            assert_eq!(told[0], "Ready=True NodesMissing", "{why}");
-            assert_eq!(told[2], format!("Stalled=True {reason}"), "{why}");
+            let summary = reasons(&one);
+            assert_eq!(summary[0], "Ready=True NodesMissing", "{why}");
+            assert_eq!(summary[2], format!("Stalled=True {reason}"), "{why}");
             let (message, helps) = (&one.conditions[2].message, helps);
             assert!(message.ends_with(helps), "{message}");
             let all = status([broken(), broken(), broken()], None, "");
@@ -294,9 +294,9 @@ mod tests {
     fn a_problem_of_the_spec_leaves_a_cluster_that_runs_ready() {
         let missing = Problem::new(ClusterReason::SecretNotFound, "auth.secretName: Secret shop/users does not exist");
         let found = status([PodState::Ready, PodState::Ready, PodState::Ready], Some(&missing), "");
-        let told = reasons(&found);
-        assert_eq!((told[0].as_str(), told[2].as_str()), ("Ready=True Available", "Stalled=True SecretNotFound"));
-        assert_eq!(told[4], "RolloutComplete=False RollBlocked");
+        let summary = reasons(&found);
+        assert_eq!((summary[0].as_str(), summary[2].as_str()), ("Ready=True Available", "Stalled=True SecretNotFound"));
+        assert_eq!(summary[4], "RolloutComplete=False RollBlocked");
     }
 
     #[test]

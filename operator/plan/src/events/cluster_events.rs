@@ -34,15 +34,18 @@ impl ClusterEvent {
 pub fn of_step(decision: &Decision, replicas: usize) -> Option<ClusterEvent> {
     match &decision.step {
         RollStep::Evict { pod, .. } if replicas == 1 => {
-            let note = format!("{pod} restarts; it is the only node, so nothing is served until it is back");
+            let note = format!("{pod} is restarting; it is the only node, so nothing is served until it is back");
             Some(ClusterEvent::of(pod, Reason::OnlyPodEvicted, note))
         }
         RollStep::Evict { pod, .. } => {
-            let without = decision
-                .interrupted()
-                .map(|streams| format!("; meanwhile these do not serve, as they have too few replicas: {streams}"));
+            let without =
+                decision.interrupted().map(|streams| format!("; unavailable meanwhile (too few replicas): {streams}"));
             let without = without.unwrap_or_default();
-            Some(ClusterEvent::of(pod, Reason::PodEvicted, format!("{pod} restarts with the newest template{without}")))
+            Some(ClusterEvent::of(
+                pod,
+                Reason::PodEvicted,
+                format!("{pod} is restarting with the newest template{without}"),
+            ))
         }
         RollStep::DeleteBroken { pod, why, .. } => Some(ClusterEvent::of(
             pod,
@@ -56,11 +59,9 @@ pub fn of_step(decision: &Decision, replicas: usize) -> Option<ClusterEvent> {
 /// The event of a change of the cluster's size.
 pub fn of_sizing(step: &ScaleStep) -> Option<ClusterEvent> {
     match step {
-        ScaleStep::Grow { to } => {
-            Some(ClusterEvent::new(Reason::ScaledOut, format!("pods are started until there are {to}")))
-        }
+        ScaleStep::Grow { to } => Some(ClusterEvent::new(Reason::ScaledOut, format!("scaling up to {to} pods"))),
         ScaleStep::Resume { to } => {
-            let note = format!("pods are started until there are {to}: the cluster has nodes there that have not left");
+            let note = format!("scaling up to {to} pods, because members that have not left need a pod");
             Some(ClusterEvent::new(Reason::ScaledOut, note))
         }
         ScaleStep::Leave { node } => {
@@ -69,7 +70,7 @@ pub fn of_sizing(step: &ScaleStep) -> Option<ClusterEvent> {
         ScaleStep::Shrink { node, .. } => Some(ClusterEvent::of(
             node,
             Reason::NodeRemoved,
-            format!("{node} keeps nothing any more, and ends; its volume stays"),
+            format!("{node} has no replicas left and is stopping; its volume is kept"),
         )),
         ScaleStep::Done | ScaleStep::Stay { .. } | ScaleStep::Forget { .. } | ScaleStep::Wait { .. } => None,
     }
@@ -94,12 +95,12 @@ pub fn between(old: &StreamClusterStatus, new: &StreamClusterStatus) -> Vec<Clus
     let (left, chosen) = (pod(&before), pod(&after));
     if left != chosen {
         if let Some(pod) = left {
-            events.push(ClusterEvent::of(&pod, Reason::PodRecovered, format!("{pod} is back, and has everything")));
+            events.push(ClusterEvent::of(&pod, Reason::PodRecovered, format!("{pod} is back and has recovered")));
         }
         if let Some(pod) = chosen {
             let then = after.map(|operation| operation.plan.join(", ")).filter(|plan| !plan.is_empty());
             let then = then.map_or_else(String::new, |plan| format!("; then {plan}"));
-            events.push(ClusterEvent::of(&pod, Reason::RollGranted, format!("{pod} is restarted next{then}")));
+            events.push(ClusterEvent::of(&pod, Reason::RollGranted, format!("{pod} will be restarted next{then}")));
         }
     }
     let failure = |status: &StreamClusterStatus| status.rollout.as_ref().and_then(|rollout| rollout.failure.clone());
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn each_pod_comes_and_goes_in_the_events() {
+    fn each_pod_gets_an_event_when_chosen_and_when_recovered() {
         let reasons = |old: Option<&str>, new: Option<&str>| {
             between(&status(old), &status(new)).into_iter().map(|events| events.reason).collect::<Vec<_>>()
         };
@@ -172,13 +173,13 @@ mod tests {
             order: Vec::new(),
             interrupts: vec!["ORDERS".to_owned()],
         };
-        let told = |replicas| of_step(&decision, replicas).unwrap();
-        assert_eq!((told(1).reason, told(3).reason), (Reason::OnlyPodEvicted, Reason::PodEvicted));
-        assert!(told(1).note.ends_with("nothing is served until it is back"));
+        let event = |replicas| of_step(&decision, replicas).unwrap();
+        assert_eq!((event(1).reason, event(3).reason), (Reason::OnlyPodEvicted, Reason::PodEvicted));
+        assert!(event(1).note.ends_with("nothing is served until it is back"));
     }
 
     #[test]
-    fn a_wait_is_news_only_when_it_lasts() {
+    fn only_a_long_wait_gets_an_event() {
         let decision = Decision {
             step: RollStep::Wait { why: vec![RollWait::Terminating { pod: "hw-1".to_owned() }] },
             operation: Some(operation(None)),
@@ -187,7 +188,7 @@ mod tests {
             interrupts: Vec::new(),
         };
         assert_eq!(of_waiting(&decision, Now::from_unix_ms(WAIT_EVENT_AFTER_MS - 1)), None);
-        let told = of_waiting(&decision, Now::from_unix_ms(WAIT_EVENT_AFTER_MS));
-        assert_eq!(told, Some(ClusterEvent::new(Reason::RollBlocked, "hw-1 is being deleted".to_owned())));
+        let event = of_waiting(&decision, Now::from_unix_ms(WAIT_EVENT_AFTER_MS));
+        assert_eq!(event, Some(ClusterEvent::new(Reason::RollBlocked, "hw-1 is being deleted".to_owned())));
     }
 }

@@ -7,7 +7,8 @@ use headwater_crds::{
 };
 
 use crate::events::Reason;
-use crate::{Now, Step, render};
+use crate::switch::Switch;
+use crate::{Now, Observed, Step, render};
 
 /// The event of a step that was taken.
 ///
@@ -24,6 +25,13 @@ pub fn of_step(step: &Step, published: Option<&StreamStatus>, generation: i64) -
         Step::DeleteStream { .. } => Reason::StreamDeleted,
     };
     (reason, note)
+}
+
+/// A more specific note than that of [`of_step`], if `step` switched a replica to another durability. `observed` is
+/// what the step was planned from.
+#[doc(hidden)]
+pub fn switch_note(step: &Step, observed: &Observed) -> Option<String> {
+    Switch::of(step, observed).map(|switch| switch.taken())
 }
 
 fn was_synced(published: Option<&StreamStatus>, generation: i64) -> bool {
@@ -78,10 +86,13 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
     if draining(new) && !draining(old) {
         let barrier = new.flush.as_ref().and_then(|flush| flush.barrier_index);
         let note = barrier.map_or_else(String::new, |barrier| format!(" up to index {barrier}"));
-        events.push((Reason::FlushDraining, format!("replicas persist what was written before{note}")));
+        events.push((
+            Reason::FlushDraining,
+            format!("switching to sync flush: replicas are flushing their stores{note}"),
+        ));
     }
     if draining(old) && !draining(new) && new.flush.is_some() {
-        events.push((Reason::FlushDrained, "every replica persists before it acknowledges".to_owned()));
+        events.push((Reason::FlushDrained, "every replica now uses sync flush".to_owned()));
     }
     let missing = headwater_crds::Reason::ReplicaMissing.as_str();
     if reason_of(new, ConditionType::Reconciling) == Some(missing)
@@ -136,7 +147,7 @@ pub fn hold_deletion(
 ) {
     let old = published.map(|published| published.conditions.as_slice()).unwrap_or_default();
     let message = format!(
-        "the data cannot be deleted yet: {why}; annotate this object with {FORCE_FINALIZE_ANNOTATION}=true to let it go and leave the data"
+        "the data cannot be deleted yet: {why}; annotate this object with {FORCE_FINALIZE_ANNOTATION}=true to delete the object and keep the data"
     );
     let held = Condition::new(
         ConditionType::Reconciling,
@@ -171,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn transitions_are_told_once() {
+    fn each_transition_gets_one_event() {
         let fine = status(json!({"replicas": replica("Recovered"), "conditions": [
             condition("Stalled", "False", "NotStalled", ""), condition("Recovered", "True", "AllRecovered", "3")]}));
         let lost = status(json!({"replicas": replica("Unknown"), "conditions": [
@@ -185,14 +196,14 @@ mod tests {
     }
 
     #[test]
-    fn each_phase_of_a_replica_is_told() {
+    fn each_phase_of_a_replica_gets_an_event() {
         let phases = ["LoadingSnapshot", "ReplayingLog", "CatchingUp", "Persisting", "Recovered", "Quarantined"];
-        let told = phases.windows(2).flat_map(|pair| {
+        let notes = phases.windows(2).flat_map(|pair| {
             between(&status(json!({"replicas": replica(pair[0])})), &status(json!({"replicas": replica(pair[1])})))
         });
-        let told: Vec<String> = told.map(|(reason, note)| format!("{reason:?}: {note}")).collect();
+        let notes: Vec<String> = notes.map(|(reason, note)| format!("{reason:?}: {note}")).collect();
         assert_eq!(
-            told,
+            notes,
             [
                 "ReplicaRecovering: n1 is ReplayingLog: connection refused",
                 "ReplicaRecovering: n1 is CatchingUp: connection refused",

@@ -22,7 +22,7 @@ pub enum Budget {
 /// Kubernetes counts a pod as healthy once it is Ready, but its replicas may still be replaying what they missed. So
 /// the budget allows no eviction of a ready pod from when one pod stops until all its replicas have recovered (I-12).
 pub fn budget(view: &ClusterView, step: &RollStep, now: Now) -> Budget {
-    let well = || {
+    let is_healthy = || {
         view.pods.len() == view.replicas
             && view
                 .pods
@@ -31,11 +31,11 @@ pub fn budget(view: &ClusterView, step: &RollStep, now: Now) -> Budget {
     };
     // A single node has no peer to wait for. The roll's own eviction must be allowed too: its target may be the one
     // unrecovered pod, and the planner has already checked all the others.
-    if view.replicas <= 1 || matches!(step, RollStep::Evict { .. }) || well() {
+    if view.replicas <= 1 || matches!(step, RollStep::Evict { .. }) || is_healthy() {
         return Budget::One;
     }
-    let serve = view.pods.iter().filter(|pod| pod.state == PodState::Ready).count();
-    let starts = view.pods.iter().any(|pod| matches!(pod.state, PodState::Unready { .. }));
+    let ready = view.pods.iter().filter(|pod| pod.state == PodState::Ready).count();
+    let is_starting = view.pods.iter().any(|pod| matches!(pod.state, PodState::Unready { .. }));
     // Protect a pod that is starting if another pod is down as well.
-    if starts && serve + 1 < view.replicas { Budget::Nobody } else { Budget::Unready }
+    if is_starting && ready + 1 < view.replicas { Budget::Nobody } else { Budget::Unready }
 }

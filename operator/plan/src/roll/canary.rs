@@ -51,7 +51,7 @@ pub(super) fn judge(trial: &Trial<'_>, pod: &PodView, object: &Pod, was_full: bo
             ));
         }
         let why = format!(
-            "it rejects writes: {free} MiB are free and {least} MiB must be; see config.minFreeSpace and maxStoreSize"
+            "it rejects writes: {free} MiB are free and {least} MiB are required; see config.minFreeSpace and maxStoreSize"
         );
         return Verdict::Failed(ClusterReason::VolumeProblem, why);
     }

@@ -14,11 +14,11 @@ use crate::wire::RiskKind;
 
 /// How much service a restart of the pod interrupts. The lowest is restarted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Worth {
+enum Impact {
     /// The pod serves nothing; see [`PodView::useless`].
     Nothing,
     /// The node runs, but one of its replicas has failed. A restart may fix that.
-    Little,
+    Degraded,
     /// The node runs and no replica has failed.
     Full,
 }
@@ -31,18 +31,18 @@ pub(super) fn order<'a>(view: &'a ClusterView, chosen: Option<&PodRef>, now: Now
     let mut outdated: Vec<&PodView> = view.pods.iter().filter(|pod| view.is_outdated(pod)).collect();
     outdated.sort_by_cached_key(|pod| {
         let others = chosen.is_none_or(|chosen| chosen.uid != pod.uid);
-        (worth(pod, now), others, leads(pod, now), Reverse(ordinal(&pod.name)), pod.name.clone())
+        (impact(pod, now), others, leads(pod, now), Reverse(ordinal(&pod.name)), pod.name.clone())
     });
     outdated
 }
 
-fn worth(pod: &PodView, now: Now) -> Worth {
+fn impact(pod: &PodView, now: Now) -> Impact {
     if pod.useless(now).is_some() {
-        return Worth::Nothing;
+        return Impact::Nothing;
     }
     match pod.report(now) {
-        Ok(report) if report.live_groups().any(|group| failed(group.phase)) => Worth::Little,
-        Ok(_) | Err(_) => Worth::Full,
+        Ok(report) if report.live_groups().any(|group| failed(group.phase)) => Impact::Degraded,
+        Ok(_) | Err(_) => Impact::Full,
     }
 }
 
@@ -60,7 +60,7 @@ fn ordinal(name: &str) -> u64 {
 }
 
 /// The reasons not to restart this pod that come from its own state and its node's restart check.
-pub(super) fn reservations(view: &ClusterView, pod: &PodView, now: Now) -> Vec<RollWait> {
+pub(super) fn own_blockers(view: &ClusterView, pod: &PodView, now: Now) -> Vec<RollWait> {
     let name = pod.name.clone();
     let report = match pod.report(now) {
         Ok(report) => report,
@@ -73,7 +73,7 @@ pub(super) fn reservations(view: &ClusterView, pod: &PodView, now: Now) -> Vec<R
     if let Some(recovers) = fitness::recovering(pod, report, |phase| !phase.serves() && !failed(phase)) {
         return vec![recovers];
     }
-    if worth(pod, now) == Worth::Full
+    if impact(pod, now) == Impact::Full
         && let PodState::Unready { why } = &pod.state
     {
         return vec![RollWait::Unready { pod: name, why: why.clone() }];
@@ -91,7 +91,7 @@ pub(super) fn reservations(view: &ClusterView, pod: &PodView, now: Now) -> Vec<R
         .map(|risk| RollWait::Risk { pod: name.clone(), stream: risk.stream.clone(), why: risk.why.clone() })
         .collect();
     if risks.is_empty() && !check.safe && check.blocked.is_empty() {
-        let why = "its restart check says no, and not why".to_owned();
+        let why = "its restart check failed without giving a reason".to_owned();
         risks.push(RollWait::Silent { pod: name, why });
     }
     risks

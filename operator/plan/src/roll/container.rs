@@ -79,7 +79,7 @@ pub fn last_exit(pod: &Pod) -> Option<String> {
     let line = ended.message.as_deref().filter(|_| code <= 128).and_then(|text| text.trim().lines().next_back());
     let exit = format!("container {name} exited with code {code} ({reason})");
     let Some(line) = line else { return Some(exit) };
-    Some(format!("{exit}; it last said: {}", with_remedy(line, pod)))
+    Some(format!("{exit}; last log line: {}", with_remedy(line, pod)))
 }
 
 /// Replaces the advice to run `headwater inspect`, which needs a running pod.

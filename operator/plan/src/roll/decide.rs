@@ -43,63 +43,63 @@ struct Pass<'a> {
 
 impl<'a> Pass<'a> {
     fn decide(&self) -> Decision {
-        let away = self.gone();
+        let down = self.removed_pod();
         let next = self.order.first().copied();
         if next.is_some() && self.view.settings.paused {
             // A pod that is already down returns even while the roll is paused, so keep its operation.
-            let kept = away.and(self.operation).cloned();
-            return self.at_ease(RollStep::Wait { why: vec![RollWait::Paused] }, kept);
+            let kept = down.and(self.operation).cloned();
+            return self.without_deadline(RollStep::Wait { why: vec![RollWait::Paused] }, kept);
         }
         // Replace a pod that serves nothing at once: that costs no availability, and the other pods may need its
         // replacement for a quorum.
         if let Some(pod) = next
             && let Some(why) = pod.useless(self.now)
         {
-            return self.replace(pod, why, away);
+            return self.replace(pod, why, down);
         }
-        if let Some(went) = away
-            && let Some((stage, why)) = self.returning(went)
+        if let Some(restarted) = down
+            && let Some((stage, why)) = self.pending_recovery(restarted)
         {
-            return self.wait(vec![why], stage, Some(went.clone()));
+            return self.wait(vec![why], stage, Some(restarted.clone()));
         }
         match (next, &self.view.busy) {
             // Without a roll in progress, an unhealthy pod is not this planner's concern.
-            (None, _) if self.operation.is_none() => self.answer(RollStep::Done, None),
-            (None, _) => self.last(),
+            (None, _) if self.operation.is_none() => self.conclude(RollStep::Done, None),
+            (None, _) => self.finish(),
             (Some(_), Some(why)) => {
-                self.at_ease(RollStep::Wait { why: vec![RollWait::Busy { why: why.clone() }] }, None)
+                self.without_deadline(RollStep::Wait { why: vec![RollWait::Busy { why: why.clone() }] }, None)
             }
             (Some(next), None) => self.next(next),
         }
     }
 
     /// The pod of the recorded operation, if it is terminating or has been deleted.
-    fn gone(&self) -> Option<&'a PodRef> {
+    fn removed_pod(&self) -> Option<&'a PodRef> {
         let pod = self.operation?.pod.as_ref()?;
-        let there = self.view.pods.iter().any(|there| there.uid == pod.uid && there.state != PodState::Terminating);
-        (!there).then_some(pod)
+        let exists = self.view.pods.iter().any(|live| live.uid == pod.uid && live.state != PodState::Terminating);
+        (!exists).then_some(pod)
     }
 
     /// What the restarted pod has yet to do before the roll continues, if anything.
-    fn returning(&self, went: &PodRef) -> Option<(Stage, RollWait)> {
-        let Some(pod) = self.view.pod(&went.name) else {
+    fn pending_recovery(&self, restarted: &PodRef) -> Option<(Stage, RollWait)> {
+        let Some(pod) = self.view.pod(&restarted.name) else {
             // If no pod is missing, the cluster has been scaled in and this pod will not return.
             let missing = self.view.pods.len() < self.view.replicas;
-            return missing.then(|| (Stage::WaitReady, RollWait::Gone { pod: went.name.clone() }));
+            return missing.then(|| (Stage::WaitReady, RollWait::Gone { pod: restarted.name.clone() }));
         };
         let stage = if pod.state == PodState::Ready { Stage::WaitRecovered } else { Stage::WaitReady };
         if let Some(why) = fitness::unfit(pod, self.now) {
             return Some((stage, why));
         }
         let boot_id = pod.report(self.now).ok().map(|report| &report.boot_id);
-        if boot_id.is_some() && boot_id == went.boot_id.as_ref() {
+        if boot_id.is_some() && boot_id == restarted.boot_id.as_ref() {
             // The same boot ID means that the report predates the restart.
             return Some((stage, RollWait::SameBoot { pod: pod.name.clone() }));
         }
         fitness::missing(self.view, pod, self.now).map(|why| (stage, why))
     }
 
-    fn replace(&self, pod: &PodView, why: String, away: Option<&PodRef>) -> Decision {
+    fn replace(&self, pod: &PodView, why: String, down: Option<&PodRef>) -> Decision {
         let step = RollStep::DeleteBroken {
             pod: pod.name.clone(),
             uid: pod.uid.clone(),
@@ -109,30 +109,32 @@ impl<'a> Pass<'a> {
         // Keep the record of another, working pod that is still down: its boot ID is needed to recognize its return.
         // The broken pod needs no such record.
         let operation = match self.operation {
-            Some(kept) if away.is_some_and(|went| went.name != pod.name && went.boot_id.is_some()) => kept.clone(),
+            Some(kept) if down.is_some_and(|restarted| restarted.name != pod.name && restarted.boot_id.is_some()) => {
+                kept.clone()
+            }
             _ => self.operation(Stage::DeleteBroken, Some(self.reference(pod))),
         };
-        self.answer(step, Some(operation))
+        self.conclude(step, Some(operation))
     }
 
     /// Every pod has the newest template. The roll is complete once all of them are ready.
-    fn last(&self) -> Decision {
+    fn finish(&self) -> Decision {
         let (have, want) = (self.view.pods.len(), self.view.replicas);
         let missing = (have < want).then_some(RollWait::PodCount { have, want });
         let unready = self.view.pods.iter().filter(|pod| pod.state != PodState::Ready);
         let why: Vec<RollWait> =
             missing.into_iter().chain(unready.filter_map(|pod| fitness::unfit(pod, self.now))).collect();
-        if why.is_empty() { self.answer(RollStep::Done, None) } else { self.wait(why, Stage::WaitReady, None) }
+        if why.is_empty() { self.conclude(RollStep::Done, None) } else { self.wait(why, Stage::WaitReady, None) }
     }
 
     /// The step for a working pod, which is evicted once all other pods are healthy and it leads no group.
     fn next(&self, pod: &PodView) -> Decision {
         let (name, settings) = (&pod.name, &self.view.settings);
         let chosen = self.operation.filter(|o| o.pod.as_ref().is_some_and(|chosen| chosen.uid == pod.uid));
-        let mut why = fitness::objections(self.view, Some(name), self.now);
+        let mut why = fitness::blockers(self.view, Some(name), self.now);
         if why.is_empty() {
             // Checked only if the other pods are healthy, because the node's restart check would repeat their problems.
-            why = candidate::reservations(self.view, pod, self.now);
+            why = candidate::own_blockers(self.view, pod, self.now);
         }
         if !why.is_empty() {
             // A chosen pod stays chosen, since the wait may be short.
@@ -140,7 +142,8 @@ impl<'a> Pass<'a> {
         }
         let leads = candidate::leads(pod, self.now);
         if settings.manual && leads > 0 {
-            return self.at_ease(RollStep::Wait { why: vec![RollWait::Manual { pod: name.clone(), leads }] }, None);
+            return self
+                .without_deadline(RollStep::Wait { why: vec![RollWait::Manual { pod: name.clone(), leads }] }, None);
         }
         let stage = if leads > 0 { Stage::TransferLeaders } else { Stage::Evict };
         let step = match stage {
@@ -157,7 +160,7 @@ impl<'a> Pass<'a> {
                 resource_version: pod.resource_version.clone(),
             },
         };
-        let mut decision = self.answer(step, Some(self.operation(stage, Some(self.reference(pod)))));
+        let mut decision = self.conclude(step, Some(self.operation(stage, Some(self.reference(pod)))));
         decision.interrupts = candidate::interrupts(pod, self.now);
         decision
     }
@@ -168,12 +171,12 @@ impl<'a> Pass<'a> {
     }
 
     fn wait(&self, why: Vec<RollWait>, stage: Stage, pod: Option<PodRef>) -> Decision {
-        self.answer(RollStep::Wait { why }, Some(self.operation(stage, pod)))
+        self.conclude(RollStep::Wait { why }, Some(self.operation(stage, pod)))
     }
 
     /// A decision that never counts as overdue, for waits that no timeout applies to.
-    fn at_ease(&self, step: RollStep, operation: Option<Operation>) -> Decision {
-        Decision { overdue: false, ..self.answer(step, operation) }
+    fn without_deadline(&self, step: RollStep, operation: Option<Operation>) -> Decision {
+        Decision { overdue: false, ..self.conclude(step, operation) }
     }
 
     /// The operation for that stage. It keeps its start time if the stage, pod and revision are unchanged.
@@ -191,7 +194,7 @@ impl<'a> Pass<'a> {
         Operation { revision: self.revision.to_owned(), pod, stage, started_at, deadline }
     }
 
-    fn answer(&self, step: RollStep, operation: Option<Operation>) -> Decision {
+    fn conclude(&self, step: RollStep, operation: Option<Operation>) -> Decision {
         Decision {
             overdue: operation.as_ref().is_some_and(|operation| self.now > operation.deadline),
             step,

@@ -11,12 +11,12 @@ use crate::time::Now;
 use crate::wire::{GroupReport, RecoveryReport, Voter};
 
 /// One replica's report on its group, with the pod that sent it.
-type Claim<'a> = (&'a PodView, &'a GroupReport);
+type ReplicaReport<'a> = (&'a PodView, &'a GroupReport);
 
 /// Everything unhealthy apart from the pod `except`. Pods and their replicas are checked first, then Raft groups.
 ///
 /// Without `except`, an empty result means that the whole cluster is healthy.
-pub(super) fn objections(view: &ClusterView, except: Option<&str>, now: Now) -> Vec<RollWait> {
+pub(super) fn blockers(view: &ClusterView, except: Option<&str>, now: Now) -> Vec<RollWait> {
     let mut found = Vec::new();
     if view.pods.len() != view.replicas {
         found.push(RollWait::PodCount { have: view.pods.len(), want: view.replicas });
@@ -55,64 +55,69 @@ pub(super) fn recovering(
     report: &RecoveryReport,
     is: impl Fn(ReplicaPhase) -> bool,
 ) -> Option<RollWait> {
-    let mut such = report.live_groups().filter(|group| is(group.phase));
-    let first = such.next()?;
+    let mut matching = report.live_groups().filter(|group| is(group.phase));
+    let first = matching.next()?;
     Some(RollWait::Recovery {
         pod: pod.name.clone(),
         stream: first.stream.clone(),
         phase: first.phase,
         why: first.phase_why.clone(),
-        more: such.count(),
+        more: matching.count(),
     })
 }
 
 /// A group whose leader lists this pod as a voter, but for which the pod has no healthy replica. The pod's own report
 /// is not enough, because a node that has just started does not list all its replicas yet.
 pub(super) fn missing(view: &ClusterView, pod: &PodView, now: Now) -> Option<RollWait> {
-    claims(view, now).values().find_map(|claims| {
-        let lead = leader(claims)?;
+    reports(view, now).values().find_map(|reports| {
+        let lead = leader(reports)?;
         let voter = lead.voters.iter().find(|voter| voter.node == pod.name)?;
-        let why = away(view, claims, voter, now)?;
+        let why = why_unavailable(view, reports, voter, now)?;
         Some(RollWait::Voter { stream: lead.stream.clone(), node: voter.node.clone(), why })
     })
 }
 
 /// The first blocker of each Raft group.
 fn groups(view: &ClusterView, except: Option<&str>, now: Now) -> Vec<RollWait> {
-    claims(view, now).values().filter_map(|claims| lacks(view, claims, except, now)).collect()
+    reports(view, now).values().filter_map(|reports| group_blocker(view, reports, except, now)).collect()
 }
 
 /// Every replica's report, by group ID.
-fn claims(view: &ClusterView, now: Now) -> BTreeMap<u64, Vec<Claim<'_>>> {
-    let mut claims: BTreeMap<u64, Vec<Claim<'_>>> = BTreeMap::new();
+fn reports(view: &ClusterView, now: Now) -> BTreeMap<u64, Vec<ReplicaReport<'_>>> {
+    let mut reports: BTreeMap<u64, Vec<ReplicaReport<'_>>> = BTreeMap::new();
     for pod in &view.pods {
         for group in pod.report(now).into_iter().flat_map(RecoveryReport::live_groups) {
-            claims.entry(group.group).or_default().push((pod, group));
+            reports.entry(group.group).or_default().push((pod, group));
         }
     }
-    claims
+    reports
 }
 
 /// The report of the group's leader, which alone knows the current membership. A leader is ignored if any replica
 /// reports a later term.
-fn leader<'a>(claims: &[Claim<'a>]) -> Option<&'a GroupReport> {
-    let term = claims.iter().map(|(_, group)| group.term).max()?;
-    let mut leaders = claims.iter().filter(|(_, group)| group.role == ReplicaRole::Leader && group.term == term);
+fn leader<'a>(reports: &[ReplicaReport<'a>]) -> Option<&'a GroupReport> {
+    let term = reports.iter().map(|(_, group)| group.term).max()?;
+    let mut leaders = reports.iter().filter(|(_, group)| group.role == ReplicaRole::Leader && group.term == term);
     let (_, lead) = leaders.next()?;
     leaders.next().is_none().then_some(*lead)
 }
 
-fn lacks(view: &ClusterView, claims: &[Claim<'_>], except: Option<&str>, now: Now) -> Option<RollWait> {
-    let stream = claims.first().map(|(_, group)| group.stream.clone())?;
+fn group_blocker(
+    view: &ClusterView,
+    reports: &[ReplicaReport<'_>],
+    except: Option<&str>,
+    now: Now,
+) -> Option<RollWait> {
+    let stream = reports.first().map(|(_, group)| group.stream.clone())?;
     let is_except = |node: &str| Some(node) == except;
     // A failed replica on the pod to be restarted may be what stalls a membership or durability change, and the restart
     // may fix it. So such a change does not block the restart.
-    let stopped = claims.iter().any(|(pod, group)| is_except(&pod.name) && failed(group.phase));
-    if stopped && claims.len() == 1 {
+    let stopped = reports.iter().any(|(pod, group)| is_except(&pod.name) && failed(group.phase));
+    if stopped && reports.len() == 1 {
         // The stream's only replica has failed, so the restart costs no availability.
         return None;
     }
-    let Some(lead) = leader(claims) else {
+    let Some(lead) = leader(reports) else {
         return Some(RollWait::Leader { stream });
     };
     let counts = |node: &str| !(stopped && is_except(node));
@@ -124,13 +129,13 @@ fn lacks(view: &ClusterView, claims: &[Claim<'_>], except: Option<&str>, now: No
         return Some(RollWait::Durability { stream, node: moving.node.clone() });
     }
     lead.voters.iter().filter(|voter| !is_except(&voter.node)).find_map(|voter| {
-        let why = away(view, claims, voter, now)?;
+        let why = why_unavailable(view, reports, voter, now)?;
         Some(RollWait::Voter { stream: stream.clone(), node: voter.node.clone(), why })
     })
 }
 
 /// Why a voter does not count towards the quorum, if it does not.
-fn away(view: &ClusterView, claims: &[Claim<'_>], voter: &Voter, now: Now) -> Option<String> {
+fn why_unavailable(view: &ClusterView, reports: &[ReplicaReport<'_>], voter: &Voter, now: Now) -> Option<String> {
     let Some(pod) = view.pod(&voter.node) else {
         return Some("there is no such pod".to_owned());
     };
@@ -139,10 +144,10 @@ fn away(view: &ClusterView, claims: &[Claim<'_>], voter: &Voter, now: Now) -> Op
         Err(why) => return Some(why),
     };
     if report.node_id != voter.node_id {
-        return Some("it came back with a new disk, and the vote of the old one is not replaced yet".to_owned());
+        return Some("it has a new volume, and has not replaced its old Raft member yet".to_owned());
     }
-    match claims.iter().find(|(claiming, _)| claiming.name == pod.name) {
-        None => Some("it has no replica of it".to_owned()),
+    match reports.iter().find(|(reporter, _)| reporter.name == pod.name) {
+        None => Some("it has no replica of this group".to_owned()),
         Some((_, theirs)) if !theirs.phase.serves() => Some(format!("it is {}", theirs.phase.as_str())),
         Some(_) => None,
     }

@@ -119,10 +119,10 @@ impl<'a> Lint<'a> {
     }
 
     fn useless(&mut self, pod: &PodView) {
-        let stranger = self.fresh(pod).is_some_and(|report| report.cluster_id.is_empty());
+        let has_no_cluster = self.fresh(pod).is_some_and(|report| report.cluster_id.is_empty());
         let useless = match pod.state {
             PodState::Broken { .. } => true,
-            PodState::Unready { .. } => stranger,
+            PodState::Unready { .. } => has_no_cluster,
             PodState::Ready | PodState::Terminating => false,
         };
         self.require(useless, RollRule::UselessOnly, &pod.name);
@@ -132,11 +132,12 @@ impl<'a> Lint<'a> {
         let view = self.view;
         self.require(view.pods.len() == view.replicas, RollRule::OthersAtPost, "a pod is missing");
         for other in view.pods.iter().filter(|other| other.name != pod.name) {
-            let well = self.fresh(other).is_some_and(|report| report.live_groups().all(|group| group.phase.serves()));
-            self.require(well && other.state == PodState::Ready, RollRule::OthersAtPost, &other.name);
+            let has_recovered =
+                self.fresh(other).is_some_and(|report| report.live_groups().all(|group| group.phase.serves()));
+            self.require(has_recovered && other.state == PodState::Ready, RollRule::OthersAtPost, &other.name);
         }
         let Some(own) = self.fresh(pod) else {
-            self.require(false, RollRule::NodeAgrees, "nothing is known of it");
+            self.require(false, RollRule::NodeAgrees, "its node has no recent report");
             return;
         };
         for group in &own.groups {

@@ -13,7 +13,7 @@ const REVISION_LABEL: &str = "controller-revision-hash";
 const CREATION_MS_MAX: i64 = 60_000;
 /// The kubelet's waiting reasons for a container that will not run without a fix. That includes a back-off, since the
 /// retry uses the same configuration.
-const HOPELESS: [&str; 11] = [
+const STUCK_REASONS: [&str; 11] = [
     "CrashLoopBackOff",
     "ImagePullBackOff",
     "ErrImagePull",
@@ -72,30 +72,30 @@ fn state(pod: &Pod, now: Now) -> PodState {
 /// Why the pod is not running and is not expected to start, if so.
 fn broken(status: &PodStatus, age_ms: i64) -> Option<String> {
     if let Some(phase @ ("Failed" | "Succeeded")) = status.phase.as_deref() {
-        return Some(told(phase, status.reason.as_deref().or(status.message.as_deref())));
+        return Some(with_message(phase, status.reason.as_deref().or(status.message.as_deref())));
     }
     if let Some((false, why)) = condition(status, "PodScheduled") {
         return Some(why);
     }
     let init = status.init_container_statuses.iter().flatten();
-    init.chain(status.container_statuses.iter().flatten()).find_map(|container| hopeless(container, age_ms))
+    init.chain(status.container_statuses.iter().flatten()).find_map(|container| stuck_reason(container, age_ms))
 }
 
-fn hopeless(container: &ContainerStatus, age_ms: i64) -> Option<String> {
+fn stuck_reason(container: &ContainerStatus, age_ms: i64) -> Option<String> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.as_deref().unwrap_or("waiting");
     let never_ran = container.last_state.as_ref().is_none_or(|last| last.terminated.is_none());
     let late = never_ran && reason == "ContainerCreating" && age_ms > CREATION_MS_MAX;
-    (late || HOPELESS.contains(&reason)).then(|| told(reason, waiting.message.as_deref()))
+    (late || STUCK_REASONS.contains(&reason)).then(|| with_message(reason, waiting.message.as_deref()))
 }
 
 fn condition(status: &PodStatus, name: &str) -> Option<(bool, String)> {
     let found = status.conditions.iter().flatten().find(|condition| condition.type_ == name)?;
-    let why = told(found.reason.as_deref().unwrap_or(name), found.message.as_deref());
+    let why = with_message(found.reason.as_deref().unwrap_or(name), found.message.as_deref());
     Some((found.status == "True", why))
 }
 
-fn told(reason: &str, message: Option<&str>) -> String {
+fn with_message(reason: &str, message: Option<&str>) -> String {
     match message {
         Some(message) if !message.is_empty() => format!("{reason}: {message}"),
         _ => reason.to_owned(),

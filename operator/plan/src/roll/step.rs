@@ -117,7 +117,7 @@ impl fmt::Display for RollStep {
             Self::Grant { pod } => write!(f, "choose {pod}"),
             Self::TransferLeaders { pod, .. } => write!(f, "transfer leadership away from {pod}"),
             Self::Evict { pod, .. } => write!(f, "restart {pod}"),
-            Self::DeleteBroken { pod, why, .. } => write!(f, "replace {pod}, which does nothing: {why}"),
+            Self::DeleteBroken { pod, why, .. } => write!(f, "replace {pod}, which is not serving: {why}"),
             Self::Wait { why } => {
                 let why: Vec<String> = why.iter().map(ToString::to_string).collect();
                 write!(f, "wait: {}", why.join("; "))
@@ -249,25 +249,25 @@ pub(super) fn named(stream: &str) -> &str {
 impl fmt::Display for RollWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Revision => f.write_str("the StatefulSet's controller has yet to see the newest template"),
+            Self::Revision => f.write_str("the StatefulSet's controller has not seen the newest template yet"),
             Self::Paused => f.write_str("the roll is paused by spec.rollout.paused"),
             Self::Manual { pod, leads } => write!(
                 f,
-                "{pod} leads {}, and rollout.strategy Manual leaves it to you to transfer leadership: kubectl headwater transfer-leader --from {pod}",
+                "{pod} leads {}, and rollout.strategy Manual requires you to transfer leadership: kubectl headwater transfer-leader --from {pod}",
                 counted(leads, "group")
             ),
             Self::Busy { why } => f.write_str(why),
             Self::PodCount { have, want } => write!(f, "there are {have} of {want} pods"),
-            Self::Gone { pod } => write!(f, "{pod} is gone, and the StatefulSet has yet to recreate it"),
+            Self::Gone { pod } => write!(f, "{pod} was deleted, and the StatefulSet has not recreated it yet"),
             Self::Terminating { pod } => write!(f, "{pod} is being deleted"),
             Self::Broken { pod, why } => {
-                write!(f, "nothing runs in {pod}, which has the newest template: {why}; correct the template")
+                write!(f, "{pod} cannot start with the newest template: {why}; correct the template")
             }
-            Self::Unready { pod, why } => write!(f, "{pod} does not serve: {why}"),
+            Self::Unready { pod, why } => write!(f, "{pod} is not ready: {why}"),
             Self::Silent { pod, why } => write!(f, "{pod} does not answer: {why}"),
-            Self::SameBoot { pod } => write!(f, "{pod} has yet to answer since its restart"),
+            Self::SameBoot { pod } => write!(f, "{pod} has not answered since its restart"),
             Self::Recovery { pod, stream, phase, why, more } => {
-                write!(f, "{pod} recovers: {} is {}", named(stream), phase.as_str())?;
+                write!(f, "{pod} is recovering: {} is {}", named(stream), phase.as_str())?;
                 if let Some(why) = why {
                     write!(f, " ({why})")?;
                 }
@@ -279,13 +279,18 @@ impl fmt::Display for RollWait {
             Self::Leader { stream } => write!(f, "{} has no leader", named(stream)),
             Self::Voter { stream, node, why } => write!(f, "voter {node} of {} is unavailable: {why}", named(stream)),
             Self::Members { stream, learners } => {
-                write!(f, "{} gets other replicas: {} learns", named(stream), learners.join(", "))
+                write!(
+                    f,
+                    "the membership of {} is changing: waiting for {} to catch up",
+                    named(stream),
+                    learners.join(", ")
+                )
             }
             Self::Durability { stream, node } => {
                 write!(f, "the durability of {} is changing at {node}", named(stream))
             }
             Self::Risk { pod, stream, why } => {
-                write!(f, "without {pod}, {} would not serve: {why}", named(stream))
+                write!(f, "without {pod}, {} would be unavailable: {why}", named(stream))
             }
         }
     }

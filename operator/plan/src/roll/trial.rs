@@ -200,7 +200,7 @@ impl<'a> Trial<'a> {
     pub fn awaited(&self, state: &Revisions, step: &RollStep) -> Option<String> {
         let why = self.verdicts(state).into_iter().find_map(|(pod, verdict)| match verdict {
             Verdict::Passed => None,
-            Verdict::NeedsWrite => Some(format!("canary {} has yet to take a test write", pod.name)),
+            Verdict::NeedsWrite => Some(format!("canary {} has not accepted a test write yet", pod.name)),
             Verdict::Pending(why) => Some(why),
             Verdict::Failed(_, why) => Some(format!("canary {} failed: {why}", pod.name)),
         })?;

@@ -130,8 +130,8 @@ impl PodView {
         match &self.state {
             PodState::Broken { why } => Some(why.clone()),
             PodState::Unready { .. } => {
-                let stranger = self.report(now).is_ok_and(|report| report.cluster_id.is_empty());
-                stranger.then(|| "its node is part of no cluster yet".to_owned())
+                let has_no_cluster = self.report(now).is_ok_and(|report| report.cluster_id.is_empty());
+                has_no_cluster.then(|| "its node has not joined a cluster yet".to_owned())
             }
             PodState::Ready | PodState::Terminating => None,
         }

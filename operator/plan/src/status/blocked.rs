@@ -53,7 +53,7 @@ pub fn cluster_trouble(cluster: &str, conditions: &[Condition]) -> Option<String
     let ready = find(conditions, ConditionType::Ready).filter(|ready| ready.status == ConditionStatus::False)?;
     let stalled = find(conditions, ConditionType::Stalled).filter(|stalled| stalled.status == ConditionStatus::True);
     let Condition { reason, message, .. } = stalled.unwrap_or(ready);
-    Some(format!("StreamCluster {cluster} does not serve: {reason}: {message}"))
+    Some(format!("StreamCluster {cluster} is unavailable: {reason}: {message}"))
 }
 
 /// The status when the cluster could not be reached at all.

@@ -14,10 +14,10 @@ pub const INDEX_WRITE_STEADY_MS: i64 = 600_000;
 /// A change of state or wording is written at once. Changed numbers alone are written only at intervals, because every
 /// write is sent to all watchers of the object.
 pub fn write_due(old: &StreamStatus, new: &StreamStatus, since_ms: i64) -> bool {
-    if quiet(old) != quiet(new) {
+    if without_numbers(old) != without_numbers(new) {
         return true;
     }
-    if dateless(old) == dateless(new) {
+    if without_timestamps(old) == without_timestamps(new) {
         return false;
     }
     let busy = new.operation.is_some()
@@ -52,14 +52,14 @@ fn origin_lags(status: &StreamStatus) -> impl Iterator<Item = Option<u32>> {
 }
 
 /// The status without its observation times, so that an idle stream causes no writes.
-fn dateless(status: &StreamStatus) -> StreamStatus {
+fn without_timestamps(status: &StreamStatus) -> StreamStatus {
     let mut status = status.clone();
     status.replicas.iter_mut().for_each(|replica| replica.observed_at = None);
     status
 }
 
 /// The status without the values that change constantly.
-fn quiet(status: &StreamStatus) -> StreamStatus {
+fn without_numbers(status: &StreamStatus) -> StreamStatus {
     let mut status = status.clone();
     status.commit_index = None;
     status.max_persist_lag = None;

@@ -6,7 +6,7 @@ use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::api::stream_rules::{Context, validate_stream_config, validate_stream_update};
 use serde_json::{Value, json};
 
-use crate::world::{World, manifest, wish};
+use crate::world::{World, desired_state, manifest};
 
 const NODE: Context = Context { clustered: true, nodes: 3, pedantic: false };
 const MARKERS: &str = "subjectDeleteMarkerTtl: 1m";
@@ -21,7 +21,7 @@ fn typed(world: &World) -> StreamConfig {
 }
 
 fn created(spec: &str) -> World {
-    let mut world = World::with(&wish(spec), 3);
+    let mut world = World::with(&desired_state(spec), 3);
     let stored = validate_stream_config(typed(&world), &NODE).unwrap();
     world.stream.as_mut().unwrap().config = json!(stored);
     world
@@ -34,14 +34,14 @@ fn unowned(spec: &str) -> World {
 }
 
 fn next(world: &World, spec: &str) -> Plan {
-    plan(&wish(spec), &world.observe(), world.now())
+    plan(&desired_state(spec), &world.observe(), world.now())
 }
 
 /// Takes one step, after which nothing may be left to do.
 fn apply(world: &mut World, spec: &str) {
     let (before, seen, planned) = (typed(world), world.observe(), next(world, spec));
-    lint(&wish(spec), &seen, &planned, world.now()).unwrap();
-    world.take(&wish(spec), &seen, &planned).unwrap();
+    lint(&desired_state(spec), &seen, &planned, world.now()).unwrap();
+    world.take(&desired_state(spec), &seen, &planned).unwrap();
     let stored = validate_stream_update(&before, typed(world), &NODE).unwrap();
     world.stream.as_mut().unwrap().config = json!(stored);
     assert_eq!(next(world, spec), Plan::default(), "{spec}");
@@ -77,7 +77,7 @@ fn each_feature_is_created_and_adopted_without_drift() {
 fn features_that_are_turned_off_are_not_sent() {
     let off = "firstSequence: 1, republish: {}, subjectTransform: {}, allowMsgTtl: false, subjectDeleteMarkerTtl: 0s, \
                allowMsgCounter: false, allowMsgSchedules: false";
-    assert_eq!(wish(off).new_config(), wish("").new_config());
+    assert_eq!(desired_state(off).new_config(), desired_state("").new_config());
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_change_that_the_server_cannot_make_stalls_and_names_the_field() {
             let stalls = matches!(&planned.waiting[..], [WaitingOn::ImmutableField { field, .. }] if field == expected);
             assert!(stalls && planned.step.is_none(), "{before} to {after}: {planned:?}");
         }
-        let (world, desired) = (created(before), wish(after));
+        let (world, desired) = (created(before), desired_state(after));
         let server = world.stream.as_ref().unwrap();
         let config = desired.config_for(server, false);
         let forced = Plan::step(Step::UpdateStream { config, changes: Vec::new(), generation: server.generation });

@@ -4,15 +4,15 @@ use headwater_crds::ReplicaPhase;
 use headwater_plan::lint::Rule;
 use headwater_plan::{Desired, Observed, Plan, Step, StreamView, lint};
 
-use crate::world::{World, wish};
+use crate::world::{World, desired_state};
 
 const ASYNC: &str = "replicas: 3, allowAsyncFlush: true";
 const SYNC: &str = "replicas: 3, allowAsyncFlush: false";
 
 /// A world in which a change to sync flush is in the Raft log, but no replica has switched yet. n1 leads.
 fn changing() -> (World, Desired) {
-    let mut world = World::with(&wish(ASYNC), 3);
-    let wanted = wish(SYNC);
+    let mut world = World::with(&desired_state(ASYNC), 3);
+    let wanted = desired_state(SYNC);
     for _ in 0..2 {
         let seen = world.observe();
         let next = headwater_plan::plan(&wanted, &seen, world.now());
@@ -96,8 +96,8 @@ fn mutated_transfers_are_refused() {
 }
 
 #[test]
-fn writes_to_the_catalogue_need_ownership_policy_and_the_generation_seen() {
-    let mut world = World::with(&wish(ASYNC), 3);
+fn catalog_writes_need_ownership_policy_and_the_observed_generation() {
+    let mut world = World::with(&desired_state(ASYNC), 3);
     let seen = world.observe();
     let StreamView::Present(server) = seen.stream.clone() else {
         panic!("no stream");
@@ -109,11 +109,11 @@ fn writes_to_the_catalogue_need_ownership_policy_and_the_generation_seen() {
         changes: Vec::new(),
         generation,
     };
-    let wanted = wish("replicas: 3, maxMsgs: 5");
+    let wanted = desired_state("replicas: 3, maxMsgs: 5");
     let step = Plan::step(update(&config, 1));
     assert_eq!(lint(&wanted, &seen, &step, world.now()), Ok(()));
     assert_eq!(refused(&world, &wanted, &seen, update(&config, 9)), [Rule::GenerationSeen]);
-    let observe = wish("replicas: 3, maxMsgs: 5, updatePolicy: ObserveOnly");
+    let observe = desired_state("replicas: 3, maxMsgs: 5, updatePolicy: ObserveOnly");
     assert_eq!(refused(&world, &observe, &seen, update(&config, 1)), [Rule::PolicyAllows]);
 
     config["storage"] = "memory".into();
@@ -129,23 +129,23 @@ fn writes_to_the_catalogue_need_ownership_policy_and_the_generation_seen() {
     world.set_owner(None);
     let seen = world.observe();
     assert_eq!(refused(&world, &wanted, &seen, update(&server.config, 1)), [Rule::PolicyAllows]);
-    let never = wish("replicas: 3, adoptionPolicy: Never");
+    let never = desired_state("replicas: 3, adoptionPolicy: Never");
     let adopt = Step::Adopt { config: server.config, changes: Vec::new(), generation: 1, previous: None };
     assert_eq!(refused(&world, &never, &seen, adopt), [Rule::PolicyAllows]);
 }
 
 #[test]
 fn creation_and_deletion_need_to_be_wanted_and_known() {
-    let world = World::with(&wish(ASYNC), 3);
+    let world = World::with(&desired_state(ASYNC), 3);
     let seen = world.observe();
-    let wanted = wish("replicas: 3, deletionPolicy: Delete");
+    let wanted = desired_state("replicas: 3, deletionPolicy: Delete");
     let create = Step::CreateStream { config: wanted.new_config().unwrap().clone() };
     let delete = Step::DeleteStream { generation: 1 };
     assert_eq!(refused(&world, &wanted, &seen, create.clone()), [Rule::CreateOnlyAbsent]);
     assert_eq!(refused(&world, &wanted, &Observed::nothing("?"), create), [Rule::CreateOnlyAbsent]);
     assert_eq!(refused(&world, &wanted, &seen, delete.clone()), [Rule::DeleteOnlyOnRequest]);
     assert_eq!(refused(&world, &wanted, &Observed::nothing("?"), delete.clone()), [Rule::KnownStream]);
-    let mut retained = wish(ASYNC);
+    let mut retained = desired_state(ASYNC);
     retained.deleting = true;
     assert_eq!(refused(&world, &retained, &seen, delete.clone()), [Rule::DeleteOnlyOnRequest]);
     let mut paused = wanted;
@@ -156,12 +156,12 @@ fn creation_and_deletion_need_to_be_wanted_and_known() {
 }
 
 #[test]
-fn silence_needs_everything_to_be_as_wanted() {
+fn an_empty_plan_passes_only_if_everything_is_in_sync() {
     let (world, wanted) = changing();
     let silent = Plan::default();
     let violations = lint(&wanted, &world.observe(), &silent, world.now()).unwrap_err();
     assert_eq!(violations[0].rule, Rule::WaitingSaysWhy);
     assert!(lint(&wanted, &Observed::nothing("?"), &silent, world.now()).is_err());
-    let still = World::with(&wish(ASYNC), 3);
-    assert_eq!(lint(&wish(ASYNC), &still.observe(), &silent, still.now()), Ok(()));
+    let still = World::with(&desired_state(ASYNC), 3);
+    assert_eq!(lint(&desired_state(ASYNC), &still.observe(), &silent, still.now()), Ok(()));
 }

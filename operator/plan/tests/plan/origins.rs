@@ -20,7 +20,7 @@ fn stream(spec: &str) -> Stream {
     stream
 }
 
-fn wish(spec: &str) -> Desired {
+fn desired_state(spec: &str) -> Desired {
     Desired::from_stream(&stream(spec)).unwrap()
 }
 
@@ -33,11 +33,11 @@ fn typed(world: &mut World) -> StreamConfig {
 }
 
 fn next(world: &World, spec: &str) -> Plan {
-    plan(&wish(spec), &world.observe(), world.now())
+    plan(&desired_state(spec), &world.observe(), world.now())
 }
 
 fn created(spec: &str) -> World {
-    let mut world = World::with(&wish(spec), 3);
+    let mut world = World::with(&desired_state(spec), 3);
     *config(&mut world) = json!(validate_stream_config(typed(&mut world), &NODE).unwrap());
     assert_eq!(next(&world, spec), Plan::default(), "{spec}");
     world
@@ -52,8 +52,8 @@ fn unowned(spec: &str) -> World {
 /// Takes one step, after which nothing may be left to do.
 fn apply(world: &mut World, spec: &str) -> StreamConfig {
     let (before, seen, planned) = (typed(world), world.observe(), next(world, spec));
-    lint(&wish(spec), &seen, &planned, world.now()).unwrap();
-    world.take(&wish(spec), &seen, &planned).unwrap();
+    lint(&desired_state(spec), &seen, &planned, world.now()).unwrap();
+    world.take(&desired_state(spec), &seen, &planned).unwrap();
     *config(world) = json!(validate_stream_update(&before, typed(world), &NODE).unwrap());
     assert_eq!(next(world, spec), Plan::default(), "{spec}");
     typed(world)
@@ -65,7 +65,7 @@ fn removing_a_declared_mirror_promotes_the_stream() {
         let mut adopted = unowned(MIRROR);
         assert_eq!(apply(&mut adopted, MIRROR).mirror.unwrap().external.unwrap().api, "$JS.east.API");
         for mut world in [created(MIRROR), adopted] {
-            let pruned = wish("").config_for(world.stream.as_ref().unwrap(), false);
+            let pruned = desired_state("").config_for(world.stream.as_ref().unwrap(), false);
             assert!(pruned["mirror"].is_object());
             let stored = apply(&mut world, promoted);
             assert_eq!((stored.mirror, stored.mirror_direct, stored.subjects.len()), (None, false, 1));

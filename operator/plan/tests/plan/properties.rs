@@ -4,7 +4,7 @@ use headwater_crds::ReplicaPhase;
 use headwater_plan::{Desired, Step, lint, plan};
 use proptest::prelude::*;
 
-use crate::world::{World, wish};
+use crate::world::{World, desired_state};
 
 const SETTINGS: [&str; 6] = [
     "allowAsyncFlush: true",
@@ -16,7 +16,7 @@ const SETTINGS: [&str; 6] = [
 ];
 
 fn setting(which: usize, replicas: usize) -> Desired {
-    wish(&format!("replicas: {replicas}, {}", SETTINGS[which % SETTINGS.len()]))
+    desired_state(&format!("replicas: {replicas}, {}", SETTINGS[which % SETTINGS.len()]))
 }
 
 /// What may happen between two plans.
@@ -30,7 +30,7 @@ enum Event {
     Start(usize),
     Recover(usize),
     Elect(usize),
-    Wish(usize),
+    Edit(usize),
     /// Plan from a view taken this many events ago.
     Stale(usize),
     Plan,
@@ -43,7 +43,7 @@ fn event() -> impl Strategy<Value = Event> {
         2 => (0..5usize).prop_map(Event::Start),
         2 => (0..5usize).prop_map(Event::Recover),
         1 => (0..5usize).prop_map(Event::Elect),
-        1 => (0..SETTINGS.len()).prop_map(Event::Wish),
+        1 => (0..SETTINGS.len()).prop_map(Event::Edit),
         3 => (1..12usize).prop_map(Event::Stale),
         6 => Just(Event::Plan),
     ]
@@ -63,7 +63,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn planning_and_executing_again_and_again_ends(
+    fn every_durability_change_converges(
         replicas in prop_oneof![Just(1usize), Just(2), Just(3), Just(5)],
         from in 0..SETTINGS.len(),
         to in 0..SETTINGS.len(),
@@ -77,20 +77,20 @@ proptest! {
         }
         let leader = name(&world, leader);
         world.elect(&leader);
-        let wish = setting(to, replicas);
+        let desired_state = setting(to, replicas);
         let mut moves = Vec::new();
         for round in 0.. {
             prop_assert!(round < 60, "not done after {moves:?}");
             let seen = world.observe();
-            let next = plan(&wish, &seen, world.now());
-            lint(&wish, &seen, &next, world.now()).unwrap();
+            let next = plan(&desired_state, &seen, world.now());
+            lint(&desired_state, &seen, &next, world.now()).unwrap();
             if next.is_done() {
                 break;
             }
             if let Some(Step::GrantDurability { node, .. }) = &next.step {
                 moves.push(node.clone());
             }
-            world.take(&wish, &seen, &next).unwrap();
+            world.take(&desired_state, &seen, &next).unwrap();
             world.pass(0, 200);
         }
         // Each voter switched at most once, and the original leader switched last.
@@ -107,7 +107,7 @@ proptest! {
     }
 
     #[test]
-    fn from_stale_views_too_never_two_in_motion_and_never_the_leader(
+    fn even_stale_views_never_switch_two_replicas_at_once_or_the_leader(
         replicas in prop_oneof![Just(3usize), Just(5)],
         events in prop::collection::vec(event(), 1..80),
     ) {
@@ -146,7 +146,7 @@ proptest! {
                     }
                     None
                 }
-                Event::Wish(which) => {
+                Event::Edit(which) => {
                     wanted = setting(which, replicas);
                     None
                 }
@@ -199,8 +199,8 @@ proptest! {
     }
 
     #[test]
-    fn nothing_known_means_nothing_done(which in 0..SETTINGS.len(), deleting in any::<bool>()) {
-        let mut wanted = wish(&format!("deletionPolicy: Delete, {}", SETTINGS[which]));
+    fn an_unknown_stream_gets_no_step(which in 0..SETTINGS.len(), deleting in any::<bool>()) {
+        let mut wanted = desired_state(&format!("deletionPolicy: Delete, {}", SETTINGS[which]));
         wanted.deleting = deleting;
         let seen = headwater_plan::Observed::nothing("no answer");
         let next = plan(&wanted, &seen, World::empty(1).now());

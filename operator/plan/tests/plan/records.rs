@@ -6,7 +6,7 @@ use headwater_plan::wire::{Loss, ReplicaDetails};
 use headwater_plan::{Desired, Plan, WaitingOn, plan, status};
 use serde_json::json;
 
-use crate::world::{World, wish};
+use crate::world::{World, desired_state};
 
 const R3: &str = "replicas: 3";
 
@@ -29,16 +29,16 @@ fn after_crash(world: &World) -> StreamStatus {
         "started_at": "2026-01-01T00:00:00.125Z", "duration_ms": 420,
     }}))
     .unwrap();
-    let mut status = report(world, &wish(R3), None);
+    let mut status = report(world, &desired_state(R3), None);
     status::add_details(&mut status, |node| (node == "n2").then(|| details.clone()));
     status
 }
 
 #[test]
 fn a_recovery_between_two_polls_is_written_at_once_in_its_replicas_entry() {
-    let world = World::with(&wish(R3), 3);
+    let world = World::with(&desired_state(R3), 3);
     let after = after_crash(&world);
-    assert!(status::write_due(&report(&world, &wish(R3), None), &after, 0));
+    assert!(status::write_due(&report(&world, &desired_state(R3), None), &after, 0));
     let stored = serde_json::to_value(&after).unwrap();
     let expected = json!({
         "cause": "Crash", "snapshotIndex": 6000, "snapshotAsync": true, "persistedIndex": 3654,
@@ -51,22 +51,22 @@ fn a_recovery_between_two_polls_is_written_at_once_in_its_replicas_entry() {
 
 #[test]
 fn a_record_outlasts_any_outage_but_not_its_stream() {
-    let mut world = World::with(&wish(R3), 3);
+    let mut world = World::with(&desired_state(R3), 3);
     let first = after_crash(&world);
     let stored = |status: StreamStatus| -> StreamStatus { serde_json::from_value(json!(status)).unwrap() };
     let mut last = first.clone();
     for node in ["n2", "n1", "n3"] {
         world.node(node).up = false;
-        last = stored(report(&world, &wish(R3), Some(&last)));
+        last = stored(report(&world, &desired_state(R3), Some(&last)));
     }
     last = stored(status::cluster_not_found(1, "main", "shop", Some(&last), world.now()));
     assert_eq!(last.last_recoveries, first.last_recoveries);
-    assert!(report(&World::empty(3), &wish(R3), Some(&last)).last_recoveries.is_empty());
+    assert!(report(&World::empty(3), &desired_state(R3), Some(&last)).last_recoveries.is_empty());
 }
 
 #[test]
 fn counts_cause_no_writes_when_idle_and_at_most_one_a_minute() {
-    let base = report(&World::with(&wish(R3), 3), &wish(R3), None);
+    let base = report(&World::with(&desired_state(R3), 3), &desired_state(R3), None);
     let holding = |n: i64| StreamStatus { messages: Some(n), bytes: Some(n * 100), consumers: Some(n), ..base.clone() };
     let writes_in_an_hour = |count: fn(i64) -> i64| {
         let (mut published, mut written_at, mut writes) = (holding(count(0)), 0, 0);
@@ -85,10 +85,10 @@ fn counts_cause_no_writes_when_idle_and_at_most_one_a_minute() {
 
 #[test]
 fn an_edit_leaves_ready_true_at_the_old_generation_unless_it_is_rejected() {
-    let world = World::with(&wish(R3), 3);
-    let before = report(&world, &wish(R3), None);
+    let world = World::with(&desired_state(R3), 3);
+    let before = report(&world, &desired_state(R3), None);
     for edit in ["description: x", "maxMsgs: 5", "maxAge: 1h", "allowAsyncFlush: false"] {
-        let mut wanted = wish(&format!("{R3}, {edit}"));
+        let mut wanted = desired_state(&format!("{R3}, {edit}"));
         wanted.generation = 2;
         let during = report(&world, &wanted, Some(&before));
         assert_eq!(condition(&during, ConditionType::ConfigSynced), "False/Updating", "{edit}");
@@ -101,15 +101,15 @@ fn an_edit_leaves_ready_true_at_the_old_generation_unless_it_is_rejected() {
 
 #[test]
 fn durability_is_described_as_it_takes_effect() {
-    let wanted = wish("replicas: 3, syncMode: noWait, allowAsyncFlush: false");
+    let wanted = desired_state("replicas: 3, syncMode: noWait, allowAsyncFlush: false");
     let status = report(&World::with(&wanted, 3), &wanted, None);
     let in_sync = find(&status.conditions, ConditionType::DurabilityInSync).unwrap();
-    assert_eq!(in_sync.message, "every voter has noWait+async");
+    assert_eq!(in_sync.message, "every voter uses noWait+async");
 }
 
 #[test]
 fn a_lost_volume_is_data_loss_and_another_failure_is_not() {
-    let wanted = wish("replicas: 1");
+    let wanted = desired_state("replicas: 1");
     let mut world = World::with(&wanted, 3);
     world.leader = None;
     world.node("n1").phase = ReplicaPhase::Failed;

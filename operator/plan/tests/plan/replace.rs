@@ -98,14 +98,14 @@ fn a_stream_that_another_node_has_already_lost_holds_nothing_up() {
 
 const TIMEOUT: Trigger = Trigger::Timeout { after_ms: 100, now: Now::from_unix_ms(1_000) };
 const COMMAND: Trigger = Trigger::Command { accept_loss: false };
-const CONFIRMED: Trigger = Trigger::Command { accept_loss: true };
+const ACCEPT_LOSS: Trigger = Trigger::Command { accept_loss: true };
 
 fn dead(name: &str, since: i64) -> Member {
     Member { name: name.into(), dead_since: Some(Now::from_unix_ms(since)), ..Member::default() }
 }
 
 #[test]
-fn only_a_confirmation_goes_ahead_without_a_verified_quorum() {
+fn only_accepting_the_loss_overrides_an_unverified_quorum() {
     let at_risk = ReplaceCheck { at_risk: vec![Risk::default()], ..ReplaceCheck::default() };
     for answer in [Ok(at_risk), Err("no leader".to_owned())] {
         for begun in [false, true] {
@@ -113,7 +113,7 @@ fn only_a_confirmation_goes_ahead_without_a_verified_quorum() {
             for trigger in [TIMEOUT, COMMAND] {
                 assert!(decide(&target, &[], &answer, trigger).unwrap_err().can_be_accepted());
             }
-            assert_eq!(decide(&target, &[], &answer, CONFIRMED), Ok(()));
+            assert_eq!(decide(&target, &[], &answer, ACCEPT_LOSS), Ok(()));
         }
     }
 }
@@ -122,11 +122,11 @@ fn only_a_confirmation_goes_ahead_without_a_verified_quorum() {
 fn a_running_node_is_replaced_only_to_finish_what_has_begun() {
     let linked = Ok(ReplaceCheck { up: true, ..ReplaceCheck::default() });
     let ready = Member { ready: true, ..Member::default() };
-    for trigger in [TIMEOUT, COMMAND, CONFIRMED] {
+    for trigger in [TIMEOUT, COMMAND, ACCEPT_LOSS] {
         assert_eq!(decide(&dead("a", 0), &[], &linked, trigger), Err(Refusal::StillRunning));
         assert_eq!(decide(&Member { begun: true, ..ready.clone() }, &[], &linked, trigger), Ok(()));
     }
-    assert_eq!(decide(&ready, &[], &Err(String::new()), CONFIRMED), Err(Refusal::StillRunning));
+    assert_eq!(decide(&ready, &[], &Err(String::new()), ACCEPT_LOSS), Err(Refusal::StillRunning));
 }
 
 #[test]

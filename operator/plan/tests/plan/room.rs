@@ -2,12 +2,12 @@
 
 use headwater_core::space::takes_messages;
 
-use crate::world::{World, wish};
+use crate::world::{World, desired_state};
 
 #[test]
-fn status_and_nodes_agree_on_when_there_is_no_room() {
+fn status_and_nodes_agree_on_when_volumes_are_full() {
     for voters in [1, 3, 5] {
-        let mut world = World::with(&wish(&format!("replicas: {voters}")), voters);
+        let mut world = World::with(&desired_state(&format!("replicas: {voters}")), voters);
         for full in 0..1_u32 << voters {
             for (at, node) in world.nodes.values_mut().enumerate() {
                 node.full = full >> at & 1 == 1;

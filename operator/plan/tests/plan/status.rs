@@ -2,10 +2,11 @@
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, FlushMode, ReplicaPhase, StreamStatus};
+use headwater_plan::events::object_events;
 use headwater_plan::wire::{Loss, LossKind};
 use headwater_plan::{Desired, Problems, plan, status};
 
-use crate::world::{World, manifest, wish};
+use crate::world::{World, desired_state, manifest};
 
 const ASYNC: &str = "replicas: 3, allowAsyncFlush: true";
 const SYNC: &str = "replicas: 3, allowAsyncFlush: false";
@@ -17,9 +18,9 @@ fn report(world: &World, wanted: &Desired, previous: Option<&StreamStatus>) -> S
 }
 
 /// An idle, converged stream and its status.
-fn at_rest() -> (World, StreamStatus) {
-    let world = World::with(&wish(ASYNC), 3);
-    let status = report(&world, &wish(ASYNC), None);
+fn idle() -> (World, StreamStatus) {
+    let world = World::with(&desired_state(ASYNC), 3);
+    let status = report(&world, &desired_state(ASYNC), None);
     (world, status)
 }
 
@@ -30,16 +31,17 @@ fn conditions(status: &StreamStatus) -> Vec<String> {
 
 /// The conditions that differ from those of an idle stream, including any that are missing.
 fn differs(status: &StreamStatus) -> String {
-    let (_, resting) = at_rest();
-    let known = conditions(&resting);
+    let (_, converged) = idle();
+    let known = conditions(&converged);
     let unlike = conditions(status).into_iter().filter(|line| !known.contains(line));
-    let missing = resting.conditions.iter().filter(|c| status.conditions.iter().all(|other| other.r#type != c.r#type));
+    let missing =
+        converged.conditions.iter().filter(|c| status.conditions.iter().all(|other| other.r#type != c.r#type));
     unlike.chain(missing.map(|c| format!("{} is missing\n", c.r#type))).collect()
 }
 
 #[test]
-fn a_stream_at_rest_is_ready_and_nothing_else_is_true_that_should_not_be() {
-    let (_, status) = at_rest();
+fn an_idle_stream_is_ready_and_has_no_abnormal_condition() {
+    let (_, status) = idle();
     insta::assert_snapshot!(conditions(&status).concat(), @r"
     Ready=True/Available
     Reconciling=False/Converged
@@ -57,9 +59,9 @@ fn a_stream_at_rest_is_ready_and_nothing_else_is_true_that_should_not_be() {
 
 #[test]
 fn a_drain_shows_as_reconciling_and_leaves_the_stream_ready() {
-    let (mut world, _) = at_rest();
+    let (mut world, _) = idle();
     world.committed = 100;
-    let wanted = wish(SYNC);
+    let wanted = desired_state(SYNC);
     for _ in 0..3 {
         let seen = world.observe();
         let next = plan(&wanted, &seen, world.now());
@@ -87,9 +89,40 @@ fn a_drain_shows_as_reconciling_and_leaves_the_stream_ready() {
 }
 
 #[test]
+fn each_switch_names_the_replica_the_new_settings_and_the_progress() {
+    let texts = |from: &str, to: &str| {
+        let (mut world, wanted) = (World::with(&desired_state(from), 3), desired_state(to));
+        let mut texts = Vec::new();
+        for _ in 0..20 {
+            let seen = world.observe();
+            let next = plan(&wanted, &seen, world.now());
+            if let Some(event) = next.step.as_ref().and_then(|step| object_events::switch_note(step, &seen)) {
+                let status = report(&world, &wanted, None);
+                let reconciling = find(&status.conditions, ConditionType::Reconciling).unwrap();
+                texts.push(format!("{}; {event}", reconciling.message));
+            }
+            world.take(&wanted, &seen, &next).unwrap();
+            world.pass(0, 100);
+        }
+        texts
+    };
+    assert_eq!(
+        texts(ASYNC, SYNC),
+        [
+            "switch n2 to sync flush (1 of 3); n2 is switching to sync flush (1 of 3)",
+            "switch n3 to sync flush (2 of 3); n3 is switching to sync flush (2 of 3)",
+            "switch n1 to sync flush (3 of 3); n1 is switching to sync flush (3 of 3)",
+        ]
+    );
+    let interval = "replicas: 3, syncMode: interval, syncInterval: 1s";
+    assert!(texts(ASYNC, interval)[0].ends_with("; n2 now uses syncMode interval at 1s (1 of 3)"));
+    assert!(texts(SYNC, interval)[0].ends_with("; n2 now uses syncMode interval at 1s with async flush (1 of 3)"));
+}
+
+#[test]
 fn a_setting_that_is_yet_to_be_applied_is_not_in_sync() {
-    let (world, _) = at_rest();
-    insta::assert_snapshot!(differs(&report(&world, &wish(SYNC), None)), @r"
+    let (world, _) = idle();
+    insta::assert_snapshot!(differs(&report(&world, &desired_state(SYNC), None)), @r"
     Ready=False/ConfigNotApplied
     Reconciling=True/Updating
     ConfigSynced=False/Updating
@@ -98,9 +131,9 @@ fn a_setting_that_is_yet_to_be_applied_is_not_in_sync() {
 }
 
 #[test]
-fn another_number_of_replicas_does_not_page() {
-    let (world, _) = at_rest();
-    insta::assert_snapshot!(differs(&report(&world, &wish("replicas: 2, allowAsyncFlush: true"), None)), @r"
+fn a_change_of_replica_count_leaves_the_stream_ready() {
+    let (world, _) = idle();
+    insta::assert_snapshot!(differs(&report(&world, &desired_state("replicas: 2, allowAsyncFlush: true"), None)), @r"
     Ready=True/Updating
     Reconciling=True/Updating
     ConfigSynced=False/Updating
@@ -108,10 +141,10 @@ fn another_number_of_replicas_does_not_page() {
 }
 
 #[test]
-fn a_missing_replica_does_not_page() {
-    let (mut world, _) = at_rest();
+fn a_missing_replica_leaves_the_stream_ready() {
+    let (mut world, _) = idle();
     world.node("n3").up = false;
-    let status = report(&world, &wish(ASYNC), None);
+    let status = report(&world, &desired_state(ASYNC), None);
     insta::assert_snapshot!(differs(&status), @r"
     Reconciling=True/ReplicaMissing
     Recovered=False/ReplicaMissing
@@ -123,11 +156,11 @@ fn a_missing_replica_does_not_page() {
 }
 
 #[test]
-fn a_lost_quorum_does() {
-    let (mut world, _) = at_rest();
+fn a_lost_quorum_ends_readiness() {
+    let (mut world, _) = idle();
     world.node("n2").up = false;
     world.node("n3").up = false;
-    insta::assert_snapshot!(differs(&report(&world, &wish(ASYNC), None)), @r"
+    insta::assert_snapshot!(differs(&report(&world, &desired_state(ASYNC), None)), @r"
     Ready=False/NoQuorum
     Reconciling=True/ReplicaMissing
     Recovered=False/ReplicaMissing
@@ -135,18 +168,18 @@ fn a_lost_quorum_does() {
 }
 
 #[test]
-fn no_leader_is_said() {
-    let (mut world, _) = at_rest();
+fn a_missing_leader_is_the_reason_of_ready() {
+    let (mut world, _) = idle();
     world.leader = None;
-    let status = report(&world, &wish(ASYNC), None);
+    let status = report(&world, &desired_state(ASYNC), None);
     assert_eq!(find(&status.conditions, ConditionType::Ready).unwrap().reason, "NoLeader");
 }
 
 #[test]
 fn a_refused_adoption_stalls() {
-    let (mut world, _) = at_rest();
+    let (mut world, _) = idle();
     world.set_owner(None);
-    let status = report(&world, &wish("adoptionPolicy: Never"), None);
+    let status = report(&world, &desired_state("adoptionPolicy: Never"), None);
     insta::assert_snapshot!(differs(&status), @r"
     Ready=False/AdoptionRefused
     Reconciling=False/AdoptionRefused
@@ -157,8 +190,8 @@ fn a_refused_adoption_stalls() {
 
 #[test]
 fn drift_under_create_only_is_visible_and_ready() {
-    let (world, _) = at_rest();
-    let status = report(&world, &wish("replicas: 3, maxMsgs: 9, updatePolicy: CreateOnly"), None);
+    let (world, _) = idle();
+    let status = report(&world, &desired_state("replicas: 3, maxMsgs: 9, updatePolicy: CreateOnly"), None);
     insta::assert_snapshot!(differs(&status), @r"
     Ready=True/DriftIgnored
     ConfigSynced=False/DriftIgnored
@@ -166,9 +199,9 @@ fn drift_under_create_only_is_visible_and_ready() {
 }
 
 #[test]
-fn a_stream_that_vanished_is_made_anew_with_the_loss_on_record() {
-    let wanted = wish(ASYNC);
-    let (mut world, before) = at_rest();
+fn a_stream_that_vanished_is_recreated_with_the_loss_on_record() {
+    let wanted = desired_state(ASYNC);
+    let (mut world, before) = idle();
     world.stream = None;
     world.leader = None;
     let gone = report(&world, &wanted, Some(&before));
@@ -179,16 +212,16 @@ fn a_stream_that_vanished_is_made_anew_with_the_loss_on_record() {
     let seen = world.observe();
     let next = plan(&wanted, &seen, world.now());
     world.take(&wanted, &seen, &next).unwrap();
-    let anew = report(&world, &wanted, Some(&gone));
-    assert!(find(&anew.conditions, ConditionType::DataLost).is_some());
-    assert_eq!(find(&anew.conditions, ConditionType::Ready).unwrap().reason, "Available");
-    let later = report(&world, &wanted, Some(&anew));
+    let recreated = report(&world, &wanted, Some(&gone));
+    assert!(find(&recreated.conditions, ConditionType::DataLost).is_some());
+    assert_eq!(find(&recreated.conditions, ConditionType::Ready).unwrap().reason, "Available");
+    let later = report(&world, &wanted, Some(&recreated));
     assert!(find(&later.conditions, ConditionType::DataLost).is_some(), "the record stays");
 }
 
 #[test]
 fn what_a_replica_has_lost_shows_until_it_is_accepted() {
-    let (mut world, before) = at_rest();
+    let (mut world, before) = idle();
     let loss = |kind| Loss {
         kind,
         first_seq: 7,
@@ -198,7 +231,7 @@ fn what_a_replica_has_lost_shows_until_it_is_accepted() {
         why: "1.blk is damaged at offset 4096".into(),
     };
     world.node("n1").losses = vec![loss(LossKind::Damaged)];
-    let damaged = report(&world, &wish(ASYNC), Some(&before));
+    let damaged = report(&world, &desired_state(ASYNC), Some(&before));
     insta::assert_snapshot!(differs(&damaged), @r"
     Ready=False/MessagesDamaged
     Reconciling=False/MessagesDamaged
@@ -210,23 +243,23 @@ fn what_a_replica_has_lost_shows_until_it_is_accepted() {
     assert_eq!(text, "n1: 2 of the messages 7 to 9 cannot be read: 1.blk is damaged at offset 4096");
     // The loss stays in the status while the node that reported it is unreachable.
     world.node("n1").up = false;
-    let away = report(&world, &wish(ASYNC), Some(&damaged));
+    let away = report(&world, &desired_state(ASYNC), Some(&damaged));
     assert!(find(&away.conditions, ConditionType::DataLost).is_some());
     world.node("n1").up = true;
     world.node("n1").losses = vec![loss(LossKind::Unsynced)];
-    let unsynced = report(&world, &wish(ASYNC), Some(&away));
+    let unsynced = report(&world, &desired_state(ASYNC), Some(&away));
     insta::assert_snapshot!(differs(&unsynced), @"DataLost=True/MessagesUnsynced");
     world.node("n1").losses.clear();
-    assert_eq!(differs(&report(&world, &wish(ASYNC), Some(&unsynced))), "");
+    assert_eq!(differs(&report(&world, &desired_state(ASYNC), Some(&unsynced))), "");
 }
 
 #[test]
 fn full_volumes_end_readiness_where_they_end_publishing() {
-    let (mut world, _) = at_rest();
+    let (mut world, _) = idle();
     world.node("n2").full = true;
-    assert_eq!(differs(&report(&world, &wish(ASYNC), None)), "", "two of three have room");
+    assert_eq!(differs(&report(&world, &desired_state(ASYNC), None)), "", "two of three have free space");
     world.node("n3").full = true;
-    let full = report(&world, &wish(ASYNC), None);
+    let full = report(&world, &desired_state(ASYNC), None);
     insta::assert_snapshot!(differs(&full), @r"
     Ready=False/VolumeFull
     Reconciling=True/VolumeFull
@@ -235,7 +268,10 @@ fn full_volumes_end_readiness_where_they_end_publishing() {
     world.node("n2").full = false;
     world.node("n3").full = false;
     world.node("n1").full = true;
-    assert!(differs(&report(&world, &wish(ASYNC), None)).contains("Ready=False/VolumeFull"), "the leader has no room");
+    assert!(
+        differs(&report(&world, &desired_state(ASYNC), None)).contains("Ready=False/VolumeFull"),
+        "the leader's volume is full"
+    );
 }
 
 #[test]
@@ -245,11 +281,11 @@ fn settings_without_effect_say_so() {
         ("replicas: 3, storage: memory", "memory stream"),
         ("replicas: 3, syncMode: noWait, allowAsyncFlush: false", "noWait implies"),
     ] {
-        let world = World::with(&wish(spec), 3);
-        let note = report(&world, &wish(spec), None).flush.unwrap().note.unwrap();
+        let world = World::with(&desired_state(spec), 3);
+        let note = report(&world, &desired_state(spec), None).flush.unwrap().note.unwrap();
         assert!(note.contains(expected), "{spec}: {note}");
     }
-    assert_eq!(at_rest().1.flush.unwrap().note, None);
+    assert_eq!(idle().1.flush.unwrap().note, None);
 }
 
 #[test]
@@ -277,22 +313,22 @@ fn an_invalid_spec_stalls_and_a_missing_cluster_does_not() {
     let text = &missing.conditions[0].message;
     assert!(text.contains("main") && text.contains("shop") && text.contains("create it"), "{text}");
     let trouble = status::cluster_trouble("main", &missing.conditions).unwrap();
-    assert!(trouble.starts_with("StreamCluster main does not serve: ClusterNotFound: "), "{trouble}");
-    assert_eq!(status::cluster_trouble("main", &at_rest().1.conditions), None);
+    assert!(trouble.starts_with("StreamCluster main is unavailable: ClusterNotFound: "), "{trouble}");
+    assert_eq!(status::cluster_trouble("main", &idle().1.conditions), None);
     let silent = status::unreachable(4, "timeout", Some(&missing), now);
     assert_eq!(silent.conditions[0].status.as_str(), "Unknown");
 }
 
 #[test]
 fn index_numbers_alone_are_written_seldom_and_words_at_once() {
-    let (mut world, before) = at_rest();
+    let (mut world, before) = idle();
     assert!(!status::write_due(&before, &before, i64::MAX));
     world.now_ms += 3_600_000;
-    let later = report(&world, &wish(ASYNC), Some(&before));
+    let later = report(&world, &desired_state(ASYNC), Some(&before));
     assert_ne!(before, later, "it says when it was seen");
     assert!(!status::write_due(&before, &later, i64::MAX), "nothing else changed");
     world.pass(10, 5);
-    let numbers = report(&world, &wish(ASYNC), Some(&before));
+    let numbers = report(&world, &desired_state(ASYNC), Some(&before));
     assert_ne!(before, numbers);
     assert!(!status::write_due(&before, &numbers, 599_000));
     assert!(status::write_due(&before, &numbers, 600_000));
@@ -300,10 +336,10 @@ fn index_numbers_alone_are_written_seldom_and_words_at_once() {
     assert!(!status::write_due(&before, &lagging, 59_000));
     assert!(status::write_due(&before, &lagging, 60_000));
     world.node("n2").phase = ReplicaPhase::CatchingUp;
-    let words = report(&world, &wish(ASYNC), Some(&before));
+    let words = report(&world, &desired_state(ASYNC), Some(&before));
     assert!(status::write_due(&before, &words, 0));
     world.pass(10, 5);
-    let busy = report(&world, &wish(ASYNC), Some(&words));
+    let busy = report(&world, &desired_state(ASYNC), Some(&words));
     assert!(!status::write_due(&words, &busy, 9_000));
     assert!(status::write_due(&words, &busy, 10_000));
 }
@@ -311,7 +347,7 @@ fn index_numbers_alone_are_written_seldom_and_words_at_once() {
 #[test]
 fn an_operation_keeps_its_start_and_fence_until_it_changes() {
     let mut world = World::empty(3);
-    let wanted = wish(ASYNC);
+    let wanted = desired_state(ASYNC);
     let mut first = report(&world, &wanted, None);
     let operation = first.operation.as_mut().unwrap();
     assert_eq!(operation.r#type, "CreateStream");

@@ -4,14 +4,14 @@ use headwater_crds::ReplicaPhase;
 use headwater_plan::Desired;
 use headwater_plan::wire::Owner;
 
-use crate::world::{Script, World, wish};
+use crate::world::{Script, World, desired_state};
 
 const ASYNC: &str = "replicas: 3, allowAsyncFlush: true";
 const SYNC: &str = "replicas: 3, allowAsyncFlush: false";
 
 /// Three nodes with a stream created from the spec `from`, whose desired spec is now `to`.
 fn script(from: &str, to: &str) -> Script {
-    Script::new(World::with(&wish(from), 3), wish(to))
+    Script::new(World::with(&desired_state(from), 3), desired_state(to))
 }
 
 /// The transcript of such a change, with up to `drain` entries persisted between two rounds. `before` prepares the
@@ -28,8 +28,8 @@ fn other() -> Owner {
 }
 
 #[test]
-fn a_stream_is_created_and_then_at_rest() {
-    let mut script = Script::new(World::empty(3), wish(ASYNC));
+fn a_stream_is_created_and_then_idle() {
+    let mut script = Script::new(World::empty(3), desired_state(ASYNC));
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     do create the stream
@@ -38,7 +38,7 @@ fn a_stream_is_created_and_then_at_rest() {
 }
 
 #[test]
-fn async_to_sync_drains_followers_first_the_lagging_one_last_and_the_leader_after_handing_over() {
+fn async_to_sync_drains_followers_in_order_of_lag_and_the_leader_after_a_transfer() {
     let text = change(ASYNC, SYNC, 150, |world| {
         world.committed = 1_000;
         for (name, persisted) in [("n1", 990), ("n2", 300), ("n3", 980)] {
@@ -58,7 +58,7 @@ fn async_to_sync_drains_followers_first_the_lagging_one_last_and_the_leader_afte
 }
 
 #[test]
-fn sync_to_async_holds_at_each_grant() {
+fn sync_to_async_takes_effect_at_each_grant() {
     insta::assert_snapshot!(change(SYNC, ASYNC, 0, |_| {}), @r"
     do update at generation 1: metadata.headwater.allow_async_flush false → true
     do propose durability always+async as generation 2
@@ -128,7 +128,7 @@ fn a_reversal_in_the_middle_is_a_new_generation() {
     script.world.committed = 500;
     script.rounds(4);
     script.note("the manifest goes back to async");
-    script.wish = wish(ASYNC);
+    script.desired_state = desired_state(ASYNC);
     script.finish(1_000);
     insta::assert_snapshot!(script.text, @r"
     do update at generation 1: metadata.headwater.allow_async_flush true → false
@@ -157,11 +157,12 @@ fn no_leader_means_waiting() {
 }
 
 #[test]
-fn a_single_replica_has_nobody_to_hand_over_to() {
-    let mut script = Script::new(World::with(&wish("replicas: 1"), 1), wish("replicas: 1, syncMode: noWait"));
+fn an_r1_stream_switches_without_a_leadership_transfer() {
+    let mut script =
+        Script::new(World::with(&desired_state("replicas: 1"), 1), desired_state("replicas: 1, syncMode: noWait"));
     script.finish(100);
     script.note("allowAsyncFlush has no effect on one replica");
-    script.wish = wish("replicas: 1, syncMode: noWait, allowAsyncFlush: false");
+    script.desired_state = desired_state("replicas: 1, syncMode: noWait, allowAsyncFlush: false");
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     do update at generation 1: metadata.headwater.sync_mode always → noWait
@@ -176,7 +177,7 @@ fn a_single_replica_has_nobody_to_hand_over_to() {
 
 #[test]
 fn a_change_by_a_plain_client_is_carried_out_without_a_manifest() {
-    let mut world = World::with(&wish(ASYNC), 3);
+    let mut world = World::with(&desired_state(ASYNC), 3);
     world.set_owner(None);
     world.set_metadata("headwater.sync_mode", "noWait");
     let mut script = Script::new(world, Desired::unmanaged("$G", "ORDERS"));
@@ -192,10 +193,10 @@ fn a_change_by_a_plain_client_is_carried_out_without_a_manifest() {
 }
 
 #[test]
-fn a_stream_that_was_there_is_adopted_with_its_own_values() {
-    let mut world = World::with(&wish("replicas: 3, maxAge: 1h, allowDirect: true"), 3);
+fn an_existing_stream_is_adopted_with_its_own_values() {
+    let mut world = World::with(&desired_state("replicas: 3, maxAge: 1h, allowDirect: true"), 3);
     world.set_owner(None);
-    let mut script = Script::new(world, wish("maxMsgs: 10"));
+    let mut script = Script::new(world, desired_state("maxMsgs: 10"));
     script.finish(100);
     let kept = &script.world.stream.as_ref().unwrap().config;
     assert_eq!(kept["num_replicas"], 3);
@@ -208,24 +209,24 @@ fn a_stream_that_was_there_is_adopted_with_its_own_values() {
 
 /// The desired state of an object that was recreated under the same name.
 fn applied_again(spec: &str) -> Desired {
-    let mut wish = wish(spec);
-    wish.owner.uid = "u9".into();
-    wish
+    let mut desired_state = desired_state(spec);
+    desired_state.owner.uid = "u9".into();
+    desired_state
 }
 
 #[test]
-fn an_object_that_was_applied_again_adopts_what_its_name_left_behind() {
-    let world = World::with(&wish("replicas: 3, maxMsgs: 1000, maxAge: 1h, discard: new, storage: memory"), 3);
+fn a_recreated_object_adopts_its_predecessors_stream() {
+    let world = World::with(&desired_state("replicas: 3, maxMsgs: 1000, maxAge: 1h, discard: new, storage: memory"), 3);
     let before = world.stream.as_ref().unwrap().config.clone();
     let mut script = Script::new(world, applied_again("adoptionPolicy: Never"));
     script.round();
-    script.wish = applied_again("");
+    script.desired_state = applied_again("");
     script.finish(100);
     assert_eq!(script.world.stream.as_ref().unwrap().config, before);
     script.note("a field that it sets, and then leaves out again");
-    script.wish = applied_again("maxMsgs: 10");
+    script.desired_state = applied_again("maxMsgs: 10");
     script.finish(100);
-    script.wish = applied_again("");
+    script.desired_state = applied_again("");
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     wait: the stream was there before; set adoptionPolicy: IfUnowned to take it over, or use another name
@@ -243,8 +244,8 @@ fn an_object_that_manages_its_stream_goes_back_to_defaults() {
     let mut script = script("replicas: 3, maxMsgs: 1000", "replicas: 3");
     script.finish(100);
     script.note("the record has an older UID, and status says that the stream is this object's");
-    script.wish = applied_again("replicas: 3, maxMsgs: 7, adoptionPolicy: Never");
-    script.wish.applied_to = Some(script.world.stream.as_ref().unwrap().created.clone());
+    script.desired_state = applied_again("replicas: 3, maxMsgs: 7, adoptionPolicy: Never");
+    script.desired_state.applied_to = Some(script.world.stream.as_ref().unwrap().created.clone());
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     do update at generation 1: max_msgs 1000 → -1
@@ -256,8 +257,8 @@ fn an_object_that_manages_its_stream_goes_back_to_defaults() {
 }
 
 #[test]
-fn what_was_created_only_is_adopted_again_as_it_is() {
-    let world = World::with(&wish("replicas: 3, maxMsgs: 1000"), 3);
+fn a_recreated_create_only_object_adopts_its_stream_unchanged() {
+    let world = World::with(&desired_state("replicas: 3, maxMsgs: 1000"), 3);
     let mut script = Script::new(world, applied_again("maxMsgs: 5, updatePolicy: CreateOnly"));
     script.rounds(2);
     insta::assert_snapshot!(script.text, @r"
@@ -268,7 +269,7 @@ fn what_was_created_only_is_adopted_again_as_it_is() {
 
 #[test]
 fn a_size_that_has_to_wait_does_not_hold_an_adoption_up() {
-    let world = World::with(&wish("replicas: 3"), 3);
+    let world = World::with(&desired_state("replicas: 3"), 3);
     let mut script = Script::new(world, applied_again("replicas: 5, maxMsgs: 5"));
     script.rounds(2);
     insta::assert_snapshot!(script.text, @r"
@@ -279,13 +280,13 @@ fn a_size_that_has_to_wait_does_not_hold_an_adoption_up() {
 
 #[test]
 fn an_object_deletes_only_what_it_has_adopted() {
-    let world = World::with(&wish("replicas: 3"), 3);
+    let world = World::with(&desired_state("replicas: 3"), 3);
     let mut script = Script::new(world, applied_again("deletionPolicy: Delete"));
-    script.wish.deleting = true;
+    script.desired_state.deleting = true;
     script.round();
-    script.wish.deleting = false;
+    script.desired_state.deleting = false;
     script.finish(100);
-    script.wish.deleting = true;
+    script.desired_state.deleting = true;
     script.rounds(2);
     insta::assert_snapshot!(script.text, @r"
     done
@@ -298,11 +299,11 @@ fn an_object_deletes_only_what_it_has_adopted() {
 
 #[test]
 fn somebody_elses_stream_is_left_alone() {
-    let mut world = World::with(&wish(ASYNC), 3);
+    let mut world = World::with(&desired_state(ASYNC), 3);
     world.set_owner(Some(other()));
-    let mut script = Script::new(world, wish(SYNC));
+    let mut script = Script::new(world, desired_state(SYNC));
     script.round();
-    script.wish = wish("replicas: 3, adoptionPolicy: Always");
+    script.desired_state = desired_state("replicas: 3, adoptionPolicy: Always");
     script.round();
     insta::assert_snapshot!(script.text, @r"
     wait: the stream belongs to shop/other; delete that object, use another name, or set adoptionPolicy: Always
@@ -311,7 +312,7 @@ fn somebody_elses_stream_is_left_alone() {
 }
 
 #[test]
-fn what_cannot_change_is_said_and_nothing_is_done() {
+fn an_immutable_field_is_reported_and_no_step_is_taken() {
     let mut script = script("replicas: 3, storage: memory, denyPurge: true", "replicas: 3, storage: file");
     script.round();
     insta::assert_snapshot!(script.text, @r"
@@ -324,7 +325,7 @@ fn a_change_of_size_waits_for_the_durability_change_and_other_fields_do_not() {
     let mut script = script(ASYNC, SYNC);
     script.rounds(3);
     script.note("the manifest asks for one replica and an age limit");
-    script.wish = wish("replicas: 1, maxAge: 1h, allowAsyncFlush: false");
+    script.desired_state = desired_state("replicas: 1, maxAge: 1h, allowAsyncFlush: false");
     script.finish(1);
     insta::assert_snapshot!(script.text, @r"
     do update at generation 1: metadata.headwater.allow_async_flush true → false
@@ -349,10 +350,10 @@ fn a_size_that_cannot_be_reached_can_be_corrected() {
     script.note("five replicas were asked for, and there are three nodes");
     script.world.stream.as_mut().unwrap().config["num_replicas"] = 5.into();
     script.world.set_metadata("headwater.allow_async_flush", "false");
-    script.wish = wish("replicas: 5, allowAsyncFlush: false");
+    script.desired_state = desired_state("replicas: 5, allowAsyncFlush: false");
     script.rounds(2);
     script.note("three again");
-    script.wish = wish(SYNC);
+    script.desired_state = desired_state(SYNC);
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     -- five replicas were asked for, and there are three nodes
@@ -369,11 +370,11 @@ fn a_size_that_cannot_be_reached_can_be_corrected() {
 }
 
 #[test]
-fn more_replicas_than_nodes_wait_and_all_else_goes_on() {
+fn more_replicas_than_nodes_wait_while_other_fields_are_applied() {
     let mut script = script(ASYNC, "replicas: 5, maxAge: 1h");
     script.rounds(2);
     script.note("fewer are possible");
-    script.wish = wish("replicas: 2, maxAge: 1h");
+    script.desired_state = desired_state("replicas: 2, maxAge: 1h");
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     do update at generation 1: max_age 0 → 3600000000000
@@ -387,16 +388,16 @@ fn more_replicas_than_nodes_wait_and_all_else_goes_on() {
 #[test]
 fn a_stream_is_deleted_only_under_policy_delete_and_only_if_it_is_ours() {
     let mut script = script(ASYNC, ASYNC);
-    script.wish.deleting = true;
+    script.desired_state.deleting = true;
     script.note("policy Retain");
     script.round();
     script.note("policy Delete, not ours");
-    script.wish = wish("deletionPolicy: Delete");
-    script.wish.deleting = true;
+    script.desired_state = desired_state("deletionPolicy: Delete");
+    script.desired_state.deleting = true;
     script.world.set_owner(Some(other()));
     script.round();
     script.note("policy Delete, ours");
-    script.world.set_owner(Some(script.wish.owner.clone()));
+    script.world.set_owner(Some(script.desired_state.owner.clone()));
     script.rounds(2);
     insta::assert_snapshot!(script.text, @r"
     -- policy Retain
@@ -410,13 +411,13 @@ fn a_stream_is_deleted_only_under_policy_delete_and_only_if_it_is_ours() {
 }
 
 #[test]
-fn paused_and_restrained_wishes_change_nothing() {
+fn paused_create_only_and_observe_only_objects_change_nothing() {
     let mut script = script(ASYNC, "replicas: 3, maxMsgs: 5");
-    script.wish.paused = true;
+    script.desired_state.paused = true;
     script.round();
-    script.wish = wish("replicas: 3, maxMsgs: 5, updatePolicy: CreateOnly");
+    script.desired_state = desired_state("replicas: 3, maxMsgs: 5, updatePolicy: CreateOnly");
     script.round();
-    script.wish = wish("replicas: 3, maxMsgs: 5, updatePolicy: ObserveOnly");
+    script.desired_state = desired_state("replicas: 3, maxMsgs: 5, updatePolicy: ObserveOnly");
     script.round();
     script.world.stream = None;
     script.round();
@@ -430,18 +431,18 @@ fn paused_and_restrained_wishes_change_nothing() {
 
 #[test]
 fn nothing_moves_while_a_pod_is_being_restarted() {
-    let mut world = World::with(&wish(ASYNC), 3);
+    let mut world = World::with(&desired_state(ASYNC), 3);
     let mut text = String::new();
     for to in [SYNC, "replicas: 2"] {
-        let wish = wish(to);
+        let desired_state = desired_state(to);
         for restarting in [Some("headwater-1".to_owned()), None] {
             for _ in 0..3 {
                 let mut seen = world.observe();
                 seen.restarting.clone_from(&restarting);
-                let next = headwater_plan::plan(&wish, &seen, world.now());
-                headwater_plan::lint(&wish, &seen, &next, world.now()).unwrap();
+                let next = headwater_plan::plan(&desired_state, &seen, world.now());
+                headwater_plan::lint(&desired_state, &seen, &next, world.now()).unwrap();
                 text.push_str(&headwater_plan::render::plan(&next));
-                world.take(&wish, &seen, &next).unwrap();
+                world.take(&desired_state, &seen, &next).unwrap();
             }
         }
     }

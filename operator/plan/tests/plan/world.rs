@@ -50,7 +50,7 @@ pub(crate) fn manifest(spec: &str) -> Stream {
     .unwrap()
 }
 
-pub(crate) fn wish(spec: &str) -> Desired {
+pub(crate) fn desired_state(spec: &str) -> Desired {
     Desired::from_stream(&manifest(spec)).unwrap()
 }
 
@@ -83,11 +83,11 @@ impl World {
     }
 
     /// A cluster of `nodes` nodes on which this stream has been created.
-    pub(crate) fn with(wish: &Desired, nodes: usize) -> Self {
+    pub(crate) fn with(desired_state: &Desired, nodes: usize) -> Self {
         let mut world = Self::empty(nodes);
         let observed = world.observe();
-        let plan = plan(wish, &observed, world.now());
-        world.take(wish, &observed, &plan).unwrap();
+        let plan = plan(desired_state, &observed, world.now());
+        world.take(desired_state, &observed, &plan).unwrap();
         world
     }
 
@@ -199,11 +199,11 @@ impl World {
     }
 
     /// Takes the plan's step.
-    pub(crate) fn take(&mut self, wish: &Desired, seen: &Observed, plan: &Plan) -> Result<(), String> {
+    pub(crate) fn take(&mut self, desired_state: &Desired, seen: &Observed, plan: &Plan) -> Result<(), String> {
         let Some(step) = &plan.step else {
             return Ok(());
         };
-        match request(step, wish, seen, 1) {
+        match request(step, desired_state, seen, 1) {
             Request::Put(put) => self.put(put),
             Request::Delete(delete) => {
                 let current = self.stream.as_ref().map_or(0, |stream| stream.generation);
@@ -332,13 +332,13 @@ impl World {
 /// Runs the planner repeatedly and records a transcript.
 pub(crate) struct Script {
     pub(crate) world: World,
-    pub(crate) wish: Desired,
+    pub(crate) desired_state: Desired,
     pub(crate) text: String,
 }
 
 impl Script {
-    pub(crate) fn new(world: World, wish: Desired) -> Self {
-        Self { world, wish, text: String::new() }
+    pub(crate) fn new(world: World, desired_state: Desired) -> Self {
+        Self { world, desired_state, text: String::new() }
     }
 
     pub(crate) fn note(&mut self, what: &str) {
@@ -348,10 +348,10 @@ impl Script {
     /// One plan, linted and taken.
     pub(crate) fn round(&mut self) -> Plan {
         let seen = self.world.observe();
-        let plan = plan(&self.wish, &seen, self.world.now());
-        lint(&self.wish, &seen, &plan, self.world.now()).unwrap();
+        let plan = plan(&self.desired_state, &seen, self.world.now());
+        lint(&self.desired_state, &seen, &plan, self.world.now()).unwrap();
         self.text.push_str(&render::plan(&plan));
-        self.world.take(&self.wish, &seen, &plan).unwrap();
+        self.world.take(&self.desired_state, &seen, &plan).unwrap();
         plan
     }
 

@@ -255,7 +255,7 @@ fn a_volume_that_was_full_already_holds_the_rollout_without_failing_it() {
 }
 
 #[test]
-fn the_window_closes_when_its_pod_does_not_go() {
+fn the_window_closes_when_its_pod_is_not_replaced() {
     for is_refused in [true, false] {
         let mut model = Model::new(3, "old", "new");
         model.refuses_evictions = is_refused;

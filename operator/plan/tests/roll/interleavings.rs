@@ -58,12 +58,12 @@ impl State {
             next.extend(self.event(|state| {
                 let fails = state.failures > 0 && state.world.pods[pod].life == Life::Up;
                 state.failures = state.failures.saturating_sub(1);
-                state.world.pods[pod].life = Life::Sick;
+                state.world.pods[pod].life = Life::Failed;
                 fails
             }));
         }
         // If a replica has failed on the newest template, an administrator restarts its node.
-        for pod in (0..self.world.pods.len()).filter(|pod| self.world.pods[*pod].life == Life::Sick) {
+        for pod in (0..self.world.pods.len()).filter(|pod| self.world.pods[*pod].life == Life::Failed) {
             next.extend(self.event(|state| {
                 state.world.crash(pod);
                 true
@@ -104,7 +104,7 @@ fn explore(start: State) -> usize {
     let (mut sources, mut ends) = (vec![Vec::new()], Vec::new());
     while let Some(state) = queue.pop_front() {
         let id = ids[&state];
-        if state.world.is_whole() && state.world.recorded.is_none() && state.templates.is_empty() {
+        if state.world.is_converged() && state.world.recorded.is_none() && state.templates.is_empty() {
             ends.push(id);
         }
         for next in state.successors() {

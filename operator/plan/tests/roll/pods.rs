@@ -21,7 +21,7 @@ fn view(created: &str, status: &str) -> PodView {
 fn a_pod_is_broken_only_if_nothing_runs_in_it() {
     let waiting = |reason: &str| {
         format!(
-            "{{containerStatuses: [{{name: n, image: i, imageID: '', ready: false, restartCount: 3, state: {{waiting: {{reason: {reason}, message: told}}}}}}]}}"
+            "{{containerStatuses: [{{name: n, image: i, imageID: '', ready: false, restartCount: 3, state: {{waiting: {{reason: {reason}, message: details}}}}}}]}}"
         )
     };
     let table = [
@@ -43,10 +43,10 @@ fn a_pod_is_broken_only_if_nothing_runs_in_it() {
     Unready { why: "ContainersNotReady: containers with unready status: [n]" }
     Broken { why: "Unschedulable: 0/3 nodes are available" }
     Broken { why: "Failed: Evicted" }
-    Broken { why: "CrashLoopBackOff: told" }
-    Broken { why: "ErrImagePull: told" }
-    Broken { why: "CreateContainerConfigError: told" }
-    Broken { why: "ContainerCreating: told" }
+    Broken { why: "CrashLoopBackOff: details" }
+    Broken { why: "ErrImagePull: details" }
+    Broken { why: "CreateContainerConfigError: details" }
+    Broken { why: "ContainerCreating: details" }
     Unready { why: "it is starting" }
     Unready { why: "it is starting" }
     "#);

@@ -56,7 +56,7 @@ fn happen(world: &mut World, event: &Event) {
             world.advance(pod % pods);
         }
         Event::Crash(pod) => world.crash(pod % pods),
-        Event::Fail(pod) if world.is_fit(pod % pods) => world.pods[pod % pods].life = Life::Sick,
+        Event::Fail(pod) if world.is_fit(pod % pods) => world.pods[pod % pods].life = Life::Failed,
         Event::Delete(pod) if world.pods[pod % pods].life != Life::Absent => {
             world.pods[pod % pods].life = Life::Leaving;
             world.elect();
@@ -78,7 +78,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn nothing_goes_while_another_member_of_any_group_is_not_fit(
+    fn no_pod_is_evicted_while_another_member_of_any_group_is_unhealthy(
         start in cluster(),
         events in prop::collection::vec(event(), 1..150),
     ) {
@@ -119,7 +119,7 @@ proptest! {
         world.template(true);
         world.paused = false;
         for pod in 0..world.pods.len() {
-            if world.pods[pod].life == Life::Sick {
+            if world.pods[pod].life == Life::Failed {
                 world.crash(pod);
             }
         }
@@ -138,7 +138,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_not_known_of_any_one_node_keeps_every_pod_that_runs(start in cluster(), silent in 0..5usize, late in any::<bool>()) {
+    fn a_missing_or_stale_report_from_any_node_blocks_the_roll(start in cluster(), silent in 0..5usize, late in any::<bool>()) {
         let mut world = start;
         world.template(true);
         world.now_ms = 60_000;

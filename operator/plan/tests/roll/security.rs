@@ -38,7 +38,7 @@ fn cluster(enabled: Option<bool>) -> StreamCluster {
 }
 
 #[test]
-fn only_a_new_cluster_or_one_that_had_tls_gets_it_unasked() {
+fn tls_is_the_default_only_for_a_new_cluster_or_one_that_had_it() {
     let (old, young) = (set(Disabled, Some(Disabled), false), set(Required, Some(Required), true));
     for (origin, enabled, expected) in [
         (Origin::New, None, Required),

@@ -29,7 +29,7 @@ fn orders(view: &mut ClusterView, pod: usize) -> &mut GroupReport {
 }
 
 #[test]
-fn a_pod_goes_only_if_nothing_speaks_against_it() {
+fn a_pod_is_restarted_only_if_nothing_blocks_it() {
     assert_eq!(answer(|_| {}), "restart hw-2");
     let table: Vec<fn(&mut ClusterView)> = vec![
         |view| view.revision = None,
@@ -61,32 +61,32 @@ fn a_pod_goes_only_if_nothing_speaks_against_it() {
     ];
     let answers: Vec<String> = table.into_iter().map(answer).collect();
     insta::assert_snapshot!(answers.join("\n"), @r"
-    wait: the StatefulSet's controller has yet to see the newest template
+    wait: the StatefulSet's controller has not seen the newest template yet
     wait: there are 2 of 3 pods
     wait: hw-0 is being deleted
     wait: hw-2 is being deleted
-    wait: hw-1 does not serve: probe failed
-    wait: hw-2 does not serve: probe failed
+    wait: hw-1 is not ready: probe failed
+    wait: hw-2 is not ready: probe failed
     wait: hw-0 does not answer: timeout
     wait: hw-2 does not answer: timeout
     wait: hw-1 does not answer: node hw-7 answers in its place
-    wait: voter hw-1 of the catalog is unavailable: it came back with a new disk, and the vote of the old one is not replaced yet; voter hw-1 of ORDERS is unavailable: it came back with a new disk, and the vote of the old one is not replaced yet
-    wait: voter hw-1 of ORDERS is unavailable: it has no replica of it
-    wait: hw-1 recovers: ORDERS is Persisting
-    wait: hw-2 recovers: ORDERS is ReplayingLog
+    wait: voter hw-1 of the catalog is unavailable: it has a new volume, and has not replaced its old Raft member yet; voter hw-1 of ORDERS is unavailable: it has a new volume, and has not replaced its old Raft member yet
+    wait: voter hw-1 of ORDERS is unavailable: it has no replica of this group
+    wait: hw-1 is recovering: ORDERS is Persisting
+    wait: hw-2 is recovering: ORDERS is ReplayingLog
     choose hw-1
     wait: ORDERS has no leader
     wait: ORDERS has no leader
     wait: ORDERS has no leader
-    wait: ORDERS gets other replicas: hw-1 learns
+    wait: the membership of ORDERS is changing: waiting for hw-1 to catch up
     wait: the durability of ORDERS is changing at hw-2
     wait: voter hw-9 of ORDERS is unavailable: there is no such pod
     wait: ORDERS has no leader
-    wait: without hw-2, ORDERS would not serve: told so
-    wait: without hw-2, ORDERS would not serve: told so
+    wait: without hw-2, ORDERS would be unavailable: the node's reason
+    wait: without hw-2, ORDERS would be unavailable: the node's reason
     restart hw-2
-    wait: without hw-2, the catalog would not serve: told so
-    wait: hw-2 does not answer: its restart check says no, and not why
+    wait: without hw-2, the catalog would be unavailable: the node's reason
+    wait: hw-2 does not answer: its restart check failed without giving a reason
     ");
 }
 
@@ -98,12 +98,12 @@ fn risk(view: &mut ClusterView, stream: &str, kind: RiskKind) {
         stream: stream.into(),
         account: "$G".into(),
         kind,
-        why: "told so".into(),
+        why: "the node's reason".into(),
     });
 }
 
 #[test]
-fn a_pod_that_went_is_back_only_as_another_start_that_has_all_its_replicas() {
+fn a_restarted_pod_is_back_only_with_a_new_boot_id_and_all_its_replicas() {
     let mut world = World::new(3);
     world.template(true);
     for _ in 0..2 {
@@ -132,15 +132,15 @@ fn a_pod_that_went_is_back_only_as_another_start_that_has_all_its_replicas() {
         answers.push(format!("{}: {}", stage.as_str(), decision.step));
     }
     insta::assert_snapshot!(answers.join("\n"), @r"
-    WaitRecovered: wait: hw-2 has yet to answer since its restart
-    WaitRecovered: wait: voter hw-2 of ORDERS is unavailable: it has no replica of it
-    WaitRecovered: wait: hw-2 recovers: ORDERS is CatchingUp
+    WaitRecovered: wait: hw-2 has not answered since its restart
+    WaitRecovered: wait: voter hw-2 of ORDERS is unavailable: it has no replica of this group
+    WaitRecovered: wait: hw-2 is recovering: ORDERS is CatchingUp
     Evict: choose hw-1
     ");
 }
 
 #[test]
-fn a_node_of_no_cluster_is_replaced_although_it_runs() {
+fn a_running_node_that_has_not_joined_a_cluster_is_replaced() {
     let mut world = World::new(3);
     world.template(true);
     let mut view = world.view();
@@ -151,7 +151,7 @@ fn a_node_of_no_cluster_is_replaced_although_it_runs() {
     }
     let decision = decide(&view, None, world.now());
     lint(&view, None, &decision, world.now()).unwrap();
-    assert_eq!(decision.step.to_string(), "replace hw-2, which does nothing: its node is part of no cluster yet");
+    assert_eq!(decision.step.to_string(), "replace hw-2, which is not serving: its node has not joined a cluster yet");
 }
 
 fn may_go(world: &World) -> Budget {
@@ -172,7 +172,7 @@ fn no_second_pod_is_drained_before_the_first_has_recovered() {
 }
 
 #[test]
-fn a_pod_that_does_not_serve_is_drained_unless_it_starts_while_another_is_away() {
+fn an_unready_pod_may_be_drained_unless_it_is_starting_while_another_is_down() {
     let mut world = World::new(3);
     world.pods[0].life = Life::Broken;
     world.pods[1].life = Life::Broken;
@@ -183,9 +183,9 @@ fn a_pod_that_does_not_serve_is_drained_unless_it_starts_while_another_is_away()
 }
 
 #[test]
-fn the_roll_may_evict_what_has_not_recovered_and_a_lone_node_waits_for_nobody() {
+fn the_budget_allows_the_rolls_own_eviction_and_that_of_a_single_node() {
     let mut world = World::new(3);
-    world.pods[1].life = Life::Sick;
+    world.pods[1].life = Life::Failed;
     assert_eq!(may_go(&world), Budget::Unready);
     world.template(true);
     let granted = decide(&world.view(), None, world.now());

@@ -12,32 +12,32 @@ fn changed() -> Script {
 }
 
 #[test]
-fn one_pod_at_a_time_and_whoever_leads_goes_last_after_handing_over() {
+fn pods_restart_one_at_a_time_and_the_leader_last_after_a_transfer() {
     let mut script = changed();
     script.finish();
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-0
     transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn leadership_that_moves_meanwhile_is_counted_anew() {
+fn the_order_follows_leadership_changes_during_the_roll() {
     let mut script = changed();
     script.world.add("A", &[1, 0, 2]);
     script.world.add("B", &[2, 0, 1]);
@@ -50,26 +50,26 @@ fn leadership_that_moves_meanwhile_is_counted_anew() {
     choose hw-1
     transfer leadership away from hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
     -- hw-1 gets every leadership
-    wait: hw-1 recovers: the catalog is CatchingUp, and 4 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 4 more
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 4 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 4 more
     choose hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 4 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 4 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn a_bad_image_costs_one_pod_and_the_next_good_one_mends_it() {
+fn a_bad_image_breaks_one_pod_and_the_next_good_one_fixes_it() {
     let mut script = Script::new(World::new(3));
     script.world.template(false);
     script.rounds(6);
@@ -82,32 +82,32 @@ fn a_bad_image_costs_one_pod_and_the_next_good_one_mends_it() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
-    wait: nothing runs in hw-2, which has the newest template: ImagePullBackOff; correct the template
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
+    wait: hw-2 cannot start with the newest template: ImagePullBackOff; correct the template
     -- a quarter of an hour later
-    wait: nothing runs in hw-2, which has the newest template: ImagePullBackOff; correct the template (overdue)
+    wait: hw-2 cannot start with the newest template: ImagePullBackOff; correct the template (overdue)
     -- a good image
-    replace hw-2, which does nothing: ImagePullBackOff
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    replace hw-2, which is not serving: ImagePullBackOff
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-0
     transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn a_cluster_that_never_ran_is_mended_without_waiting_for_anybody() {
+fn a_cluster_that_never_ran_has_all_pods_replaced_without_waiting() {
     let mut world = World::new(3);
     world.pods.iter_mut().for_each(|pod| pod.life = Life::Broken);
     world.elect();
@@ -115,18 +115,18 @@ fn a_cluster_that_never_ran_is_mended_without_waiting_for_anybody() {
     let mut script = Script::new(world);
     script.finish();
     insta::assert_snapshot!(script.text, @r"
-    replace hw-2, which does nothing: ImagePullBackOff
-    replace hw-1, which does nothing: ImagePullBackOff
-    replace hw-0, which does nothing: ImagePullBackOff
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    replace hw-2, which is not serving: ImagePullBackOff
+    replace hw-1, which is not serving: ImagePullBackOff
+    replace hw-0, which is not serving: ImagePullBackOff
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn a_template_that_changes_in_the_middle_is_the_new_aim() {
+fn a_template_change_during_the_roll_becomes_its_target() {
     let mut script = changed();
     script.rounds(3);
     script.note("another template");
@@ -135,40 +135,40 @@ fn a_template_that_changes_in_the_middle_is_the_new_aim() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     -- another template
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-0
     transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn a_template_that_is_taken_back_leaves_the_others_alone() {
+fn a_reverted_template_restarts_no_pod() {
     let mut script = changed();
     script.round();
-    script.note("taken back");
+    script.note("reverted");
     script.world.revision = 1;
     script.finish();
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
-    -- taken back
+    -- reverted
     every pod has the newest template
     ");
 }
@@ -184,46 +184,46 @@ fn a_pod_that_recovers_by_itself_is_waited_for() {
     choose hw-2
     restart hw-2
     -- hw-1 crashes while hw-2 is away
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-0
     transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn a_replica_that_has_stopped_for_good_is_restarted_first_and_blocks_if_that_does_not_help() {
+fn a_pod_with_a_failed_replica_restarts_first_and_blocks_if_it_fails_again() {
     let mut script = changed();
-    script.world.pods[1].life = Life::Sick;
+    script.world.pods[1].life = Life::Failed;
     script.rounds(6);
     script.note("it stops again");
-    script.world.pods[1].life = Life::Sick;
+    script.world.pods[1].life = Life::Failed;
     script.rounds(2);
     insta::assert_snapshot!(script.text, @r"
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-2
     -- it stops again
-    wait: hw-1 recovers: the catalog is Failed, and 1 more
+    wait: hw-1 is recovering: the catalog is Failed, and 1 more
     ");
 }
 
 #[test]
-fn an_only_replica_is_away_with_its_pod_and_that_is_said() {
+fn streams_with_too_few_replicas_are_reported_as_interrupted() {
     let mut script = changed();
     script.world.add("ALONE", &[2]);
     script.world.add("PAIR", &[1, 2]);
@@ -231,21 +231,21 @@ fn an_only_replica_is_away_with_its_pod_and_that_is_said() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-2, without ALONE, PAIR meanwhile
     restart hw-2, without ALONE, PAIR meanwhile
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 3 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 3 more
     choose hw-1, without PAIR meanwhile
     transfer leadership away from hw-1, without PAIR meanwhile
     restart hw-1, without PAIR meanwhile
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 2 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 2 more
     choose hw-0
     transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -259,15 +259,15 @@ fn a_single_node_rolls_with_downtime() {
     insta::assert_snapshot!(script.text, @r"
     choose hw-0, without the catalog, ORDERS meanwhile
     restart hw-0, without the catalog, ORDERS meanwhile
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn paused_means_still_even_with_a_pod_away() {
+fn a_paused_roll_takes_no_step_even_while_a_pod_is_down() {
     let mut script = changed();
     script.rounds(2);
     script.note("paused");
@@ -284,45 +284,45 @@ fn paused_means_still_even_with_a_pod_away() {
     -- resumed
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-0
     transfer leadership away from hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
 
 #[test]
-fn strategy_manual_leaves_leadership_to_a_person() {
+fn the_manual_strategy_waits_for_an_administrator_to_transfer_leadership() {
     let mut script = changed();
     script.world.manual = true;
     script.rounds(12);
-    script.note("somebody hands over");
+    script.note("an administrator transfers leadership");
     script.world.groups.iter_mut().for_each(|group| group.leader = Some(1));
     script.finish();
     insta::assert_snapshot!(script.text, @r"
     choose hw-2
     restart hw-2
-    wait: hw-2 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-2 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-2 does not answer: connection refused
-    wait: hw-2 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-2 is recovering: the catalog is CatchingUp, and 1 more
     choose hw-1
     restart hw-1
-    wait: hw-1 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-1 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-1 does not answer: connection refused
-    wait: hw-1 recovers: the catalog is CatchingUp, and 1 more
-    wait: hw-0 leads 2 groups, and rollout.strategy Manual leaves it to you to transfer leadership: kubectl headwater transfer-leader --from hw-0
-    -- somebody hands over
+    wait: hw-1 is recovering: the catalog is CatchingUp, and 1 more
+    wait: hw-0 leads 2 groups, and rollout.strategy Manual requires you to transfer leadership: kubectl headwater transfer-leader --from hw-0
+    -- an administrator transfers leadership
     choose hw-0
     restart hw-0
-    wait: hw-0 is gone, and the StatefulSet has yet to recreate it
+    wait: hw-0 was deleted, and the StatefulSet has not recreated it yet
     wait: hw-0 does not answer: connection refused
-    wait: hw-0 recovers: the catalog is CatchingUp, and 1 more
+    wait: hw-0 is recovering: the catalog is CatchingUp, and 1 more
     every pod has the newest template
     ");
 }
@@ -345,7 +345,7 @@ fn a_durability_change_and_a_change_of_size_go_first() {
 }
 
 #[test]
-fn a_refused_eviction_is_asked_for_again_and_becomes_overdue() {
+fn a_refused_eviction_is_retried_and_becomes_overdue() {
     let mut script = changed();
     script.world.refuses = true;
     script.rounds(2);

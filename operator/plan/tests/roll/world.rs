@@ -29,7 +29,7 @@ pub(crate) enum Life {
     /// It is ready and has recovered.
     Up,
     /// The node is ready, but its replicas have failed.
-    Sick,
+    Failed,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -114,10 +114,10 @@ impl World {
     }
 
     fn answers(&self, pod: usize) -> bool {
-        matches!(self.pods[pod].life, Life::Recovering | Life::Up | Life::Sick)
+        matches!(self.pods[pod].life, Life::Recovering | Life::Up | Life::Failed)
     }
 
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_converged(&self) -> bool {
         self.pods.iter().all(|pod| pod.life == Life::Up && pod.revision == self.revision)
     }
 
@@ -128,11 +128,11 @@ impl World {
             let able: Vec<usize> = voters.iter().copied().filter(|pod| self.answers(*pod)).collect();
             let quorum = able.len() * 2 > voters.len();
             let stays = leader.is_some_and(|leader| able.contains(&leader));
-            let heir = able.iter().copied().find(|pod| self.is_fit(*pod)).or(able.first().copied());
+            let successor = able.iter().copied().find(|pod| self.is_fit(*pod)).or(able.first().copied());
             if !quorum {
                 self.groups[group].leader = None;
             } else if !stays {
-                self.groups[group].leader = heir;
+                self.groups[group].leader = successor;
             }
         }
     }
@@ -154,7 +154,7 @@ impl World {
                 self.pods[pod].taken = false;
                 Life::Up
             }
-            Life::Broken | Life::Up | Life::Sick => return false,
+            Life::Broken | Life::Up | Life::Failed => return false,
         };
         self.pods[pod].life = next;
         self.elect();
@@ -201,7 +201,7 @@ impl World {
                 Life::Leaving | Life::Absent => PodState::Terminating,
                 Life::Broken => PodState::Broken { why: "ImagePullBackOff".to_owned() },
                 Life::Starting => PodState::Unready { why: "it is starting".to_owned() },
-                Life::Recovering | Life::Up | Life::Sick => PodState::Ready,
+                Life::Recovering | Life::Up | Life::Failed => PodState::Ready,
             },
             node,
         }
@@ -210,7 +210,7 @@ impl World {
     fn report(&self, pod: usize) -> RecoveryReport {
         let phase = match self.pods[pod].life {
             Life::Up => ReplicaPhase::Recovered,
-            Life::Sick => ReplicaPhase::Failed,
+            Life::Failed => ReplicaPhase::Failed,
             _ => ReplicaPhase::CatchingUp,
         };
         let kept = self.groups.iter().enumerate().filter(|(_, group)| group.voters.contains(&pod));
@@ -231,7 +231,7 @@ impl World {
         for (id, group) in self.groups.iter().enumerate().filter(|(_, group)| group.voters.contains(&pod)) {
             let others = group.voters.iter().filter(|voter| **voter != pod);
             let unfit = others.clone().filter(|voter| !self.is_fit(**voter)).count();
-            if self.pods[pod].life == Life::Sick || others.count() - unfit > group.voters.len() / 2 {
+            if self.pods[pod].life == Life::Failed || others.count() - unfit > group.voters.len() / 2 {
                 continue;
             }
             let kind = if unfit == 0 { RiskKind::FewReplicas } else { RiskKind::OthersUnfit };
@@ -255,7 +255,7 @@ impl World {
         match step {
             RollStep::Grant { .. } | RollStep::Wait { .. } | RollStep::Done => Ok(()),
             RollStep::TransferLeaders { pod, .. } => {
-                self.hand_over(index(pod));
+                self.transfer_leadership(index(pod));
                 Ok(())
             }
             RollStep::Evict { pod, uid, resource_version } => {
@@ -287,12 +287,12 @@ impl World {
         self.elect();
     }
 
-    fn hand_over(&mut self, pod: usize) {
+    fn transfer_leadership(&mut self, pod: usize) {
         for group in 0..self.groups.len() {
             let Group { voters, leader, .. } = &self.groups[group];
-            let heir = voters.iter().copied().find(|voter| *voter != pod && self.is_fit(*voter));
-            if *leader == Some(pod) && heir.is_some() {
-                self.groups[group].leader = heir;
+            let successor = voters.iter().copied().find(|voter| *voter != pod && self.is_fit(*voter));
+            if *leader == Some(pod) && successor.is_some() {
+                self.groups[group].leader = successor;
             }
         }
     }
@@ -393,7 +393,7 @@ impl Script {
     pub(crate) fn finish(&mut self) {
         for _ in 0..100 {
             if self.round().step == RollStep::Done {
-                assert!(self.world.is_whole() && self.world.recorded.is_none(), "{:?}", self.world);
+                assert!(self.world.is_converged() && self.world.recorded.is_none(), "{:?}", self.world);
                 return;
             }
         }

@@ -15,7 +15,7 @@ use headwater_plan::roll;
 use super::rollout::{Rollout, Wanted};
 use super::{Pass, Seen, pods_wanted};
 use crate::cluster::apply::{self, apply, ensure_secret};
-use crate::cluster::resources::{self, Blueprint, Manifest, founders, generated_secrets};
+use crate::cluster::resources::{self, Blueprint, Manifest, bootstrap_size, generated_secrets};
 use crate::observer::{Observation, now};
 use crate::reconciler::context::Applied;
 
@@ -31,9 +31,11 @@ impl Pass<'_> {
             uid: &self.uid,
             spec,
             default_image: &self.context.node_image,
-            founders: set.and_then(founders).map_or(spec.replicas(), |founders| founders_of(founders, replicas)),
+            bootstrap_size: set
+                .and_then(bootstrap_size)
+                .map_or(spec.replicas(), |bootstrap_size| grown_bootstrap_size(bootstrap_size, replicas)),
             replicas,
-            claim_size: set.and_then(resources::claim_size),
+            pvc_size: set.and_then(resources::pvc_size),
             security: self.security,
         }
     }
@@ -139,7 +141,7 @@ fn is_budget(manifest: &Manifest) -> bool {
 /// The number of nodes in the bootstrap peer list. A cluster that was bootstrapped by one node and has grown lists
 /// three, because that node would otherwise bootstrap a second cluster if it lost its disk. The count jumps to three at
 /// once, even with only two pods, because each change of it restarts the pods.
-fn founders_of(recorded: i32, replicas: i32) -> i32 {
+fn grown_bootstrap_size(recorded: i32, replicas: i32) -> i32 {
     if replicas > 1 { recorded.max(3) } else { recorded }
 }
 
@@ -148,9 +150,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_has_grown_counts_three_founders_at_once() {
-        for (recorded, replicas, founders) in [(1, 1, 1), (1, 2, 3), (1, 5, 3), (3, 1, 3), (3, 5, 3), (5, 3, 5)] {
-            assert_eq!(founders_of(recorded, replicas), founders, "{recorded} {replicas}");
+    fn a_single_node_that_grows_gets_three_bootstrap_peers_at_once() {
+        for (recorded, replicas, bootstrap_size) in [(1, 1, 1), (1, 2, 3), (1, 5, 3), (3, 1, 3), (3, 5, 3), (5, 3, 5)] {
+            assert_eq!(grown_bootstrap_size(recorded, replicas), bootstrap_size, "{recorded} {replicas}");
         }
     }
 }

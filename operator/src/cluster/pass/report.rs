@@ -40,9 +40,9 @@ impl Pass<'_> {
     pub(super) async fn publish_wait_event(&self, decision: &Decision) {
         let since = decision.operation.as_ref().map(|operation| (operation.stage, operation.started_at));
         let events = cluster_events::of_waiting(decision, now());
-        let told = self.context.note(&self.uid, |note| events.is_none() || note.wait_told == since);
-        if let Some(events) = events.filter(|_| !told) {
-            self.context.note(&self.uid, |note| note.wait_told = since);
+        let is_reported = self.context.note(&self.uid, |note| events.is_none() || note.wait_reported == since);
+        if let Some(events) = events.filter(|_| !is_reported) {
+            self.context.note(&self.uid, |note| note.wait_reported = since);
             self.publish_event(events).await;
         }
     }

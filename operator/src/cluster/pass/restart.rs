@@ -68,7 +68,7 @@ impl Pass<'_> {
             EvictionOutcome::NotYet(why) => (why, ACTIVE_POLL),
             EvictionOutcome::Refused(why) => (why, STALLED),
         };
-        let why = format!("Kubernetes refuses to let the pod go: {why}");
+        let why = format!("Kubernetes refuses to remove the pod: {why}");
         warn!(cluster = %self.name, %step, %why, "step not taken");
         self.context.metrics.step(Kind::StreamCluster, step.kind(), false);
         self.context.note(&self.uid, |note| note.step_refused = Some(why));
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_of_an_eviction_has_its_words() {
+    fn every_response_to_an_eviction_is_classified() {
         let status = |code| Status::failure("why", "Reason").with_code(code);
         let error = |code| Err(kube_client::Error::Api(status(code).boxed()));
         let why = || "why".to_owned();

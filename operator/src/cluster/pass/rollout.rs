@@ -198,10 +198,10 @@ impl Pass<'_> {
             tokio::time::timeout(TEST_WRITE_TIMEOUT, self.context.observer.test_write(observation, pod)).await;
         match written.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
             Ok(boot_id) => {
-                info!(cluster = %self.name, pod, "the canary took a test write");
+                info!(cluster = %self.name, pod, "the canary accepted a test write");
                 self.context.note(&self.uid, |note| note.test_writes.push(boot_id));
             }
-            Err(why) => warn!(cluster = %self.name, pod, why, "the canary has not taken a test write"),
+            Err(why) => warn!(cluster = %self.name, pod, why, "the canary has not accepted a test write"),
         }
     }
 }

@@ -13,7 +13,7 @@ use headwater_plan::scale::{self, Electorate, ScaleStep, ScaleView};
 use super::rollout::Wanted;
 use super::{ACTIVE_POLL, AFTER_STEP, Pass, STALLED, Seen, pods_wanted};
 use crate::cluster::apply::apply;
-use crate::observer::{NodeOrder, Observation};
+use crate::observer::{MembershipChange, Observation};
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::{Kind, Outcome};
 
@@ -31,7 +31,7 @@ impl Pass<'_> {
         let nodes = self.context.observer.members(observation).await.map_err(|error| error.to_string());
         let reports = observation.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
         let electorates: Vec<Electorate> = reports.filter_map(Electorate::of).collect();
-        let restarting = roll.and_then(|roll| roll.pod.as_ref()).map(|pod| format!("{} restarts", pod.name));
+        let restarting = roll.and_then(|roll| roll.pod.as_ref()).map(|pod| format!("{} is restarting", pod.name));
         scale::decide(&ScaleView {
             have: pods_wanted(set).map_or(want, count),
             want,
@@ -47,9 +47,9 @@ impl Pass<'_> {
     pub(super) async fn resize(&self, seen: &Seen<'_>) -> kube_client::Result<Next> {
         let Seen { set, observation, sizing: step, .. } = *seen;
         let change = match step {
-            ScaleStep::Leave { node } => NodeOrder::Leave(node),
-            ScaleStep::Stay { node } => NodeOrder::Stay(node),
-            ScaleStep::Forget { node } => NodeOrder::Forget(node),
+            ScaleStep::Leave { node } => MembershipChange::Leave(node),
+            ScaleStep::Stay { node } => MembershipChange::Stay(node),
+            ScaleStep::Forget { node } => MembershipChange::Forget(node),
             ScaleStep::Grow { to } | ScaleStep::Resume { to } | ScaleStep::Shrink { to, .. } => {
                 let replicas = i32::try_from(*to).unwrap_or(i32::MAX);
                 let wanted = Wanted::new(&self.blueprint(set, replicas), &seen.rollout.secrets);
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_comes_or_goes_while_the_template_cannot_be_as_the_spec_says() {
+    fn scaling_waits_while_the_template_has_a_problem() {
         let grow = ScaleStep::Grow { to: 5 };
         let leave = ScaleStep::Leave { node: "hw-4".to_owned() };
         let problem = |reason| Some(Problem::new(reason, "why"));

@@ -50,7 +50,7 @@ impl Pass<'_> {
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.context.client.clone(), &self.namespace);
         for ordinal in 0..self.cluster.spec.replicas() {
             let found = find(&api, &format!("data-{}-{ordinal}", self.name)).await?;
-            if found.is_some_and(|claim| claim.metadata.deletion_timestamp.is_none()) {
+            if found.is_some_and(|pvc| pvc.metadata.deletion_timestamp.is_none()) {
                 return Ok(true);
             }
         }

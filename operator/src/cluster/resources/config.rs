@@ -12,7 +12,7 @@ use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, remotes, secrets, s
 /// Name of the file.
 pub(super) const FILE: &str = "headwater.toml";
 /// The directory with the node's configuration and credential files.
-pub(super) const FOLDER: &str = "/etc/headwater";
+pub(super) const CONFIG_DIR: &str = "/etc/headwater";
 /// Pod annotation with the text of the file. As part of the pod, it cannot change under a pod that has not been rolled.
 pub(super) const ANNOTATION: &str = "headwater.dev/config";
 
@@ -34,7 +34,7 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     set("store-dir", super::pods::STORE.into());
     set("peers", peers(cluster).into());
     for file in files(cluster) {
-        set(file.setting, format!("{FOLDER}/{}", file.path).into());
+        set(file.setting, format!("{CONFIG_DIR}/{}", file.path).into());
     }
     for (key, value) in security::settings(cluster) {
         set(key, value);
@@ -90,7 +90,7 @@ fn peers(cluster: &Blueprint<'_>) -> String {
         let pod = format!("{}-{ordinal}", cluster.name);
         format!("{pod}={}:{CLUSTER_PORT}", cluster.host(&pod))
     };
-    (0..cluster.founders).map(peer).collect::<Vec<_>>().join(",")
+    (0..cluster.bootstrap_size).map(peer).collect::<Vec<_>>().join(",")
 }
 
 /// A file that is mounted from a Secret.

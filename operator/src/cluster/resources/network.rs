@@ -12,8 +12,8 @@ use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Mani
 /// The Service for clients, and the one by which the nodes find each other.
 pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
     let selector = json!({CLUSTER_LABEL: cluster.name});
-    // A service mesh must not wait to detect the protocol, because in NATS the server speaks first. Nor may it route the
-    // admin API by host name: the operator calls pods by address.
+    // A service mesh must not wait to detect the protocol, because in NATS the server speaks first. Nor may it route
+    // the admin API by host name: the operator calls pods by address.
     let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": name, "appProtocol": "tcp"});
     [
         cluster.manifest::<Service>(

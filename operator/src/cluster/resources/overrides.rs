@@ -148,7 +148,7 @@ fn check_mounts(path: &str, node: &Value) -> Result<(), String> {
         if target.components().any(|part| part == Component::ParentDir) {
             return Err(format!("{path}: the path must not contain .."));
         }
-        if target.starts_with(STORE) || target.starts_with(config::FOLDER) {
+        if target.starts_with(STORE) || target.starts_with(config::CONFIG_DIR) {
             return Err(reserved(&path));
         }
     }

@@ -11,7 +11,7 @@ use headwater_crds::cluster::{Quantity, RawObject, Resources};
 use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
 use headwater_plan::roll::Budget;
 
-use super::config::{self, FILE, FOLDER};
+use super::config::{self, CONFIG_DIR, FILE};
 use super::overrides::overridden;
 use super::{
     Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge, remotes,
@@ -21,7 +21,7 @@ use super::{
 /// Where a node keeps its data.
 pub(super) const STORE: &str = "/data";
 /// On the StatefulSet: the number of nodes in the bootstrap peer list.
-pub(crate) const FOUNDERS_ANNOTATION: &str = "headwater.dev/founders";
+pub(crate) const BOOTSTRAP_SIZE_ANNOTATION: &str = "headwater.dev/founders";
 /// On the StatefulSet: the desired volume size. `volumeClaimTemplates` is immutable, so without this annotation a
 /// larger size would not change the manifest, and nothing would trigger the expansion of the PVCs.
 const VOLUME_SIZE_ANNOTATION: &str = "headwater.dev/volume-size";
@@ -37,14 +37,14 @@ const PRE_STOP_SECONDS: u32 = 2;
 const START_SECONDS: u32 = 3600;
 
 /// The number of nodes in the bootstrap peer list that this StatefulSet records.
-pub(crate) fn founders(set: &StatefulSet) -> Option<i32> {
-    set.annotations().get(FOUNDERS_ANNOTATION)?.parse().ok()
+pub(crate) fn bootstrap_size(set: &StatefulSet) -> Option<i32> {
+    set.annotations().get(BOOTSTRAP_SIZE_ANNOTATION)?.parse().ok()
 }
 
 /// The size in a StatefulSet's `volumeClaimTemplates`.
-pub(crate) fn claim_size(set: &StatefulSet) -> Option<&str> {
-    let claims = set.spec.as_ref()?.volume_claim_templates.as_ref()?;
-    let requests = claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+pub(crate) fn pvc_size(set: &StatefulSet) -> Option<&str> {
+    let pvcs = set.spec.as_ref()?.volume_claim_templates.as_ref()?;
+    let requests = pvcs.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
     requests.get("storage").map(|size| size.0.as_str())
 }
 
@@ -56,13 +56,13 @@ pub(super) fn service_account(cluster: &Blueprint<'_>) -> Manifest {
 pub(super) fn disruption_budget(cluster: &Blueprint<'_>, budget: Budget) -> Manifest {
     // With `IfHealthyBudget`, an unready pod may be evicted only within the budget, which means never at
     // `maxUnavailable: 0`.
-    let (away, unready) = match budget {
+    let (max_unavailable, unready) = match budget {
         Budget::One => (1, "IfHealthyBudget"),
         Budget::Unready => (0, "AlwaysAllow"),
         Budget::Nobody => (0, "IfHealthyBudget"),
     };
     let spec = json!({
-        "maxUnavailable": away,
+        "maxUnavailable": max_unavailable,
         "selector": match_labels(cluster.name),
         "unhealthyPodEvictionPolicy": unready,
     });
@@ -71,14 +71,14 @@ pub(super) fn disruption_budget(cluster: &Blueprint<'_>, budget: Budget) -> Mani
 
 pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest {
     let storage = cluster.spec.storage.clone().unwrap_or_default();
-    let claim = json!({
+    let pvc = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "metadata": {"name": "data", "labels": {CLUSTER_LABEL: cluster.name}},
         "spec": {
             "accessModes": ["ReadWriteOnce"],
             "storageClassName": storage.storage_class_name,
-            "resources": {"requests": {"storage": cluster.claim_size.unwrap_or(storage.size())}},
+            "resources": {"requests": {"storage": cluster.pvc_size.unwrap_or(storage.size())}},
         },
     });
     let spec = json!({
@@ -91,10 +91,10 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
         "template": overridden(remotes::mounted(cluster, template(cluster, settings)), cluster.spec.pod_template.as_ref()),
-        "volumeClaimTemplates": [claim],
+        "volumeClaimTemplates": [pvc],
     });
     let annotations = json!({
-        FOUNDERS_ANNOTATION: cluster.founders.to_string(),
+        BOOTSTRAP_SIZE_ANNOTATION: cluster.bootstrap_size.to_string(),
         VOLUME_SIZE_ANNOTATION: storage.size(),
         PEER_TLS_DEFAULT_ANNOTATION: cluster.security.is_on_by_default.then_some("true"),
     });
@@ -159,7 +159,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
         "image": spec.image.as_deref().unwrap_or(cluster.default_image),
         "imagePullPolicy": spec.image_pull_policy.map(headwater_crds::cluster::ImagePullPolicy::as_str),
         "command": ["headwater"],
-        "args": ["node", "--config", format!("{FOLDER}/{FILE}")],
+        "args": ["node", "--config", format!("{CONFIG_DIR}/{FILE}")],
         "env": [
             {"name": "HEADWATER_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
             {"name": "HEADWATER_CLIENT_ADVERTISE", "value": advertised(CLIENT_PORT)},
@@ -184,7 +184,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": [
             {"name": "data", "mountPath": STORE},
-            {"name": "settings", "mountPath": FOLDER, "readOnly": true},
+            {"name": "settings", "mountPath": CONFIG_DIR, "readOnly": true},
         ],
     })
 }

@@ -7,12 +7,12 @@ use headwater_plan::cluster::names;
 use headwater_plan::cluster::rotation::Port;
 use headwater_plan::cluster::security::{ADMIN_ACCESS_LABEL, AdminAccess, PEER_TLS_LABEL};
 
-use super::config::FOLDER;
+use super::config::CONFIG_DIR;
 use super::{Blueprint, Manifest};
 use crate::cluster::certificates::{BUNDLE, CHAIN, KEY, key, secret_name};
 
 fn path(port: Port, suffix: &str) -> String {
-    format!("{FOLDER}/{}", key(port, suffix))
+    format!("{CONFIG_DIR}/{}", key(port, suffix))
 }
 
 fn access(cluster: &Blueprint<'_>) -> AdminAccess {

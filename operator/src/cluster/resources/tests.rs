@@ -22,9 +22,9 @@ fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
         uid: "0b1c",
         spec,
         default_image: "headwater:0.1.0",
-        founders: 3,
+        bootstrap_size: 3,
         replicas: spec.replicas(),
-        claim_size: None,
+        pvc_size: None,
         security: SecurityPlan::default(),
     }
 }
@@ -95,7 +95,7 @@ fn template(blueprint: &Blueprint<'_>) -> Value {
 }
 
 #[test]
-fn a_new_size_restarts_nobody_and_new_settings_do() {
+fn scaling_restarts_no_pod_and_new_settings_do() {
     let (three, five) = (spec("{}"), spec("{replicas: 5, storage: {size: 20Gi}, rollout: {paused: true}}"));
     assert_eq!(template(&blueprint(&three)), template(&blueprint(&five)));
     for changed in ["{config: {maxPayload: 2Mi}}", "{image: other}", "{resources: {requests: {cpu: 1}}}"] {
@@ -104,10 +104,10 @@ fn a_new_size_restarts_nobody_and_new_settings_do() {
 }
 
 #[test]
-fn larger_volumes_are_another_object_although_the_template_of_claims_stays() {
+fn a_larger_volume_size_changes_the_manifest_but_not_the_pvc_template() {
     let (old, new) = (spec("{storage: {size: 10Gi}}"), spec("{storage: {size: 20Gi}}"));
     let set = |spec| {
-        let blueprint = Blueprint { claim_size: Some("10Gi"), ..blueprint(spec) };
+        let blueprint = Blueprint { pvc_size: Some("10Gi"), ..blueprint(spec) };
         blueprint.manifests().unwrap().pop().unwrap()
     };
     assert_eq!(set(&old).object["spec"], set(&new).object["spec"]);
@@ -115,7 +115,7 @@ fn larger_volumes_are_another_object_although_the_template_of_claims_stays() {
 }
 
 #[test]
-fn the_budget_says_who_may_be_evicted() {
+fn each_budget_maps_to_its_disruption_settings() {
     let spec = spec("{}");
     let says = |budget| {
         let spec = &blueprint(&spec).disruption_budget(budget).object["spec"];
@@ -135,17 +135,17 @@ fn count_limits_reach_the_nodes() {
 }
 
 #[test]
-fn a_setting_that_is_no_number_of_bytes_is_named() {
+fn an_invalid_byte_size_names_its_setting() {
     let spec = spec("{config: {scrubRate: 100m}}");
     let problem = blueprint(&spec).manifests().unwrap_err();
     assert_eq!(
         problem.to_string(),
-        r#"config.scrubRate: "100m" is no number of bytes; write one such as 1048576, 1Mi or 1M"#
+        r#"config.scrubRate: "100m" is not a number of bytes; write one such as 1048576, 1Mi or 1M"#
     );
 }
 
 #[test]
-fn generated_secrets_differ_and_belong_to_nobody() {
+fn generated_secrets_are_random_and_have_no_owner() {
     let [admin, peers] = generated_secrets("headwater");
     assert_eq!((admin.name.as_str(), peers.name.as_str()), ("headwater-admin", "headwater-peers"));
     let (first, second) = (admin.generate("shop", "headwater"), admin.generate("shop", "headwater"));

@@ -8,30 +8,30 @@ use headwater_plan::events::Reason;
 use super::{ACTIVE_POLL, Pass};
 use crate::kubernetes::definitions;
 use crate::kubernetes::writes::set_finalizer;
-use crate::reconciler::finalizer::{Finality, Release};
+use crate::reconciler::finalizer::{FinalizerAction, Release};
 use crate::reconciler::kind::{Object, Target};
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::Outcome;
 
 impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     /// Adds or removes the finalizer. `None` means that the pass continues.
-    pub(super) async fn settle_finalizer(&self, finality: Finality) -> kube_client::Result<Option<Next>> {
-        let release = match finality {
-            Finality::Keep => return Ok(None),
-            Finality::Delete => {
+    pub(super) async fn settle_finalizer(&self, action: FinalizerAction) -> kube_client::Result<Option<Next>> {
+        let release = match action {
+            FinalizerAction::Keep => return Ok(None),
+            FinalizerAction::Delete => {
                 let seen = self.context.note(&self.uid, |note| *note.deletion_seen.get_or_insert_with(Instant::now));
                 if !definitions::is_terminating::<K>(&self.context.quick, seen).await? {
                     return Ok(None);
                 }
                 Release::DefinitionDeleted
             }
-            Finality::Leave => return Ok(Some(Next { outcome: Outcome::Settled, after: None })),
-            Finality::Add | Finality::Drop => {
+            FinalizerAction::Leave => return Ok(Some(Next { outcome: Outcome::Settled, after: None })),
+            FinalizerAction::Add | FinalizerAction::Drop => {
                 // The change triggers the next reconcile; the pause covers a missed watch event.
-                set_finalizer(&self.context.client, self.object, finality == Finality::Add).await?;
+                set_finalizer(&self.context.client, self.object, action == FinalizerAction::Add).await?;
                 return Ok(Some(Next::new(Outcome::Progressing, ACTIVE_POLL)));
             }
-            Finality::Remove(release) => release,
+            FinalizerAction::Remove(release) => release,
         };
         let (reason, note) = release.event(T::NOUN);
         self.release(reason, note).await.map(Some)

@@ -53,6 +53,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         self.context.metrics.step(K::KIND, name, true);
         self.context.note(&self.uid, |note| note.refusal = None);
         let (reason, note) = target.step_event(step, self.published());
+        let note = T::step_result(step, observed).unwrap_or(note);
         self.context.events.publish(&self.object.object_ref(&()), reason, note).await;
         if is_retry {
             self.publish(computed).await?;
@@ -92,7 +93,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 return Ok(Next::new(Outcome::Progressing, AFTER_STEP));
             }
             FailureClass::Transient => {
-                let why = format!("{} was not taken: {error}", target.step_event(step, self.published()).1);
+                let why = format!("failed to {} ({error})", target.step_event(step, self.published()).1);
                 (WaitingOn::Leader { why }, Next::new(Outcome::Blocked, ACTIVE_POLL))
             }
             // The cluster's controller retests the token, and a change of its status triggers this object's reconcile.

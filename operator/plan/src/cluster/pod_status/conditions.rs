@@ -21,14 +21,14 @@ pub(super) fn conditions(found: Findings<'_>, numbers: Numbers, details: &Detail
     let rollback = details.rollback(found);
     let awaited = awaited(found, numbers, pods.wait);
     let stalled = stalled(decision, trouble.as_ref(), awaited.as_ref());
-    let calm = |found: &Option<Problem>, otherwise: ClusterReason| match found {
+    let true_if_some = |found: &Option<Problem>, otherwise: ClusterReason| match found {
         Some(Problem { reason, why }) => (ConditionStatus::True, reason.as_str(), why.clone()),
         None => (ConditionStatus::False, otherwise.as_str(), String::new()),
     };
     // kstatus, which `helm --wait` uses, shows only the first of Reconciling and Stalled that is true.
     let reconciling = match &stalled {
-        Some(stalled) => calm(&None, stalled.reason),
-        None => calm(&awaited, ClusterReason::Converged),
+        Some(stalled) => true_if_some(&None, stalled.reason),
+        None => true_if_some(&awaited, ClusterReason::Converged),
     };
     let mut ready = ready(found, numbers, trouble.as_ref(), awaited.as_ref());
     let activity =
@@ -43,7 +43,7 @@ pub(super) fn conditions(found: Findings<'_>, numbers: Numbers, details: &Detail
     let answers: [(ConditionType, Answer); 5] = [
         (ConditionType::Ready, ready),
         (ConditionType::Reconciling, reconciling),
-        (ConditionType::Stalled, calm(&stalled, ClusterReason::NotStalled)),
+        (ConditionType::Stalled, true_if_some(&stalled, ClusterReason::NotStalled)),
         (ConditionType::Recovered, recovered(found.answers, numbers)),
         (ConditionType::RolloutComplete, complete),
     ];
@@ -76,7 +76,8 @@ fn trouble(found: Findings<'_>, broken: Option<Problem>) -> Option<Problem> {
         let why = format!("the nodes belong to different clusters: {first} and {second}");
         return Some(Problem::new(ClusterReason::MixedClusters, why));
     }
-    let refused = || Some(Problem::new(ClusterReason::Refused, format!("Kubernetes makes no pod: {}", found.refused?)));
+    let refused =
+        || Some(Problem::new(ClusterReason::Refused, format!("Kubernetes cannot create a pod: {}", found.refused?)));
     let full = || Some(Problem::new(ClusterReason::VolumeProblem, full(found.answers).into_iter().next()?));
     broken.or_else(refused).or_else(|| token(found)).or_else(full).or_else(|| found.problem.cloned())
 }
@@ -157,11 +158,11 @@ fn ready(found: Findings<'_>, numbers: Numbers, trouble: Option<&Problem>, await
     }
     if ready >= majority {
         let reason = if ready >= wanted { ClusterReason::Available } else { ClusterReason::NodesMissing };
-        return (ConditionStatus::True, reason.as_str(), format!("{ready} of {wanted} nodes serve"));
+        return (ConditionStatus::True, reason.as_str(), format!("{ready} of {wanted} nodes are serving"));
     }
     let cause = trouble.or(awaited);
     let reason = cause.map_or(ClusterReason::Unreachable, |cause| cause.reason);
-    let why = cause.map_or_else(|| format!("{ready} of {wanted} nodes serve"), |cause| cause.why.clone());
+    let why = cause.map_or_else(|| format!("{ready} of {wanted} nodes are serving"), |cause| cause.why.clone());
     (ConditionStatus::False, reason.as_str(), why)
 }
 
@@ -177,7 +178,7 @@ fn stalled(decision: &Decision, trouble: Option<&Problem>, awaited: Option<&Prob
 fn recovered(answers: &[NodeAnswer], numbers: Numbers) -> Answer {
     let recovering: Vec<String> = answers.iter().filter_map(recovering).collect();
     if recovering.is_empty() && numbers.recovered >= numbers.wanted {
-        let why = "everything has recovered on every node";
+        let why = "all replicas have recovered on every node";
         (ConditionStatus::True, ClusterReason::AllRecovered.as_str(), why.to_owned())
     } else {
         (ConditionStatus::False, ClusterReason::Recovering.as_str(), recovering.join("; "))
@@ -188,7 +189,7 @@ fn rollout(found: Findings<'_>, decision: &Decision) -> Answer {
     let stopped = found.problem.is_some_and(|problem| !problem.spares_template());
     match &decision.step {
         RollStep::Done if !stopped => {
-            (ConditionStatus::True, ClusterReason::Updated.as_str(), "every pod is as the spec says".to_owned())
+            (ConditionStatus::True, ClusterReason::Updated.as_str(), "every pod matches the spec".to_owned())
         }
         RollStep::Done => {
             let why = found.problem.map(|problem| problem.why.clone()).unwrap_or_default();
