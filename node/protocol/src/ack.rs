@@ -1,5 +1,5 @@
-//! Acknowledgements of delivered messages: the reply subject that carries the delivery's facts, and the payload that
-//! says what the client did with it.
+//! Acknowledgements of delivered messages: the reply subject, which carries the delivery's metadata, and the payload,
+//! which says what the client did with the message.
 
 use bytes::BufMut;
 use serde::Deserialize;
@@ -10,7 +10,7 @@ use crate::{duration, json};
 /// Start of every ack subject.
 pub const PREFIX: &str = "$JS.ACK.";
 
-/// The facts of one delivery, as its reply subject carries them.
+/// The metadata of one delivery, as its reply subject carries it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AckSubject<'a> {
     /// JetStream domain; only in the second form.
@@ -94,7 +94,7 @@ pub enum AckKind<'a> {
     },
     /// Done, and deliver the next to the reply subject; the rest is a pull request body.
     Next(&'a [u8]),
-    /// Nothing known. A reply is still answered, nothing else happens.
+    /// An unknown payload. A reply subject still gets an answer, and nothing else happens.
     Unknown,
 }
 

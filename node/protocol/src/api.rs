@@ -1,7 +1,7 @@
 //! The JetStream API (`$JS.API.>`): subjects, bodies, errors and the rules a request must pass.
 //!
-//! Bodies are parsed strictly: an unknown field is refused. What Headwater does not do yet is refused by name, in
-//! one place: [`unsupported`].
+//! Bodies are parsed strictly: an unknown field is rejected. Fields that Headwater does not support are rejected by
+//! name in [`unsupported`].
 
 pub mod account;
 pub mod backup;
@@ -33,7 +33,8 @@ pub fn parse_body<T: serde::de::DeserializeOwned>(body: &[u8]) -> Result<T, erro
     crate::json::from_slice(body).map_err(|error| error::invalid_json(&error))
 }
 
-/// Whether nothing was sent where a body is needed. Unlike for an optional body, what is no JSON at all is not nothing.
+/// Whether a required body is blank or an empty object. Unlike for an optional body, text that is not JSON does not
+/// count as missing.
 pub(crate) fn is_missing_body(body: &[u8]) -> bool {
     let body = body.trim_ascii();
     body.is_empty() || (body.starts_with(b"{") && crate::json::is_empty_request(body))

@@ -1,4 +1,4 @@
-//! The CONNECT document: what a client tells about itself.
+//! The CONNECT document: a client's options and credentials.
 
 use serde::Deserialize;
 

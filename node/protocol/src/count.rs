@@ -1,4 +1,4 @@
-//! Counts in text for people.
+//! Formats counts for messages.
 
 use std::fmt::Display;
 

@@ -1,7 +1,7 @@
 //! Client protocol operations, parsed in place from a server's read buffer.
 //!
 //! [`next`] looks at the front of the buffer and either returns one operation that borrows from it, or says how many
-//! bytes the buffer must hold before another look is worth it. It keeps no state, so a caller may move or grow the
+//! bytes the buffer must hold before the next call can succeed. It keeps no state, so a caller may move or grow the
 //! buffer freely between calls. Nothing is checked for UTF-8 here and subjects are not validated: see
 //! [`crate::subject::is_valid_literal`].
 
@@ -68,7 +68,7 @@ pub enum ClientOp<'a> {
     Ignored,
 }
 
-/// The outcome of one look at the buffer.
+/// The result of one call to [`next`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step<'a> {
     /// Not a whole operation yet.
@@ -86,7 +86,7 @@ pub enum Step<'a> {
     },
 }
 
-/// Room for the longest verb and the line end when a line is judged before its end has arrived.
+/// The allowance for the longest verb and the line end when the length of a whole line is checked.
 const VERB_BYTES_MAX: usize = 10;
 
 /// Looks for one operation at the front of `buf`.
@@ -97,7 +97,7 @@ pub fn next<'a>(buf: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError> {
     let Some(newline) = memchr(b'\n', buf) else {
         return incomplete_line(buf, limits);
     };
-    // Before anything else: a line must not be judged by how much of it one read brought.
+    // Checked first, so that the result does not depend on how the line was split into reads.
     if newline > limits.control_line_bytes_max + VERB_BYTES_MAX {
         return Err(WireError::ControlLineTooLong);
     }
@@ -290,7 +290,7 @@ fn unsubscribe(args: &[u8]) -> Result<ClientOp<'_>, WireError> {
     }
 }
 
-/// Refuses early what no further byte can mend, so that a peer that speaks something else is not waited for.
+/// Rejects a partial line that cannot become valid, so that the node does not wait for a client of another protocol.
 #[cold]
 fn incomplete_line<'a>(buf: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError> {
     const VERBS: [&[u8]; 10] =

@@ -11,7 +11,7 @@ pub const MESSAGE_NOT_FOUND: Status = Status::new(404, "Message Not Found");
 pub const NO_RESULTS: Status = Status::new(404, "No Results");
 /// Nothing was asked for.
 pub const EMPTY_REQUEST: Status = Status::new(408, "Empty Request");
-/// The body is no JSON object.
+/// The body is not a JSON object.
 pub const MALFORMED_REQUEST: Status = Status::new(408, "Malformed Request");
 /// Options that exclude each other.
 pub const BAD_REQUEST: Status = Status::new(408, "Bad Request");

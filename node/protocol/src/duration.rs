@@ -11,7 +11,7 @@ pub const MINUTE: i64 = 60 * SECOND;
 /// Nanoseconds in an hour.
 pub const HOUR: i64 = 60 * MINUTE;
 
-/// Why a text is no duration.
+/// Why a text is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DurationError {
     /// No number where one is due, or nothing at all.
@@ -49,7 +49,7 @@ pub fn parse(text: &str) -> Result<i64, DurationError> {
     }
 }
 
-/// As [`parse`], for a duration that cannot be negative; `None` if it is none.
+/// As [`parse`], for a duration that cannot be negative; `None` if it is negative or invalid.
 pub fn parse_unsigned(text: &str) -> Option<u64> {
     parse(text).ok().and_then(|ns| u64::try_from(ns).ok())
 }

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 pub const SUFFIX: &[u8] = b".$FI";
 /// Longest name of a batch, in bytes.
 pub const ID_LEN_MAX: usize = 64;
-/// Messages between two answers, where the client asks for none or for something else.
+/// Messages between two acknowledgements, if the client asks for zero or for an invalid number.
 const FLOW_DEFAULT: u16 = 10;
 
 /// What a message does for its batch.
@@ -16,26 +16,26 @@ const FLOW_DEFAULT: u16 = 10;
 pub enum Operation {
     /// Begins it.
     Start,
-    /// Goes on with it.
+    /// Continues it.
     Add,
     /// Is its last message.
     Commit,
     /// Ends it, and is not stored.
     End,
-    /// Asks how far it is, and is not stored.
+    /// Asks for its progress, and is not stored.
     Ping,
 }
 
-/// A reply subject, taken apart.
+/// A parsed reply subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FastReply<'a> {
     /// The subject up to the dot before the message's number.
     pub stem: &'a [u8],
     /// Name of the batch.
     pub batch: &'a [u8],
-    /// An answer is asked for after so many messages.
+    /// The client wants an acknowledgement after this many messages.
     pub flow: u16,
-    /// Whether the batch goes on where messages are missing.
+    /// Whether the batch continues after missing messages.
     pub gap_ok: bool,
     /// The message's number in the batch, from 1 on; of a ping, that of the last message.
     pub number: u64,
@@ -111,12 +111,13 @@ pub fn reply_of(stem: &[u8], number: u64, operation: Operation) -> Vec<u8> {
     out
 }
 
-/// Everything up to `number` has its fate; the next such answer comes after `every` more.
+/// Acknowledges that every message up to `number` has been handled. The next acknowledgement follows after `every`
+/// more.
 pub fn ack(number: u64, every: u16) -> String {
     format!(r#"{{"type":"ack","seq":{number},"msgs":{every}}}"#)
 }
 
-/// Messages from `expected` up to, but without, `number` did not come.
+/// Reports that the messages `expected..number` did not arrive.
 pub fn gap(expected: u64, number: u64) -> String {
     format!(r#"{{"type":"gap","last_seq":{expected},"seq":{number}}}"#)
 }
@@ -126,7 +127,7 @@ pub fn refused(number: u64, error: &str) -> String {
     format!(r#"{{"type":"err","seq":{number},"error":{error}}}"#)
 }
 
-/// What an acknowledgement of a whole batch, atomic or fast, has behind its sequence.
+/// The JSON that follows the sequence in the acknowledgement of a whole batch, atomic or fast.
 pub fn batch_tail(batch: &[u8], count: u64) -> String {
     let mut out = String::with_capacity(batch.len() + 40);
     let name = crate::json::to_string(&String::from_utf8_lossy(batch));
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_subject_comes_back() {
+    fn a_reply_subject_round_trips() {
         let reply = b"_INBOX.abc.b1.100.fail.17.1.$FI";
         let found = FastReply::parse(reply).unwrap();
         let expected = FastReply {
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_flows_are_ten_and_others_are_cut() {
+    fn an_invalid_flow_gets_the_default_and_a_large_one_is_capped() {
         let flow = |flow: &str| FastReply::parse(format!("i.b.{flow}.ok.1.0.$FI").as_bytes()).map(|found| found.flow);
         assert_eq!(["0", "x", "-1", "7", "70000"].map(flow), [Some(10), Some(10), Some(10), Some(7), Some(65_535)]);
     }

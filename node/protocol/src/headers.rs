@@ -41,7 +41,7 @@ pub mod name {
     }
 }
 
-/// A borrowed header block. Any bytes may be wrapped; malformed lines are passed over.
+/// A borrowed header block. Any bytes may be wrapped; malformed lines are skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HeaderBlock<'a>(pub &'a [u8]);
 
@@ -166,7 +166,7 @@ impl HeaderBuilder {
     pub fn remove(&mut self, name: &str) -> &mut Self {
         let mut kept = Vec::with_capacity(self.bytes.len());
         let mut rest = self.bytes.as_slice();
-        // A line ends with CR LF, as it does for whoever reads the block: a lone LF is part of a value.
+        // A line ends with CR LF, as in [`Headers`]: a lone LF is part of a value.
         while let Some(end) = line_end(rest) {
             let (line, after) = rest.split_at(end + 2);
             let named = line.strip_prefix(name.as_bytes()).is_some_and(|rest| rest.starts_with(b":"));
@@ -233,7 +233,7 @@ mod tests {
 
     /// Found by fuzzing: reading and editing must agree on where a line ends.
     #[test]
-    fn a_lone_line_feed_is_part_of_a_value_to_whoever_edits_the_block_too() {
+    fn the_builder_treats_a_lone_line_feed_as_part_of_a_value() {
         let block: &[u8] = b"NATS/1.0 404\nA: 1\r\nB: 2\nEvil: 3\r\n\r\n";
         let lines = |block: &[u8]| HeaderBlock(block).iter().map(|(name, _)| name.to_vec()).collect::<Vec<_>>();
         assert_eq!(lines(block), [b"B"]);

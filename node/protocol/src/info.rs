@@ -3,10 +3,10 @@
 use serde::Serialize;
 
 /// The version reported to clients. SDKs gate features on it; it names the nats-server generation whose protocol and
-/// API level is spoken, not Headwater's own version.
+/// API level Headwater implements, not Headwater's own version.
 pub const REPORTED_VERSION: &str = "2.14.5";
 
-/// JetStream API level spoken (2.14 generation).
+/// The supported JetStream API level, that of nats-server 2.14.
 pub const API_LEVEL: u32 = 4;
 
 /// INFO. Empty optional fields are left out, as nats-server does.
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_set_is_told() {
+    fn unset_fields_are_omitted() {
         let info = Info {
             server_id: "N1".into(),
             server_name: "n1".into(),

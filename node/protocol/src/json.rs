@@ -1,5 +1,5 @@
-//! JSON as a Go server takes and gives it. What comes from outside is parsed here and nowhere else: an array in place of
-//! an object is an error, at every level. Field names match in any case, and an error in a value names its field.
+//! JSON as Go's `encoding/json` reads and writes it. External input is parsed here and nowhere else: an array in place
+//! of an object is an error, at every level. Field names match in any case, and an error in a value names its field.
 
 mod any_case;
 mod objects;
@@ -73,12 +73,12 @@ fn describe(error: &serde_json::Error) -> String {
         return "unexpected EOF".to_owned();
     }
     let text = error.to_string();
-    // Where in the body is serde's addition.
+    // Removes the line and column that serde appends.
     let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
     // serde: unknown field `bogus`, expected one of …; Go: json: unknown field "bogus".
     match text.strip_prefix("unknown field `").and_then(|rest| rest.split_once('`')) {
         Some((field, _)) => format!("json: unknown field \"{field}\""),
-        // What a type is called in this code is nothing to whoever wrote the body.
+        // Rust type names mean nothing to the client.
         None => match text.rsplit_once(", expected ") {
             Some((found, "i64")) => format!("{found}, expected a 64-bit integer"),
             Some((found, "u64")) => format!("{found}, expected an unsigned 64-bit integer"),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_object_is_one_and_only_one_value_is_a_body() {
+    fn a_body_must_be_exactly_one_object() {
         for bad in ["[]", "[1]", "[null]", "\"x\"", "5", "{}x", "{}{}", ""] {
             assert!(from_slice::<Body>(bad.as_bytes()).is_err(), "{bad}");
             assert!(from_slice_strict::<Body>(bad.as_bytes()).is_err(), "{bad}");

@@ -1,4 +1,4 @@
-//! The language Headwater speaks: the NATS client protocol and the JetStream API.
+//! The NATS client protocol and the JetStream API: parsing, validation and encoding.
 //!
 //! Pure: bytes in, values out, bytes out. There is no socket, clock or randomness here; times come in as
 //! nanoseconds since the Unix epoch. What a stream or consumer *does* with a request lives in the core crate.

@@ -6,7 +6,7 @@ use crate::api::level;
 use crate::json;
 use crate::status::Status;
 
-/// The time of a request is over.
+/// The request has expired.
 const REQUEST_TIMEOUT: Status = Status::new(408, "Request Timeout");
 
 /// The request needs a newer server.
@@ -24,10 +24,10 @@ pub struct PullRequest {
     /// Messages wanted, at least 1 after parsing. Zero and below ask for one.
     #[serde(deserialize_with = "json::nullable")]
     pub batch: i64,
-    /// How long to wait, ns; negative is over at once.
+    /// How long to wait, ns; a negative value expires at once.
     #[serde(deserialize_with = "json::nullable")]
     pub expires: i64,
-    /// Answer with what there is at once.
+    /// Answer at once with the messages that are available.
     #[serde(deserialize_with = "json::nullable")]
     pub no_wait: bool,
     /// Bytes wanted at most.
@@ -78,7 +78,7 @@ impl PullRequest {
         let body = body.trim_ascii();
         let mut request = if body.starts_with(b"{") {
             json::from_slice::<Self>(body).map_err(|error| match error.to_string().as_str() {
-                // Pull requests are read by another decoder than API requests, with words of its own.
+                // nats-server words this error differently for pull requests than for API requests.
                 "unexpected EOF" => bad_request("unexpected end of JSON input"),
                 other => bad_request(other),
             })?
@@ -119,8 +119,8 @@ impl PullRequest {
         Ok(())
     }
 
-    /// The header block that answers a request whose end lay in the past when it came: it gets nothing else, whatever
-    /// there is. The numbers are those of the request as it was sent.
+    /// The status that answers a request with a negative `expires`. Such a request gets no messages, even if some are
+    /// available. The pending counts echo the request as it was sent.
     pub fn over_before_it_began(&self) -> Option<Vec<u8>> {
         if self.expires >= 0 {
             return None;
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_ended_before_it_came_gets_only_its_end() {
+    fn a_negative_expiry_gets_only_a_timeout_status() {
         for (body, messages, bytes) in [
             (r#"{"expires":-1}"#, 0, 0),
             (r#"{"expires":-5,"batch":2,"no_wait":true,"max_bytes":100}"#, 2, 100),

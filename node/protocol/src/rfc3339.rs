@@ -57,7 +57,7 @@ impl<'de> Deserialize<'de> for ApiTime {
     }
 }
 
-/// The text is no RFC 3339 time, or lies beyond what 64 bits of nanoseconds can hold.
+/// The text is not an RFC 3339 time, or lies beyond what 64 bits of nanoseconds can hold.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("parsing time {0:?} as \"2006-01-02T15:04:05Z07:00\"")]
 pub struct TimeError(String);

@@ -2,14 +2,14 @@
 
 use std::borrow::Cow;
 
-/// An error told to a client with `-ERR '<text>'`.
+/// An error that is sent to a client as `-ERR '<text>'`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WireError {
     /// The line is no known operation.
     UnknownOperation,
-    /// The verb is known but its arguments are not understood. nats-server closes without a word.
+    /// The verb is known but its arguments are not understood. nats-server closes without an `-ERR`.
     MalformedArguments,
-    /// HPUB from a client that did not say that it knows headers. nats-server closes without a word.
+    /// HPUB from a client that did not declare support for headers. nats-server closes without an `-ERR`.
     HeadersNotSupported,
     /// A client sent `-ERR`: it is leaving. Nothing is answered.
     ClientError,
@@ -62,7 +62,7 @@ pub enum WireError {
 }
 
 impl WireError {
-    /// The text between the quotes, or `None` when the connection ends without a word.
+    /// The text between the quotes, or `None` when the connection ends without an `-ERR`.
     pub fn text(&self) -> Option<Cow<'static, str>> {
         Some(match self {
             Self::MalformedArguments | Self::HeadersNotSupported | Self::ClientError => {
@@ -95,7 +95,7 @@ impl WireError {
         })
     }
 
-    /// Whether the server closes the connection after telling.
+    /// Whether the server closes the connection after this error.
     pub fn closes(&self) -> bool {
         match self {
             Self::UnknownOperation

@@ -12,10 +12,10 @@ pub struct AccountInfo {
     pub memory: u64,
     /// Bytes in file streams.
     pub storage: u64,
-    /// Bytes promised to memory streams.
+    /// Bytes reserved for memory streams.
     #[serde(default)]
     pub reserved_memory: u64,
-    /// Bytes promised to file streams.
+    /// Bytes reserved for file streams.
     #[serde(default)]
     pub reserved_storage: u64,
     /// Streams.
@@ -70,7 +70,7 @@ impl Default for AccountLimits {
 /// API use of an account.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiStats {
-    /// Level spoken.
+    /// The supported API level.
     pub level: u32,
     /// Requests so far.
     pub total: u64,

@@ -76,7 +76,7 @@ pub struct RestoreResponse {
 /// The streams of all accounts, as the catalog's leader knows them.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Inventory {
-    /// The cluster's id. A reinstalled cluster has another.
+    /// The cluster's id. It changes when the cluster is reinstalled.
     pub cluster: String,
     /// Nodes that can take a replica.
     pub nodes: usize,
@@ -119,7 +119,7 @@ pub struct PinnedStream {
     pub image_bytes: usize,
 }
 
-/// What to make of an archive.
+/// How to restore an archive.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RestoreOptions {

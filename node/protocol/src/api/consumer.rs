@@ -83,7 +83,7 @@ pub struct ConsumerInfo {
     pub ack_floor: SequenceInfo,
     /// Deliveries without acknowledgement.
     pub num_ack_pending: u64,
-    /// Of which delivered more than once.
+    /// Unacknowledged messages that were delivered more than once.
     pub num_redelivered: u64,
     /// Pull requests waiting.
     pub num_waiting: u64,
@@ -92,7 +92,7 @@ pub struct ConsumerInfo {
     /// Its replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterInfo>,
-    /// Whether somebody listens on the delivery subject.
+    /// Whether the delivery subject has a subscriber.
     #[serde(default, skip_serializing_if = "is_default")]
     pub push_bound: bool,
     /// Whether delivery is paused.

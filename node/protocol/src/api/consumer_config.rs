@@ -28,7 +28,7 @@ wire_enum! {
 wire_enum! {
     /// How messages are acknowledged.
     AckPolicy, unknown = can_not_unmarshal;
-    /// Not.
+    /// No acknowledgements.
     #[default]
     None = "none";
     /// One acknowledgement covers everything before it.
@@ -52,10 +52,10 @@ wire_enum! {
 wire_enum! {
     /// How pull requests of groups are served.
     PriorityPolicy, unknown = unknown_priority_policy;
-    /// All alike.
+    /// No priorities.
     #[default]
     None = "none" | "";
-    /// Some only when much is pending.
+    /// A request can ask to be served only above a number of pending messages.
     Overflow = "overflow";
     /// One client at a time.
     PinnedClient = "pinned_client";
@@ -69,7 +69,7 @@ fn unknown_priority_policy(word: &str) -> String {
 
 /// Configuration of a consumer, in the field order of the API. Durations are nanoseconds, -1 is "no limit".
 ///
-/// As parsed it may still have zeros and other values that [`crate::api::consumer_rules`] puts right.
+/// After parsing, [`crate::api::consumer_rules`] still has to validate it and fill in its defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[expect(missing_docs, reason = "the fields are the API's, documented there; units are in the type's comment")]

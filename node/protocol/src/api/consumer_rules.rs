@@ -1,4 +1,4 @@
-//! What a consumer configuration must satisfy, which values are put right silently, and which changes are allowed.
+//! Validation of consumer configurations: the rules, the defaults, and the updates that are allowed.
 
 use crate::api::consumer::{ConsumerAction, CreateConsumerRequest};
 use crate::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
@@ -9,15 +9,15 @@ use crate::api::stream_rules::SUBJECTS_WORK_MAX as FILTERS_WORK_MAX;
 use crate::api::{level, unsupported};
 use crate::subject::{self, FilterSet};
 
-/// Time to acknowledge when none is asked for, ns.
+/// The default `ack_wait`, in ns.
 pub const DEFAULT_ACK_WAIT_NS: i64 = 30_000_000_000;
-/// Unacknowledged messages when no bound is asked for.
+/// The default `max_ack_pending`.
 pub const DEFAULT_MAX_ACK_PENDING: i64 = 1000;
-/// Waiting pull requests when no bound is asked for.
+/// The default `max_waiting`.
 pub const DEFAULT_MAX_WAITING: i64 = 512;
-/// Inactivity after which a consumer without durable name goes, ns.
+/// The default `inactive_threshold` of a consumer without a durable name, in ns.
 pub const DEFAULT_INACTIVE_THRESHOLD_NS: i64 = 5_000_000_000;
-/// Pin time when none is asked for, ns.
+/// The default `priority_timeout`, in ns.
 pub const DEFAULT_PRIORITY_TIMEOUT_NS: i64 = 120_000_000_000;
 /// Shortest idle heartbeat, ns.
 pub const SHORTEST_HEARTBEAT_NS: i64 = 100_000_000;
@@ -26,8 +26,8 @@ const DESCRIPTION_BYTES_MAX: usize = 4096;
 const SHORTEST_MAX_EXPIRES_NS: i64 = 1_000_000;
 const GROUP_NAME_BYTES_MAX: usize = 16;
 
-/// Checks that request and subject agree and returns the configuration under its final name.
-/// `generated_name` names consumers that nobody named.
+/// Checks that request and subject agree and returns the configuration under its final name. `generated_name` is used
+/// if the request gives no name.
 ///
 /// # Errors
 /// The first rule that is broken; `10003` when `route` creates no consumers.
@@ -88,8 +88,7 @@ fn check_name(config: &ConsumerConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Checks a configuration and puts its defaults in. Run it on every create and update request, after
-/// [`named_config`].
+/// Checks a configuration and fills in its defaults. Run it on every create and update request, after [`named_config`].
 ///
 /// # Errors
 /// The first rule that is broken.
@@ -119,7 +118,7 @@ pub fn validate_consumer_config(
     if feeds_copy {
         check_flow_control(&config)?;
     }
-    put_defaults_in(&mut config, stream);
+    fill_defaults(&mut config, stream);
     if feeds_copy {
         (config.flow_control, config.idle_heartbeat) = (true, 1_000_000_000);
         (config.ack_wait, config.inactive_threshold) = (0, 0);
@@ -162,7 +161,7 @@ fn check_flow_control(config: &ConsumerConfig) -> Result<(), ApiError> {
     })
 }
 
-fn put_defaults_in(config: &mut ConsumerConfig, stream: &StreamConfig) {
+fn fill_defaults(config: &mut ConsumerConfig, stream: &StreamConfig) {
     let acknowledges = config.ack_policy != AckPolicy::None;
     if let Some(first) = config.backoff.first() {
         config.ack_wait = *first;
@@ -425,12 +424,12 @@ pub(super) fn check_group_name(group: &str) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// What a create request comes to.
+/// The effect of a create request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConsumerChange {
     /// A new consumer.
     Create,
-    /// The consumer is already so.
+    /// The consumer already has this configuration.
     Unchanged,
     /// The consumer changes.
     Update,

@@ -26,7 +26,7 @@ pub fn success<T: Serialize>(kind: ResponseType, payload: &T) -> String {
     format!("{{\"type\":\"{SCHEMA_PREFIX}{}\"{comma}{fields}}}", kind.0)
 }
 
-/// A response that refuses.
+/// An error response.
 pub fn failure(kind: ResponseType, error: &ApiError) -> String {
     format!(
         "{{\"type\":\"{SCHEMA_PREFIX}{}\",\"error\":{}{}}}",
@@ -43,7 +43,7 @@ pub fn is_failure(kind: ResponseType, body: &[u8]) -> bool {
     body.starts_with(format!("{{\"type\":\"{SCHEMA_PREFIX}{}\",\"error\":", kind.0).as_bytes())
 }
 
-/// Fields that a response shows even when it refuses: clients may decode them without a look at `error`.
+/// Fields that an error response also has, because clients may decode them without checking `error`.
 fn fields_of_failure(kind: ResponseType) -> &'static str {
     match kind.0 {
         "stream_info_response" => ",\"total\":0,\"offset\":0,\"limit\":0",
@@ -58,7 +58,7 @@ fn fields_of_failure(kind: ResponseType) -> &'static str {
     }
 }
 
-/// Either of the two.
+/// A [`success`] or a [`failure`], depending on `result`.
 pub fn respond<T: Serialize>(kind: ResponseType, result: &Result<T, ApiError>) -> String {
     match result {
         Ok(payload) => success(kind, payload),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::duration;
 
-/// An error as the API tells it.
+/// An error as the API returns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{description} ({err_code})")]
 pub struct ApiError {
@@ -15,7 +15,7 @@ pub struct ApiError {
     pub code: u16,
     /// What went wrong; clients match on it.
     pub err_code: u16,
-    /// For people; a few clients match on it too.
+    /// A readable message. A few clients match on it too.
     pub description: Cow<'static, str>,
 }
 
@@ -154,12 +154,12 @@ errors! {
     STREAM_SOURCE_HEADER_NOT_ALLOWED = 400 10227 "message stream source header is not allowed";
 }
 
-/// `10008`: leadership moved while the request was carried out, which may or may not have been.
+/// `10008`: the leader changed during the request, which may or may not have taken effect.
 pub fn outcome_unknown() -> ApiError {
     ApiError::with(503, 10008, "JetStream system temporarily unavailable: the outcome is unknown".to_owned())
 }
 
-/// `10012`: a consumer could not be created or changed, in words.
+/// `10012`: a consumer could not be created or changed, with the reason.
 pub fn consumer_create(why: impl Display) -> ApiError {
     ApiError::with(500, 10012, why.to_string())
 }
@@ -174,22 +174,22 @@ pub fn sequence_not_found(seq: u64) -> ApiError {
     ApiError::with(400, 10043, format!("sequence {seq} not found"))
 }
 
-/// `10051`: something about the stream failed, in words.
+/// `10051`: a stream operation failed, with the reason.
 pub fn stream_general(why: impl Display) -> ApiError {
     ApiError::with(500, 10051, why.to_string())
 }
 
-/// `10052`: the stream configuration is refused, in words.
+/// `10052`: the stream configuration is invalid, with the reason.
 pub fn stream_invalid_config(why: impl Display) -> ApiError {
     ApiError::with(500, 10052, why.to_string())
 }
 
-/// `10057`: a message could not be deleted, in words.
+/// `10057`: a message could not be deleted, with the reason.
 pub fn stream_msg_delete_failed(why: impl Display) -> ApiError {
     ApiError::with(500, 10057, why.to_string())
 }
 
-/// `10071`: the last sequence is another one.
+/// `10071`: the last sequence differs from the expected one.
 pub fn stream_wrong_last_sequence(actual: u64) -> ApiError {
     ApiError::with(400, 10071, format!("wrong last sequence: {actual}"))
 }

@@ -1,4 +1,4 @@
-//! API levels: what a request needs, what this server speaks, and the metadata that says so.
+//! API levels: what a request needs, what this server supports, and the metadata that says so.
 
 use std::collections::BTreeMap;
 

@@ -116,8 +116,8 @@ impl MsgDeleteRequest {
         if is_missing_body(body) { Err(error::BAD_REQUEST) } else { parse_body(body) }
     }
 
-    /// Why a message cannot be deleted that a stream of these sequences does not have, in nats-server's words: one
-    /// error for a gap, another for what was never there or is no more.
+    /// nats-server's error for deleting a message that the stream does not hold. It differs for a sequence before the
+    /// first, a sequence after the last, and a gap between them.
     pub fn not_there(&self, first_seq: u64, last_seq: u64) -> ApiError {
         if self.seq == 0 || self.seq < first_seq.min(last_seq.saturating_add(1)) {
             error::stream_msg_delete_failed("no message found")
@@ -197,8 +197,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_told_by_where_it_is_not() {
-        let told = |seq, first, last| {
+    fn the_error_for_a_missing_message_depends_on_its_position() {
+        let error_for = |seq, first, last| {
             let error = MsgDeleteRequest { seq, no_erase: false }.not_there(first, last);
             (error.code, error.err_code, error.description.into_owned())
         };
@@ -213,8 +213,8 @@ mod tests {
             (1, 1, 0, &beyond),
             (u64::MAX, 10, 9, &beyond),
         ] {
-            assert_eq!(&told(seq, first, last), want, "{seq} of {first}..={last}");
+            assert_eq!(&error_for(seq, first, last), want, "{seq} of {first}..={last}");
         }
-        assert_eq!(told(5, 4, 9), (400, 10043, "sequence 5 not found".to_owned()));
+        assert_eq!(error_for(5, 4, 9), (400, 10043, "sequence 5 not found".to_owned()));
     }
 }

@@ -28,15 +28,15 @@ pub enum ApiRoute<'a> {
     StreamMsgGet { stream: &'a str },
     /// Delete one message.
     StreamMsgDelete { stream: &'a str },
-    /// Send a backup.
+    /// Back up a stream.
     StreamSnapshot { stream: &'a str },
-    /// Take a backup.
+    /// Restore a stream from a backup.
     StreamRestore { stream: &'a str },
-    /// Hand a stream's leadership over.
+    /// Transfer a stream's leadership.
     StreamLeaderStepdown { stream: &'a str },
     /// Move a replica off a node.
     StreamPeerRemove { stream: &'a str },
-    /// Move a replica off a node, gently.
+    /// Move a replica off a node gracefully.
     StreamPeerEvacuate { stream: &'a str },
     /// Stop moving a stream.
     StreamCancelMove { stream: &'a str },
@@ -74,11 +74,11 @@ pub enum ApiRoute<'a> {
     ConsumerUnpin { stream: &'a str, consumer: &'a str },
     /// Reset a consumer's position.
     ConsumerReset { stream: &'a str, consumer: &'a str },
-    /// Hand a consumer's leadership over.
+    /// Transfer a consumer's leadership.
     ConsumerLeaderStepdown { stream: &'a str, consumer: &'a str },
-    /// Hand the catalogue's leadership over.
+    /// Transfer the catalog's leadership.
     MetaLeaderStepdown,
-    /// Bring back a catalogue without a majority.
+    /// Recover a catalog that has lost its quorum.
     MetaRescue,
     /// Remove a node from the cluster.
     ServerRemove,

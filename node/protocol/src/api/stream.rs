@@ -21,7 +21,7 @@ pub struct StreamState {
     pub first_seq: u64,
     /// When it was stored.
     pub first_ts: ApiTime,
-    /// Last sequence given out.
+    /// Last sequence assigned.
     pub last_seq: u64,
     /// When it was stored.
     pub last_ts: ApiTime,
@@ -34,7 +34,7 @@ pub struct StreamState {
     /// Gaps between first and last.
     #[serde(default, skip_serializing_if = "is_default")]
     pub num_deleted: u64,
-    /// Which, if asked for.
+    /// The deleted sequences, if asked for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<u64>,
     /// Consumers.
@@ -53,7 +53,7 @@ pub struct ClusterInfo {
     /// Node that leads.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub leader: String,
-    /// Since when.
+    /// When it became leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader_since: Option<ApiTime>,
     /// The other replicas.
@@ -71,7 +71,7 @@ pub struct PeerInfo {
     /// Whether it is unreachable.
     #[serde(default, skip_serializing_if = "is_default")]
     pub offline: bool,
-    /// Nanoseconds since it was last heard of.
+    /// Nanoseconds since it was last heard from.
     pub active: i64,
     /// Entries it lacks.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -186,7 +186,7 @@ pub struct PurgeResponse {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StepdownRequest {
-    /// Who should lead next.
+    /// The preferred next leader.
     pub placement: Option<Placement>,
 }
 

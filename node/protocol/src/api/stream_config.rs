@@ -10,7 +10,7 @@ use crate::json::{is_default, nullable};
 use crate::rfc3339::ApiTime;
 
 wire_enum! {
-    /// When messages may go.
+    /// When messages are removed.
     Retention, unknown = can_not_unmarshal;
     /// By limits only.
     #[default]
@@ -24,7 +24,7 @@ wire_enum! {
 wire_enum! {
     /// What happens at a limit.
     Discard, unknown = can_not_unmarshal;
-    /// The oldest messages go.
+    /// The oldest messages are removed.
     #[default]
     Old = "old";
     /// New messages are refused.
@@ -52,12 +52,12 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// When an unreplicated stream confirms.
+    /// When an R1 stream acknowledges a publish.
     PersistMode, unknown = can_not_unmarshal;
     /// As the sync mode says.
     #[default]
     Default = "default" | "";
-    /// Before it is written.
+    /// Before the message is written.
     Async = "async";
 }
 
@@ -124,7 +124,7 @@ pub struct StreamSource {
     /// Start time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub opt_start_time: Option<ApiTime>,
-    /// Subjects taken over.
+    /// The subjects that are copied.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub filter_subject: String,
     /// Subject mappings.
@@ -166,7 +166,7 @@ pub struct ConsumerLimits {
 
 /// Configuration of a stream, in the field order of the API. Durations are nanoseconds, -1 is "no limit".
 ///
-/// As parsed it may still have zeros and other values that [`crate::api::stream_rules`] puts right.
+/// After parsing, [`crate::api::stream_rules`] still has to validate it and fill in its defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[expect(missing_docs, reason = "the fields are the API's, documented there; units are in the type's comment")]
@@ -249,7 +249,8 @@ pub struct StreamConfig {
 pub const HEADWATER_PREFIX: &str = "headwater.";
 pub(crate) const SYNC_MODE: &str = "headwater.sync_mode";
 pub(crate) const SYNC_INTERVAL: &str = "headwater.sync_interval";
-/// Every key there is under [`HEADWATER_PREFIX`]. Any other is refused: it would look like a setting and be none.
+/// Every key under [`HEADWATER_PREFIX`]. Any other is rejected, because it would look like a setting and have no
+/// effect.
 pub const HEADWATER_KEYS: [&str; 3] = ["headwater.allow_async_flush", SYNC_INTERVAL, SYNC_MODE];
 
 impl StreamConfig {
@@ -309,7 +310,7 @@ impl StreamConfig {
     }
 }
 
-/// The first key that claims to be a setting of Headwater's, in whatever case, and is none of `known`.
+/// The first key that starts with [`HEADWATER_PREFIX`], in any case, and is not in `known`.
 pub(crate) fn unknown_setting<'a>(metadata: &'a Metadata, known: &[&str]) -> Option<&'a str> {
     let ours =
         |key: &str| key.get(..HEADWATER_PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(HEADWATER_PREFIX));
@@ -317,7 +318,7 @@ pub(crate) fn unknown_setting<'a>(metadata: &'a Metadata, known: &[&str]) -> Opt
 }
 
 /// Copies the `headwater.*` keys of `current` that `wanted` does not name. The interval belongs to its sync mode, so it
-/// goes with it.
+/// is dropped when the mode changes.
 pub(crate) fn keep_unnamed_settings(wanted: &mut Metadata, current: &Metadata) {
     let other_mode = wanted.get(SYNC_MODE).is_some_and(|mode| current.get(SYNC_MODE) != Some(mode));
     for (key, value) in current
@@ -347,7 +348,7 @@ impl StreamConfigRequest {
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
-        // `pedantic` stands among the configuration's fields, so it is taken out before those are read strictly.
+        // `pedantic` is sent among the configuration's fields, so it is removed before those are parsed strictly.
         let mut fields: serde_json::Map<String, serde_json::Value> = parse_body(body)?;
         let key = fields.keys().find(|key| key.eq_ignore_ascii_case("pedantic")).cloned();
         let pedantic = match key.and_then(|key| fields.remove(&key)) {

@@ -1,4 +1,4 @@
-//! What a stream configuration must satisfy, which values are put right silently, and which changes are allowed.
+//! Validation of stream configurations: the rules, the defaults, and the updates that are allowed.
 //!
 //! The texts are nats-server's where it refuses the same thing.
 
@@ -25,9 +25,9 @@ pub const DESCRIPTION_BYTES_MAX: usize = 4096;
 pub const SHORTEST_WINDOW_NS: i64 = 100_000_000;
 /// Most steps that comparing a stream's subjects with each other may take ([`FilterSet::work`]): 60 000 subjects of
 /// three tokens may have 16 layouts, 600 subjects any. Without a bound one request keeps every node busy for minutes,
-/// now and whenever the catalogue's log is read again.
+/// and again whenever the catalog's Raft log is replayed.
 pub const SUBJECTS_WORK_MAX: usize = 4_000_000;
-/// Duplicate window when none is asked for, ns.
+/// The default duplicate window, in ns.
 pub const DEFAULT_DUPLICATE_WINDOW_NS: i64 = 120_000_000_000;
 
 /// What the rules need to know about the server.
@@ -53,7 +53,7 @@ pub fn check_subject_name(in_subject: &str, config: &StreamConfig) -> Result<(),
     if config.name == in_subject { Ok(()) } else { Err(error::STREAM_MISMATCH) }
 }
 
-/// Checks a configuration to be created and puts its defaults in.
+/// Checks a configuration to be created and fills in its defaults.
 ///
 /// # Errors
 /// The first rule that is broken, mostly `10052`.
@@ -65,7 +65,7 @@ pub fn validate_stream_config(config: StreamConfig, context: &Context) -> Result
     normalized(config, context)
 }
 
-/// Checks a change of `current` to `wanted` and puts defaults in. `headwater.*` metadata that `wanted` does not name
+/// Checks a change of `current` to `wanted` and fills in defaults. `headwater.*` metadata that `wanted` does not name
 /// stays as it is.
 ///
 /// # Errors
@@ -85,14 +85,14 @@ pub fn validate_stream_update(
     }
     keep_unnamed_settings(&mut wanted.metadata, &current.metadata);
     if wanted.first_seq == 0 {
-        // It only had a meaning at creation; leaving it out is no wish to change it.
+        // `first_seq` matters only at creation, so omitting it does not ask for a change.
         wanted.first_seq = current.first_seq;
     }
     let mut next = normalized(wanted, context)?;
     if current.sealed && !next.sealed {
         return invalid("stream configuration update can not unseal a sealed stream");
     }
-    // What was asked for is checked, not what sealing makes of it: it denies deletes and purges whatever was asked.
+    // Checked before sealing, which sets `deny_delete` and `deny_purge` whatever the request says.
     check_transition(current, &next)?;
     if next.sealed {
         seal(&mut next);
@@ -113,7 +113,7 @@ pub fn validate_restored_config(config: StreamConfig, context: &Context) -> Resu
     Ok(config)
 }
 
-/// A sealed stream never changes again: nothing expires, nothing is taken in or out.
+/// A sealed stream never changes again: nothing expires, and no message is added or removed.
 fn seal(config: &mut StreamConfig) {
     config.max_age = 0;
     config.discard = Discard::New;
@@ -195,8 +195,8 @@ fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfi
     if let Some(key) = unknown_setting(&config.metadata, &HEADWATER_KEYS) {
         return invalid(format_args!("metadata key {key:?} is not known; there are {}", HEADWATER_KEYS.join(", ")));
     }
-    put_limits_right(&mut config, context)?;
-    put_windows_right(&mut config, context.pedantic)?;
+    normalize_limits(&mut config, context)?;
+    normalize_windows(&mut config, context.pedantic)?;
     check_replicas(&mut config, context)?;
     check_policies(&config)?;
     check_subjects(&mut config)?;
@@ -206,7 +206,7 @@ fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfi
     Ok(config)
 }
 
-fn put_limits_right(config: &mut StreamConfig, context: &Context) -> Result<(), ApiError> {
+fn normalize_limits(config: &mut StreamConfig, context: &Context) -> Result<(), ApiError> {
     let mut size = i64::from(config.max_msg_size);
     let limits = [
         ("max_msgs", &mut config.max_msgs),
@@ -228,7 +228,7 @@ fn put_limits_right(config: &mut StreamConfig, context: &Context) -> Result<(), 
     Ok(())
 }
 
-fn put_windows_right(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
+fn normalize_windows(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     if config.max_age < 0 {
         return invalid("max age can not be negative");
     }
@@ -342,7 +342,7 @@ fn check_reserved(wanted: &[u8]) -> Result<(), ApiError> {
     }
     let reserved =
         |filter: &[u8], allowed: &[u8]| subject::overlaps(wanted, filter) && !subject::is_subset(wanted, allowed);
-    // A single `*` or similar overlaps formally with nothing here: these filters have at least two tokens.
+    // A subject of one token, such as `*`, overlaps none of these filters, which need at least two tokens.
     if reserved(b"$JS.>", b"$JS.EVENT.>") || reserved(b"$JSC.>", b"") || reserved(b"$NRG.>", b"") {
         return invalid("subjects that overlap with jetstream api require no-ack to be true");
     }

@@ -1,5 +1,5 @@
-//! What the API can ask for and Headwater does not do yet: one table per object. A request that uses such a field is
-//! refused by the field's name instead of being half obeyed. When a feature arrives, its line here goes.
+//! API features that Headwater does not support, in one table for streams and one for consumers. A request that uses
+//! one is rejected with the field's name, rather than partly obeyed.
 
 use crate::api::consumer_config::ConsumerConfig;
 use crate::api::error::{self, ApiError};
@@ -31,7 +31,7 @@ fn first_used<C>(table: &[Unsupported<C>], config: &C) -> Option<String> {
     Some(format!("{} is not supported by this server", entry.field))
 }
 
-/// Refuses a stream that needs what is missing.
+/// Rejects a stream that uses an unsupported feature.
 ///
 /// # Errors
 /// `10052`, naming the field.
@@ -39,7 +39,7 @@ pub fn check_stream(config: &StreamConfig) -> Result<(), ApiError> {
     first_used(STREAM, config).map_or(Ok(()), |why| Err(error::stream_invalid_config(why)))
 }
 
-/// Refuses a consumer that needs what is missing.
+/// Rejects a consumer that uses an unsupported feature.
 ///
 /// # Errors
 /// `10012`, naming the field.

@@ -1,4 +1,4 @@
-//! A deserializer for which only an object is an object.
+//! A deserializer that accepts only a JSON object for a struct.
 //!
 //! The code that serde derives takes an array for a struct's fields in order, so `[]` is a request with every default.
 //! Go refuses that. This wraps a deserializer and all that comes out of it, so that a struct is read as a map at every
@@ -14,13 +14,13 @@ use super::any_case::AnyCase;
 /// What becomes of fields that a type does not have, where the type itself says nothing (`deny_unknown_fields`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unknown {
-    /// They are passed over.
+    /// They are skipped.
     Ignored,
     /// They are an error that names them.
     Refused,
 }
 
-/// The wrapper.
+/// Wraps a deserializer, and every nested one.
 pub(super) struct Objects<D> {
     inner: D,
     unknown: Unknown,
@@ -53,7 +53,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Objects<D> {
         deserialize_identifier
     }
 
-    /// What the whole wrapper is for.
+    /// Reads a struct as a map, which rejects an array.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _name: &'static str,
@@ -275,7 +275,7 @@ impl<'de, V: Visitor<'de>> DeserializeSeed<'de> for AsMap<V> {
     }
 }
 
-/// Reads a value in which only objects are objects.
+/// Reads a value, and accepts only a JSON object for each struct in it.
 pub(super) fn read<'de, T: Deserialize<'de>, D: Deserializer<'de>>(from: D, unknown: Unknown) -> Result<T, D::Error> {
     T::deserialize(Objects::new(from, unknown))
 }
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_is_read_as_before() {
+    fn valid_json_is_read_as_by_plain_serde() {
         for text in [
             "{}",
             r#"{"plain":{"a":1,"b":"é\n"},"maybe":null,"null":null,"list":[{},{"a":2}],"map":{"k":{"b":"x"}}}"#,

@@ -1,11 +1,10 @@
-//! Many filters, and which of them overlaps another one, without comparing each with each.
+//! A set of filters that finds overlaps without comparing every pair.
 //!
 //! Filters are grouped by their [`Layout`]: how many tokens, which of them are literal, whether `>` follows. Two
 //! filters of layouts that can meet overlap exactly if they agree in the tokens that are literal in both. So each group
 //! keeps, for every choice of tokens that was asked for, a table by the text of those tokens; a question is one look-up
-//! for each layout. A stream has a handful of layouts, so its check takes time in proportion to its subjects. Where
-//! every subject has a layout of its own nothing of the kind is possible; [`FilterSet::work`] tells, and rules bound
-//! it.
+//! for each layout. A stream has a handful of layouts, so its check takes time in proportion to its subjects. If every
+//! subject has its own layout, the work is quadratic. [`FilterSet::work`] measures it, and validation limits it.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -23,7 +22,7 @@ struct Layout {
     tokens: u32,
     /// Whether `>` follows them.
     open: bool,
-    /// Which tokens are literal, rising.
+    /// The positions of the literal tokens, in ascending order.
     literals: Box<[u32]>,
 }
 
@@ -85,7 +84,8 @@ impl Layout {
     }
 }
 
-/// The text of these tokens, unmistakably: no token contains a dot.
+/// Writes the tokens at the positions `which`, each followed by a dot. No token contains a dot, so the key is
+/// unambiguous.
 fn project(filter: &[u8], which: &[u32], into: &mut Vec<u8>) {
     into.clear();
     let mut which = which.iter().copied().peekable();
@@ -102,7 +102,7 @@ fn project(filter: &[u8], which: &[u32], into: &mut Vec<u8>) {
     }
 }
 
-/// The filters of one layout by the text of some of their tokens; of equals the first.
+/// The filters of one layout, keyed by some of their tokens. Of filters with the same key, the first is kept.
 type Table = HashMap<Box<[u8]>, usize>;
 
 #[derive(Debug)]
@@ -143,7 +143,7 @@ impl<'a> Group<'a> {
         text: &mut Vec<u8>,
         tables_bytes: &mut usize,
     ) -> Option<usize> {
-        // For a single filter, a table would take longer to make than to do without.
+        // For a single filter, a direct comparison is cheaper than building a table.
         let which = (self.filters.len() > 1).then(|| self.layout.common(asked));
         let Some(which) = which.filter(|which| *tables_bytes < TABLES_BYTES_MAX || self.tables.contains_key(which))
         else {
@@ -265,7 +265,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
         #[test]
-        fn finds_what_comparing_each_with_each_finds(filters in proptest::collection::vec(filter(), 0..30)) {
+        fn agrees_with_a_pairwise_comparison(filters in proptest::collection::vec(filter(), 0..30)) {
             let mut set = FilterSet::new();
             for (at, filter) in filters.iter().enumerate() {
                 let naive = filters[..at].iter().position(|earlier| overlaps(earlier.as_bytes(), filter.as_bytes()));
@@ -289,7 +289,7 @@ mod tests {
         set.groups.iter().flat_map(|group| group.tables.values()).map(HashMap::len).sum()
     }
 
-    /// A bound on the structure rather than on time: what is kept is what was worked on.
+    /// Bounds the tables' size as a proxy for time.
     #[test]
     fn many_filters_of_few_layouts_take_few_entries() {
         let kinds: [fn(usize) -> String; 5] = [
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(set.overlapping(b"*.*"), Some(0));
     }
 
-    /// What a trie that is walked token by token stumbles over: each of one half leads into all of the other.
+    /// The worst case for a trie: each filter of one half would visit all filters of the other half.
     #[test]
     fn wildcards_before_literals_do_not_multiply() {
         let filters: Vec<String> =

@@ -231,7 +231,7 @@ fn settings_that_do_not_exist_are_refused_by_name() {
 }
 
 #[test]
-fn a_key_that_was_once_let_in_does_not_stick() {
+fn an_update_drops_an_unknown_setting_that_was_stored() {
     let mut current = created(r#"{"name":"s"}"#);
     current.metadata.insert("headwater.bogus".to_owned(), "1".to_owned());
     let next = validate_stream_update(&current, parse(r#"{"name":"s","max_msgs":5}"#), &ALONE).unwrap();
@@ -243,9 +243,9 @@ fn the_name_in_the_subject_must_be_the_configured_one() {
     assert_eq!(check_subject_name("a", &parse(r#"{"name":"b"}"#)), Err(error::STREAM_MISMATCH));
 }
 
-/// Compared each with each, these would keep a node busy for minutes.
+/// Compared pairwise, these would keep a node busy for minutes.
 #[test]
-fn very_many_subjects_are_checked_in_time_with_their_number() {
+fn many_subjects_are_checked_in_linear_time() {
     let stream = |subjects: Vec<String>| StreamConfig { name: "s".into(), subjects, ..parse(r#"{"name":"s"}"#) };
     let kinds: [fn(usize) -> String; 3] = [|i| format!("a.{i}"), |i| format!("x.*.b{i}"), |i| format!("c.{i}.>")];
     let mut subjects: Vec<String> = (0..60_000).map(|i| kinds[i % 3](i)).collect();
@@ -256,7 +256,7 @@ fn very_many_subjects_are_checked_in_time_with_their_number() {
 }
 
 #[test]
-fn subjects_that_only_comparing_each_with_each_could_tell_apart_are_refused() {
+fn subjects_that_need_a_pairwise_comparison_are_rejected() {
     // Each has its wildcards somewhere else; the number at the end keeps them apart.
     let spread = |count: u32| {
         let tokens = |i: u32| (0..14).map(move |bit| if i >> bit & 1 == 0 { "*".to_owned() } else { "a".to_owned() });
