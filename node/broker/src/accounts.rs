@@ -21,7 +21,7 @@ pub(crate) struct Accounts {
 }
 
 impl Broker {
-    /// The router of an account. The global account's costs no lock.
+    /// The router of an account. Looking up the global account takes no lock.
     pub fn router(&self, account: &Account) -> Cow<'_, Router> {
         if *account == Account::GLOBAL {
             return Cow::Borrowed(&self.global);
@@ -47,12 +47,13 @@ impl Broker {
         std::iter::once(&self.global).chain(self.accounts.read().routers.values()).cloned().collect()
     }
 
-    /// Gives a client its identity. Fails if its account has all the connections that it may have.
+    /// Gives a client its identity. Fails if its account has reached `max_connections`.
     pub(crate) fn log_in(&self, conn: &ConnHandle, login: Login, identity: Arc<Identity>) -> Result<(), WireError> {
         let router = self.router(&identity.account).into_owned();
-        let room =
+        let local_max =
             identity.limits.max_connections.map_or(u64::MAX, |max| max.saturating_sub(router.remote_connections()));
-        let counted = router.inner.connections.fetch_update(Relaxed, Relaxed, |now| (now < room).then_some(now + 1));
+        let counted =
+            router.inner.connections.fetch_update(Relaxed, Relaxed, |now| (now < local_max).then_some(now + 1));
         counted.map_err(|_| WireError::AccountConnectionsExceeded)?;
         self.note_connections(&identity);
         conn.0.join(router, login, identity);
@@ -73,7 +74,8 @@ impl Broker {
         }
     }
 
-    /// Waits for the accounts with `max_connections` whose clients have logged in or left. For one waiter.
+    /// Waits until clients of accounts with `max_connections` log in or leave, and returns those accounts. Only one
+    /// task may wait.
     pub async fn limited_connections_changed(&self) -> BTreeSet<Account> {
         let (changed, wake) = &self.inner.limited_connections;
         wake.notified().await;

@@ -1,4 +1,4 @@
-//! Messages whose fan-out did not fit in one turn.
+//! Messages whose fan-out did not fit in one turn, the bounded amount of work that a task does before it yields.
 //!
 //! A later message waits behind them only if it matches one of the same filters. So every subscription gets its
 //! messages in order, and other subjects are not delayed.

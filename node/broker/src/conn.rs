@@ -26,7 +26,7 @@ const HEADERS: u8 = 1;
 const NO_RESPONDERS: u8 = 2;
 const ECHO: u8 = 4;
 const ASYNC_INFO: u8 = 8;
-/// The first PING was answered, so the client has finished connecting and takes INFO at any time.
+/// The first PING was answered, so the client has finished connecting and accepts INFO at any time.
 const GREETED: u8 = 16;
 
 pub(crate) const SLOW_PENDING: &str = "Slow Consumer (Pending Bytes)";
@@ -64,7 +64,7 @@ impl fmt::Debug for Conn {
     }
 }
 
-/// What the client calls itself.
+/// The name, language and version from the client's CONNECT.
 #[derive(Debug, Default, Clone)]
 pub(super) struct ClientNames {
     pub(super) name: String,
@@ -108,12 +108,12 @@ impl Conn {
         self.has(ECHO)
     }
 
-    pub(super) fn takes_info(&self) -> bool {
+    pub(super) fn accepts_info(&self) -> bool {
         self.has(ASYNC_INFO) && self.has(GREETED)
     }
 
-    /// Writes one message for `to`, which is a subscription of this connection; the bytes now waiting, or `None` when
-    /// the connection is closing.
+    /// Queues one message for `to`, a subscription of this connection. Returns the bytes pending, or `None` if the
+    /// connection is closing.
     pub(super) fn deliver(&self, to: &Subscription, msg: &Inbound<'_>) -> Option<usize> {
         let mut state = self.out.lock();
         self.deliver_locked(&mut state, to, msg)
@@ -151,7 +151,7 @@ impl Conn {
         }
     }
 
-    /// Ends a connection that does not take its messages fast enough.
+    /// Ends a connection that does not read its messages fast enough.
     pub(super) fn slow(&self, why: &'static str) {
         self.router().inner.retired.slow_consumers.fetch_add(1, Ordering::Relaxed);
         self.closing(why);
@@ -180,13 +180,13 @@ impl ConnHandle {
         self.0.remote
     }
 
-    /// Whether the client asked to be told that nobody listens.
+    /// Whether the client asked for a 503 status when a request has no responders.
     pub fn wants_no_responders(&self) -> bool {
         self.0.has(NO_RESPONDERS)
     }
 
-    /// Writes a message to this connection's own subscription that matches `reply`. False when that subscription is
-    /// not the only taker of `reply`: then [`super::Router::publish`] is the way.
+    /// Writes a message to this connection's own subscription that matches `reply`. False when that subscription is not
+    /// the only subscriber to `reply`; the caller must then use [`super::Router::publish`].
     pub fn reply_direct(&self, reply: &[u8], headers: &[u8], payload: &[u8]) -> bool {
         self.deliver_direct(reply, &Inbound { subject: reply, reply: None, headers, payload })
     }
@@ -202,12 +202,12 @@ impl ConnHandle {
         conn.downcast_ref().is_some_and(|conn| Batch { conn, state: None }.deliver(reply, &msg))
     }
 
-    /// As [`ConnHandle::reply_direct`], for a message that shows another subject than the inbox `to` it goes to.
+    /// As [`ConnHandle::reply_direct`], for a message whose subject differs from the inbox `to` that it is sent to.
     pub(crate) fn deliver_direct(&self, to: &[u8], msg: &Inbound<'_>) -> bool {
         self.batch().deliver(to, msg)
     }
 
-    /// Several messages in a row under one lock. Nothing else of the broker may be called while the batch is held.
+    /// Locks the output for several messages in a row. No other broker method may be called while the batch is held.
     pub(crate) fn batch(&self) -> Batch<'_> {
         Batch { conn: &self.0, state: Some(self.0.out.lock()) }
     }
@@ -227,7 +227,7 @@ impl ConnHandle {
             ClientNames { name: options.name.clone(), lang: options.lang.clone(), version: options.version.clone() };
     }
 
-    /// Notes that the first PING is answered; true when it was this one and the client takes INFO now.
+    /// Records that a PING was answered. Returns true if it was the first and the client accepts asynchronous INFO.
     pub(crate) fn greet(&self) -> bool {
         let before = self.0.flags.fetch_or(GREETED, Ordering::Relaxed);
         before & GREETED == 0 && before & ASYNC_INFO != 0
@@ -237,7 +237,7 @@ impl ConnHandle {
         self.0.after_push(self.0.out.push_control(write));
     }
 
-    /// Tells the client what is wrong; the caller closes if the error says so.
+    /// Sends an `-ERR`. The caller must close the connection if [`WireError::closes`] is true.
     pub(crate) fn send_error(&self, error: &WireError) {
         if error.closes() {
             self.closing(activity::close_reason(error));
@@ -245,7 +245,7 @@ impl ConnHandle {
         self.send_control(|bytes| encode::err(bytes, error));
     }
 
-    /// Writes what waits and then closes.
+    /// Closes the connection after its pending output is written.
     pub(crate) fn finish(&self) {
         self.0.out.finish();
     }
@@ -280,7 +280,7 @@ impl ConnHandle {
         self.0.out.woken().await;
     }
 
-    /// Returns once the client has taken most of what waits for it.
+    /// Returns once the client has read enough of its pending output for publishers to continue.
     pub(crate) async fn until_drained(&self) {
         self.0.out.until_drained().await;
     }
@@ -297,7 +297,7 @@ impl Batch<'_> {
     pub(crate) fn deliver(&mut self, to: &[u8], msg: &Inbound<'_>) -> bool {
         let broker = &self.conn.router().inner;
         let state = self.state.get_or_insert_with(|| self.conn.out.lock());
-        // Under the output lock, so that nothing is written after the PONG that confirms an UNSUB.
+        // Under the output lock, so that nothing is written after the PONG that follows an UNSUB.
         let generation = broker.generation.load(Ordering::Acquire);
         if let Some(subscription) = state.replies.get(to, generation).cloned() {
             return subscription.claim().is_some() && self.conn.deliver_locked(state, &subscription, msg).is_some();

@@ -1,4 +1,4 @@
-//! Any bytes as what brokers tell each other: see `headwater::decoders`.
+//! The fuzzing entry point for messages between brokers. See `headwater::decoders`.
 
 use super::peer_wire::{each_interest, put_interest, queue_names, read_routed, routed_body, routed_head};
 

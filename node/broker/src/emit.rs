@@ -55,7 +55,7 @@ pub(super) struct Emitted {
     queues: Mutex<Queues>,
     memory: Arc<Memory>,
     wake: Notify,
-    /// Who waits for a publish ack, by reply subject.
+    /// The callers of [`Router::store`] that wait for a publish ack, by reply subject.
     acks: Mutex<HashMap<Vec<u8>, oneshot::Sender<Bytes>>>,
 }
 

@@ -23,7 +23,7 @@ const REMOVAL_UNITS: usize = 64;
 /// The wire format counts a message's queue groups in one byte.
 const ROUTED_QUEUES_MAX: usize = 255;
 
-/// Who published a message.
+/// Where a message came from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
     /// `muted` is its connection if it has turned echo off.

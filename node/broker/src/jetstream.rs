@@ -20,18 +20,18 @@ pub trait JetStream: Send + Sync + 'static {
         stream: StreamId,
         msg: &Inbound<'_>,
     ) -> bool;
-    /// All operations of a turn have been handed over.
+    /// Called after the last `service` or `publish` of a turn.
     fn turn_end(&self);
     /// What the publisher must wait for before its next turn, if anything.
     fn backpressure(&self, turn: Turn) -> Option<BoxFuture<'static, ()>>;
 }
 
-/// What one publisher's operations ran into since it last read from its socket.
+/// The backpressure that one publisher has met in a turn, which is one batch of operations from its socket.
 #[derive(Debug, Default)]
 pub struct Turn {
     pub wrote_wal: bool,
     pub blocked_on: Vec<Bottleneck>,
-    /// The rest of what was read must wait too.
+    /// The turn must end now, so operations that were already read wait too.
     pub is_over: bool,
 }
 

@@ -1,8 +1,8 @@
-//! Message routing: who wants a subject, on this node or another, and whether a stream stores it.
+//! Message routing: finds a subject's subscribers, on this node and on others, and the stream that stores it.
 //!
-//! One index holds clients, peers and streams, so a publish costs one look-up. Messages
-//! for clients are appended to the connection's output buffer at once; a writer task per connection sends what
-//! gathered. Locks are taken in the order interest, then output, and never across an await.
+//! One index holds clients, peers and streams, so a publish costs one look-up. Messages for clients are appended to the
+//! connection's output buffer at once; a writer task per connection sends them in batches. Locks are taken in the order
+//! interest, then output, and never across an await.
 
 mod accounts;
 mod backlog;
@@ -75,7 +75,7 @@ impl Inbound<'_> {
     }
 }
 
-/// What clients are told about this server.
+/// The broker's settings, most of which clients see in INFO.
 #[derive(Debug, Clone)]
 pub struct ServerInfo {
     pub server_id: String,
@@ -91,9 +91,9 @@ pub struct ServerInfo {
     pub cluster: String,
     pub domain: String,
     pub jetstream: bool,
-    /// What clients must give; without it everybody is let in.
+    /// The accepted credentials. Without them, every client is admitted.
     pub credentials: Option<Watched<Credentials>>,
-    /// What clients are shown; without it they use no TLS.
+    /// The TLS configuration. Without it, clients connect in plaintext.
     pub tls: Option<Watched<ClientTls>>,
     pub handshake: Handshake,
     pub limits: ClientLimits,
@@ -124,7 +124,7 @@ impl ServerInfo {
     }
 }
 
-/// What one client may cost.
+/// Limits and timeouts for client connections.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientLimits {
     /// Headers and payload of one message.
@@ -132,12 +132,12 @@ pub struct ClientLimits {
     pub control_line_bytes_max: usize,
     /// Output that may wait for one connection before it counts as a slow consumer.
     pub pending_bytes_max: usize,
-    /// As many as there are file descriptors for. The broker lowers it to the limit in its budget.
+    /// The most connections that the file descriptor limit allows. The broker lowers it to the limit in its budget.
     pub connections_max: usize,
     pub ping_interval: Duration,
     /// Pings that may stay unanswered.
     pub pings_unanswered_max: u32,
-    /// A write that moves nothing for this long ends the connection.
+    /// A write that makes no progress for this long ends the connection.
     pub write_deadline: Duration,
     /// A client that must log in has this long for it.
     pub login_deadline: Duration,
@@ -189,12 +189,12 @@ struct Inner {
     credentials: Option<Watched<Credentials>>,
     tls: Option<Watched<ClientTls>>,
     handshake: Handshake,
-    /// What every client is told; the connection's own fields are filled in for each.
+    /// The INFO template. Each connection's own fields are filled in when it is sent.
     info: Mutex<Info>,
     jetstream: OnceLock<Arc<dyn JetStream>>,
     system: OnceLock<Box<dyn SystemRequests>>,
     transport: OnceLock<Transport>,
-    /// The accounts that limit their connections and have gained or lost one, and who waits to hear of them.
+    /// The accounts with `max_connections` whose count has changed, and the signal for the task that waits for them.
     limited_connections: (Mutex<BTreeSet<Account>>, tokio::sync::Notify),
     conns: Mutex<BTreeMap<u64, Arc<Conn>>>,
     last_conn: AtomicU64,
@@ -238,7 +238,7 @@ impl Broker {
         let mut limits = server.limits;
         limits.connections_max = limits.connections_max.min(server.budget.limits().max(Limit::Connections));
         if server.tls.is_some() {
-            // It has to shake hands before.
+            // The login deadline starts before the TLS handshake, so it must cover that too.
             limits.login_deadline += limits.tls_deadline;
             if let Handshake::FirstWithin(delay) = server.handshake {
                 limits.login_deadline += delay;
@@ -269,14 +269,14 @@ impl Broker {
         Broker { global: Router::new(Account::GLOBAL, Arc::clone(&inner)), inner, accounts: Arc::default() }
     }
 
-    /// Sets who stores messages; the first call counts.
+    /// Sets the JetStream implementation. Only the first call has an effect.
     pub fn set_jetstream(&self, jetstream: Arc<dyn JetStream>) {
         if self.inner.jetstream.set(jetstream).is_err() {
             tracing::error!("jetstream was set twice, the first stays");
         }
     }
 
-    /// Sets how peers are reached; the first call counts.
+    /// Sets the transport to the peers. Only the first call has an effect.
     pub fn set_transport(&self, transport: Transport) {
         if self.inner.transport.set(transport).is_err() {
             tracing::error!("transport was set twice, the first stays");
@@ -287,12 +287,12 @@ impl Broker {
         &self.inner.limits
     }
 
-    /// What clients must give, if anything.
+    /// The accepted credentials, if the node has an auth file.
     pub fn credentials(&self) -> Option<&Watched<Credentials>> {
         self.inner.credentials.as_ref()
     }
 
-    /// What clients are shown, if they must use TLS.
+    /// The TLS configuration, if clients must use TLS.
     pub fn tls(&self) -> Option<&Watched<ClientTls>> {
         self.inner.tls.as_ref()
     }
@@ -351,7 +351,8 @@ impl Broker {
         self.credentials().is_some_and(|credentials| credentials.now().are_required())
     }
 
-    /// The other nodes clients may use; clients that understand it are told when the list changes.
+    /// Sets the addresses of the other nodes. If they changed, clients that accept asynchronous INFO are sent the new
+    /// list.
     pub fn set_connect_urls(&self, urls: Vec<String>) {
         {
             let mut info = self.inner.info.lock();
@@ -370,7 +371,8 @@ impl Broker {
     /// Sends INFO to some of `conns` now, and to the rest after other tasks have run.
     fn push_info_to(&self, mut conns: Vec<Arc<Conn>>) {
         const SLICE: usize = 256;
-        for conn in conns.drain(conns.len().saturating_sub(SLICE)..).filter(|conn| conn.takes_info()).map(ConnHandle) {
+        for conn in conns.drain(conns.len().saturating_sub(SLICE)..).filter(|conn| conn.accepts_info()).map(ConnHandle)
+        {
             self.send_info(&conn, Greeting::Update);
         }
         if !conns.is_empty() {
@@ -388,7 +390,7 @@ impl Broker {
         self.push_info();
     }
 
-    /// Closes every client, once what waits for it is written.
+    /// Closes every client after its pending output is written.
     pub fn close_clients(&self) {
         let conns = self.inner.all_conns();
         for conn in conns {

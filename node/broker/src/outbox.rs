@@ -39,7 +39,7 @@ pub(super) struct OutState {
     /// The capacity of `full`, `tail` and the writer's batch.
     allocated: usize,
     held: Held,
-    /// No further bytes are taken; what is here is still written.
+    /// No further bytes are accepted. Pending ones are still written.
     finished: bool,
     pub(super) messages: u64,
     pub(super) message_bytes: u64,
@@ -88,16 +88,16 @@ pub(super) enum Pushed {
     NodeFull(usize),
     /// The connection is closing.
     Closed,
-    /// More waits than a connection may have: it has to be closed.
+    /// The pending output exceeds the connection's limit, so it must be closed.
     Overflow,
 }
 
-/// What the writer found.
+/// The result of [`Outbox::take`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Taken {
     Bytes,
     Nothing,
-    /// Nothing, and a spare buffer that should be trimmed if that lasts.
+    /// Nothing to write, and there is a spare buffer to free if the connection stays idle.
     Spare,
     End,
 }
@@ -152,7 +152,7 @@ impl Outbox {
         if exceeds(1) { Pushed::NodeFull(state.pending) } else { Pushed::Waiting(state.pending) }
     }
 
-    /// Appends what is not a message.
+    /// Appends a control line, such as PONG or `-ERR`.
     pub(super) fn push_control(&self, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
         self.push_locked(&mut self.state.lock(), LINE_BYTES, write)
     }
@@ -161,7 +161,7 @@ impl Outbox {
         self.state.lock().pending
     }
 
-    /// Whether so much waits that publishers should pause for a moment.
+    /// Whether so much output is pending that publishers should pause briefly.
     pub(super) fn is_crowded(&self, waiting: usize) -> bool {
         waiting > self.pending_bytes_max / 2 || (waiting > LAGGING_BYTES_MIN && self.memory.is_tight())
     }
@@ -177,14 +177,14 @@ impl Outbox {
         }
     }
 
-    /// Takes no more bytes; the writer ends after what is here.
+    /// Accepts no more bytes. The writer ends after the pending ones.
     pub(super) fn finish(&self) {
         self.state.lock().finished = true;
         self.wake.notify_one();
         self.drained.notify_waiters();
     }
 
-    /// Drops all output and takes no more.
+    /// Drops all output and accepts no more.
     pub(super) fn discard(&self) {
         self.state.lock().discard();
         self.finish();

@@ -1,4 +1,4 @@
-//! What brokers tell each other: interest, and routed messages.
+//! The wire format between brokers: interest, and routed messages.
 //!
 //! ```text
 //! interest:  entries of  | op u8 (1 begin, 0 end) | queue len u16 (0xffff: none) | filter len u16 | queue | filter |
@@ -111,7 +111,7 @@ pub(super) fn each_interest(body: &[u8], mut each: impl FnMut(bool, &[u8], Optio
     true
 }
 
-/// The parts of a routed message: what differs by receiver, and what does not.
+/// The part of a routed message that differs by receiver. [`routed_body`] follows it.
 pub(super) fn routed_head(to: &[u8], plain: bool, queues: &[&[u8]], msg: &Inbound<'_>) -> Bytes {
     let reply = msg.reply.unwrap_or_default();
     let queues_bytes: usize = queues.iter().map(|queue| queue.len() + 2).sum();

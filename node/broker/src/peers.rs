@@ -1,8 +1,8 @@
 //! Interest across nodes.
 //!
-//! Each broker tells every peer what its own clients want: everything when a link comes up, then each change. Changes
-//! and routed messages travel on one link in the order they were issued, so whoever sees a request knows the interest
-//! in its reply already.
+//! Each broker sends its clients' interest to every peer: all of it when a link comes up (a sync), and then each
+//! change. Changes and routed messages travel on one link in order, so a node that receives a request already knows the
+//! interest in its reply subject.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -213,7 +213,7 @@ impl Broker {
         accounts.routers.values().chain([&self.global]).for_each(|router| router.inner.peer_up(node));
     }
 
-    /// Whether `node` is being told of this node's interest. That begins a moment after its link has come up.
+    /// Whether this node sends its interest to `node`. That begins a moment after its link has come up.
     pub fn is_peer_up(&self, node: NodeId) -> bool {
         self.global.inner.interest.lock().peers.by_node.get(&node).is_some_and(|peer| peer.is_up)
     }

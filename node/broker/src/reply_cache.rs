@@ -1,4 +1,4 @@
-//! Which of a connection's subscriptions takes its replies.
+//! Caches which of a connection's subscriptions receives its replies.
 //!
 //! Clients keep one `<inbox>.*` subscription for all their replies, so the answer found for one reply holds for the
 //! next, as long as no subscription changes anywhere.

@@ -1,4 +1,4 @@
-//! Where a message goes: one look at the index, then straight into the output of whoever wants it.
+//! Routes a message: one lookup in the index, and then a write straight into each subscriber's output.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,10 +31,10 @@ const GROUPS_SEARCHED_MAX: usize = 1024;
 const API_PREFIX: &[u8] = b"$JS.";
 const SYSTEM_PREFIX: &[u8] = b"$SYS.REQ.";
 
-/// What became of a message.
+/// The outcome of routing a message.
 #[derive(Debug, Default)]
 pub struct Reach {
-    /// Somebody got it.
+    /// At least one subscriber, peer or stream received it.
     pub any: bool,
     /// Bytes that wait in the fullest queue it was put into.
     pub pending_bytes: usize,
@@ -42,7 +42,8 @@ pub struct Reach {
     pub crowded: bool,
 }
 
-/// The last subject a connection published to, if nobody but one stream wants it. It spares the lock of the index.
+/// The last subject that a connection published to, if one stream is its only subscriber. A hit avoids the interest
+/// lock.
 #[derive(Debug, Default)]
 pub(crate) struct RouteCache {
     subject: Vec<u8>,
@@ -64,7 +65,8 @@ impl RouteCache {
     }
 
     fn put(&mut self, routes: &Routes, subject: &[u8], generation: u64, stream: StreamId) {
-        // The index is asked once for a run of siblings, at the second of them.
+        // Siblings are subjects that differ only in their last token. The index is checked once for a run of them, at
+        // the second.
         let is_run = self.generation == generation && self.is_beside(subject);
         let is_uniform = |parent| routes.interest.lock().index.is_uniform_below(parent);
         self.has_siblings = is_run && !self.was_run && parent(subject).is_some_and(is_uniform);
@@ -246,7 +248,7 @@ impl Router {
             serviced = self.inner.node.system.get().is_some_and(|system| system.serve(from, msg));
         } else if let Some(stream) = cache.get(msg.subject, self.inner.generation.load(Ordering::Acquire)) {
             if !jetstream.is_some_and(|js| js.publish(turn, account, Some(from), stream, msg)) {
-                self.tell_no_responders(from, msg);
+                self.send_no_responders(from, msg);
             }
             return;
         }
@@ -255,7 +257,7 @@ impl Router {
         let mut reached = serviced | after.outcome.reach.any;
         if !after.streams.is_empty()
             && let Some(js) = jetstream
-            // A subject with wildcards would be stored under a name that no filter can tell from a filter.
+            // A stored subject with wildcards could not be distinguished from a filter.
             && subject::is_valid_literal(msg.subject)
         {
             for &stream in &after.streams {
@@ -270,7 +272,7 @@ impl Router {
         if after.outcome.is_unroutable {
             from.send_error(&WireError::InvalidPublishSubject);
         } else if !reached {
-            self.tell_no_responders(from, msg);
+            self.send_no_responders(from, msg);
         }
         *deferred = after.deferred;
         if after.outcome.lagging.is_some() {
@@ -284,7 +286,7 @@ impl Router {
         self.inner.node.emitted.take_ack(msg) || self.deliver(msg.subject, msg).any
     }
 
-    /// As [`Router::publish`], for a message that shows another subject than the one it is sent `to`.
+    /// As [`Router::publish`], for a message whose subject differs from the subject `to` that it is sent to.
     pub fn deliver(&self, to: &[u8], msg: &Inbound<'_>) -> Reach {
         let after = self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
         after.outcome.reach
@@ -300,7 +302,8 @@ impl Router {
     /// come to cover `to` since that was checked.
     pub fn emit_except(&self, origin: Option<StreamId>, to: &[u8], msg: &Inbound<'_>) -> Reach {
         let after = self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
-        // A stream rejects a message that names its source, which here is true of the stream it came from.
+        // A stream rejects a message with `Nats-Stream-Source`, and the header describes only the stream that it came
+        // from.
         let is_sourced = !after.streams.is_empty() && HeaderBlock(msg.headers).get(STREAM_SOURCE).is_some();
         let headers = is_sourced.then(|| {
             let mut headers = HeaderBuilder::from_block(msg.headers);
@@ -342,7 +345,7 @@ impl Router {
         })
     }
 
-    /// Whether somebody subscribes to exactly `subject`, without a wildcard.
+    /// Whether a client on any node subscribes to exactly `subject`, without a wildcard.
     pub fn has_literal_interest(&self, subject: &[u8]) -> bool {
         self.inner.interest.lock().index.filters.literal(subject).is_some_and(|all| !all.has_only_streams())
     }
@@ -352,14 +355,14 @@ impl Router {
         self.inner.walk(Envelope { to, msg, source: Source::Peer { plain: *plain }, queues });
     }
 
-    fn tell_no_responders(&self, from: &ConnHandle, msg: &Inbound<'_>) {
+    fn send_no_responders(&self, from: &ConnHandle, msg: &Inbound<'_>) {
         let Some(reply) = msg.reply.filter(|_| from.wants_no_responders()) else { return };
         let headers = status::no_responders(msg.subject);
         let answer = Inbound { subject: reply, reply: None, headers: &headers, payload: b"" };
         if from.deliver_direct(reply, &answer) {
             return;
         }
-        // Others listen to that inbox too, yet the news is for the requester alone.
+        // The inbox may have other subscribers, but only the requester gets the status.
         let interest = &mut *self.inner.interest.lock();
         if let Some(own) = Routes::own_subscription(interest, &from.0, reply)
             && let Some(last) = own.claim()

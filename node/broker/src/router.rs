@@ -64,7 +64,7 @@ impl Router {
     /// Lets messages to `subjects` be stored by `stream`, in place of the subjects it had. Invalid ones are skipped.
     pub fn add_stream(&self, stream: StreamId, subjects: &[String]) {
         let mut interest = self.inner.interest.lock();
-        // Asked for at every look at the catalogue; each change costs every connection its cached routes.
+        // This is called whenever the node reconciles with the catalog, and a change invalidates every cached route.
         let same = |kept: &Vec<Box<[u8]>>| kept.iter().map(|s| &**s).eq(subjects.iter().map(String::as_bytes));
         if interest.streams.get(&stream).is_some_and(same) {
             return;
@@ -157,7 +157,7 @@ impl Router {
     pub(crate) fn unsubscribe(&self, conn: &ConnHandle, sid: &[u8], max: Option<u64>) {
         let interest = &mut *self.inner.interest.lock();
         let Some(subscription) = interest.clients.get(&SubscriptionKey::new(conn.id(), sid)).cloned() else { return };
-        // Direct replies claim their delivery under the output lock, by cached routes that know of no maximum.
+        // Direct replies count their delivery under the output lock, using cached routes that assume no maximum.
         let output = conn.0.out.lock();
         self.inner.generation.fetch_add(1, Ordering::Release);
         let stays = max.is_some_and(|max| subscription.limit(max));

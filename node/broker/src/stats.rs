@@ -49,7 +49,7 @@ pub struct BrokerStats {
     pub slow_consumers: u64,
 }
 
-/// What an account's connections that are gone had counted.
+/// The totals of an account's closed connections.
 #[derive(Debug, Default)]
 pub(super) struct Retired {
     pub(super) slow_consumers: AtomicU64,

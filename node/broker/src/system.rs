@@ -1,4 +1,4 @@
-//! Connection events for the system account, and the way to whoever answers `$SYS.REQ`.
+//! Connection events for the system account, and the interface to the handler of `$SYS.REQ`.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -20,7 +20,7 @@ fn now() -> Value {
 }
 
 impl Broker {
-    /// Sets who answers system requests; the first call counts.
+    /// Sets the handler of system requests. Only the first call has an effect.
     pub fn set_system(&self, system: impl SystemRequests) {
         self.inner.system.get_or_init(|| Box::new(system));
     }

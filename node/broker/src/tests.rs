@@ -15,7 +15,7 @@ use headwater_transport::{
     BulkStream, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Rejection, Respond, Timing, Transport,
 };
 
-/// What the node's own handler does with the broker's share of peer traffic.
+/// Passes peer traffic to the broker, as a node's peer handler does.
 struct Glue {
     hello: LocalHello,
     broker: Broker,
@@ -108,7 +108,7 @@ async fn interest_nowhere(nodes: &[Node], subject: &str) {
 }
 
 #[tokio::test]
-async fn interest_travels_and_so_do_messages() {
+async fn interest_and_messages_cross_nodes() {
     let nodes = joined(3).await;
     let (mut one, mut two) = (Client::new(&nodes[0].server).await, Client::new(&nodes[1].server).await);
     one.send("SUB far.> 1\r\nSUB far.a 2\r\n").await;
@@ -134,7 +134,7 @@ async fn interest_travels_and_so_do_messages() {
 }
 
 #[tokio::test]
-async fn late_links_learn_what_is_wanted_already() {
+async fn a_new_link_syncs_existing_interest() {
     let nodes = cluster(2);
     let mut one = Client::new(&nodes[0].server).await;
     for n in 0..50 {
@@ -160,7 +160,7 @@ async fn a_request_is_answered_across_nodes_without_waiting_for_its_inbox() {
     }
     asker.expect_nothing().await;
     until("inboxes gone", || nodes[1].server.broker.peer_interest_counts() == [(NodeId::new(1), 0)]).await;
-    // Nobody left to answer: the asker is told at once.
+    // With no responder left, the requester gets a 503 at once.
     answerer.send("UNSUB 5\r\n").await;
     interest_nowhere(&nodes, "service").await;
     asker.send("SUB _INBOX.x x\r\nPUB service _INBOX.x 0\r\n\r\n").await;
@@ -184,7 +184,7 @@ async fn a_queue_group_spans_nodes_and_prefers_its_own() {
         })
         .await;
     }
-    // Where a member is at home, it gets everything.
+    // A member on the publisher's node gets every message.
     let mut local = Client::new(&nodes[0].server).await;
     local.send(&"PUB job 1\r\na\r\n".repeat(20)).await;
     members[0].expect(&"MSG job 1 1\r\na\r\n".repeat(20)).await;
@@ -200,12 +200,12 @@ async fn a_queue_group_spans_nodes_and_prefers_its_own() {
 }
 
 #[tokio::test]
-async fn a_lost_peer_takes_its_interest_along_and_brings_it_back() {
+async fn the_interest_of_a_peer_ends_with_its_link_and_returns_with_it() {
     let nodes = joined(2).await;
     let mut one = Client::new(&nodes[0].server).await;
     one.send("SUB gone q 1\r\n").await;
     interest_everywhere(&nodes, "gone").await;
-    // The link from node 1 to node 0 alone goes: what node 0 wants must not count there, and be learnt anew later.
+    // Only the link from node 1 to node 0 drops. Node 1 must forget node 0's interest, and learn it again later.
     nodes[1].transport.set_targets(vec![]);
     until("lost", || !nodes[1].server.broker.global.has_interest(b"gone")).await;
     let mut asker = Client::new(&nodes[1].server).await;
@@ -221,7 +221,7 @@ async fn a_lost_peer_takes_its_interest_along_and_brings_it_back() {
     interest_everywhere(&nodes, "new").await;
     asker.send("PUB new 1\r\nx\r\n").await;
     one.expect("MSG new 2 1\r\nx\r\n").await;
-    // The whole node goes.
+    // The whole node stops.
     nodes[0].transport.shutdown();
     interest_nowhere(&nodes[1..], "new").await;
 }
@@ -274,11 +274,11 @@ async fn direct_replies_are_exact_under_changing_interest() {
         assert!(conn.reply_direct(format!("_INBOX.a.{n}").as_bytes(), b"", b"x"));
         client.expect(&format!("MSG _INBOX.a.{n} 1 1\r\nx\r\n")).await;
     }
-    // Not below the inbox, nobody's, another's.
+    // None of these matches the subscription.
     for other in [&b"_INBOX.a"[..], b"_INBOX.a.b.c", b"_INBOX.b.1"] {
         assert!(!conn.reply_direct(other, b"", b"x"));
     }
-    // One reply is singled out by another subscription: it has two takers, its neighbours still one.
+    // A second subscription matches one reply subject. The others still have only one subscriber.
     client.send("SUB _INBOX.a.7 2\r\n").await;
     client.expect_nothing().await;
     assert!(!conn.reply_direct(b"_INBOX.a.7", b"", b"x"));

@@ -1,4 +1,4 @@
-//! Read buffers, shared by all connections that are idle between two operations.
+//! Read buffers. An idle connection returns its buffer to a pool that all connections share.
 
 use std::future::poll_fn;
 use std::io;
@@ -13,25 +13,25 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::memory::{Held, Memory, Use};
 
-/// What a buffer starts with, and what the pool keeps.
+/// The initial size of a buffer, and the only size that the pool keeps.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
-/// A buffer that reads fill again and again grows up to this.
+/// A buffer doubles whenever a read fills it, up to this size.
 const BUFFER_BYTES_MAX: usize = 256 << 10;
-/// Free space below which a read would bring too little.
+/// With less free space than this, the buffer is compacted or grown before a read.
 const FREE_BYTES_MIN: usize = 4 << 10;
-/// Buffers kept for later.
+/// The most buffers that the pool keeps.
 const POOLED_MAX: usize = 16;
-/// What a buffer starts with once all buffers together have used their share. It holds any control line.
+/// The initial size once read buffers have used up their share of memory. It holds any control line.
 const SMALL_BYTES: usize = 8 << 10;
-/// A client that stops for this long inside a message is closed if others wait for its memory.
+/// A client that stalls in the middle of a message for this long is closed if other clients wait for its memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Buffers without content.
+/// The pool of empty buffers.
 #[derive(Debug, Clone)]
 pub(super) struct BufferPool {
     free: Arc<Mutex<Vec<Vec<u8>>>>,
     memory: Arc<Memory>,
-    /// A second share, in bytes, for which messages queue when they do not fit in the first.
+    /// A second share of memory, one permit per byte. A message that does not fit in the first share waits for permits.
     overflow: Arc<Semaphore>,
     overflow_bytes: u32,
 }
@@ -62,7 +62,7 @@ impl BufferPool {
     }
 }
 
-/// What one connection has received and not yet parsed. It holds storage only while there is something in it.
+/// The bytes that one connection has received and not yet parsed. An idle, empty buffer holds no storage.
 #[derive(Debug)]
 pub(super) struct ReadBuffer {
     pool: BufferPool,
@@ -99,7 +99,7 @@ impl ReadBuffer {
         self.start += bytes;
     }
 
-    /// Whether what is here may hold a whole operation.
+    /// Whether the unparsed bytes may hold a whole operation.
     pub(super) fn is_worth_parsing(&self) -> bool {
         self.end - self.start >= self.wanted.max(1)
     }
@@ -117,7 +117,7 @@ impl ReadBuffer {
     /// Reads once; zero at the end of the stream. Cancel safe.
     pub(super) async fn fill(&mut self, from: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
         if self.overflow.is_some() && self.start > 0 {
-            // The message that needed it has been consumed.
+            // The message that needed the overflow permits has been consumed.
             self.storage = self.unparsed().to_vec();
             (self.start, self.end, self.overflow) = (0, self.storage.len(), None);
             self.held.set(self.storage.len());
@@ -132,7 +132,7 @@ impl ReadBuffer {
         loop {
             match tokio::time::timeout(STALL_TIMEOUT, poll_fn(|cx| self.poll_fill(cx, from))).await {
                 Ok(read) => return read,
-                // Waiting clients are assigned all free permits.
+                // Waiters are assigned all free permits, so other clients can be waiting only if none is free.
                 Err(stalled) if self.pool.overflow.available_permits() == 0 => return Err(stalled.into()),
                 Err(_) => {}
             }
@@ -140,7 +140,7 @@ impl ReadBuffer {
     }
 
     fn poll_fill(&mut self, cx: &mut Context<'_>, from: &mut (impl AsyncRead + Unpin)) -> Poll<io::Result<usize>> {
-        self.make_room();
+        self.ensure_capacity();
         self.held.set(self.storage.len());
         let mut space = ReadBuf::new(&mut self.storage[self.end..]);
         let polled = Pin::new(from).poll_read(cx, &mut space);
@@ -153,14 +153,14 @@ impl ReadBuffer {
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => {
-                self.rest();
+                self.release_if_empty();
                 Poll::Pending
             }
         }
     }
 
-    /// Gives the storage back when there is nothing in it.
-    fn rest(&mut self) {
+    /// Returns the storage to the pool if the buffer is empty.
+    fn release_if_empty(&mut self) {
         if self.start == self.end {
             self.pool.put(std::mem::take(&mut self.storage));
             self.held.set(0);
@@ -168,7 +168,7 @@ impl ReadBuffer {
         }
     }
 
-    fn make_room(&mut self) {
+    fn ensure_capacity(&mut self) {
         if self.storage.is_empty() {
             self.storage = self.pool.get();
         }
@@ -221,7 +221,7 @@ mod tests {
             if read == 0 {
                 break;
             }
-            // Leaves a rest of varying size, and asks for more than that now and then.
+            // Leaves a remainder of varying size, and sometimes asks for more than that.
             step = (step * 7 + 3) % 90_000;
             let take = buffer.unparsed().len().saturating_sub(step % 5_000);
             assert_eq!(buffer.unparsed()[..take], source[seen..seen + take]);

@@ -1,4 +1,4 @@
-//! Who may connect as a client: the file of `--auth-file`, and the check of a CONNECT against it.
+//! Client authentication: the users of `--auth-file`, and the check of a CONNECT against them.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use ring::hmac;
 use tokio::sync::Semaphore;
 
-/// What a client gave to be let in. It has no `Debug`, because even its user name may be a misplaced secret.
+/// The credentials that a client presented. It has no `Debug`, because even its user name may be a misplaced secret.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Login {
     user: String,
@@ -44,7 +44,7 @@ impl Login {
     }
 }
 
-/// Who a client is.
+/// An authenticated client's user, account and permissions.
 #[derive(Debug)]
 pub struct Identity {
     /// A name or a public nkey. Empty for the token.
@@ -66,18 +66,18 @@ fn compile(listed: &auth_file::Permissions) -> Arc<Permissions> {
     Arc::new(Permissions { publish: access(&listed.publish), subscribe: access(&listed.subscribe), responses })
 }
 
-/// Random, and never told.
+/// The HMAC key for comparing secrets. It is random and never leaves the process.
 static KEY: LazyLock<hmac::Key> = LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()));
 
 /// A password or token as the file has it.
 enum Secret {
-    /// Its signature under this process's key: compared in constant time, whatever its length.
+    /// The secret's HMAC under [`KEY`], so that it is compared in constant time whatever its length.
     Plain(hmac::Tag),
     /// A bcrypt hash.
     Hashed(String),
 }
 
-/// What a client must give, and what it then may do.
+/// A parsed auth file: the accepted credentials, and the identity that each grants.
 pub struct Credentials {
     revision: Option<u64>,
     token: Option<(Secret, Arc<Identity>)>,
@@ -87,13 +87,13 @@ pub struct Credentials {
     maps_shortened_subjects: bool,
     anonymous: Option<Arc<Identity>>,
     accounts: BTreeMap<String, AccountLimits>,
-    /// The signature of the password that each bcrypt hash was found to have.
+    /// For each bcrypt hash, the HMAC of the password that matched it, so that bcrypt runs once per password.
     known: Mutex<HashMap<String, hmac::Tag>>,
-    /// A check takes a core for a tenth of a second or more: one at a time.
+    /// Allows one bcrypt check at a time, because each takes a core for 100 ms or more.
     checking: Semaphore,
 }
 
-/// Nothing of it is printed.
+/// Prints no field, because they hold secrets.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").finish_non_exhaustive()
@@ -172,7 +172,8 @@ impl Credentials {
         !self.certificates.is_empty()
     }
 
-    /// Keeps what is known of the hashes that both files have, so that a reload does not check every client again.
+    /// Copies the cached bcrypt results for hashes that are in both files, so that a reload does not check every client
+    /// again.
     pub(crate) fn inherit_checks(&self, before: &Self) {
         let known = before.known.lock().clone();
         for (secret, _) in self.passwords.values().chain(&self.token) {
@@ -188,7 +189,7 @@ impl Credentials {
         !self.nkeys.is_empty()
     }
 
-    /// The name that a login claims, if the file has it. Any other may be a secret in the wrong field.
+    /// The name that a login claims, if the file has it. Any other name may be a secret in the wrong field.
     pub(crate) fn known_name<'a>(&self, login: &'a Login) -> Option<&'a str> {
         [&login.nkey, &login.user]
             .into_iter()
@@ -196,7 +197,7 @@ impl Credentials {
             .map(String::as_str)
     }
 
-    /// Who a client is. `None` if it may not connect.
+    /// Authenticates a client. `None` if it may not connect.
     pub(crate) async fn admit(self: &Arc<Self>, login: &Login) -> Option<Arc<Identity>> {
         if self.has_nkeys() && !login.nkey.is_empty() {
             return self.nkeys.get(&login.nkey).filter(|_| login.is_signed).cloned();
@@ -227,8 +228,8 @@ impl Credentials {
         if known() {
             return true;
         }
-        let Ok(_alone) = self.checking.acquire().await else { return false };
-        // Many clients with the same login may have waited for one of them.
+        let Ok(_permit) = self.checking.acquire().await else { return false };
+        // Another client with the same password may have completed the check while this one waited.
         if known() {
             return true;
         }
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn exactly_who_the_file_names_is_admitted() {
+    async fn only_the_credentials_in_the_file_are_admitted() {
         let hash = bcrypt::hash("hashed pass", 4).unwrap();
         let text = format!(
             "token = \"t0ken\"\n[[users]]\nuser = \"ann\"\npassword = \"plain pass\"\n[[users]]\nuser = \"bob\"\npassword = \"{hash}\"\n"
@@ -367,7 +368,7 @@ mod tests {
         };
         let mut ann = log_in(r#""user":"ann","pass":"one""#).await;
         let mut bob = log_in(r#""user":"bob","pass":"two""#).await;
-        // Her password is hashed now, and the same; his is another.
+        // Ann's password is the same but hashed, and Bob's has changed.
         let hash = bcrypt::hash("one", 4).unwrap();
         std::fs::write(&path, user("ann", &hash) + &user("bob", "three")).unwrap();
         bob.expect_end(REFUSED).await;

@@ -17,10 +17,10 @@ use super::session;
 use super::tls::{PeerCertificate, TlsThread};
 use crate::Broker;
 
-/// After a failed accept (too many open files, say).
+/// The pause after a failed accept, such as one for too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Clients that have not taken their last bytes by then are cut off.
-const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
+/// At shutdown, clients that have not read their remaining output within this time are disconnected.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Rejected clients that may hold a file descriptor while they read their error.
 const LINGERING_MAX: usize = 16;
 /// A cgroup is charged for socket buffers, up to 4 MiB for each slow reader. This keeps the backlog in the outbox, where
@@ -34,8 +34,8 @@ struct Shard {
     pool: BufferPool,
 }
 
-/// Serves clients on `listener` until `shutdown`, then lets every connection write what waits, and returns.
-/// Connections go to the threads in turn.
+/// Serves clients on `listener` until `shutdown`, then lets every connection write its pending output, and returns.
+/// Connections are assigned to the threads round-robin.
 pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: ShardThreads, shutdown: CancellationToken) {
     let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
         Ok(listener) => listener,
@@ -45,7 +45,7 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: Shard
         }
     };
     let pool = BufferPool::new(&broker.inner.memory);
-    // Where TLS is asked for, nobody is served without it.
+    // If TLS is configured and its thread cannot start, no client is served.
     let shard = |index| {
         let tls = broker.tls().map(|_| TlsThread::start()).transpose()?;
         Ok(Shard { runtime: threads.runtime(index).clone(), tls, pool: pool.clone() })
@@ -53,7 +53,7 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: Shard
     let shards = match (0..threads.count()).map(shard).collect::<io::Result<Vec<_>>>() {
         Ok(shards) => shards,
         Err(error) => {
-            tracing::error!(%error, "no thread for TLS: clients cannot be served");
+            tracing::error!(%error, "cannot start a TLS thread: clients cannot be served");
             return;
         }
     };
@@ -63,7 +63,7 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: Shard
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => accepted,
-            // Reaped here, else ended sessions would pile up.
+            // Reaps finished sessions, which would otherwise pile up.
             Some(_) = sessions.join_next() => continue,
         };
         match accepted {
@@ -72,13 +72,13 @@ pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: Shard
                 next = (next + 1) % shards.len();
             }
             Err(error) => {
-                tracing::warn!(%error, "client not accepted");
+                tracing::warn!(%error, "cannot accept a client connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
     }
     drop(listener);
-    let ended = tokio::time::timeout(CLOSE_PATIENCE, async { while sessions.join_next().await.is_some() {} });
+    let ended = tokio::time::timeout(CLOSE_TIMEOUT, async { while sessions.join_next().await.is_some() {} });
     if ended.await.is_err() {
         cut_off.cancel();
         while sessions.join_next().await.is_some() {}
@@ -103,7 +103,7 @@ fn accept(
     match (conn, tls.as_ref().zip(broker.tls())) {
         (Some(conn), None) => {
             let moved = stream.into_std().and_then(|stream| {
-                let _watched_there = runtime.enter();
+                let _in_shard_runtime = runtime.enter();
                 TcpStream::from_std(stream)
             });
             match moved.map(TcpStream::into_split) {
@@ -114,7 +114,7 @@ fn accept(
                     );
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "client not served");
+                    tracing::warn!(%error, "cannot move a client connection to its thread");
                     broker.disconnect(&conn);
                 }
             }
@@ -138,7 +138,7 @@ fn accept(
         (None, _) => {
             let linger = sessions.len() < broker.inner.conns.lock().len() + LINGERING_MAX;
             sessions.spawn(async move {
-                // The client learns why if it still listens.
+                // Best effort: the client may already be gone.
                 let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker, linger)).await;
             });
         }

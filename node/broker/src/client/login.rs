@@ -1,4 +1,4 @@
-//! The start of a connection to a node that has an auth file.
+//! Authenticates a new connection on a node that has an auth file.
 
 use std::sync::Arc;
 
@@ -41,22 +41,23 @@ impl Challenge {
         // Checking a password hash is not part of the round trip.
         conn.note_connect();
         let login = Login::new(options, &self.nonce, self.certificate.get().map(Vec::as_slice));
-        let mut judged_by = self.credentials.now();
-        let Some(identity) = judged_by.admit(&login).await else {
-            let user = judged_by.known_name(&login);
+        let mut checked_against = self.credentials.now();
+        let Some(identity) = checked_against.admit(&login).await else {
+            let user = checked_against.known_name(&login);
             tracing::info!(client = conn.id(), remote = ?conn.remote(), ?user, "client refused: wrong credentials");
             return Err(WireError::AuthorizationViolation);
         };
         broker.log_in(conn, login.clone(), identity)?;
-        // If the file changed meanwhile, whoever looks through the clients may have missed this one.
+        // If the file changed during the login, `follow_credentials` may have skipped this client, so it is checked
+        // again.
         loop {
             let now = self.credentials.now();
-            if Arc::ptr_eq(&now, &judged_by) {
+            if Arc::ptr_eq(&now, &checked_against) {
                 return Ok(true);
             }
             let identity = now.admit(&login).await.filter(|identity| identity.account == *conn.account());
             conn.0.set_identity(identity.ok_or(WireError::AuthorizationViolation)?);
-            judged_by = now;
+            checked_against = now;
         }
     }
 }
@@ -71,7 +72,7 @@ async fn read_connect(
         if !matches!(buffer.fill(from).await, Ok(1..)) {
             return Ok(None);
         }
-        // Before anything is kept for a stranger.
+        // Checked before decoding, so that an unauthenticated client cannot make the node buffer a payload.
         if !matches!(buffer.unparsed(), [b'C' | b'c', ..]) {
             return Ok(Some(ConnectOptions::default()));
         }

@@ -18,15 +18,15 @@ impl Broker {
             let now = Arc::clone(&changes.borrow_and_update());
             now.inherit_checks(&before);
             before = Arc::clone(&now);
-            // A wrong password is checked once, however many clients have it: against a hash that takes a while.
-            let mut judged = HashMap::<Login, Option<Arc<Identity>>>::new();
+            // Each distinct login is checked once, however many clients use it, because a bcrypt check is slow.
+            let mut checked = HashMap::<Login, Option<Arc<Identity>>>::new();
             let mut kept = HashMap::<Account, u64>::new();
             let mut conns = self.inner.all_conns();
             conns.sort_unstable_by_key(|conn| conn.id);
             for conn in conns {
                 tokio::task::consume_budget().await;
                 let Some(login) = conn.login() else { continue };
-                let identity = match judged.get(&login) {
+                let identity = match checked.get(&login) {
                     Some(identity) => identity.clone(),
                     None => now.admit(&login).await,
                 };
@@ -34,14 +34,15 @@ impl Broker {
                 if changes.has_changed().unwrap_or(true) {
                     break;
                 }
-                judged.insert(login, identity.clone());
+                checked.insert(login, identity.clone());
                 reauthorize(&ConnHandle(conn), identity, &mut kept).await;
             }
         }
     }
 }
 
-/// `identity` is what the client's login stands for now. `kept` counts the older connections of each account.
+/// `identity` is what the client's login grants under the new file. `kept` counts the older connections of each
+/// account.
 async fn reauthorize(conn: &ConnHandle, identity: Option<Arc<Identity>>, kept: &mut HashMap<Account, u64>) {
     let Some(identity) = identity.filter(|identity| identity.account == *conn.account()) else {
         tracing::info!(client = conn.id(), user = conn.user(), "client closed: its credentials or its account changed");

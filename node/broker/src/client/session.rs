@@ -29,7 +29,7 @@ const TURN_UNITS: usize = 8192;
 const UNIT_BYTES: usize = 256;
 /// Extra units for a JetStream API request, which may read a message or start a task.
 const API_UNITS: usize = 15;
-/// What a refused client still sends is read and dropped for this long.
+/// Further input from a rejected client is read and discarded for this long.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 
 struct Session {
@@ -38,23 +38,23 @@ struct Session {
     wire: Limits,
     verbose: bool,
     pedantic: bool,
-    /// The client said that it knows headers.
+    /// The client declared support for headers.
     headers: bool,
-    /// As of the start of the turn. `None` allows everything.
+    /// The client's permissions at the start of the turn. `None` allows everything.
     permissions: Option<Arc<Permissions>>,
     /// Operations that the permissions have rejected.
     violations: u64,
     publisher: Publisher,
     /// Units of work since the session last yielded.
     work: usize,
-    /// It has changed so many subscriptions that it must wait for the peers.
+    /// The client has changed so many subscriptions that the session must wait for the peers to apply them.
     must_pace: bool,
     pings_unanswered: u32,
     in_messages: u64,
     in_bytes: u64,
     /// The current read had a SUB or UNSUB.
     subscriptions_changed: bool,
-    /// The client was told of an error that ends the connection.
+    /// The client was sent an error that ends the connection.
     refused: bool,
 }
 
@@ -108,12 +108,12 @@ pub(super) async fn run(
             () = stopped.cancelled() => {}
             () = shutdown.cancelled() => {}
         }
-    // What was queued for the client still leaves, as long as it takes it.
+    // The writer still sends the queued output, as long as the client keeps reading.
     conn.finish();
     // The writer only fails by a panic, which the runtime has reported.
     let _ = writer.await;
     if session.refused {
-        // A socket closed over unread bytes resets the connection, and the client may never see why.
+        // Closing a socket with unread input resets the connection, and the client might never see the error.
         let _ = timeout(LINGER, drain(&mut read, &pool)).await;
     }
     broker.announce_disconnect(&conn);
@@ -126,7 +126,7 @@ impl Session {
         let limits = *self.broker.limits();
         let mut buffer = ReadBuffer::new(pool.clone());
         if let Some(challenge) = challenge
-            // Boxed, for it is over when the connection's work begins.
+            // Boxed, so that the login's state does not stay in the session's future for the life of the connection.
             && Box::pin(self.log_in(challenge, from, &mut buffer)).await.is_break()
         {
             return;
@@ -156,7 +156,7 @@ impl Session {
                 Ok(0) => return,
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(client = self.conn.id(), %error, "client not read from");
+                    tracing::debug!(client = self.conn.id(), %error, "cannot read from a client");
                     self.conn.closing("Read Error");
                     return;
                 }
@@ -177,7 +177,7 @@ impl Session {
     ) -> ControlFlow<()> {
         match challenge.log_in((&self.broker, &self.conn), from, buffer, &self.wire).await {
             Ok(true) => {
-                // The event has the names that CONNECT gave.
+                // CONNECT is handled first, because the connect event includes the client's name and version.
                 let flow = self.turn(buffer);
                 self.broker.announce_connect(&self.conn);
                 flow
@@ -194,12 +194,12 @@ impl Session {
         ControlFlow::Break(())
     }
 
-    /// Waits where the node needs time before it reads on, and lets others have their turn.
+    /// Applies backpressure before the next read, and yields to other tasks.
     async fn between_turns(&mut self, buffer: &ReadBuffer) {
-        if let Some(room) =
+        if let Some(backpressure) =
             self.broker.jetstream().and_then(|js| js.backpressure(std::mem::take(&mut self.publisher.turn)))
         {
-            room.await;
+            backpressure.await;
         }
         if let Some(deferred) = self.publisher.deferred.take() {
             let _delivered = deferred.await;
@@ -295,7 +295,7 @@ impl Session {
             ClientOp::Sub { subject, queue, sid } => {
                 self.subscriptions_changed = true;
                 if let Err(error) = self.conn.0.router().subscribe(&self.conn, subject, queue, sid) {
-                    return self.tell(error);
+                    return self.reject_subscription(error);
                 }
             }
             ClientOp::Unsub { sid, max } => {
@@ -324,7 +324,7 @@ impl Session {
             }
             ClientOp::Ignored => return Ok(()),
         }
-        self.confirm();
+        self.send_ok();
         Ok(())
     }
 
@@ -341,20 +341,21 @@ impl Session {
         {
             return self.report(&violation);
         }
-        self.confirm();
+        self.send_ok();
         if msg.subject.starts_with(b"$JS.API.") {
             self.work += API_UNITS;
         }
         self.conn.0.router().publish_from(&mut self.publisher, &self.conn, msg);
     }
 
-    fn confirm(&self) {
+    fn send_ok(&self) {
         if self.verbose {
             self.conn.send_control(encode::ok);
         }
     }
 
-    /// Tells the client of a violation. Ever fewer are logged, so that a client cannot flood the log.
+    /// Sends the client a permission violation. Only the 1st, 2nd, 4th and so on are logged, so that a client cannot
+    /// flood the log.
     fn report(&mut self, violation: &WireError) {
         self.violations += 1;
         if self.violations.is_power_of_two() {
@@ -364,7 +365,7 @@ impl Session {
         self.conn.send_error(violation);
     }
 
-    fn tell(&mut self, error: WireError) -> Result<(), WireError> {
+    fn reject_subscription(&mut self, error: WireError) -> Result<(), WireError> {
         match error {
             _ if error.closes() => return Err(error),
             WireError::SubscriptionPermission { .. } => self.report(&error),

@@ -1,4 +1,4 @@
-//! A real TCP client, byte by byte, against the client listener.
+//! Tests of the client listener, with a TCP client that checks every byte.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::listener;
 use crate::test_support::{listener as bind, until};
 use crate::{Broker, ClientLimits, ConnHandle, Inbound, JetStream, ServerInfo, Turn};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const QUIET: &str = r#"CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"protocol":1}"#;
 
 /// A broker with its client listener.
@@ -83,7 +83,7 @@ impl Client {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
-    /// Goes on over another stream, such as TLS over the first.
+    /// A client on another transport, such as TLS over an earlier client's socket.
     pub(crate) fn over(stream: S) -> Client<S> {
         Client { stream, seen: Vec::new() }
     }
@@ -102,7 +102,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 
     async fn more(&mut self) -> bool {
-        let read = timeout(PATIENCE, self.stream.read_buf(&mut self.seen)).await;
+        let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.seen)).await;
         let read = read.unwrap_or_else(|_| panic!("nothing more after {:?}", String::from_utf8_lossy(&self.seen)));
         read.unwrap_or(0) > 0
     }
@@ -126,13 +126,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         assert_eq!(String::from_utf8_lossy(&got), text);
     }
 
-    /// Nothing but the answer to a PING is there: everything else was received before.
+    /// Checks that nothing is pending: the next bytes must be the answer to a PING.
     pub(crate) async fn expect_nothing(&mut self) {
         self.send("PING\r\n").await;
         self.expect("PONG\r\n").await;
     }
 
-    /// What comes until the server closes must be exactly this.
+    /// The remaining bytes until the server closes must be exactly these.
     pub(crate) async fn expect_end(&mut self, text: &str) {
         while self.more().await {}
         assert_eq!(String::from_utf8_lossy(&self.seen), text);
@@ -158,7 +158,7 @@ async fn info_comes_first_and_again_after_the_first_ping() {
     assert!(second.contains(r#""connect_info":true"#) && second.contains(r#""remote_account":"$G""#), "{second}");
     server.broker.set_connect_urls(vec!["10.0.0.3:4222".to_owned()]);
     assert!(client.line().await.contains(r#""connect_urls":["10.0.0.3:4222"]"#));
-    // The same list again is no news.
+    // An unchanged list sends no INFO.
     server.broker.set_connect_urls(vec!["10.0.0.3:4222".to_owned()]);
     client.expect_nothing().await;
     server.broker.lame_duck();
@@ -204,7 +204,7 @@ async fn publishes_reach_matching_subscriptions_only() {
 }
 
 #[tokio::test]
-async fn headers_reach_those_who_understand_them() {
+async fn headers_reach_only_clients_that_support_them() {
     let server = server();
     let mut modern = Client::new(&server).await;
     let mut plain = Client::with(&server, r#"CONNECT {"verbose":false,"pedantic":false,"headers":false}"#).await;
@@ -298,7 +298,7 @@ async fn requests_without_a_listener_are_answered_503() {
     let block = "NATS/1.0 503\r\nNats-Subject: nobody.home\r\n\r\n";
     let expected = format!("HMSG _INBOX.x.7 1 {} {}\r\n{block}\r\n", block.len(), block.len());
     client.expect(&expected).await;
-    // Others who listen to the inbox hear nothing of it.
+    // Other subscribers to the inbox do not get the 503.
     let mut spy = Client::new(&server).await;
     spy.send("SUB _INBOX.> 1\r\n").await;
     spy.expect_nothing().await;
@@ -322,7 +322,7 @@ async fn echo_false_hides_own_messages_only() {
     silent.expect_nothing().await;
     other.send("PUB a 1\r\no\r\n").await;
     silent.expect("MSG a 1 1\r\no\r\n").await;
-    // Nobody else listens, so nobody got it.
+    // There is no other subscriber, so the request gets a 503.
     silent.send("PUB a _R 1\r\ns\r\n").await;
     assert!(silent.line().await.starts_with("HMSG _R 2 "));
 }
@@ -334,7 +334,7 @@ async fn verbose_clients_get_ok_for_each_operation() {
     client.expect("+OK\r\n").await;
     client.send("SUB a 1\r\nUNSUB 1\r\nPUB a 0\r\n\r\nPING\r\n").await;
     client.expect("+OK\r\n+OK\r\n+OK\r\nPONG\r\n").await;
-    // Pedantic by default, as nothing else was said.
+    // Pedantic is the default.
     client.send("PUB a.* 0\r\n\r\nSUB a..b 1\r\n").await;
     client.expect("-ERR 'Invalid Publish Subject'\r\n-ERR 'Invalid Subject'\r\n").await;
     client.expect_nothing().await;
@@ -363,13 +363,13 @@ async fn violations_are_named_and_close_the_connection() {
 }
 
 #[tokio::test]
-async fn the_largest_payload_passes_and_its_reason_survives_when_it_does_not() {
+async fn the_largest_payload_passes_and_a_larger_one_gets_its_error() {
     let server = server();
     let mut client = Client::new(&server).await;
     let body = "b".repeat(1 << 20);
     client.send(&format!("SUB a 1\r\nPUB a {}\r\n{body}\r\n", body.len())).await;
     client.expect(&format!("MSG a 1 {}\r\n{body}\r\n", body.len())).await;
-    // The body that nobody will read is in the socket when the server closes.
+    // The unread body is still in the socket when the server closes.
     let too_long = format!("PUB a {}\r\n{body}b\r\n", body.len() + 1);
     client.send(&too_long).await;
     client.expect_end("-ERR 'Maximum Payload Violation'\r\n").await;
@@ -408,7 +408,7 @@ async fn slow_consumers_are_closed_and_counted() {
     until("counted", || server.broker.stats().slow_consumers == 1).await;
     until("closed", || server.broker.stats().connections == 1).await;
     publisher.expect_nothing().await;
-    // A client that takes nothing at all is caught by the write deadline, however little waits.
+    // A client that reads nothing is closed by the write deadline, however little is pending.
     let impatient = ClientLimits { write_deadline: Duration::from_millis(100), ..ClientLimits::default() };
     let server = server_with(impatient);
     let mut lazy = Client::new(&server).await;
@@ -435,7 +435,7 @@ async fn limits_on_connections_and_subscriptions_hold() {
 }
 
 #[tokio::test]
-async fn shutdown_writes_what_waits_and_returns() {
+async fn shutdown_writes_pending_output_and_returns() {
     let server = server();
     let mut client = Client::new(&server).await;
     client.send("SUB a 1\r\n").await;
@@ -446,7 +446,7 @@ async fn shutdown_writes_what_waits_and_returns() {
     }
     server.stop.cancel();
     client.expect_end(&"MSG a 1 3\r\nbye\r\n".repeat(100)).await;
-    timeout(PATIENCE, server.task).await.unwrap().unwrap();
+    timeout(TIMEOUT, server.task).await.unwrap().unwrap();
     assert_eq!(server.broker.stats().connections, 0);
     assert_eq!(server.broker.stats().out_msgs, 100);
 }
@@ -464,7 +464,7 @@ async fn a_closed_client_leaves_no_interest() {
     assert_eq!(server.broker.stats().subscriptions, 0);
 }
 
-/// Stores nothing, remembers everything.
+/// A JetStream stub that records its calls.
 #[derive(Default)]
 struct Recorder {
     stored: Mutex<Vec<(StreamId, String, bool)>>,
@@ -518,7 +518,7 @@ impl JetStream for Recorder {
 }
 
 #[tokio::test]
-async fn a_route_cached_for_sibling_subjects_spares_no_subscriber_and_stores_no_wildcard() {
+async fn a_route_cached_for_sibling_subjects_skips_no_subscriber_and_stores_no_wildcard() {
     let (server, js) = (server(), Arc::new(Recorder::default()));
     server.broker.set_jetstream(Arc::clone(&js) as Arc<dyn JetStream>);
     server.broker.global.add_stream(StreamId::new(7), &["orders.*".to_owned()]);
@@ -546,16 +546,16 @@ async fn streams_take_their_subjects_and_acks_go_straight_back() {
         client.expect(&format!("MSG _INBOX.me.{n} 1 5\r\nack {n}\r\n")).await;
     }
     assert!(js.turns.load(Ordering::Relaxed) >= 4);
-    // A subscriber beside the stream gets the message too, though the stream alone was remembered.
+    // A new subscriber gets the message too, although the cached route named only the stream.
     client.send("SUB orders.x 2\r\nPUB orders.x 1\r\ny\r\n").await;
     client.expect("MSG orders.x 2 1\r\ny\r\n").await;
     client.send("UNSUB 2\r\nPUB orders.x 0\r\n\r\n").await;
     client.expect_nothing().await;
-    // Nothing is stored under a name that is a filter.
+    // A subject with a wildcard is not stored.
     client.send("PUB orders.* 0\r\n\r\n").await;
     client.expect_nothing().await;
     assert_eq!(js.stored.lock().len(), 5);
-    // A stream without a leader is nobody, and so is one that is gone.
+    // A stream without a leader counts as no responder, and so does a deleted one.
     js.leaderless.store(true, Ordering::Relaxed);
     client.send("PUB orders.x _INBOX.me.9 0\r\n\r\n").await;
     assert!(client.line().await.starts_with("HMSG _INBOX.me.9 1 "));
@@ -582,7 +582,7 @@ async fn api_requests_go_to_jetstream_first() {
     for _ in 0..4 {
         client.line().await;
     }
-    // Whoever watches the API sees requests that were handled.
+    // A subscriber to the API's subjects also sees the requests that JetStream handled.
     spy.send("SUB $JS.API.> 1\r\n").await;
     spy.expect_nothing().await;
     client.send("PUB $JS.API.INFO _INBOX.me.3 0\r\n\r\n").await;
@@ -592,7 +592,7 @@ async fn api_requests_go_to_jetstream_first() {
 }
 
 #[tokio::test]
-async fn a_full_node_stops_reading_until_it_has_room() {
+async fn a_session_stops_reading_under_backpressure() {
     let server = server();
     let js = Arc::new(Recorder::default());
     server.broker.set_jetstream(Arc::clone(&js) as Arc<dyn JetStream>);

@@ -1,10 +1,10 @@
-//! TLS for clients: done on a thread of its own, which hands the node plain bytes.
+//! TLS for clients. It runs on separate threads, which pass plaintext to the sessions through in-memory pipes.
 //!
 //! ```text
 //!  client ──TLS──▶ socket ── carry, on the TLS thread ── pipe ──▶ session, on the data thread
 //! ```
 //!
-//! So a session without TLS costs what it did, and handshakes hold up no stream.
+//! Sessions without TLS therefore pay nothing for it, and handshakes delay no stream.
 
 use std::fmt;
 use std::io;
@@ -25,10 +25,10 @@ use tokio_rustls::TlsAcceptor;
 
 use headwater_host::watched_files::Unusable;
 
-/// What the session has written still reaches a client that takes it within this time.
+/// How long a closing client has to read the session's remaining output.
 const CLOSING_MAX: Duration = Duration::from_secs(2);
-/// Bytes in each direction between the two threads, and in each buffer before and behind them: a client holds four of these
-/// for as long as it is connected.
+/// The size of each direction of the pipe, and of each of the two copy buffers. A client holds all four for as long as
+/// it is connected.
 const PIPE_BYTES: usize = 16 << 10;
 /// First byte of a TLS handshake; no operation of NATS starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -48,13 +48,13 @@ pub enum Handshake {
 /// A client's verified certificate in DER, set before its session gets a byte.
 pub(super) type PeerCertificate = Arc<OnceLock<Vec<u8>>>;
 
-/// What clients are shown, and what they must show.
+/// The certificate that the node presents to clients, and whether it requires one from them.
 pub struct ClientTls {
     config: Arc<ServerConfig>,
     pub asks_for_certificates: bool,
 }
 
-/// Holds a private key.
+/// Prints no field, because the configuration holds a private key.
 impl fmt::Debug for ClientTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClientTls").finish_non_exhaustive()
@@ -62,8 +62,8 @@ impl fmt::Debug for ClientTls {
 }
 
 impl ClientTls {
-    /// From the texts of the files: certificate chain, private key, and the authorities of clients' certificates, if those
-    /// are asked for.
+    /// Builds the configuration from PEM texts: the certificate chain, the private key and, if client certificates are
+    /// required, their CAs.
     ///
     /// # Errors
     /// The file that cannot be used, and why.
@@ -72,13 +72,13 @@ impl ClientTls {
         Ok(ClientTls { config: Arc::new(config), asks_for_certificates: texts.len() > 2 })
     }
 
-    /// Shakes hands with one connection.
+    /// An acceptor for TLS handshakes with this configuration.
     pub fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(Arc::clone(&self.config))
     }
 }
 
-/// The thread that does the TLS of all clients. It ends when this is dropped.
+/// The thread that runs TLS for the clients of one data thread. It ends when this is dropped.
 #[derive(Debug)]
 pub(super) struct TlsThread {
     runtime: Handle,
@@ -103,7 +103,7 @@ impl Tunnel {
         Arc::clone(&self.certificate)
     }
 
-    /// Waits until what the session has written is with the client, for as long as the client may take.
+    /// Waits up to [`CLOSING_MAX`] for the session's remaining output to reach the client.
     pub(super) async fn close(mut self) {
         // The task only fails by a panic, which its runtime has reported.
         let _ = timeout(CLOSING_MAX, &mut self.carrying).await;
@@ -116,7 +116,7 @@ impl TlsThread {
         let handle = runtime.handle().clone();
         let (alive, ended) = oneshot::channel();
         std::thread::Builder::new().name("client-tls".to_owned()).spawn(move || {
-            // An error says that the sender is gone, which is what is waited for.
+            // The channel closes when the `TlsThread` is dropped, which ends the thread.
             let _gone: Result<(), _> = runtime.block_on(ended);
         })?;
         Ok(TlsThread { runtime: handle, _ends_with_this: alive })
@@ -132,7 +132,7 @@ impl TlsThread {
     ) -> io::Result<(DuplexStream, Tunnel)> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let remote = stream.peer_addr()?;
-        // Its readiness is from now on watched by the other thread.
+        // Deregisters the socket from this runtime, so that the TLS thread can register it.
         let stream = stream.into_std()?;
         let acceptor = tls.acceptor();
         let certificate = PeerCertificate::default();
@@ -140,7 +140,7 @@ impl TlsThread {
         let carrying = self.runtime.spawn(async move {
             if let Err(error) = carry(stream, far, acceptor, handshake, deadline, seen).await {
                 match error.kind() {
-                    // What a client does that goes, or that only looks whether the port is open.
+                    // Normal for a client that disconnects, and for a port probe.
                     io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
                         tracing::debug!(%remote, %error, "client gone");
                     }
@@ -195,9 +195,9 @@ async fn refuse(mut stream: TcpStream) -> io::Result<()> {
     encode::err(&mut line, &WireError::TlsRequired);
     stream.write_all(&line).await?;
     stream.shutdown().await?;
-    // Closed over unread bytes, the socket would be reset, and the client perhaps never see why.
+    // Closing a socket with unread input resets the connection, and the client might never see the error.
     let _ = timeout(CLOSING_MAX, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
-    Err(io::Error::new(io::ErrorKind::InvalidData, "the client speaks no TLS"))
+    Err(io::Error::new(io::ErrorKind::InvalidData, "the client did not start a TLS handshake"))
 }
 
 #[cfg(test)]
@@ -217,7 +217,7 @@ mod tests {
     use crate::client::tests::{Client, Server, serve};
     use headwater_host::watched_files::{Watched, WatchedFile};
 
-    /// An authority, and what it has signed.
+    /// A certificate authority.
     struct Authority(CertifiedIssuer<'static, KeyPair>);
 
     /// A certificate and its key, in PEM form.
@@ -285,7 +285,7 @@ mod tests {
         let stream = connector.connect(ServerName::try_from("node").unwrap(), client.into_stream()).await?;
         let mut client = Client::over(stream);
         client.send("CONNECT {\"verbose\":false}\r\nPING\r\n").await;
-        // With TLS 1.3 a client hears only now that its certificate was refused.
+        // With TLS 1.3, a client learns of a rejected certificate only at its first read.
         let mut pong = [0; 6];
         client.stream().read_exact(&mut pong).await?;
         assert_eq!(&pong, b"PONG\r\n");
@@ -304,12 +304,12 @@ mod tests {
             client.send(&format!("PUB a {}\r\n{body}\r\n", body.len())).await;
             client.expect(&format!("MSG a 1 {}\r\n{body}\r\n", body.len())).await;
         }
-        // What waits for a client when the node stops reaches it.
+        // Pending output still reaches the client when the node stops.
         let last = crate::Inbound { subject: b"a", reply: None, headers: b"", payload: b"bye" };
         assert!(server.broker.global.publish(&last));
         server.broker.close_clients();
         client.expect_end("MSG a 1 3\r\nbye\r\n").await;
-        // Nobody gets in without TLS, or with a certificate that is not known.
+        // A client without TLS fails, and so does one that does not trust the node's certificate.
         let (mut plain, _) = Client::raw(&server).await;
         plain.send("CONNECT {}\r\nPING\r\n").await;
         plain.expect_end("-ERR 'Secure Connection - TLS Required'\r\n").await;
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_do_not_go_together_are_told_apart() {
+    fn an_error_names_the_file_that_is_unusable() {
         let authority = Authority::new();
         let (one, two) = (authority.sign("one"), authority.sign("two"));
         let (cert, key, other) = (one.certificate.as_str(), one.key.as_str(), two.key.as_str());

@@ -12,7 +12,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes written before other tasks run. As much as a fan-out can queue in one turn.
 const TURN_BYTES: usize = 8 << 20;
 
-/// Runs until the output is finished and written, the connection is stopped, or the client takes nothing any more.
+/// Runs until the output is finished and written, the connection is stopped, or the client stops reading.
 pub(super) async fn run(conn: ConnHandle, mut to: impl AsyncWrite + Unpin, limits: ClientLimits) {
     let stopped = conn.stopped().clone();
     tokio::select! {
@@ -20,7 +20,7 @@ pub(super) async fn run(conn: ConnHandle, mut to: impl AsyncWrite + Unpin, limit
         () = stopped.cancelled() => {}
     }
     conn.0.out.discard();
-    // Whoever still reads must not wait for more; the client may be gone already.
+    // Sends EOF to a client that is still reading. The client may already be gone.
     let _ = timeout(limits.write_deadline, to.shutdown()).await;
     conn.close();
 }
@@ -61,7 +61,7 @@ async fn write_all(conn: &ConnHandle, to: &mut (impl AsyncWrite + Unpin), limits
                     conn.output_written(bytes);
                 }
                 Ok(Err(error)) => {
-                    tracing::debug!(client = conn.id(), %error, "client not written to");
+                    tracing::debug!(client = conn.id(), %error, "cannot write to a client");
                     conn.closing("Write Error");
                     return;
                 }

@@ -15,18 +15,18 @@ use crate::client::credentials::{Identity, Login};
 /// Empty until the client has logged in, and on a node without an auth file.
 #[derive(Default)]
 pub(crate) struct Access {
-    /// The account's router, and the login, which is judged again when the auth file changes.
+    /// The account's router, and the login, which is checked again when the auth file changes.
     joined: OnceLock<Box<(Router, Login)>>,
     /// No other lock is taken while this one is held.
-    rights: Mutex<Rights>,
+    authorization: Mutex<Authorization>,
     /// The user has `allow_responses`.
     is_responder: AtomicBool,
-    /// Nothing more is read from the client, however long it takes to read its last output.
+    /// The client's credentials are no longer valid, so its input is ignored while its last output is written.
     is_revoked: AtomicBool,
 }
 
 #[derive(Default)]
-struct Rights {
+struct Authorization {
     identity: Option<Arc<Identity>>,
     responses: Option<Box<Responses>>,
 }
@@ -65,16 +65,16 @@ impl Conn {
 
     pub(crate) fn set_identity(&self, identity: Arc<Identity>) {
         let is_responder = identity.permissions.as_ref().is_some_and(|permissions| permissions.responses.is_some());
-        let mut rights = self.access.rights.lock();
-        rights.responses = rights.responses.take().filter(|_| is_responder);
-        rights.identity = Some(identity);
+        let mut authorization = self.access.authorization.lock();
+        authorization.responses = authorization.responses.take().filter(|_| is_responder);
+        authorization.identity = Some(identity);
         self.access.is_responder.store(is_responder, Ordering::Relaxed);
     }
 
     /// `None` if the client may do everything.
     pub(crate) fn permissions(&self) -> Option<Arc<Permissions>> {
         self.access.joined.get()?;
-        self.access.rights.lock().identity.as_ref()?.permissions.clone()
+        self.access.authorization.lock().identity.as_ref()?.permissions.clone()
     }
 
     /// Lets a responder answer a request that is being delivered to it.
@@ -82,7 +82,7 @@ impl Conn {
         if !self.access.is_responder.load(Ordering::Relaxed) {
             return;
         }
-        let Rights { identity, responses } = &mut *self.access.rights.lock();
+        let Authorization { identity, responses } = &mut *self.access.authorization.lock();
         if let Some(permissions) = identity.as_ref().and_then(|identity| identity.permissions.as_ref())
             && let Some(limit) = permissions.grant_for(reply)
         {
@@ -92,7 +92,7 @@ impl Conn {
 
     /// Whether a publish answers a request that was delivered to this client. That uses up one response.
     pub(crate) fn take_response(&self, subject: &[u8]) -> bool {
-        self.access.rights.lock().responses.as_mut().is_some_and(|granted| granted.take(subject, self.age_ms()))
+        self.access.authorization.lock().responses.as_mut().is_some_and(|granted| granted.take(subject, self.age_ms()))
     }
 
     fn age_ms(&self) -> u64 {
@@ -103,7 +103,7 @@ impl Conn {
 impl ConnHandle {
     /// `None` on a node without an auth file.
     pub fn identity(&self) -> Option<Arc<Identity>> {
-        self.0.access.rights.lock().identity.clone()
+        self.0.access.authorization.lock().identity.clone()
     }
 
     /// The user's name or public nkey. Empty for a token, and on a node without an auth file.
@@ -114,6 +114,6 @@ impl ConnHandle {
 
 impl Conn {
     pub(crate) fn user(&self) -> String {
-        self.access.rights.lock().identity.as_ref().map(|identity| identity.user.clone()).unwrap_or_default()
+        self.access.authorization.lock().identity.as_ref().map(|identity| identity.user.clone()).unwrap_or_default()
     }
 }

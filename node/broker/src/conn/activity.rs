@@ -70,7 +70,7 @@ impl ConnHandle {
         }
     }
 
-    /// A busy connection gets no keepalive PING, so its round trip is measured only while somebody monitors it.
+    /// A busy connection gets no keepalive PING, so its round trip is measured only when monitoring lists it.
     pub(crate) fn refresh_rtt(&self) {
         let Activity { pinged, awaits_pong, .. } = *self.0.activity.lock();
         if self.0.has(GREETED) && !awaits_pong && pinged.unwrap_or(self.0.started).elapsed() > RTT_AGE_MAX {

@@ -1,17 +1,19 @@
-//! Which inboxes the reply cache may remember.
+//! Decides whether all subjects below one parent have the same subscribers, so that a route may be cached for them. A
+//! subject's parent is its text up to and including the last dot.
 
 use headwater_core::table::Map;
 use headwater_protocol::subject;
 
 use crate::reply_cache::parent;
 
-/// Filters that single out some replies of an inbox, tracked one by one up to this many.
+/// With more wildcard filters that end in a literal token than this, no parent counts as uniform.
 const ODD_FILTERS_MAX: usize = 256;
 
 /// Filters or their parents, counted.
 type Counts = Map<Box<[u8]>, u32>;
 
-/// Filters whose last token is literal: they tell apart what lies below one parent, say two replies of one inbox.
+/// The filters whose last token is literal. They distinguish subjects with the same parent, such as two replies to one
+/// inbox.
 #[derive(Debug, Default)]
 pub(super) struct SingledOut {
     /// Literal filters, counted by their parent.
@@ -30,7 +32,7 @@ impl SingledOut {
         if subject::has_wildcards(filter) {
             return Some((&mut self.odd, filter.into()));
         }
-        // A subject of one token has no parent and no replies are told apart by it.
+        // A subject of one token has no parent, so it distinguishes no replies.
         (!parent.is_empty()).then(|| (&mut self.literal, parent.into()))
     }
 

@@ -58,7 +58,7 @@ async fn a_peer_learns_and_forgets_interest_in_slices_while_it_changes() {
     ["39999", "20000", "39998"].iter().for_each(|sid| near.global.unsubscribe(&conn, sid.as_bytes(), None));
     let request = Inbound { reply: Some(b"a.19997"), ..message("service", b"") };
     near.global.publish_from(&mut Default::default(), &conn, &request);
-    nodes[0].transport.ping(nodes[1].id).unwrap().answer(test_support::PATIENCE).await.unwrap();
+    nodes[0].transport.ping(nodes[1].id).unwrap().answer(Duration::from_secs(10)).await.unwrap();
     assert!(
         far.global.has_interest(b"a.19997") && !far.global.has_interest(b"a.19996"),
         "a reply's interest goes first"
