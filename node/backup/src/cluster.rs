@@ -63,8 +63,8 @@ impl Cluster {
             .map_err(|error| Reason::Rejected.error(format_args!("this build cannot read the node's answer: {error}")))
     }
 
-    /// Keeps a transfer alive during `work`, and then closes it.
-    pub(crate) async fn attend<T>(
+    /// Sends keepalives for a transfer while `work` runs, and then closes the transfer.
+    pub(crate) async fn with_transfer<T>(
         &self,
         transfer: &Transfer,
         work: impl AsyncFnOnce(&Session<'_>) -> Result<T>,
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     async fn is_direct(&self, session: &Session<'_>) -> bool {
-        // Behind a proxy that terminates TLS, the token must not bypass it.
+        // Behind a proxy that terminates TLS, a direct request would send the token in the clear.
         if self.url.starts_with("https:") && !session.url.starts_with("https:") {
             return false;
         }

@@ -1,4 +1,5 @@
-//! Makes a backup. Blocks of the previous one whose messages are all still there are neither read nor uploaded.
+//! Creates a backup. A block of the previous backup is reused, without being read or uploaded, if the stream still
+//! holds all its messages.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +26,7 @@ use crate::{
 const BLOCK_BYTES: usize = 4 << 20;
 /// A smaller block is read again with its neighbors, so that frequent backups do not fragment a slow stream.
 const REUSED_BYTES_MIN: u64 = 1 << 20;
-/// A stream starts over if its leader fails. What it has uploaded is not sent again.
+/// A stream's copy restarts if its leader fails. Objects that are already uploaded are not sent again.
 const ATTEMPTS_MAX: usize = 3;
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -59,7 +60,7 @@ pub async fn create(
     Ok(manifest.summary(id, repository.verification().await?(&manifest)))
 }
 
-/// Catches a bucket lifecycle rule, or a prune after somebody removed this backup's lock.
+/// Catches a bucket lifecycle rule, or a prune after an administrator removed this backup's lock.
 async fn check_stored(repository: &Repository, manifest: &Manifest) -> Result<()> {
     let stored = repository.entries(OBJECTS).await?;
     manifest.objects().find(|object| !stored.contains_key(&object.sha256)).map_or(Ok(()), |lost| {
@@ -99,7 +100,7 @@ impl<'a> Uploader<'a> {
         let stored = RefCell::new(intact.map(|(name, entry)| (name, entry.size)).collect());
         let newest = repository.entries(MANIFESTS).await?.into_iter().max_by_key(|(_, entry)| entry.modified_ms);
         let mut previous = BTreeMap::new();
-        // Without it, everything is read again.
+        // Without a readable previous manifest, every message is read again.
         if let Some((name, _)) = newest
             && let Ok(Some(manifest)) = repository.manifest(&BackupId(name)).await
         {
@@ -138,7 +139,9 @@ impl<'a> Uploader<'a> {
         loop {
             let result = match cluster.pin(name).await {
                 Ok(pinned) => {
-                    cluster.attend(&pinned.transfer, async |session| self.copy(session, name, &pinned).await).await
+                    cluster
+                        .with_transfer(&pinned.transfer, async |session| self.copy(session, name, &pinned).await)
+                        .await
                 }
                 Err(error) if error.reason == Reason::NotFound => {
                     tracing::warn!("stream {name} was deleted during the backup");

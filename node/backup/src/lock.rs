@@ -1,4 +1,4 @@
-//! Keeps a prune apart from every other command.
+//! Storage locks, which keep a prune from running at the same time as any other command.
 //!
 //! Each command writes a lock and then lists the locks, so of two that start together at least one sees the other.
 //! A lock is a lease: its holder rewrites it, and others ignore one that is stale by the storage's clock.
@@ -15,7 +15,7 @@ use crate::repository::{LOCKS, MANIFESTS};
 use crate::{BackupId, Reason, Repository, Result};
 
 const REFRESH: Duration = Duration::from_secs(30);
-/// A holder stops after so long without a refresh. The rest of [`STALE`] is for its requests in flight.
+/// A holder stops after this long without a refresh. The rest of [`STALE`] lets its requests in flight finish.
 const VALID: Duration = Duration::from_secs(4 * 60);
 const STALE: Duration = Duration::from_secs(10 * 60);
 const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
@@ -34,7 +34,7 @@ pub(crate) struct Lock<'a> {
     repository: &'a Repository,
     /// `RANDOM.PURPOSE`.
     name: String,
-    /// The wall clock also counts while the machine is suspended.
+    /// The last refresh by both clocks, because only the wall clock advances while the host is suspended.
     refreshed: Cell<(Instant, Timestamp)>,
 }
 
@@ -84,7 +84,7 @@ async fn interrupted() -> std::io::Result<()> {
 }
 
 impl Lock<'_> {
-    /// Call it before each step that relies on the lock. A lease that has lapsed never comes back.
+    /// Fails if the lease has expired, which is permanent. Call it before each step that relies on the lock.
     pub(crate) fn check(&self) -> Result<()> {
         let (instant, time) = self.refreshed.get();
         if instant.elapsed().max(Duration::from_nanos(clock::now().since_ns(time))) > VALID {
@@ -99,7 +99,7 @@ impl Lock<'_> {
         self.check().map(|()| self.refreshed.set(began))
     }
 
-    /// A prune gives way to the others, and they wait for it.
+    /// Waits for a running prune to finish. A prune itself does not wait: it fails if any other command holds a lock.
     async fn wait_for_others(&self, purpose: Purpose<'_>) -> Result<()> {
         let (began, mut has_waited) = (Instant::now(), false);
         while let Some(other) = self.conflict(purpose).await? {

@@ -56,7 +56,7 @@ pub(crate) struct Manifest {
     pub(crate) finished: ApiTime,
     pub(crate) uploaded_bytes: u64,
     pub(crate) streams: Vec<StreamBackup>,
-    /// Of the JSON, once it is encoded or decoded.
+    /// The checksum of the JSON. Set by `encode` and `decode`.
     #[serde(skip)]
     pub(crate) checksum: String,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Manifest {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StreamBackup {
     pub(crate) stream: StreamName,
-    /// The stream's id and creation time. A recreated stream has others.
+    /// The stream's id and creation time. Both change when a stream is recreated.
     pub(crate) incarnation: String,
     pub(crate) config: StreamConfig,
     pub(crate) messages: u64,
@@ -73,7 +73,7 @@ pub(crate) struct StreamBackup {
     pub(crate) blocks: Vec<Block>,
 }
 
-/// Stored under its checksum.
+/// A stored object, named after its checksum.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Object {
     pub(crate) sha256: String,
@@ -104,7 +104,7 @@ pub struct Summary {
 }
 
 impl StreamBackup {
-    /// In the order of an archive.
+    /// The stream's objects in archive order: the state image, then the blocks.
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         self.image.iter().chain(self.blocks.iter().map(|block| &block.object))
     }

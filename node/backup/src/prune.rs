@@ -17,7 +17,7 @@ const DELETE_BATCH: usize = 1000;
 
 /// A backup stays if either rule keeps it. The latest and the latest verified always stay.
 ///
-/// Each cluster and selection counts separately, so that no backup replaces one of other data.
+/// The rules apply to each cluster and selection separately, so that a backup never expires one of different data.
 pub struct Retention {
     pub last: usize,
     pub within: Duration,
@@ -69,7 +69,7 @@ pub async fn prune(repository: &Repository, retention: &Retention, is_dry_run: b
                 let failed = move |error| {
                     Reason::StorageUnavailable.error(format_args!("cannot clean up the directory: {error}"))
                 };
-                blocking(move || settle(&dir)).await.map_err(failed)?;
+                blocking(move || clean_up_directory(&dir)).await.map_err(failed)?;
             }
         }
         let mut freed_bytes = 0;
@@ -94,9 +94,9 @@ async fn delete(repository: &Repository, lock: &Lock<'_>, dir: &str, names: &[&S
     Ok(())
 }
 
-/// Does for a directory what `object_store` does not: it makes the removal of manifests durable before their objects
-/// go, and deletes the partial uploads `NAME#N`, which listings hide.
-fn settle(dir: &Path) -> io::Result<()> {
+/// Cleans up a local directory in two ways that `object_store` does not. It fsyncs the removal of manifests before
+/// their objects are deleted, and it deletes the partial uploads `NAME#N`, which listings hide.
+fn clean_up_directory(dir: &Path) -> io::Result<()> {
     let (manifests, objects) = (dir.join(MANIFESTS), dir.join(OBJECTS));
     if manifests.try_exists()? {
         std::fs::File::open(manifests)?.sync_all()?;

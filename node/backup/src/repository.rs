@@ -15,7 +15,7 @@ pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const OBJECTS: &str = "objects";
 /// Empty markers, named after the checksum of a manifest that passed verification.
 pub(crate) const VERIFIED: &str = "verified";
-/// Empty markers, named after an object that failed it.
+/// Empty markers, named after an object that failed verification.
 pub(crate) const DAMAGED: &str = "damaged";
 pub(crate) const LOCKS: &str = "locks";
 
@@ -66,7 +66,7 @@ impl Repository {
         self.put(dir, name, PutPayload::new()).await
     }
 
-    /// A name that does not exist is no error.
+    /// Deletes objects. A name that does not exist is not an error.
     pub(crate) async fn delete(&self, dir: &str, names: &[impl AsRef<str>]) -> Result<()> {
         let paths: Vec<_> = names.iter().map(|name| Ok(path(dir, name.as_ref()))).collect();
         let mut results = self.store.delete_stream(stream::iter(paths).boxed());
@@ -102,7 +102,7 @@ impl Repository {
         }
     }
 
-    /// The named backup, or the latest. It never falls back to an older one unasked.
+    /// The named backup, or the latest. If a manifest is unreadable it fails, rather than choose an older backup.
     pub(crate) async fn resolve(&self, id: Option<&BackupId>) -> Result<(BackupId, Manifest)> {
         let id = match id {
             Some(id) => id.clone(),
@@ -124,7 +124,7 @@ impl Repository {
         Ok((id, manifest))
     }
 
-    /// Tells whether a backup passed verification, and none of its objects has failed one since.
+    /// Returns a predicate: whether a backup passed verification and none of its objects has been marked damaged since.
     pub(crate) async fn verification(&self) -> Result<impl Fn(&Manifest) -> bool> {
         let (verified, damaged) = (self.entries(VERIFIED).await?, self.entries(DAMAGED).await?);
         Ok(move |manifest: &Manifest| {

@@ -130,7 +130,7 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
         restored.messages += status.messages;
         restored.bytes += status.bytes;
     }
-    // An interrupted restore may have created them.
+    // The skipped streams may come from an interrupted restore, so they may not be fully replicated yet.
     for name in &skipped {
         until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
     }
@@ -160,7 +160,7 @@ async fn upload_all(
                         .error("not restored: it would drop messages that a failed stream has yet to copy"));
                 }
                 let transfer = cluster.begin_restore(name, options).await?;
-                cluster.attend(&transfer, async |session| upload(repository, session, backup).await).await
+                cluster.with_transfer(&transfer, async |session| upload(repository, session, backup).await).await
             };
             (name, sending.await.map_err(|error| error.about(format_args!("stream {name}"))))
         });
@@ -198,7 +198,7 @@ async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamB
         end += part.len();
         session.write(end - part.len(), part)
     });
-    // One write travels while the node stores the one before.
+    // Two writes are in flight, so that one is sent while the node stores the previous one.
     let writing = writes.buffered(2).try_collect::<()>();
     tokio::try_join!(reading, writing)?;
     session.commit().await

@@ -50,7 +50,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// It is no error, because scheduled backups must continue after an excluded stream is deleted.
+    /// An exclusion that matches nothing is only a warning, because scheduled backups must continue after an excluded
+    /// stream is deleted.
     pub(crate) fn warn_of_unknown_exclusions(&self, exists: impl Fn(&StreamName) -> bool) {
         for name in self.excluded.iter().filter(|name| !exists(name)) {
             tracing::warn!("--exclude {name} matches no stream");

@@ -37,7 +37,7 @@ pub async fn verify(repository: &Repository, id: Option<&BackupId>) -> Result<Su
     .await
 }
 
-/// Returns what is corrupt.
+/// Checks one stream, and returns an error for each corruption that it finds.
 async fn check(repository: &Repository, backup: &StreamBackup) -> Result<Vec<Error>> {
     let spans = backup.image.iter().map(|_| None).chain(backup.blocks.iter().map(|block| Some(block.span)));
     let read = async |(object, span): (&Object, _)| (read_or_mark(repository, object).await, span);

@@ -25,7 +25,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What an administrator must be told.
+/// The errors and warnings of a configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// With any of these, the node must not start.
@@ -44,7 +44,7 @@ impl Report {
         add(&mut self.warnings, at, why);
     }
 
-    /// Reports a failure, and returns a success.
+    /// Reports the error of `result`, or returns its value.
     pub(crate) fn check<T>(&mut self, at: &Origin, result: Result<T, impl fmt::Display>) -> Option<T> {
         result.map_err(|why| self.error(at, why)).ok()
     }

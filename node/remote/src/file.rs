@@ -1,4 +1,4 @@
-//! The file of `--remotes-file`. It is taken apart by hand, because serde's errors quote values.
+//! The file of `--remotes-file`. It is parsed without serde, whose errors quote values, which may be secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;

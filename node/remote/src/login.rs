@@ -37,7 +37,7 @@ impl Settings {
         })
     }
 
-    /// Otherwise the server decides.
+    /// Whether these settings require TLS. If not, the server's INFO decides.
     pub(crate) fn requires_tls(&self) -> bool {
         let has_files = self.ca_file.is_some() || self.cert_file.is_some();
         self.tls_first || has_files || self.urls.iter().any(|url| url.starts_with("tls:"))

@@ -118,7 +118,7 @@ impl Reader {
         if through < last {
             messages = self.fetch(&info, through).await?;
             if messages.is_empty() {
-                messages.extend(self.confirm_gap(&info, through).await?);
+                messages.extend(self.verify_gap(&info, through).await?);
             }
             info = self.unchanged(&info, messages.is_empty()).await?;
             through = messages.last().map_or(last, |message| message.seq);
@@ -146,7 +146,7 @@ impl Reader {
 
     /// nats-server answers "no message found" for any error of its store, so a gap at the end needs more evidence.
     /// Returns the next message if there is one after all.
-    async fn confirm_gap(&self, info: &StreamInfo, after: u64) -> Result<Option<Message>, Error> {
+    async fn verify_gap(&self, info: &StreamInfo, after: u64) -> Result<Option<Message>, Error> {
         let newest = self.origin.newest().await?;
         if let Some(message) = self.origin.first_from(after + 1).await? {
             return Ok(Some(message));

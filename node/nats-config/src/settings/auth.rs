@@ -1,4 +1,4 @@
-//! Renders `authorization` and `accounts` as an auth file, whose parser then judges each user and account.
+//! Renders `authorization` and `accounts` as an auth file, whose parser then validates each user and account.
 
 use std::collections::{BTreeMap, HashSet};
 

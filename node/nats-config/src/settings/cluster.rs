@@ -107,7 +107,7 @@ pub(super) fn finish(settings: &mut Settings, routes: &[(RouteUrl, Origin)], rep
     }
     let Some((user, password)) = own else { return };
     if password.text.len() < STRONG_PASSWORD_BYTES && !settings.is_on("cluster-tls") {
-        let why = "whoever reaches the cluster port can guess a short password offline; use 16 random characters";
+        let why = "anyone who can reach the cluster port can guess a short password offline; use 16 random characters";
         report.warn(&password.origin, why);
     }
     let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);

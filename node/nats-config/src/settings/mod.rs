@@ -97,7 +97,7 @@ impl Settings {
         }
     }
 
-    /// So does 0.
+    /// As [`Self::set`]; 0 also stands for the default.
     fn set_number(&mut self, name: &'static str, number: i64, entry: &Entry) {
         self.set(name, if number == 0 { String::new() } else { number.to_string() }, entry);
     }

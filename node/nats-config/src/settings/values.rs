@@ -5,10 +5,10 @@ use headwater_protocol::duration;
 use crate::Report;
 use crate::syntax::{Entry, Value};
 
-/// What to write instead. It never quotes the value.
+/// A result whose error says what to write instead. The error never quotes the value.
 pub(super) type Checked<T = ()> = Result<T, &'static str>;
 
-/// The one verdict that is a warning: the file may mean the key as a variable alone.
+/// The only error that is reported as a warning, because the file may mean the key only as a variable.
 const ONLY_A_VARIABLE: &str =
     "is used only as a variable; nats-server's setting of that name is not supported, so rename the variable";
 
@@ -128,7 +128,7 @@ impl Entry {
         self.text().map_or_else(|_| Ok(("", self.port()?)), host_and_port)
     }
 
-    /// The verdict on a key that its block does not have.
+    /// Decides whether a key that its block does not define is an error, a warning or a variable.
     pub(super) fn unknown(&self) -> Checked {
         let is_listed = |keys: &str| keys.split(' ').any(|key| key.eq_ignore_ascii_case(&self.key));
         match UNSUPPORTED.iter().find(|(keys, _)| is_listed(keys)) {

@@ -2,12 +2,12 @@
 
 use super::Value;
 
-/// What was expected. It never quotes the text.
+/// A result whose error says what was expected. The error never quotes the text.
 pub(super) type Syntax<T> = Result<T, &'static str>;
 
 const UNCLOSED: &str = "this quote is never closed";
 
-/// A value without parts.
+/// A value that is neither a block nor a list.
 pub(super) enum Scalar {
     Value(Value),
     Variable(String),

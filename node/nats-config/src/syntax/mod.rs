@@ -9,11 +9,11 @@ use std::sync::Arc;
 use self::cursor::{Cursor, Scalar, Syntax};
 use crate::{Origin, Report, Sources};
 
-/// Of blocks, lists, includes and environment variables together.
+/// The deepest nesting of blocks, lists, includes and environment variables together.
 const DEPTH_MAX: usize = 64;
 /// What includes and variables may expand to. A few lines of either can double a configuration many times.
 const EXPANDED_BYTES_MAX: usize = 32 << 20;
-/// What a value, or a read of a file or variable, counts for at least.
+/// The least that a value, or a read of a file or variable, counts against [`EXPANDED_BYTES_MAX`].
 const ITEM_BYTES: usize = 256;
 const TOO_DEEP: &str = "blocks, includes or variables are nested more than 64 deep";
 

@@ -14,7 +14,7 @@ use crate::{Error, StreamInfo};
 /// Messages that are examined for one that the selection contains (I-14).
 const PROBES_MAX: usize = 1024;
 
-/// What is known of a message that was read from a stream.
+/// A message that was read from a stream, by which that stream can be recognized later.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Landmark {
@@ -61,8 +61,9 @@ impl Landmark {
         Some(Self { seq: info.state.last_seq, time_ns, evidence: Evidence::Read })
     }
 
-    /// A recreated stream may be sent the same payloads again, but only after they were copied. That compares two
-    /// clocks for a source, so it is waived if the stream is known to be older than its `created`.
+    /// Whether `message` is this one. A recreated stream may be sent the same payload again, but only after it was
+    /// copied, so the times are compared too. For a source they come from two clocks, so that check is skipped if the
+    /// stream is known to be older than its `created`.
     fn matches(&self, message: &Message, predates_creation: bool) -> bool {
         let is_in_time = message.time_ns <= self.time_ns;
         match self.evidence {
@@ -119,14 +120,14 @@ impl Reader {
         // A mirror's messages can always be older than the mirror.
         let predates_creation =
             info.mirror.is_none() && (is_old(info.state.first_ts.ns()) || is_old(info.last_ts.ns()));
-        let mut is_confirmed = predates_creation;
+        let mut has_evidence = predates_creation;
         if let Some(last) = last {
             let Origin { connection, stream, .. } = &self.origin;
             let unfiltered = Origin { connection: Arc::clone(connection), stream: stream.clone(), filter: ">".into() };
             let time_ns = match unfiltered.first_from(last.seq).await?.filter(|found| found.seq == last.seq) {
                 Some(found) if !last.matches(&found, predates_creation) => return Ok(false),
                 Some(found) => {
-                    is_confirmed = true;
+                    has_evidence = true;
                     Some(found.time_ns)
                 }
                 None if created < before || matches!(last.evidence, Evidence::Sourced(_)) => None,
@@ -138,7 +139,7 @@ impl Reader {
             }
         }
         // A restored backup also has old messages, but may have reused the sequences after them.
-        Ok(is_confirmed && !self.may_have_selected_since(created, through).await?)
+        Ok(has_evidence && !self.may_have_selected_since(created, through).await?)
     }
 
     /// Whether a selected message up to `through` was stored at or after `time_ns`.

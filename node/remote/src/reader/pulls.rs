@@ -1,6 +1,6 @@
 //! Reading a backlog through a temporary consumer, which costs both sides much less than a request for each message.
 //!
-//! Whatever goes wrong here, the reader continues with gets.
+//! After any failure here, the reader falls back to `STREAM.MSG.GET`.
 
 use std::sync::Arc;
 use std::time::Duration;
