@@ -31,7 +31,7 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// A condition whose answer changed at `now`, unless `previous` already gave the same answer.
+    /// A condition with `now` as its transition time, unless `previous` already has it with the same status.
     pub fn new(
         r#type: ConditionType,
         status: ConditionStatus,
@@ -61,7 +61,7 @@ pub fn find(conditions: &[Condition], r#type: ConditionType) -> Option<&Conditio
     conditions.iter().find(|c| c.r#type == r#type.as_str())
 }
 
-/// An answer; `Unknown` is one too.
+/// Whether a condition holds.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConditionStatus {
     True,
@@ -85,7 +85,7 @@ impl ConditionStatus {
     }
 }
 
-macro_rules! words {
+macro_rules! string_enum {
     ($(#[$meta:meta])* $name:ident { $($(#[$vmeta:meta])* $variant:ident),+ $(,)? }) => {
         $(#[$meta])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -109,32 +109,31 @@ macro_rules! words {
     };
 }
 
-words! {
+string_enum! {
     /// Condition types.
     ConditionType {
-        /// A leader exists, the configuration is applied, publishes are confirmed.
+        /// A leader exists, the configuration is applied, and publishes are acknowledged.
         Ready,
-        /// A change is on its way, or a replica is missing. Abnormal when true.
+        /// A change is in progress, or a replica is missing. Abnormal when true.
         Reconciling,
-        /// Nothing will happen until a person acts. Abnormal when true.
+        /// No progress is possible until an administrator acts. Abnormal when true.
         Stalled,
         /// The server's configuration equals the spec.
         ConfigSynced,
         /// Every replica has recovered since its node started.
         Recovered,
-        /// Every pod is as the cluster's spec says.
+        /// Every pod matches the cluster's spec.
         RolloutComplete,
         /// Every voter's durability equals the spec.
         DurabilityInSync,
-        /// Messages that were confirmed are lost, or the stream was made anew although it had been there before. Present
-        /// only when true.
+        /// Acknowledged messages are lost, or the stream had disappeared and was recreated. Present only when true.
         DataLost,
         /// No Kubernetes node or zone holds a majority of the replicas of a stream or of the catalog.
         ReplicasSpread,
     }
 }
 
-words! {
+string_enum! {
     /// Types of the conditions that only warn. Each is present only when true.
     #[non_exhaustive]
     Warning {
@@ -149,7 +148,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Reasons of a Stream's conditions.
     Reason {
         // Ready
@@ -172,7 +171,7 @@ words! {
         ReplicaRecovering,
         ReplicaMissing,
         ReplicaFailed,
-        // Ready: the volumes that it is on are full
+        // Ready: the stream's volumes are full
         VolumeFull,
         // Ready, Recovered, Stalled, DataLost
         MessagesDamaged,
@@ -201,18 +200,18 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Reasons of a StreamCluster's conditions.
     ClusterReason {
-        /// Every node answers and none is on the way to recovery.
+        /// Every node answers and none is still recovering.
         Available,
-        /// Not looked at yet.
+        /// The operator has not reconciled it yet.
         NotReconciled,
         /// A majority of the nodes answers, but not all.
         NodesMissing,
         /// No majority answers.
         Unreachable,
-        /// Nodes answer that belong to different clusters.
+        /// The nodes that answer belong to different clusters.
         MixedClusters,
         /// The admin token could not be read.
         TokenNotFound,
@@ -220,7 +219,7 @@ words! {
         TokenRefused,
         /// The spec cannot be used as it is.
         InvalidSpec,
-        /// Nothing is awaited.
+        /// No change is in progress.
         Converged,
         /// Nothing is stalled.
         NotStalled,
@@ -228,13 +227,13 @@ words! {
         Starting,
         /// A Secret that the spec names is missing, or lacks a key.
         SecretNotFound,
-        /// No machine takes a pod.
+        /// A pod cannot be scheduled on any Kubernetes node.
         Unschedulable,
         /// An image cannot be pulled.
         ImagePullFailed,
-        /// Nothing runs in a pod, or what runs there stops again and again.
+        /// A pod's container cannot start, or keeps crashing.
         PodFailed,
-        /// A volume cannot be had, or has no room left.
+        /// A volume cannot be provisioned, or is full.
         VolumeProblem,
         /// Kubernetes refuses an object that the spec leads to.
         Refused,
@@ -248,9 +247,9 @@ words! {
         Scaling,
         /// The number of nodes cannot be what the spec says.
         ScaleBlocked,
-        /// An operation takes longer than it may.
+        /// An operation has exceeded its deadline.
         DeadlineExceeded,
-        /// Every pod is as the spec says.
+        /// Every pod matches the spec.
         Updated,
         /// Everything has recovered on every node.
         AllRecovered,
@@ -277,7 +276,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Reasons in the conditions of an `Account` or a `User`.
     #[non_exhaustive]
     AccessReason {
@@ -306,7 +305,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// Reasons in the conditions of a `Backup` or a `Restore`.
     #[non_exhaustive]
     RunReason {
@@ -332,7 +331,7 @@ words! {
         NameTaken,
         /// The operator or Kubernetes rejects the Job or CronJob that the spec leads to.
         Refused,
-        /// Of a stream or bucket: it is not created while a Restore may bring it back.
+        /// A stream or bucket is not created while a Restore may bring it back.
         AwaitingRestore,
     }
 }

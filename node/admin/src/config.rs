@@ -53,7 +53,7 @@ impl std::fmt::Display for SyncMode {
     }
 }
 
-/// One key that differs between the server and the wish.
+/// One key that differs between the server's configuration and the desired one.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FieldChange {
     /// Key in the JetStream configuration; metadata keys as `metadata.<key>`.
@@ -109,6 +109,7 @@ fn metadata_text<'a>(config: &'a Value, key: &str) -> Option<&'a str> {
     config.get("metadata")?.get(key)?.as_str()
 }
 
+/// Whether the stream leaves a marker when a subject's last message expires.
 pub fn has_delete_markers(config: &Value) -> bool {
     config["subject_delete_marker_ttl"].as_i64().is_some_and(|ttl| ttl > 0)
 }

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::wire::{Owner, StreamDelete, StreamPut};
 
-/// `GET /v1/streams/{account}/{name}/consumers/{consumer}`: a consumer as the leader of its stream has it.
+/// `GET /v1/streams/{account}/{name}/consumers/{consumer}`: a consumer, as its stream's leader reports it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerReport {
     /// Account.

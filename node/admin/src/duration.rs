@@ -51,7 +51,7 @@ fn starts_with_unit(text: &str) -> bool {
 }
 
 impl GoDuration {
-    /// No time at all.
+    /// The zero duration.
     pub const ZERO: Self = Self(0);
 
     /// From nanoseconds; a negative count becomes zero.
@@ -59,7 +59,7 @@ impl GoDuration {
         Self(ns.max(0))
     }
 
-    /// From milliseconds; more than 292 years becomes that.
+    /// From milliseconds; it saturates at 292 years.
     pub fn from_millis(ms: u64) -> Self {
         Self(i64::try_from(ms).unwrap_or(i64::MAX).saturating_mul(1_000_000))
     }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_duration_says_why() {
+    fn an_invalid_duration_says_why() {
         for (text, why) in [
             ("", DurationError::Empty),
             ("1w", DurationError::UnitExpected),

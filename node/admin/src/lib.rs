@@ -10,6 +10,8 @@ pub mod config;
 pub mod consumer;
 pub mod duration;
 pub mod lint;
+#[doc(hidden)]
+pub mod lists;
 pub mod loaded_config;
 mod names;
 pub mod observed;

@@ -1,4 +1,7 @@
-//! The rules that a plan must obey, checked independently of the code that made it.
+//! The rules that a plan must obey, checked independently of the planner. A plan that breaks one is withheld,
+//! so that a bug in the planner stalls a change instead of risking a quorum.
+//!
+//! A replica is "in motion" from the grant of a new durability until it has completed the switch.
 
 use std::fmt;
 
@@ -13,37 +16,37 @@ use crate::wire::Durability;
 pub enum Rule {
     /// Nothing is done while paused.
     PausedMeansStill,
-    /// A step needs the fact it is about to be known.
+    /// A step is taken only if it is known whether the stream exists.
     KnownStream,
-    /// Only what was seen missing is created.
+    /// A stream is created only if it was observed to be absent.
     CreateOnlyAbsent,
     /// Only the owner changes or deletes a stream, and only as its policy allows.
     PolicyAllows,
-    /// Data is deleted only after its own object was seen being deleted, under policy Delete.
+    /// A stream is deleted only while the object that owns it is being deleted, under policy Delete.
     DeleteOnlyOnRequest,
     /// Nothing but deletion happens to an object that is being deleted.
     DeletingMeansDelete,
-    /// Immutable fields stay.
+    /// Immutable fields are not changed.
     ImmutableStays,
-    /// The step carries the generation that was seen.
+    /// The step carries the generation that was observed.
     GenerationSeen,
-    /// A replica is touched only with every voter in view.
+    /// A replica is changed only if every voter has answered recently.
     EveryVoterInView,
     /// At most one replica is in motion.
     OneInMotion,
-    /// The leader moves last, and not while it leads others.
+    /// The leader switches last, after it has transferred leadership.
     LeaderLast,
-    /// Tightening needs every voter recovered.
+    /// A change to stricter durability needs every voter to have recovered.
     TightenOnlySound,
     /// A grant goes to a voter that needs it.
     GrantNeeded,
-    /// Leadership goes from the leader to a voter that has recovered and moved.
+    /// Leadership goes from the leader to a voter that has recovered and switched.
     HeirFit,
-    /// A change of size and a durability change exclude each other.
+    /// A change of the replica count and a durability change exclude each other.
     ResizeAlone,
     /// No replica is put in motion while a pod is being restarted.
     RestartAlone,
-    /// Doing nothing without being done has a reason.
+    /// A plan that is not done and has no step says what it waits for.
     WaitingSaysWhy,
 }
 
@@ -96,7 +99,7 @@ impl<'a> Checks<'a> {
 
     /// Checks that a step carries the generation that follows from the observation.
     pub fn seen(&mut self, seen: u64, carried: u64) {
-        let why = format!("generation {carried} where {seen} follows from what was seen");
+        let why = format!("generation {carried} where {seen} was expected");
         self.require(seen == carried, Rule::GenerationSeen, why);
     }
 
@@ -142,13 +145,13 @@ impl<'a> Checks<'a> {
     pub fn resize(&mut self) {
         let moving: Vec<String> = self.moving().map(|v| v.node.clone()).collect();
         self.require(moving.is_empty(), Rule::ResizeAlone, moving.join(", "));
-        self.everyone_in_view();
-        self.nobody_restarts();
+        self.all_voters_answer();
+        self.no_pod_restarts();
     }
 
     fn grant(&mut self, server: &ServerStream, group: &GroupView, node: &str) {
-        self.everyone_in_view();
-        self.nobody_restarts();
+        self.all_voters_answer();
+        self.no_pod_restarts();
         let moving: Vec<String> = self.moving().map(|v| v.node.clone()).collect();
         self.require(moving.is_empty(), Rule::OneInMotion, moving.join(", "));
         let unsettled = self.unsettled(server, group);
@@ -156,11 +159,11 @@ impl<'a> Checks<'a> {
 
         let voter = self.observed.voters().find(|voter| voter.node == node);
         let Some(recorded) = voter.and_then(|voter| voter.recorded) else {
-            self.require(false, Rule::GrantNeeded, format!("{node} is no known voter"));
+            self.require(false, Rule::GrantNeeded, format!("{node} is not a known voter"));
             return;
         };
         let same = in_force(server, recorded.effective) == in_force(server, group.desired);
-        self.require(!same, Rule::GrantNeeded, format!("{node} has what it is granted"));
+        self.require(!same, Rule::GrantNeeded, format!("{node} already has the durability that it is granted"));
 
         let voters = self.observed.voters().count();
         let leads = node == group.leader || voter.is_some_and(|voter| voter.role == ReplicaRole::Leader);
@@ -171,27 +174,27 @@ impl<'a> Checks<'a> {
                 in_force(server, recorded.effective).tightens_to(in_force(server, group.desired))
             })
         });
-        let unsound: Vec<String> =
+        let unrecovered: Vec<String> =
             self.observed.voters().filter(|voter| !voter.phase.serves()).map(|voter| voter.node.clone()).collect();
         if tightens {
-            self.require(unsound.is_empty(), Rule::TightenOnlySound, unsound.join(", "));
+            self.require(unrecovered.is_empty(), Rule::TightenOnlySound, unrecovered.join(", "));
         }
     }
 
     fn transfer(&mut self, server: &ServerStream, group: &GroupView, from: &str, to: &str) {
-        self.everyone_in_view();
+        self.all_voters_answer();
         let moving: Vec<String> = self.moving().map(|v| v.node.clone()).collect();
         self.require(moving.is_empty(), Rule::OneInMotion, moving.join(", "));
         self.require(from == group.leader, Rule::HeirFit, format!("{from} does not lead"));
         self.require(from != to, Rule::HeirFit, "from and to are the same");
-        let heir = self.observed.voters().find(|voter| voter.node == to);
-        let fit = heir.is_some_and(|heir| {
-            heir.phase.serves()
-                && heir
+        let target = self.observed.voters().find(|voter| voter.node == to);
+        let is_ready = target.is_some_and(|target| {
+            target.phase.serves()
+                && target
                     .recorded
                     .is_some_and(|recorded| in_force(server, recorded.effective) == in_force(server, group.desired))
         });
-        self.require(fit, Rule::HeirFit, format!("{to} has not recovered or not moved"));
+        self.require(is_ready, Rule::HeirFit, format!("{to} has not recovered or not switched"));
         let waiting: Vec<String> = self
             .observed
             .voters()
@@ -212,20 +215,20 @@ impl<'a> Checks<'a> {
         observed.group.as_ref()
     }
 
-    fn nobody_restarts(&mut self) {
+    fn no_pod_restarts(&mut self) {
         let pod = self.observed.restarting.clone();
         self.require(pod.is_none(), Rule::RestartAlone, pod.unwrap_or_default());
     }
 
-    fn everyone_in_view(&mut self) {
+    fn all_voters_answer(&mut self) {
         let missing: Vec<String> = self
             .observed
             .voters()
             .filter(|voter| !voter.reach.is_reachable() || self.now.since_ms(voter.at) > ANSWER_AGE_MAX_MS)
             .map(|voter| voter.node.clone())
             .collect();
-        let some = self.observed.voters().next().is_some();
-        self.require(some, Rule::EveryVoterInView, "no voter is known");
+        let has_voters = self.observed.voters().next().is_some();
+        self.require(has_voters, Rule::EveryVoterInView, "no voter is known");
         self.require(missing.is_empty(), Rule::EveryVoterInView, missing.join(", "));
     }
 
@@ -234,15 +237,15 @@ impl<'a> Checks<'a> {
         observed.voters().filter(|voter| voter.recorded.is_none_or(|recorded| recorded.granted.is_some()))
     }
 
-    /// Voters that the log says have moved and that say otherwise themselves.
+    /// Voters that have switched according to the Raft log, but do not report the new durability themselves.
     fn unsettled(&self, server: &ServerStream, group: &GroupView) -> Vec<String> {
         let wanted = in_force(server, group.desired);
         self.observed
             .voters()
             .filter(|voter| {
                 let by_log = voter.recorded.is_some_and(|recorded| in_force(server, recorded.effective) == wanted);
-                let by_word = voter.effective.is_some_and(|own| in_force(server, own) == wanted);
-                by_log && !by_word
+                let by_report = voter.effective.is_some_and(|own| in_force(server, own) == wanted);
+                by_log && !by_report
             })
             .map(|voter| voter.node.clone())
             .collect()

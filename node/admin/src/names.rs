@@ -1,4 +1,4 @@
-//! Names of streams where those of all accounts are listed together.
+//! Stream names with their account, for lists that mix accounts.
 
 use crate::wire::GroupReport;
 

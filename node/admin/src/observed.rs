@@ -1,7 +1,7 @@
-//! What was seen of one stream: from whom, when, and what could not be seen.
+//! The planner's input: the nodes' recovery reports, combined into the observed state of one stream.
 //!
-//! Every voter has a [`ReplicaView`], whether its node answered or not: a missing answer is a fact
-//! to plan with, not a gap to overlook.
+//! Every voter has a [`ReplicaView`], whether its node answered or not, so that a planner cannot overlook a voter that
+//! is down.
 
 use serde_json::Value;
 
@@ -9,18 +9,18 @@ use crate::time::Now;
 use crate::wire::{Durability, GroupReport, Loss, Owner, RecoveryReport, Snapshot, StreamReport, Watermarks};
 use crate::{ReplicaPhase, ReplicaRole};
 
-/// An answer older than this is no answer (ms): three reports of a node that is asked every 5 s.
+/// An answer older than this (ms) counts as missing. It is three polls at an interval of 5 s.
 pub const ANSWER_AGE_MAX_MS: i64 = 15_000;
-/// A leader that no quorum answered for this long (ms) does not confirm publishes; ten heartbeats
-/// would do, this leaves room for a slow disk.
+/// A leader that no quorum has answered for this long (ms) counts as unable to acknowledge publishes. Ten heartbeats
+/// would be enough, and the rest allows for a slow disk.
 pub const QUORUM_ACK_AGE_MAX_MS: u64 = 10_000;
 
 /// One node's answer, or why there is none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeAnswer {
-    /// Name by which the node is known to whoever asked; the node's own name wins if it answers.
+    /// The caller's name for the node. If the node answers, its own name replaces this one.
     pub name: String,
-    /// Where it was asked.
+    /// Its admin URL.
     pub url: String,
     /// Pod that runs it, if one is known.
     pub pod: Option<String>,
@@ -33,9 +33,9 @@ pub struct NodeAnswer {
 /// Whether a node answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It did, recently.
+    /// It answered recently.
     Reachable,
-    /// It did not.
+    /// It did not answer, or its answer is too old.
     Unreachable {
         /// Why.
         why: String,
@@ -60,20 +60,20 @@ pub struct NodeView {
     pub pod: Option<String>,
     /// Whether it answered.
     pub reach: Reach,
-    /// Identity of its current start.
+    /// The id of its current boot.
     pub boot_id: Option<String>,
     /// Its Raft incarnation.
     pub node_id: Option<u64>,
-    /// Whether its volume has too little room for new messages.
+    /// Whether its volume has too little free space for new messages.
     pub is_full: bool,
     /// When it answered, or failed to.
     pub at: Now,
 }
 
-/// Whether the stream exists, as the catalogue says.
+/// Whether the stream exists, according to the catalog.
 #[derive(Clone, Debug, PartialEq)]
 pub enum StreamView {
-    /// Nobody could say.
+    /// No node could answer.
     Unknown {
         /// Why.
         why: String,
@@ -84,12 +84,12 @@ pub enum StreamView {
     Present(ServerStream),
 }
 
-/// The catalogue's entry of a stream.
+/// The catalog's entry for a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ServerStream {
     /// JetStream configuration, `headwater.` metadata included.
     pub config: Value,
-    /// Whose it is.
+    /// The object that owns it.
     pub owner: Option<Owner>,
     /// Counts accepted configurations.
     pub generation: u64,
@@ -114,18 +114,18 @@ impl ServerStream {
     }
 }
 
-/// What the group's log says of a voter, as its leader has applied it.
+/// A voter's durability according to the group's Raft log, as far as the leader has applied it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recorded {
-    /// Durability in force there.
+    /// The durability in effect on that voter.
     pub effective: Durability,
-    /// Generation at which that was completed.
+    /// The generation at which it switched to that durability.
     pub generation: u64,
-    /// Generation it was told to move to, while it moves.
+    /// The generation that it was granted, until it has completed the switch.
     pub granted: Option<u64>,
 }
 
-/// One replica; its own answer where its node gave one.
+/// One replica, with its own report if its node answered.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ReplicaView {
     /// Name of its node.
@@ -136,32 +136,32 @@ pub struct ReplicaView {
     pub voter: bool,
     /// Whether the node answered, as the incarnation that votes.
     pub reach: Reach,
-    /// When.
+    /// When its node answered, or failed to.
     pub at: Now,
-    /// Identity of the node's current start.
+    /// The id of the node's current boot.
     pub boot_id: Option<String>,
-    /// Role it claims.
+    /// The role that it reports.
     pub role: ReplicaRole,
-    /// Term it claims that in.
+    /// The term in which it has that role.
     pub term: Option<u64>,
-    /// How far it has come.
+    /// Its Raft log and store indexes.
     pub watermarks: Option<Watermarks>,
     /// Its newest snapshot.
     pub snapshot: Option<Snapshot>,
-    /// How far recovery has come.
+    /// Its recovery phase.
     pub phase: ReplicaPhase,
-    /// Why.
+    /// Why it is in that phase.
     pub phase_why: Option<String>,
-    /// What it knows the stream to have lost.
+    /// The stream's losses that it knows of.
     pub losses: Vec<Loss>,
-    /// Durability it says is in force there.
+    /// The durability that it reports to be in effect.
     pub effective: Option<Durability>,
-    /// What the log says of it.
+    /// Its durability according to the Raft log.
     pub recorded: Option<Recorded>,
 }
 
 impl ReplicaView {
-    /// A voter that nothing is known of.
+    /// A voter about which nothing is known.
     pub fn unknown(node: &str, why: &str, at: Now) -> Self {
         Self {
             node: node.to_owned(),
@@ -187,26 +187,26 @@ impl ReplicaView {
         self.reach.is_reachable() && self.phase.serves()
     }
 
-    /// Index up to which its store is in synced files.
+    /// The Raft index up to which its store is fsynced.
     pub fn persisted(&self) -> Option<u64> {
         self.watermarks.map(|marks| marks.persisted)
     }
 }
 
-/// What the group's leader says of the group.
+/// The Raft group, as its leader reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupView {
     /// Name of the leader.
     pub leader: String,
     /// Its term.
     pub term: u64,
-    /// Durability the log wants.
+    /// The target durability in the Raft log.
     pub desired: Durability,
-    /// Generation of that.
+    /// The generation of `desired`.
     pub generation: u64,
-    /// Log index of that change.
+    /// The Raft index of the entry that set `desired`.
     pub barrier: Option<u64>,
-    /// What the group promises.
+    /// The durability of the weakest voter.
     pub promise: Durability,
     /// Highest committed index.
     pub committed: u64,
@@ -214,12 +214,12 @@ pub struct GroupView {
     pub quorum_acked_ms: Option<u64>,
 }
 
-/// Everything that was seen of one stream.
+/// The observed state of one stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Observed {
     /// Nodes that were asked.
     pub nodes: Vec<NodeView>,
-    /// The catalogue's entry.
+    /// The catalog's entry.
     pub stream: StreamView,
     /// The group, as its leader sees it; absent without a leader that answered.
     pub group: Option<GroupView>,
@@ -227,12 +227,12 @@ pub struct Observed {
     pub no_leader: Option<String>,
     /// One entry per voter and learner, by node name.
     pub replicas: Vec<ReplicaView>,
-    /// Pod that is being restarted on purpose. Whoever looks at pods sets it; then no replica is put in motion.
+    /// The pod that a rollout is restarting. The operator sets it, and no replica starts a switch meanwhile.
     pub restarting: Option<String>,
 }
 
 impl Observed {
-    /// Nothing was seen.
+    /// The state when nothing could be observed.
     pub fn nothing(why: &str) -> Self {
         Self {
             nodes: Vec::new(),
@@ -249,7 +249,7 @@ impl Observed {
         self.group.as_ref().map(|group| group.leader.as_str())
     }
 
-    /// What the group promises.
+    /// The durability of the weakest voter.
     pub fn promise(&self) -> Option<Durability> {
         self.group.as_ref().map(|group| group.promise)
     }
@@ -264,8 +264,8 @@ impl Observed {
         self.replicas.iter().find(|replica| replica.node == node)
     }
 
-    /// Why publishes are refused for want of room, if so: a stream takes none in with its leader's volume full, nor with
-    /// those of half of its voters. The nodes' own rule is `takes_messages` in `headwater-core`; a test compares both.
+    /// Why publishes are rejected for lack of free space, if they are: the leader's volume is full, or those of at
+    /// least half of the voters. The nodes' own rule is `takes_messages` in `headwater-core`, and a test compares both.
     pub fn no_room(&self) -> Option<String> {
         let is_full = |name: &str| self.nodes.iter().any(|node| node.is_full && node.name == name);
         let full: Vec<&str> = self.voters().map(|voter| voter.node.as_str()).filter(|node| is_full(node)).collect();
@@ -276,7 +276,7 @@ impl Observed {
         })
     }
 
-    /// Whether publishes are confirmed now, as far as can be seen.
+    /// Whether the stream can acknowledge publishes, as far as the reports show.
     ///
     /// # Errors
     /// Why not.
@@ -299,12 +299,12 @@ impl Observed {
     }
 }
 
-/// Whether a replica in this phase confirms nothing and will not by itself.
+/// Whether a replica in this phase acknowledges nothing, and will not recover on its own.
 pub fn failed(phase: ReplicaPhase) -> bool {
     matches!(phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined)
 }
 
-/// Puts the answers of all nodes together into what was seen of one stream.
+/// Combines the answers of all nodes into the observed state of one stream.
 ///
 /// The group's own facts come from its leader: the replica that claims to lead in the highest term,
 /// if its node answered recently. Two claims in one term are a fault, and then there is no leader.
@@ -393,7 +393,7 @@ fn find_leader<'a>(groups: &[Answering<'a>]) -> (Option<Answering<'a>>, Option<S
     let Some(highest) = claims.clone().map(|(_, _, group)| group.term).max() else {
         let named = groups.iter().find_map(|(_, _, group)| group.leader.clone());
         let why = match named {
-            Some(name) => format!("{name} is said to lead, and does not answer as leader"),
+            Some(name) => format!("{name} is named as the leader, but does not answer as one"),
             None if groups.is_empty() => "no replica answers".to_owned(),
             None => "no replica leads".to_owned(),
         };
@@ -401,7 +401,7 @@ fn find_leader<'a>(groups: &[Answering<'a>]) -> (Option<Answering<'a>>, Option<S
     };
     // A replica that has heard of a later term knows that these claims are void.
     if let Some((node, _, group)) = groups.iter().find(|(_, _, group)| group.term > highest) {
-        let why = format!("{} is in term {}, past every leader's", node.name, group.term);
+        let why = format!("{} is in term {}, which is later than any leader's", node.name, group.term);
         return (None, Some(why));
     }
     let mut claims = claims.filter(|(_, _, group)| group.term == highest);
@@ -414,8 +414,8 @@ fn find_leader<'a>(groups: &[Answering<'a>]) -> (Option<Answering<'a>>, Option<S
     (first, None)
 }
 
-/// Without a leader nobody can say who votes now: every replica that is named by anyone is listed,
-/// and none has recorded facts, so that nothing is decided from them.
+/// Without a leader the current voters are unknown. Every replica that any report names is listed, and none has a
+/// [`Recorded`] state, so that no step is planned from them.
 fn without_leader(nodes: &[NodeView], groups: &[Answering<'_>], now: Now) -> Vec<ReplicaView> {
     let mut names: Vec<&str> = groups
         .iter()

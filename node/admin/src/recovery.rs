@@ -16,7 +16,7 @@ pub enum ReplicaRole {
     Unknown,
 }
 
-/// How far recovery has come; latched per start of the node.
+/// The phase of a replica's recovery since its node started.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReplicaPhase {
     Unknown,
@@ -33,12 +33,12 @@ pub enum ReplicaPhase {
 }
 
 impl ReplicaPhase {
-    /// Whether its start is over and it serves, be it with messages missing.
+    /// Whether the replica has finished starting and serves, possibly with messages missing.
     pub fn serves(self) -> bool {
         matches!(self, Self::Recovered | Self::Damaged)
     }
 
-    /// The spelling used everywhere alike.
+    /// The spelling in the APIs, metrics and tables.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "Unknown",

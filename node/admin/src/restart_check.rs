@@ -10,7 +10,7 @@ const LAG_ENTRIES_MAX: u64 = 1024;
 
 /// The caller's error from fetching a report.
 pub type FetchError = Box<dyn std::error::Error + Send + Sync>;
-/// What each other node said, by name.
+/// The report of each other node, by name.
 pub type Reports = HashMap<String, Result<RecoveryReport, FetchError>>;
 
 /// Judges a restart of the node that made the report `own`.
@@ -30,7 +30,7 @@ pub fn check(own: &RecoveryReport, reports: &Reports) -> RestartCheck {
 /// Why the group would be without a quorum, if it would.
 fn risk(own: &RecoveryReport, group: &GroupReport, reports: &Reports) -> Option<(RiskKind, String)> {
     if group.phase == ReplicaPhase::Failed {
-        // Nothing here serves the group, so nothing is taken from it; a restart may be what helps.
+        // This replica does not serve, so a restart takes nothing from the group, and may fix the replica.
         return None;
     }
     if group.voters.is_empty() {
@@ -63,7 +63,7 @@ fn risk(own: &RecoveryReport, group: &GroupReport, reports: &Reports) -> Option<
     Some((RiskKind::OthersUnfit, why))
 }
 
-/// Whether a voter can be counted on. What is not known is not counted on.
+/// Whether a voter counts toward the quorum. A voter without a report does not.
 fn fitness<'a>(
     group: &GroupReport,
     id: u64,
@@ -83,7 +83,7 @@ fn fitness<'a>(
     if theirs.phase != ReplicaPhase::Recovered {
         return Err(Unfit::Phase(theirs.phase));
     }
-    // As safe there as a confirmation promises in the group's mode.
+    // The index up to which its Raft log is as durable as an acknowledgment promises in the group's sync mode.
     let (at, word) = match group.effective.sync_mode {
         SyncMode::Always => (theirs.watermarks.synced, "synced"),
         SyncMode::Interval => (theirs.watermarks.written, "written"),
@@ -96,20 +96,20 @@ fn fitness<'a>(
     Ok(())
 }
 
-/// Why a voter cannot be counted on.
+/// Why a voter does not count toward the quorum.
 #[derive(Debug, thiserror::Error)]
 enum Unfit<'a> {
     #[error("the catalog does not know it")]
     Unknown,
     #[error("no report: {0}")]
     NoReport(&'a FetchError),
-    #[error("it runs as incarnation {runs}, and {votes} votes")]
+    #[error("it runs as incarnation {runs}, but the voter is incarnation {votes}")]
     Replaced { runs: u64, votes: u64 },
     #[error("it has no replica of the group")]
     NoReplica,
     #[error("it is {}", .0.as_str())]
     Phase(ReplicaPhase),
-    #[error("it has {word} {at} of {committed}")]
+    #[error("it has {word} up to index {at}, and {committed} is committed")]
     Lags { word: &'static str, at: u64, committed: u64 },
 }
 
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn safe_only_if_the_others_are_a_sound_quorum() {
+    fn safe_only_if_the_others_are_a_healthy_quorum() {
         use ReplicaPhase::{CatchingUp, Recovered};
         assert!(with(&[(2, Recovered, 50_000), (3, Recovered, 49_999)]).safe);
         for others in [
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_only_replica_does_not_serve_without_its_node() {
+    fn an_r1_stream_does_not_serve_without_its_node() {
         let own = report(1, &[1], ReplicaPhase::Recovered, 5);
         let alone = check(&own, &Reports::new());
         assert!(!alone.safe && alone.blocked[0].kind == RiskKind::FewReplicas, "{alone:?}");
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_replicas_both_are_needed_whether_or_not_the_other_is_well() {
+    fn of_two_replicas_both_are_needed_whether_or_not_the_other_is_healthy() {
         let own = report(1, &[1, 2], ReplicaPhase::Recovered, 5);
         for (phase, kind) in
             [(ReplicaPhase::Recovered, RiskKind::FewReplicas), (ReplicaPhase::CatchingUp, RiskKind::OthersUnfit)]

@@ -1,7 +1,12 @@
 //! The next safe step of a durability change.
 //!
-//! Durability moves one replica at a time: followers first, starting with the most caught up, and the leader last, after
-//! a leadership transfer. A change to stricter durability waits while a voter lags or is unreachable (I-12).
+//! A change is first proposed: the new setting goes into the group's Raft log under the next *generation*, and that
+//! entry's index is the *barrier*. Each voter then gets a *grant* to switch. If the new setting is stricter, the voter
+//! first *drains*: it makes every entry up to the barrier as durable as the new setting promises.
+//!
+//! Durability moves one replica at a time: followers first, starting with the most caught up, and the leader last,
+//! after a leadership transfer. A change to stricter durability waits while a voter lags or is unreachable
+//! (I-12).
 
 use std::cmp::Reverse;
 
@@ -29,39 +34,39 @@ pub fn acting(server: &ServerStream) -> Acting {
     Acting { storage: crate::config::storage(&server.config), replicas: server.replicas() }
 }
 
-/// Carries the durability in the server's configuration into the group's log and to every voter.
+/// Plans the next step that brings the durability in the stream's configuration to the Raft log and to every voter.
 pub fn durability(observed: &Observed, server: &ServerStream, now: Now) -> Plan {
     let Some(group) = &observed.group else {
         let why = observed.no_leader.clone().unwrap_or_default();
         return Plan::wait(vec![WaitingOn::Leader { why }]);
     };
-    let mut away = safety::missing(observed);
-    away.extend(stale(observed, now));
+    let mut unavailable = safety::missing(observed);
+    unavailable.extend(stale(observed, now));
     let acting = acting(server);
     let target = Durability::from_config(&server.config);
     if !acting.same(target, group.desired) {
-        // A wish, not yet a move: it is recorded although a voter is away, which then returns with it.
+        // A proposal changes no replica, so it is made even while a voter is down. That voter reads it when it returns.
         if stale(observed, now).iter().any(|w| is_about(w, &group.leader)) {
-            return Plan::wait(away);
+            return Plan::wait(unavailable);
         }
         return Plan::step(Step::ProposeDurability {
             generation: group.generation.saturating_add(1),
             durability: target,
         });
     }
-    if !away.is_empty() {
-        return Plan::wait(away);
+    if !unavailable.is_empty() {
+        return Plan::wait(unavailable);
     }
     if let Some(waiting) = safety::membership(observed, server.replicas()) {
         return Plan::wait(vec![waiting]);
     }
-    match under_way(observed, group, acting) {
+    match in_progress(observed, group, acting) {
         waiting if !waiting.is_empty() => Plan::wait(waiting),
         _ => next_move(observed, group, acting),
     }
 }
 
-/// Voters whose answer has grown old since it was put together.
+/// Voters whose answer has grown old since the state was assembled.
 fn stale(observed: &Observed, now: Now) -> Vec<WaitingOn> {
     observed
         .voters()
@@ -78,7 +83,7 @@ fn is_about(waiting: &WaitingOn, name: &str) -> bool {
     matches!(waiting, WaitingOn::Voter { node, .. } if node == name)
 }
 
-fn under_way(observed: &Observed, group: &GroupView, acting: Acting) -> Vec<WaitingOn> {
+fn in_progress(observed: &Observed, group: &GroupView, acting: Acting) -> Vec<WaitingOn> {
     observed
         .voters()
         .filter_map(|voter| match safety::progress(voter, group, acting) {
@@ -93,14 +98,14 @@ fn under_way(observed: &Observed, group: &GroupView, acting: Acting) -> Vec<Wait
         .collect()
 }
 
-/// The next replica to move, once none is on its way.
+/// The step for the next replica, once no other is switching.
 fn next_move(observed: &Observed, group: &GroupView, acting: Acting) -> Plan {
     let mut pending: Vec<&ReplicaView> =
         observed.voters().filter(|voter| safety::progress(voter, group, acting) == Progress::Pending).collect();
     // Most caught up first: it drains fastest, and the promise rises with the last one anyway.
     pending.sort_by_key(|voter| (Reverse(safety::standing(voter)), voter.node.clone()));
     let Some(first) = pending.first() else {
-        // All voters have what is wanted; one that has not recovered is status, not work.
+        // Every voter has the desired durability. One that is still recovering shows in the status, and needs no step.
         return Plan::default();
     };
     if let Some(pod) = &observed.restarting {
@@ -121,22 +126,24 @@ fn next_move(observed: &Observed, group: &GroupView, acting: Acting) -> Plan {
     if let Some(node) = follower.or(alone.then_some(first)) {
         return Plan::step(Step::GrantDurability { node: node.node.clone(), generation: group.generation });
     }
-    hand_over(observed, group, acting)
+    transfer_leadership(observed, group, acting)
 }
 
-/// Only the leader is left: somebody who has moved already takes over.
-fn hand_over(observed: &Observed, group: &GroupView, acting: Acting) -> Plan {
-    let heir = observed
+/// Only the leader has yet to switch, so leadership goes to a voter that has already switched.
+fn transfer_leadership(observed: &Observed, group: &GroupView, acting: Acting) -> Plan {
+    let successor = observed
         .voters()
         .filter(|voter| voter.node != group.leader && voter.is_sound())
         .filter(|voter| safety::progress(voter, group, acting) == Progress::Done)
         .min_by_key(|voter| {
             let (persisted, accepted) = safety::standing(voter);
-            // To lead, the log counts first.
+            // For a leader, the length of the Raft log matters more than the persisted index.
             (Reverse((accepted, persisted)), voter.node.clone())
         });
-    match heir {
-        Some(heir) => Plan::step(Step::TransferLeadership { from: group.leader.clone(), to: heir.node.clone() }),
+    match successor {
+        Some(successor) => {
+            Plan::step(Step::TransferLeadership { from: group.leader.clone(), to: successor.node.clone() })
+        }
         None => Plan::wait(vec![WaitingOn::TransferTarget { leader: group.leader.clone() }]),
     }
 }

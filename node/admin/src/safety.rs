@@ -1,14 +1,14 @@
-//! What may be touched now, and what speaks against it.
+//! The checks that decide whether a replica may be changed now, and each voter's progress in a durability change.
 //!
-//! A group of n voters keeps serving with ⌊n/2⌋ of them away. A step that touches a replica therefore
-//! needs every *other* voter in view: with one missing already, the step would be the second loss.
+//! A group of n voters keeps serving only while a majority is up. A step that changes a replica therefore needs every
+//! *other* voter to answer: if one is already down, the step could cost the quorum.
 
 use crate::observed::{GroupView, Observed, ReplicaView, failed};
 use crate::step::WaitingOn;
 use crate::wire::Durability;
 use crate::{Storage, SyncMode};
 
-/// How settings act in one group: its storage and size decide which of them have an effect.
+/// A stream's storage and replica count, which decide which durability settings have an effect.
 #[derive(Clone, Copy, Debug)]
 pub struct Acting {
     /// Storage of the stream.
@@ -18,31 +18,31 @@ pub struct Acting {
 }
 
 impl Acting {
-    /// Whether two settings are the same in force.
+    /// Whether two settings have the same effect.
     pub fn same(self, a: Durability, b: Durability) -> bool {
         a.acting(self.storage, self.replicas) == b.acting(self.storage, self.replicas)
     }
 
-    /// Whether moving from one to the other strengthens a promise in force.
+    /// Whether moving from one to the other makes any effective guarantee stricter.
     pub fn tightens(self, from: Durability, to: Durability) -> bool {
         from.acting(self.storage, self.replicas).tightens_to(to.acting(self.storage, self.replicas))
     }
 }
 
-/// Where one voter stands on the way to the group's desired durability.
+/// One voter's progress toward the group's desired durability.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// It has it, by the log and by its own word.
+    /// It has switched, according to both the Raft log and its own report.
     Done,
-    /// It was told to move and has not completed.
+    /// It has its grant, and has not completed the switch.
     Moving,
     /// The log says it completed, and its own answer does not agree yet.
     Settling,
-    /// It has yet to be told.
+    /// It has no grant yet.
     Pending,
 }
 
-/// Where a voter stands. What the leader did not record is `Settling`: not known, so nothing follows.
+/// A voter's progress. Without the leader's record of it the result is `Settling`, so that the planner waits.
 pub fn progress(voter: &ReplicaView, group: &GroupView, acting: Acting) -> Progress {
     let Some(recorded) = voter.recorded else {
         return Progress::Settling;
@@ -54,19 +54,19 @@ pub fn progress(voter: &ReplicaView, group: &GroupView, acting: Acting) -> Progr
         return Progress::Pending;
     }
     let agrees = voter.effective.is_some_and(|own| acting.same(own, group.desired));
-    // A replica that moved for this very change must show that the barrier is behind it. One that
+    // A replica that switched in this generation must show that it has passed the barrier. One that
     // had the setting all along has nothing to drain.
     let drained = recorded.generation != group.generation || drained(voter, group, acting);
     if agrees && drained { Progress::Done } else { Progress::Settling }
 }
 
-/// Whether what came before the change is as safe at this replica as the new setting promises.
+/// Whether the entries before the change are as durable on this replica as the new setting promises.
 fn drained(voter: &ReplicaView, group: &GroupView, acting: Acting) -> bool {
     let (Some(barrier), Some(marks)) = (group.barrier, voter.watermarks) else {
         return group.barrier.is_none();
     };
     if acting.storage == Storage::Memory || acting.replicas <= 1 {
-        // Nothing lies behind a log here.
+        // These streams have no async flush, so nothing is left to drain.
         return true;
     }
     let desired = group.desired.acting(acting.storage, acting.replicas);
@@ -97,7 +97,7 @@ pub fn unrecovered(observed: &Observed) -> Vec<WaitingOn> {
         .collect()
 }
 
-/// Voters that answered and serve nothing: a relaxation waits for them too.
+/// Voters that answered and are failed or quarantined. Even a change to weaker durability waits for them.
 pub fn broken(observed: &Observed) -> Vec<WaitingOn> {
     unrecovered(observed)
         .into_iter()
@@ -112,7 +112,7 @@ pub fn membership(observed: &Observed, replicas: usize) -> Option<WaitingOn> {
     (voters != replicas || learners > 0).then_some(WaitingOn::Membership { voters, replicas, learners })
 }
 
-/// How far a replica has come, for choosing between replicas: persisted first, then log.
+/// A replica's persisted index and the end of its Raft log, for ranking replicas.
 pub fn standing(replica: &ReplicaView) -> (u64, u64) {
     replica.watermarks.map_or((0, 0), |marks| (marks.persisted, marks.accepted))
 }

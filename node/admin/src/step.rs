@@ -1,4 +1,4 @@
-//! The planner's answer: a step, and what is awaited.
+//! The planner's output: the next step, and what it waits for.
 
 use std::fmt;
 
@@ -8,32 +8,32 @@ use serde_json::Value;
 use crate::wire::{Durability, Owner};
 use crate::{Reason, ReplicaPhase};
 
-/// At most one step, and everything that is awaited. Neither means that all is as wanted.
+/// At most one step, and everything that the planner waits for. With neither, the stream is in sync.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// The next step.
     pub step: Option<Step>,
-    /// What must happen before the step after it; never silent when nothing is done.
+    /// What must happen before a further step. It is not empty if there is no step and the stream is not in sync.
     pub waiting: Vec<WaitingOn>,
 }
 
 impl Plan {
-    /// A step, and nothing awaited.
+    /// A plan with a step and no waits.
     pub fn step(step: Step) -> Self {
         Self { step: Some(step), waiting: Vec::new() }
     }
 
-    /// No step, because of these.
+    /// A plan that only waits.
     pub fn wait(waiting: Vec<WaitingOn>) -> Self {
         Self { step: None, waiting }
     }
 
-    /// Whether all is as wanted.
+    /// Whether the stream is in sync.
     pub fn is_done(&self) -> bool {
         self.step.is_none() && self.waiting.is_empty()
     }
 
-    /// What a person must settle, if anything.
+    /// The wait that an administrator must resolve, if there is one.
     pub fn stalled(&self) -> Option<&WaitingOn> {
         self.waiting.iter().find(|w| w.needs_a_person())
     }
@@ -47,7 +47,7 @@ pub enum Step {
         /// Its whole configuration.
         config: Value,
     },
-    /// Change the configuration of an own stream.
+    /// Change the configuration of a stream that the object owns.
     UpdateStream {
         /// The whole new configuration.
         config: Value,
@@ -56,7 +56,7 @@ pub enum Step {
         /// Generation of the entry this was planned from.
         generation: u64,
     },
-    /// Take over a stream that was there before.
+    /// Adopt an existing stream.
     Adopt {
         /// The whole configuration from then on.
         config: Value,
@@ -64,7 +64,7 @@ pub enum Step {
         changes: Vec<FieldChange>,
         /// Generation of the entry this was planned from.
         generation: u64,
-        /// Who owned it.
+        /// Its previous owner.
         previous: Option<Owner>,
     },
     /// Put a new durability, and with it a barrier, into the group's log.
@@ -74,18 +74,18 @@ pub enum Step {
         /// The new setting.
         durability: Durability,
     },
-    /// Let one replica move to the durability of that generation.
+    /// Let one replica switch to the durability of that generation.
     GrantDurability {
         /// The replica.
         node: String,
         /// The generation.
         generation: u64,
     },
-    /// Hand leadership over, so that the leader can move last.
+    /// Transfer leadership, so that the leader can switch last.
     TransferLeadership {
         /// Node that leads.
         from: String,
-        /// Node that shall lead.
+        /// Node that is to lead.
         to: String,
     },
     /// Delete the stream and its messages.
@@ -109,7 +109,7 @@ impl Step {
         }
     }
 
-    /// Whether the step touches a replica that serves: only one such at a time.
+    /// Whether the step affects a replica that serves. Only one such step may be in progress.
     pub fn is_disruptive(&self) -> bool {
         match self {
             Self::GrantDurability { .. } | Self::TransferLeadership { .. } | Self::DeleteStream { .. } => true,
@@ -133,7 +133,7 @@ impl Step {
         }
     }
 
-    /// The generation it was planned from, or brings.
+    /// The generation that it was planned from, or that it proposes or grants.
     pub fn generation(&self) -> Option<u64> {
         match self {
             Self::UpdateStream { generation, .. }
@@ -146,12 +146,12 @@ impl Step {
     }
 }
 
-/// Why nothing more is done now.
+/// Why the planner takes no further step now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WaitingOn {
     /// Changes are paused.
     Paused,
-    /// Nobody could say whether the stream exists.
+    /// No node could say whether the stream exists.
     StreamUnknown {
         /// Why.
         why: String,
@@ -165,12 +165,12 @@ pub enum WaitingOn {
         /// Replicas wanted.
         need: usize,
     },
-    /// The stream is somebody else's, or was there before and may not be adopted.
+    /// The stream has another owner, or already exists and may not be adopted.
     AdoptionRefused {
-        /// Who owns it.
+        /// Its owner.
         owner: Option<Owner>,
     },
-    /// The stream differs in what cannot be changed.
+    /// The stream differs in a field that cannot be changed.
     ImmutableField {
         /// The field, as JetStream spells it.
         field: String,
@@ -184,9 +184,9 @@ pub enum WaitingOn {
         /// The fields.
         fields: Vec<String>,
     },
-    /// The group has no leader that was seen to lead.
+    /// No replica reports that it leads the group.
     Leader {
-        /// What was seen instead.
+        /// What the replicas report instead.
         why: String,
     },
     /// A voter did not answer.
@@ -198,47 +198,47 @@ pub enum WaitingOn {
     },
     /// Replicas are being added or removed.
     Membership {
-        /// Voters there are.
+        /// Current voters.
         voters: usize,
         /// Replicas wanted.
         replicas: usize,
-        /// Replicas that are still learning.
+        /// Learners, which are still catching up.
         learners: usize,
     },
     /// A replica has not recovered.
     Recovery {
         /// Its node.
         node: String,
-        /// How far it has come.
+        /// Its recovery phase.
         phase: ReplicaPhase,
         /// Why.
         why: Option<String>,
     },
-    /// A replica was told to move and persists what came before.
+    /// A replica has its grant, and is persisting the entries before the change.
     Drain {
         /// Its node.
         node: String,
-        /// Persisted so far.
+        /// Its persisted index.
         persisted: Option<u64>,
-        /// Must be persisted.
+        /// The index that it must persist.
         barrier: Option<u64>,
     },
-    /// The log says that a replica has moved; the replica does not say so yet.
+    /// The Raft log says that a replica has switched, but the replica does not report it yet.
     Settling {
         /// Its node.
         node: String,
     },
-    /// No follower is fit to lead.
+    /// No follower is ready to lead.
     TransferTarget {
         /// The node that leads.
         leader: String,
     },
-    /// A pod is being restarted, and one thing moves at a time.
+    /// A pod is being restarted, and only one replica may be disrupted at a time.
     PodRestart {
         /// The pod.
         pod: String,
     },
-    /// A change to the number of replicas waits for the durability change under way.
+    /// A change to the number of replicas waits for the durability change in progress.
     ReplicasChange,
     /// The server refused a step, and will until something changes.
     Refused {
@@ -248,7 +248,7 @@ pub enum WaitingOn {
 }
 
 impl WaitingOn {
-    /// Whether only a person can end the wait.
+    /// Whether only an administrator can end the wait.
     pub fn needs_a_person(&self) -> bool {
         match self {
             Self::StreamMissing | Self::AdoptionRefused { .. } | Self::ImmutableField { .. } | Self::Refused { .. } => {
@@ -270,7 +270,7 @@ impl WaitingOn {
         }
     }
 
-    /// The word for conditions and metrics.
+    /// The reason for conditions and metrics.
     pub fn reason(&self) -> Reason {
         match self {
             Self::Paused => Reason::Paused,
@@ -304,9 +304,9 @@ impl fmt::Display for WaitingOn {
                 f,
                 "the stream belongs to {owner}; delete that object, use another name, or set adoptionPolicy: Always"
             ),
-            Self::AdoptionRefused { owner: None } => f.write_str(
-                "the stream was there before; set adoptionPolicy: IfUnowned to take it over, or use another name",
-            ),
+            Self::AdoptionRefused { owner: None } => {
+                f.write_str("the stream already exists; set adoptionPolicy: IfUnowned to adopt it, or use another name")
+            }
             Self::ImmutableField { field, server, wanted } => write!(
                 f,
                 "{field} is {server} and cannot become {wanted}; correct the manifest, or delete the stream to recreate it"
@@ -319,7 +319,7 @@ impl fmt::Display for WaitingOn {
             Self::Membership { voters, replicas, learners } => {
                 write!(
                     f,
-                    "the number of replicas is changing: {replicas} are to vote, {voters} do, {learners} catch up"
+                    "the number of replicas is changing: {voters} voting, {learners} catching up, {replicas} wanted"
                 )
             }
             Self::Recovery { node, phase, why } => {
@@ -330,7 +330,7 @@ impl fmt::Display for WaitingOn {
                 }
             }
             Self::Drain { node, persisted, barrier } => {
-                write!(f, "{node} drains: persisted ")?;
+                write!(f, "{node} is flushing earlier messages: persisted ")?;
                 index(f, *persisted)?;
                 f.write_str(", barrier ")?;
                 index(f, *barrier)

@@ -2,7 +2,7 @@
 
 use comfy_table::{CellAlignment, presets};
 
-/// A table without borders. Each row is one line, because control characters are escaped.
+/// A table without borders. Each row is one line, because invisible characters are escaped.
 #[derive(Debug)]
 pub struct Table {
     cells: comfy_table::Table,
@@ -63,17 +63,50 @@ impl Table {
     }
 }
 
-/// Spells out control characters, so that a name cannot steer the terminal.
-pub fn escape(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
+/// Whether a character is invisible or changes how the text around it is shown: Unicode's control and format
+/// characters (Cc and Cf), such as the right-to-left override U+202E, and its line and paragraph separators.
+#[doc(hidden)]
+pub fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || matches!(
+            u32::from(c),
+            0xad | 0x600..=0x605
+                | 0x61c
+                | 0x6dd
+                | 0x70f
+                | 0x890..=0x891
+                | 0x8e2
+                | 0x180e
+                | 0x200b..=0x200f
+                | 0x2028..=0x202e
+                | 0x2060..=0x206f
+                | 0xfeff
+                | 0xfff9..=0xfffb
+                | 0x110bd
+                | 0x110cd
+                | 0x13430..=0x1343f
+                | 0x1bca0..=0x1bca3
+                | 0x1d173..=0x1d17a
+                | 0xe0001
+                | 0xe0020..=0xe007f
+        )
 }
 
-/// Like [`escape`] for a command's whole output: line feeds and tabs stay, and JSON keeps its meaning.
+/// Escapes invisible characters as the console does, so that a name can neither control the terminal nor pose as
+/// another name.
+pub fn escape(text: &str) -> String {
+    text.chars().map(|c| if is_invisible(c) { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
+
+/// Like [`escape`] for a command's whole output: line feeds and tabs stay, and the escapes are those of JSON, so that
+/// JSON output keeps its meaning.
 pub fn printable(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_control() && !matches!(c, '\n' | '\t') {
-            safe += &format!("\\u{:04x}", u32::from(c));
+        if is_invisible(c) && !matches!(c, '\n' | '\t') {
+            for unit in c.encode_utf16(&mut [0; 2]) {
+                safe += &format!("\\u{unit:04x}");
+            }
         } else {
             safe.push(c);
         }
@@ -109,5 +142,21 @@ mod tests {
         table.row(vec!["注文".into(), String::new()]);
         table.row(vec!["a\nb".into(), "\x1b[J".into()]);
         assert_eq!(table.render(), "STREAM   LEADER\n注文     -\na\\nb     \\u{1b}[J\n");
+    }
+
+    #[test]
+    fn format_characters_are_escaped_and_letters_are_not() {
+        assert_eq!(escape("a\u{202e}b\u{200b}\u{2028}\u{e0041}"), r"a\u{202e}b\u{200b}\u{2028}\u{e0041}");
+        assert_eq!(printable("a\u{202e}b\n"), "a\\u202eb\n");
+        let letters = "Bücher 注文 שלום हिन्दी 📚";
+        assert_eq!([escape(letters), printable(letters)], [letters; 2]);
+    }
+
+    #[test]
+    fn printable_json_keeps_its_meaning() {
+        let name = "a\u{9b}\u{202e}\u{e0041}";
+        let json = printable(&serde_json::to_string(name).unwrap());
+        assert!(json.is_ascii(), "{json}");
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), name);
     }
 }

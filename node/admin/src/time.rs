@@ -1,4 +1,4 @@
-//! Time as an argument.
+//! The current time as a value, so that planners read no clock.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
 //! The admin API's JSON: what nodes answer and what they are asked to do.
 //!
-//! Readers ignore keys they do not know, so that a newer node can say more. Every mutating body
-//! carries the `fence` it was planned under; the meta group refuses a lower one.
+//! Readers ignore keys they do not know, so that a newer node can add some. Every mutating request carries the
+//! `fence` number that it was planned under. The catalog refuses a number below the current one, which shuts out a
+//! planner that has been superseded.
 
 mod details;
 mod lost;
@@ -15,41 +16,41 @@ pub use self::details::{Contents, DetailedReport, NodeDetails, OriginReport, Rec
 pub use self::lost::is_lost;
 pub use self::memory::{MemoryPressure, MemoryReport, NodeMemory, NodeResources};
 
-/// `GET /v1/recovery`: what one node knows of every group it keeps a replica of.
+/// `GET /v1/recovery`: what one node knows of every Raft group that it has a replica of.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecoveryReport {
-    /// Identity of the cluster, minted once.
+    /// The cluster's id, generated when it was bootstrapped.
     pub cluster_id: String,
     /// The node's name.
     pub node: String,
     /// The node's Raft incarnation; a number above 2^53, so text in JSON.
     #[serde(with = "id_text")]
     pub node_id: u64,
-    /// Identity of this start of the node.
+    /// The id of the node's current boot.
     pub boot_id: String,
-    /// One entry per group with a replica here; the meta group's `stream` is empty.
+    /// One entry per group with a replica here; the catalog's `stream` is empty.
     pub groups: Vec<GroupReport>,
-    /// Room on the store's file system; absent before the first look.
+    /// Free space on the store's file system; absent until it is first measured.
     #[serde(default)]
     pub space: Option<StoreSpace>,
-    /// Newest formats that the cluster writes, as this node knows it.
+    /// The cluster's format level, as this node knows it.
     #[serde(default = "first_level")]
     pub format_level: u16,
 }
 
-/// What a node uses that does not say.
+/// The format level of a node that reports none.
 fn first_level() -> u16 {
     1
 }
 
-/// Room on the file system of a node's store.
+/// Free space on the file system of a node's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSpace {
     /// Bytes that are free.
     pub free_bytes: u64,
     /// Bytes that must be free for new messages and streams.
     pub min_free_bytes: u64,
-    /// Whether there is too little: new messages and streams are refused. It ends a little above `min_free_bytes`.
+    /// Whether new messages and streams are rejected for lack of space. That ends a little above `min_free_bytes`.
     pub is_low: bool,
 }
 
@@ -65,7 +66,7 @@ impl RecoveryReport {
 pub struct GroupReport {
     /// Group id.
     pub group: u64,
-    /// Name of the stream; empty for the meta group.
+    /// Name of the stream; empty for the catalog.
     pub stream: String,
     /// Account of the stream.
     pub account: String,
@@ -76,23 +77,23 @@ pub struct GroupReport {
     pub leader: Option<String>,
     /// Raft term.
     pub term: u64,
-    /// How far this replica has come.
+    /// This replica's Raft log and store indexes.
     pub watermarks: Watermarks,
     /// Its newest snapshot.
     #[serde(default)]
     pub snapshot: Option<Snapshot>,
-    /// How far recovery has come since the node started.
+    /// Its recovery phase since the node started.
     pub phase: ReplicaPhase,
     /// Why it is in that phase.
     #[serde(default)]
     pub phase_why: Option<String>,
-    /// What the stream has lost of what it had confirmed, as this replica knows it, until the stream has moved on past it
-    /// or a person has accepted it.
+    /// The acknowledged messages that the stream has lost, as far as this replica knows. A loss is listed until the
+    /// stream has moved past it, or an administrator has accepted it.
     #[serde(default)]
     pub losses: Vec<Loss>,
-    /// Durability in force at this replica.
+    /// The durability in effect on this replica.
     pub effective: Durability,
-    /// Durability the group's log wants.
+    /// The target durability in the group's Raft log.
     pub desired: Durability,
     /// What the group promises: its weakest voter's durability.
     pub promise: Durability,
@@ -104,19 +105,19 @@ pub struct GroupReport {
     /// Milliseconds since a quorum last answered; known at the leader only.
     #[serde(default)]
     pub quorum_acked_ms: Option<u64>,
-    /// Voters of the group, with what the log says of each.
+    /// Voters of the group, with the durability that the Raft log records for each.
     #[serde(default)]
     pub voters: Vec<Voter>,
-    /// Names of nodes that learn: replicas that do not count yet.
+    /// The nodes of the learners: replicas that do not vote yet.
     #[serde(default)]
     pub learners: Vec<String>,
 }
 
-/// How something was lost.
+/// How messages were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossKind {
-    /// Messages of the only copy cannot be read, or are gone with what could not be.
+    /// Messages of an R1 stream are unreadable, or were lost with a damaged file.
     Damaged,
     /// The newest messages may be missing: too few replicas had them on disk when they stopped, as the sync mode allows.
     Unsynced,
@@ -125,17 +126,17 @@ pub enum LossKind {
 /// One loss.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// How.
+    /// How the messages were lost.
     pub kind: LossKind,
-    /// The first sequence that it is about.
+    /// The first affected sequence.
     pub first_seq: u64,
-    /// The last one.
+    /// The last affected sequence.
     pub last_seq: u64,
-    /// Messages among these; 0 is not known.
+    /// The number of lost messages in that range; 0 if it is unknown.
     pub messages: u64,
     /// When it was noticed, RFC 3339.
     pub since: String,
-    /// Why, for a person: with file and offset, if it is damage.
+    /// The cause as text. For damage, it has the file and the offset.
     pub why: String,
 }
 
@@ -149,13 +150,13 @@ impl std::fmt::Display for Loss {
                 write!(f, "{messages} of the messages {first_seq} to {last_seq} cannot be read: {why}")
             }
             LossKind::Unsynced => {
-                write!(f, "messages that had sequences from {first_seq} on before {since} may be lost: {why}")
+                write!(f, "messages from sequence {first_seq} on that were published before {since} may be lost: {why}")
             }
         }
     }
 }
 
-/// One voter, as the group's log has it.
+/// One voter, as the group's Raft log records it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voter {
     /// The node's name.
@@ -163,16 +164,16 @@ pub struct Voter {
     /// The incarnation that votes.
     #[serde(with = "id_text")]
     pub node_id: u64,
-    /// Durability in force there.
+    /// The durability in effect on that voter.
     pub effective: Durability,
-    /// Generation at which that was completed.
+    /// The generation at which it switched to that durability.
     pub generation: u64,
-    /// Generation it was told to move to, while it moves.
+    /// The generation that it was granted, until it has completed the switch.
     #[serde(default)]
     pub granted: Option<u64>,
 }
 
-/// Log indexes of one replica, in the words of the architecture page.
+/// The Raft indexes of one replica. Each is the last entry in that state; `docs/ARCHITECTURE.md` defines them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watermarks {
     /// No longer in the log.
@@ -196,7 +197,7 @@ pub struct Watermarks {
 /// A snapshot; `async` if `persisted` was behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// Index it stands for.
+    /// The last Raft index that it covers.
     pub index: u64,
     /// Whether it is ahead of the data on disk.
     pub r#async: bool,
@@ -208,7 +209,7 @@ pub struct Snapshot {
 /// A durability setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Durability {
-    /// When a publish is confirmed.
+    /// When a publish is acknowledged.
     pub sync_mode: SyncMode,
     /// Time between syncs, with `interval` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -231,9 +232,9 @@ impl Durability {
         }
     }
 
-    /// How this setting acts on a stream of that storage and size.
+    /// The effective setting on a stream with that storage and replica count.
     ///
-    /// Settings that differ only where they have no effect are the same setting in force.
+    /// Settings that differ only where they have no effect have the same effective setting.
     #[must_use]
     pub fn acting(self, storage: Storage, replicas: usize) -> Self {
         let allow_async_flush = if storage == Storage::Memory || replicas <= 1 {
@@ -277,7 +278,7 @@ impl std::fmt::Display for Durability {
     }
 }
 
-/// Whose a stream is: the object that created or adopted it.
+/// A stream's owner: the object that created or adopted it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
     /// Namespace of the object.
@@ -288,7 +289,7 @@ pub struct Owner {
     /// owner, so an object that was deleted and applied again gets its data back: by adopting it.
     #[serde(default)]
     pub uid: String,
-    /// Whether the stream was there before its owner: then unset fields keep the stream's values.
+    /// Whether the stream existed before its owner. If so, unset fields keep the stream's values.
     #[serde(default)]
     pub adopted: bool,
 }
@@ -306,7 +307,7 @@ impl std::fmt::Display for Owner {
     }
 }
 
-/// `GET /v1/streams/{account}/{name}`: the catalogue's entry; 404 if there is none.
+/// `GET /v1/streams/{account}/{name}`: the catalog's entry; 404 if there is none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StreamReport {
     /// Account.
@@ -315,7 +316,7 @@ pub struct StreamReport {
     pub name: String,
     /// JetStream configuration, `headwater.` metadata included.
     pub config: Value,
-    /// Whose it is; absent for one that plain clients made.
+    /// Its owner; absent if a NATS client created it.
     #[serde(default)]
     pub owner: Option<Owner>,
     /// Counts accepted configurations, from 1.
@@ -329,7 +330,7 @@ pub struct StreamReport {
 pub struct StreamPut {
     /// The whole JetStream configuration.
     pub config: Value,
-    /// Whose it becomes.
+    /// Its new owner.
     #[serde(default)]
     pub owner: Option<Owner>,
     /// Generation of the entry that this change was planned from: 0 to create. Another one is
@@ -342,7 +343,7 @@ pub struct StreamPut {
 /// `DELETE /v1/streams/{account}/{name}`: deletes a stream and its messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamDelete {
-    /// Who deletes; refused if the stream is somebody else's.
+    /// The object that deletes it. The request is refused if the stream has another owner.
     #[serde(default)]
     pub owner: Option<Owner>,
     /// Generation of the entry that the decision was made from; another one is refused.
@@ -356,7 +357,7 @@ pub struct StreamDelete {
 pub struct DurabilityStep {
     /// Generation of the change. A proposal's is the next one; an older one is refused.
     pub generation: u64,
-    /// The replica that may move; with `grant` only.
+    /// The replica that may switch; with `grant` only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// What to do.
@@ -374,7 +375,7 @@ pub struct DurabilityStep {
 pub enum DurabilityStepKind {
     /// Put a new desired setting, and with it a barrier, into the group's log.
     Propose,
-    /// Let one replica move to it.
+    /// Let one replica switch to it.
     Grant,
 }
 
@@ -388,23 +389,23 @@ pub struct LeadershipTransfer {
     pub stream: Option<String>,
     /// Node that leads now; refused if it does not.
     pub from: String,
-    /// Node that shall lead; absent lets `from` choose.
+    /// Node that is to lead; absent lets `from` choose.
     #[serde(default)]
     pub to: Option<String>,
     /// Fencing number.
     pub fence: u64,
 }
 
-/// `POST /v1/groups/{id}/recover`: the group goes on from the replicas that are left. Only a person asks for this, and
-/// without a fence: the catalogue, which issues them, may be what has to go on.
+/// `POST /v1/groups/{id}/recover`: forces a group that has lost its quorum to continue from the surviving replicas.
+/// Only an administrator sends it. It has no fence, because the catalog, which issues fences, may be that group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRecover {
-    /// Names of the nodes that are left; the one whose log reaches furthest is gone on from.
+    /// The surviving nodes. The group continues from the one with the most advanced Raft log.
     pub voters: Vec<String>,
     /// Without it nothing is changed, and the answer says what would be lost.
     #[serde(default)]
     pub accept_loss: bool,
-    /// Go on although another node that answers has more.
+    /// Recover even if another reachable node has more entries.
     #[serde(default)]
     pub force: bool,
 }
@@ -416,32 +417,32 @@ pub struct GroupRecovered {
     pub done: bool,
     /// The group that was asked about.
     pub group: u64,
-    /// The group that goes on in its place; the catalogue's keeps its number.
+    /// The id of the group that replaces it. The catalog's Raft group keeps its id.
     #[serde(default)]
     pub goes_on_as: Option<u64>,
-    /// Name of the stream; empty for the catalogue.
+    /// Name of the stream; empty for the catalog.
     pub stream: String,
-    /// The node it goes on from.
+    /// The node whose Raft log the group continues from.
     pub source: String,
     /// The end of that node's log.
     pub last_index: u64,
     /// The term of that entry.
     pub last_term: u64,
-    /// Nodes that are given up: they come back as new members, or, of the catalogue's group, only with an empty disk.
+    /// The removed voters. They rejoin a stream's group as new members, and the catalog's only with an empty store.
     pub given_up: Vec<String>,
-    /// Of the catalogue's group: streams that have all their replicas on those nodes, and are lost with them.
+    /// For the catalog: the streams that have all their replicas on those nodes, and are lost with them.
     #[serde(default)]
     pub lost_streams: Vec<String>,
-    /// Entries that are known to have been confirmed, and that are lost.
+    /// The number of entries that are known to have been acknowledged, and are lost.
     pub missing_entries: u64,
     /// Milliseconds since that node last heard from the group; absent if not since it started.
     #[serde(default)]
     pub heard_ms: Option<u64>,
-    /// What may be lost, for people.
+    /// What may be lost, as text.
     pub may_be_lost: String,
 }
 
-/// `POST /v1/maintenance`: keeps leadership away from the node; ends with its boot.
+/// `POST /v1/maintenance`: keeps leadership away from the node; a restart ends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
     /// How long; 0 ends it.
@@ -455,16 +456,16 @@ pub struct Maintenance {
 pub struct NodesReport {
     /// By name; nodes that were forgotten are not among them.
     pub nodes: Vec<NodeReport>,
-    /// Whether the answering node leads the catalogue, and so knows everything that was decided.
+    /// Whether the answering node leads the catalog, and so knows everything that was decided.
     #[serde(default)]
     pub current: bool,
-    /// Newest formats that the cluster writes: it rises once every node uses a newer one and has recovered.
+    /// The cluster's format level. It rises once every node uses a newer one and has recovered.
     #[serde(default = "first_level")]
     pub format_level: u16,
 }
 
 impl NodesReport {
-    /// What newer formats than the cluster writes wait for, if some of its nodes use any.
+    /// What keeps the cluster from raising its format level, if some node supports a higher one.
     pub fn format_waits(&self) -> Option<String> {
         let next =
             self.nodes.iter().filter_map(|node| node.format_level).max().filter(|max| *max > self.format_level)?;
@@ -485,10 +486,10 @@ impl NodesReport {
 pub struct NodeReport {
     /// Its name.
     pub name: String,
-    /// Its Raft incarnation: another one after each time that it came with an empty disk.
+    /// Its Raft incarnation: it changes each time that the node starts with an empty store.
     #[serde(with = "id_text")]
     pub node_id: u64,
-    /// Whether it is to stay.
+    /// Whether it is active or being decommissioned.
     pub state: NodeState,
     /// `host:port` for NATS clients.
     pub client: String,
@@ -500,15 +501,15 @@ pub struct NodeReport {
     pub up: bool,
     /// Streams with a replica there.
     pub replicas: u64,
-    /// Its part in the catalogue's group.
+    /// Its role in the catalog's Raft group.
     pub catalogue: CatalogueRole,
-    /// What still keeps it, while it leaves: the first streams, and what each of them waits for.
+    /// While it is leaving: the first few streams that are still on it, and what each waits for.
     #[serde(default)]
     pub waits: Vec<StreamWait>,
-    /// Version of its program; absent while the answering node has no link to it, as is the next one.
+    /// Its Headwater version. This and `format_level` are absent while the answering node has no link to it.
     #[serde(default)]
     pub version: Option<String>,
-    /// Newest formats that it uses.
+    /// The highest format level that it uses.
     #[serde(default)]
     pub format_level: Option<u16>,
     /// Why the answering node refuses to talk to it.
@@ -517,23 +518,23 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Whether it was told to leave, and nothing needs it any more: it may be stopped for good, and forgotten.
+    /// Whether its decommissioning is complete, so that it may be stopped permanently and forgotten.
     pub fn has_left(&self) -> bool {
         self.state == NodeState::Leaving && self.replicas == 0 && self.catalogue != CatalogueRole::Voter
     }
 }
 
-/// Whether a node is to stay.
+/// Whether a node is active or being decommissioned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
     /// It may get replicas.
     Active,
-    /// It gets no new ones, and those that it has move to others.
+    /// It gets no new replicas, and its existing ones move to other nodes.
     Leaving,
 }
 
-/// A node's part in the group that keeps the catalogue.
+/// A node's role in the catalog's Raft group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CatalogueRole {
@@ -552,38 +553,38 @@ pub struct StreamWait {
     pub account: String,
     /// The stream.
     pub stream: String,
-    /// What it waits for, for people.
+    /// What it waits for, as text.
     pub why: String,
 }
 
-/// `POST /v1/nodes/{name}/leave`: its replicas and its vote on the catalogue move to other nodes; refused
-/// (`too_few_nodes`) if those would be too few for a stream. `POST /v1/nodes/{name}/stay` takes that back.
-/// `DELETE /v1/nodes/{name}` forgets a node that [has left](NodeReport::has_left) and is stopped: if it is started again it
-/// empties its disk, and is a new one. All three may be repeated.
+/// `POST /v1/nodes/{name}/leave`: its replicas and its vote in the catalog move to other nodes; refused
+/// (`too_few_nodes`) if those would be too few for a stream. `POST /v1/nodes/{name}/stay` cancels that.
+/// `DELETE /v1/nodes/{name}` forgets a node that [has left](NodeReport::has_left) and is stopped. If it is started
+/// again, it erases its store and joins as a new node. All three requests are idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeChange {
     /// Fencing number.
     pub fence: u64,
 }
 
-/// `POST /v1/fence`: asks for the next fencing number, or extends one's own.
+/// `POST /v1/fence`: asks for the next fencing number, or renews the caller's fence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceRequest {
-    /// Who asks.
+    /// The caller's name.
     pub holder: String,
-    /// How long it stays live without another request.
+    /// How long the fence lasts unless it is renewed.
     pub ttl_ms: u64,
 }
 
-/// The fence in force.
+/// The current fence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence {
     /// Its number; mutating calls with a lower one are refused.
     pub number: u64,
-    /// Whose it is.
+    /// The name of its holder.
     #[serde(default)]
     pub holder: String,
-    /// How long it stays live.
+    /// How long it lasts.
     #[serde(default)]
     pub ttl_ms: u64,
 }
@@ -598,14 +599,14 @@ pub struct RestartCheck {
     pub blocked: Vec<RestartRisk>,
 }
 
-/// What kind of a risk, for programs.
+/// The machine-readable kind of a [`RestartRisk`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RiskKind {
     /// The group has so few replicas that any restart of this node interrupts it; the other one, if there is one, is
-    /// well. Waiting changes nothing.
+    /// healthy. Waiting changes nothing.
     FewReplicas,
-    /// Other replicas are away, recovering or behind: it is safe once they are back.
+    /// Other replicas are down, recovering or behind: it is safe once they are back.
     OthersUnfit,
     /// Not known, which counts as unsafe.
     #[default]
@@ -618,23 +619,23 @@ pub enum RiskKind {
 pub struct RestartRisk {
     /// Group id.
     pub group: u64,
-    /// Name of the stream; empty for the meta group.
+    /// Name of the stream; empty for the catalog.
     pub stream: String,
     /// Account of the stream.
     pub account: String,
-    /// What kind of a risk it is.
+    /// The kind of risk.
     #[serde(default)]
     pub kind: RiskKind,
-    /// The risk.
+    /// The risk, as text.
     pub why: String,
 }
 
 /// Body of every answer with status 4xx or 5xx.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorBody {
-    /// Word for programs, such as `stale_fence`.
+    /// A machine-readable code, such as `stale_fence`.
     pub code: String,
-    /// Sentence for people.
+    /// A human-readable explanation.
     pub message: String,
 }
 
@@ -724,8 +725,8 @@ mod tests {
     }
 
     #[test]
-    fn it_is_told_what_newer_formats_wait_for() {
-        let told = |levels: &[Option<u16>]| {
+    fn a_pending_format_level_says_what_it_waits_for() {
+        let message = |levels: &[Option<u16>]| {
             let node = |(n, level): (usize, &Option<u16>)| {
                 let node = serde_json::json!({"name": format!("n{n}"), "node_id": 1, "state": "active", "client": "", "cluster": "",
                     "admin": "", "up": true, "replicas": 0, "catalogue": "voter", "format_level": level});
@@ -734,12 +735,12 @@ mod tests {
             let nodes = (1..).zip(levels).map(node).collect();
             NodesReport { nodes, current: true, format_level: 1 }.format_waits()
         };
-        assert_eq!(told(&[Some(1), None, Some(1)]), None);
+        assert_eq!(message(&[Some(1), None, Some(1)]), None);
         for (levels, waits) in [
             ([Some(2), Some(1), None], "n2, which uses 1 at most; n3 to be up"),
             ([Some(2), Some(2), Some(2)], "every replica to recover"),
         ] {
-            assert_eq!(told(&levels).unwrap(), format!("format level 1 is in use; 2 waits for {waits}"));
+            assert_eq!(message(&levels).unwrap(), format!("format level 1 is in use; 2 waits for {waits}"));
         }
     }
 

@@ -52,7 +52,7 @@ fn likely_cause(text: &str) -> Option<String> {
             _ if line.starts_with('\u{a0}') || line.contains(":\u{a0}") => "has a non-breaking space; use a plain one",
             _ if line.starts_with('\t') && !text.starts_with('{') => "is indented with a tab; use spaces",
             _ if line.starts_with("//") || line.starts_with("/*") => "is a comment, which JSON lacks; remove it",
-            _ if line.starts_with("```") => "is a Markdown fence; remove it",
+            _ if line.starts_with("```") || line.starts_with("~~~") => "is a Markdown fence; remove it",
             _ if line.contains("- *.") || line.contains("[*.") => "has a value that starts with *; quote it",
             _ => return None,
         };

@@ -1,8 +1,10 @@
 //! YAML for kubectl, which reads YAML 1.1. `serde_yaml` writes 1.2, and has no option to quote a string.
 
+use headwater_admin::table::is_invisible;
 use serde_yaml::{Error, Value};
 
-/// One document, in which kubectl reads every string as that string.
+/// One document, in which kubectl reads every string as that string. Invisible characters are escaped, so that
+/// printing the document safely does not change it.
 ///
 /// # Errors
 /// If YAML cannot represent the value.
@@ -12,7 +14,8 @@ pub fn to_yaml(object: &Value) -> Result<String, Error> {
     while plain.contains(&marker) {
         marker.push('X');
     }
-    Ok(serde_yaml::to_string(&marked(object, &marker))?.replace(&marker, "'"))
+    let text = serde_yaml::to_string(&marked(object, &marker))?;
+    Ok(text.replace(&format!("\\x01{marker}"), "\\U").replace(&marker, "'"))
 }
 
 /// Also covers what other YAML 1.1 readers resolve: dates, base 60 and integers of any size.
@@ -27,6 +30,14 @@ fn needs_quotes(text: &str) -> bool {
 fn marked(value: &Value, marker: &str) -> Value {
     match value {
         Value::String(text) if needs_quotes(text) => Value::String(format!("{marker}{text}{marker}")),
+        Value::String(text) => {
+            // `serde_yaml` escapes only control characters. U+0001 makes it use double quotes, in which `\U` works.
+            let mark = |c: char| match is_invisible(c) && !c.is_control() {
+                true => format!("\u{1}{marker}{:08X}", u32::from(c)),
+                false => c.to_string(),
+            };
+            Value::String(text.chars().map(mark).collect())
+        }
         Value::Sequence(items) => Value::Sequence(items.iter().map(|item| marked(item, marker)).collect()),
         Value::Mapping(fields) => {
             Value::Mapping(fields.iter().map(|(key, field)| (marked(key, marker), marked(field, marker))).collect())

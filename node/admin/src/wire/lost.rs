@@ -18,6 +18,7 @@ impl Loss {
     }
 }
 
+/// Whether these parts of a replica's report describe an R1 stream whose files are gone.
 pub fn is_lost(phase: ReplicaPhase, why: Option<&str>, losses: &[Loss]) -> bool {
     phase == ReplicaPhase::Failed
         && (losses.iter().any(Loss::is_total) || why.is_some_and(|why| why.starts_with(LOST_IN_0_1_0)))

@@ -12,9 +12,9 @@ pub enum MemoryPressure {
     Normal,
     /// Caches shrink.
     Elevated,
-    /// Stored state may not grow.
+    /// New messages, streams and durable consumers are rejected.
     High,
-    /// Readers may not grow either.
+    /// New consumers of any kind, subscriptions and connections are rejected too.
     #[serde(other)]
     Critical,
 }
@@ -51,7 +51,7 @@ pub struct MemoryReport {
     pub limits: BTreeMap<String, usize>,
 }
 
-/// What a node has to work with.
+/// A node's memory and disk capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeResources {
     pub memory: NodeMemory,
