@@ -65,7 +65,7 @@ class Routes(Case):
 
     def test_a_seed_that_loses_its_store_joins_again(self):
         seed = self.node(3, "3")
-        self.assertIn("whoever reaches the cluster port", seed.until("has no route to another node"))
+        self.assertIn("who reaches the cluster port", seed.until("has no route to another node"))
         self.node(1, "3")
         self.node(2, "3")
         before = self.formed()

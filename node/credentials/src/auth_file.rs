@@ -63,7 +63,7 @@ pub enum Proof {
     Nkey,
     /// With a client certificate that has this name.
     Certificate(Name),
-    /// Not at all: it has `no_password`, or is the `no_auth_user`.
+    /// Without any proof: the user has `no_password`, or is the `no_auth_user`.
     None,
 }
 
@@ -81,7 +81,7 @@ pub struct User {
 
 /// The credentials that clients may present, and what each may do.
 pub struct AuthFile {
-    /// A number that the node reports, so that the file's author can tell when it is in force.
+    /// A number that the node reports, so that the file's author can tell when it has been loaded.
     pub revision: Option<u64>,
     /// The token, for clients without a user name. They are in the global account, without restrictions.
     pub token: Option<Password>,
@@ -104,7 +104,7 @@ pub fn parse(text: &str) -> Result<AuthFile, InvalidAuthFile> {
 
 fn validate(file: File) -> Result<AuthFile, Problem> {
     if file.token.is_none() && file.users.is_empty() {
-        return Err(Problem::anywhere("nobody could connect: give a token, or [[users]] with user and password"));
+        return Err(Problem::anywhere("no client could connect: add a token, or [[users]] with user and password"));
     }
     let token = file.token.map(|token| classify(token, "token")).transpose()?;
     let mut accounts = BTreeMap::from([(GLOBAL_ACCOUNT.to_owned(), AccountLimits::default())]);
@@ -122,7 +122,7 @@ fn validate(file: File) -> Result<AuthFile, Problem> {
             _ => true,
         };
         if !names.insert(user.name.clone()) || !is_new_certificate {
-            return Err(Problem::at(at, format!("users: {} stands twice", user.name.escape_debug())));
+            return Err(Problem::at(at, format!("users: duplicate user {}", user.name.escape_debug())));
         }
         accounts.entry(user.account.clone()).or_insert_with(|| AccountLimits::of(&user.account));
         users.push(user);
@@ -150,9 +150,9 @@ fn validate_user(
         (_, _, Some(nkey)) => {
             return Err(Problem::at(nkey.span(), "users: an entry with nkey takes no user or password"));
         }
-        (None, _, None) => return Err(Problem::at(at, format!("users: number {number} needs `user` or `nkey`"))),
+        (None, _, None) => return Err(Problem::at(at, format!("users: entry {number} needs `user` or `nkey`"))),
         (Some(user), _, None) if user.get_ref().is_empty() => {
-            return Err(Problem::at(user.span(), format!("users: the name of number {number} is empty")));
+            return Err(Problem::at(user.span(), format!("users: entry {number} has an empty name")));
         }
         (Some(user), password, None) => {
             let (name, what) = (user.get_ref(), format!("users: {}", user.get_ref().escape_debug()));
@@ -196,6 +196,6 @@ fn classify(secret: Spanned<String>, what: &str) -> Result<Password, Problem> {
     }
     match text.parse::<bcrypt::HashParts>() {
         Ok(_) => Ok(Password::Bcrypt(text)),
-        Err(_) => Err(Problem::at(at, format!("{what}: starts like a bcrypt hash and is none"))),
+        Err(_) => Err(Problem::at(at, format!("{what}: invalid bcrypt hash"))),
     }
 }

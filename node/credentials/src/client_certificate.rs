@@ -77,7 +77,7 @@ pub fn shortened_subjects(der: &[u8]) -> Vec<Name> {
     found
 }
 
-/// Every spelling of the subject's `wanted` attributes. If one is unreadable, the others alone are no name.
+/// Every spelling of the subject's `wanted` attributes. If one is unreadable, there is no name at all.
 fn subject_names(certificate: &X509Certificate<'_>, wanted: impl Fn(&str) -> bool) -> Vec<Name> {
     let kinds = certificate.subject().iter_attributes().map(|attribute| {
         let oid = attribute.attr_type();

@@ -27,7 +27,7 @@ pub enum Error {
     /// It has only white space.
     #[error("the file is empty")]
     Empty,
-    /// Every line is blank, a comment or stray text. [`explain`] tells which.
+    /// Every line is blank, a comment or stray text. [`explain`] says which.
     #[error("the file has only comments; a credential cannot start with #")]
     OnlyComments,
     /// The token on this line cannot be sent in an HTTP header.
@@ -184,12 +184,12 @@ mod tests {
         for line in anywhere.lines().chain(beside_a_credential.lines()) {
             let file = format!("# tokens\n{line}\n{TOKEN}\n");
             assert_eq!(read(&file).unwrap(), [TOKEN], "{line:?}");
-            let told = warnings(&file);
-            assert!(matches!(&told[..], [only] if only.starts_with("line 2 is ignored")), "{line:?}: {told:?}");
+            let message = warnings(&file);
+            assert!(matches!(&message[..], [only] if only.starts_with("line 2 is ignored")), "{line:?}: {message:?}");
         }
         for line in anywhere.lines() {
-            let told = explain(read(line).expect_err(line), line);
-            assert!(told.contains("(line 1 is ignored") && !told.contains("9f86"), "{told}");
+            let message = explain(read(line).expect_err(line), line);
+            assert!(message.contains("(line 1 is ignored") && !message.contains("9f86"), "{message}");
         }
         assert!(explain(Error::OnlyComments, "# tokens\rabc\r").starts_with("line 1 ends in CR alone"));
         assert!(warnings("new\rold\r")[0].contains("CR alone"));
@@ -210,8 +210,8 @@ mod tests {
         }
         assert!(warnings(&format!("# tokens\n{TOKEN}\nabc1")).is_empty() && warnings("new\nold").is_empty());
         assert!(warnings(&format!("alice\n{TOKEN}"))[0].starts_with("line 1 looks like a name"));
-        let told = warnings(&format!("TOKEN={TOKEN}"));
-        assert_eq!(told, ["line 1 looks like a setting, but the whole line is used as a credential"]);
+        let message = warnings(&format!("TOKEN={TOKEN}"));
+        assert_eq!(message, ["line 1 looks like a setting, but the whole line is used as a credential"]);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The files of `--tls-*-file` and `--cluster-tls-*-file`. The operator validates a Secret with the same code that a node loads it with.
+//! The files of `--tls-*-file` and `--cluster-tls-*-file`. The operator validates a Secret with the same code that a
+//! node loads it with.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +111,7 @@ pub fn client_config(texts: &[String]) -> Result<ClientConfig, Blame> {
 /// Builds both sides of mutual TLS 1.3 between nodes from the same three texts. Also returns the node's certificate.
 ///
 /// # Errors
-/// As [`server_config`], and if peers with this CA bundle would reject the certificate for another reason than its dates.
+/// As [`server_config`], and if peers with this CA bundle would reject the certificate for any reason but its dates.
 pub fn peer_configs(texts: &[String]) -> Result<(ServerConfig, ClientConfig, CertificateDer<'static>), Blame> {
     let mut provider = rustls::crypto::ring::default_provider();
     // Every replicated byte is encrypted, and this is the cheapest cipher on processors with AES instructions.
@@ -145,9 +146,7 @@ fn check_usable(
         .map_err(|why| {
             (
                 CHAIN,
-                format!(
-                    "must be signed by a CA of the bundle, for both server and client use, and be no CA itself: {why}"
-                ),
+                format!("must be signed by a CA of the bundle, for both server and client use, and not be a CA: {why}"),
             )
         })
 }
@@ -171,13 +170,13 @@ pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, InvalidC
     }
 }
 
-/// Without the bytes in question: they may be a key's.
+/// Describes the error without quoting the file, which may hold a key.
 fn pem_problem(error: &pem::Error) -> &'static str {
     match error {
         pem::Error::NoItemsFound => "there is none in PEM form",
         pem::Error::MissingSectionEnd { .. } => "its END line is missing",
         pem::Error::IllegalSectionStart { .. } => "its BEGIN line is malformed",
-        _ => "it is no base64",
+        _ => "it is not valid base64",
     }
 }
 

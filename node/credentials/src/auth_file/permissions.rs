@@ -22,9 +22,9 @@ pub struct Lists {
 /// How a user may answer the requests that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Responses {
-    /// Replies to one request.
+    /// The most replies to one request.
     pub max: u64,
-    /// Counted from its delivery.
+    /// How long after a request's delivery a reply is allowed.
     pub expires: Duration,
 }
 

@@ -47,8 +47,8 @@ fn an_error_names_its_line_and_quotes_no_secret() {
     let seed = nkeys::KeyPair::new_user().seed().unwrap();
     let ann = |more: &str| format!("{ANN}{more}");
     for (text, why) in [
-        (String::new(), "nobody could connect: give a token"),
-        ("users = []".to_owned(), "nobody could connect"),
+        (String::new(), "no client could connect: add a token"),
+        ("users = []".to_owned(), "no client could connect"),
         ("token = \"\"".to_owned(), "line 1: token: is empty"),
         ("\ntokens = \"hunter2\"".to_owned(), "line 2: unknown field `tokens`"),
         ("token = \"hunter2".to_owned(), "line 1: "),
@@ -58,13 +58,13 @@ fn an_error_names_its_line_and_quotes_no_secret() {
         ("token = 7654321".to_owned(), "line 1: invalid type: integer, expected a string"),
         ("token = 76543217654321765432176543217".to_owned(), "line 1: "),
         ("\n[[users]]\nuser = \"a\"\n".to_owned(), "line 2: users: a: missing field `password`"),
-        ("[[users]]\npassword = \"hunter2\"".to_owned(), "line 1: users: number 1 needs `user` or `nkey`"),
+        ("[[users]]\npassword = \"hunter2\"".to_owned(), "line 1: users: entry 1 needs `user` or `nkey`"),
         (ann("admin = true"), "line 4: unknown field `admin`"),
         (format!("{ANN}no_password = true"), "line 1: users: an entry with no_password takes no password"),
         (ANN.replace("hunter2", ""), "line 3: users: ann: password: is empty"),
-        (ANN.replace("ann", ""), "line 2: users: the name of number 1 is empty"),
-        (ann(ANN), "line 4: users: ann stands twice"),
-        (ANN.replace("hunter2", "$2a$hunter2"), "line 3: users: ann: password: starts like a bcrypt hash"),
+        (ANN.replace("ann", ""), "line 2: users: entry 1 has an empty name"),
+        (ann(ANN), "line 4: users: duplicate user ann"),
+        (ANN.replace("hunter2", "$2a$hunter2"), "line 3: users: ann: password: invalid bcrypt hash"),
         (format!("[[users]]\nnkey = \"{seed}\""), "line 2: nkey: this is a secret seed"),
         ("[[users]]\nnkey = \"Uhunter2\"".to_owned(), "line 2: nkey: not a user's public key"),
         (ann("nkey = \"U\""), "line 4: users: an entry with nkey takes no user"),
@@ -88,9 +88,9 @@ fn an_error_names_its_line_and_quotes_no_secret() {
         (format!("operator = \"hunter2\"\n{ANN}"), "line 1: operator: JWT operator mode is not supported"),
         (ann("[auth_callout]"), "line 4: auth_callout: auth callout is not supported"),
     ] {
-        let told = parse(&text).err().unwrap_or_else(|| panic!("{text:?} is accepted")).to_string();
-        assert!(told.starts_with(why), "{told:?} for {text:?}");
-        assert!(["hunter2", "7654321", &seed].iter().all(|secret| !told.contains(secret)), "{told:?}");
+        let message = parse(&text).err().unwrap_or_else(|| panic!("{text:?} is accepted")).to_string();
+        assert!(message.starts_with(why), "{message:?} for {text:?}");
+        assert!(["hunter2", "7654321", &seed].iter().all(|secret| !message.contains(secret)), "{message:?}");
     }
 }
 
@@ -106,8 +106,8 @@ fn likely_mistakes_are_named_with_their_line() {
         (shop("permissions.subscribe.deny = [\"a, b\"]"), "line 6: permissions.subscribe: \"a, b\" is one subject"),
         (shop("permissions.publish.allow = [\"a*\"]"), "line 6: permissions.publish: \"a*\" has a literal *"),
     ] {
-        let told = warnings(&text);
-        assert!(parse(&text).is_ok() && matches!(&told[..], [only] if only.starts_with(why)), "{told:?}");
+        let message = warnings(&text);
+        assert!(parse(&text).is_ok() && matches!(&message[..], [only] if only.starts_with(why)), "{message:?}");
     }
 }
 
@@ -135,7 +135,7 @@ fn the_cause_of_a_pasted_files_syntax_error_is_named() {
         (ANN.replace("= \"ann", "=\u{a0}\"ann"), "line 2: a non-breaking space"),
         (ANN.replace("\"ann\"", "“ann”"), "line 2: curly quotes"),
     ] {
-        let told = parse(&text).err().unwrap().to_string();
-        assert!(told.starts_with(why), "{told}");
+        let message = parse(&text).err().unwrap().to_string();
+        assert!(message.starts_with(why), "{message}");
     }
 }

@@ -120,7 +120,7 @@ fn is_instruction(line: &str) -> bool {
     ["YOUR_", "REPLACE_", "PASTE_", "INSERT_"].iter().any(|start| line.starts_with(start)) || line.ends_with("_HERE")
 }
 
-/// Whether it has only words of titles, whatever stands between them.
+/// Whether the line has only words of titles, ignoring the punctuation between them.
 fn is_title(line: &str) -> bool {
     let mut words = line.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty());
     words.all(|word| is_listed(CREDENTIAL_WORDS, word) || is_listed(TITLE_WORDS, word))

@@ -1,13 +1,13 @@
-//! The token that changing calls must carry.
+//! The bearer tokens that mutating admin requests must carry.
 
 use headwater_credentials::credential_file::{credentials, explain};
 use headwater_host::watched_files::Unusable;
 
-/// What the file of `--admin-token-file` holds: a token, or while it is being replaced the old and the new one.
+/// The tokens in `--admin-token-file`. During a rotation there are several.
 pub(crate) struct AdminTokens(Vec<String>);
 
 impl AdminTokens {
-    /// One token a line.
+    /// Reads one token per line.
     ///
     /// # Errors
     /// What is wrong with the text.
@@ -25,14 +25,14 @@ impl AdminTokens {
         self.0.is_empty()
     }
 
-    /// Whether a caller who gives this may change things.
+    /// Whether `given` is one of the tokens.
     pub(crate) fn admit(&self, given: &str) -> bool {
-        // All are compared, so that the time taken does not tell which it is.
+        // All are compared, so that the timing does not reveal which one matched.
         self.0.iter().fold(false, |known, token| known | same(token.as_bytes(), given.as_bytes()))
     }
 }
 
-/// Compares without stopping at the first difference, so that the time taken tells nothing but the length.
+/// Compares without stopping at the first difference, so that the timing reveals only the length.
 fn same(a: &[u8], b: &[u8]) -> bool {
     let difference = a.iter().zip(b).fold(0_u8, |acc, (x, y)| std::hint::black_box(acc | (x ^ y)));
     a.len() == b.len() && difference == 0
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn while_it_is_replaced_both_tokens_are_taken() {
+    fn both_tokens_are_accepted_during_a_rotation() {
         let admits = |file: &str, given: &str| AdminTokens::parse(file).unwrap().admit(given);
         for (file, own) in [("old", "old"), (" old \n", "old"), ("\r\nnew\r\n\r\nold\r\n", "new")] {
             assert!(admits(file, "old"), "{file:?}");

@@ -11,9 +11,9 @@ use super::{NodeArgs, NodeConfig};
 pub(super) const DEFAULT_NAME: &str = "n1";
 const DEFAULT_STORE: &str = "headwater-data";
 
-/// Reads the file, if one is named, beneath the flags. `Err` lists every problem.
+/// Reads the file, if one is named, and lets the flags override it. `Err` lists every problem.
 pub fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
-    let File { settings, mut problems, bad } = args.config.as_deref().map(from_file).unwrap_or_default();
+    let File { settings, mut problems, unreadable } = args.config.as_deref().map(from_file).unwrap_or_default();
     let mut args = overlay(args, settings);
     expand_homes(&mut args, &mut problems);
     // A member that has lost part of its settings must not start a cluster of its own.
@@ -32,44 +32,45 @@ pub fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         Ok(config) if problems.is_empty() => Ok(config),
         Ok(_) => Err(problems),
         Err(others) => {
-            // What the file says and cannot be read is told above; it is not missing.
-            let told = |problem: &String| {
+            // A setting that the file has but that cannot be read is already reported, and is not also "missing".
+            let is_reported = |problem: &String| {
                 let flag = problem.split([' ', ':']).next().unwrap_or_default();
-                bad.all_missing && problem.contains(": missing")
-                    || bad.keys.iter().any(|key| flag == format!("--{key}"))
+                unreadable.all_missing && problem.contains(": missing")
+                    || unreadable.keys.iter().any(|key| flag == format!("--{key}"))
             };
-            problems.extend(others.into_iter().filter(|problem| !told(problem)));
+            problems.extend(others.into_iter().filter(|problem| !is_reported(problem)));
             Err(problems)
         }
     }
 }
 
-/// What a settings file came to.
+/// The result of reading a settings file.
 #[derive(Default)]
 struct File {
     settings: NodeArgs,
     problems: Vec<String>,
-    bad: Bad,
+    unreadable: Unreadable,
 }
 
-/// What a settings file says in a way that cannot be used.
+/// The parts of a settings file that cannot be used.
 #[derive(Default)]
-struct Bad {
+struct Unreadable {
     keys: Vec<String>,
-    /// The whole file.
+    /// The whole file is unreadable.
     all_missing: bool,
 }
 
 fn from_file(path: &Path) -> File {
     let mut file = File::default();
     let text = expand_home(path.to_owned()).map_err(str::to_owned).and_then(|path| read_text(&path));
-    let table = text.and_then(|text| text.parse::<toml::Table>().map_err(|e| locate(&e, &text) + advice(&text)));
+    let table =
+        text.and_then(|text| text.parse::<toml::Table>().map_err(|e| toml_errors::describe(&e, &text) + advice(&text)));
     let shown = path.display();
     let table = match table {
         Ok(table) => table,
         Err(why) => {
             file.problems.push(format!("--config {shown}: {why}"));
-            file.bad.all_missing = true;
+            file.unreadable.all_missing = true;
             return file;
         }
     };
@@ -82,7 +83,7 @@ fn from_file(path: &Path) -> File {
         };
         match value {
             toml::Value::String(text) => **field = Some(text),
-            // What is wrong with the number is told with all the rest.
+            // `validate` checks the number, together with the other settings.
             toml::Value::Integer(number) if NUMBERS.contains(name) => **field = Some(number.to_string()),
             toml::Value::Boolean(is_on) if SWITCHES.contains(name) => **field = Some(is_on.to_string()),
             toml::Value::Array(items) if LISTS.contains(name) && items.iter().all(toml::Value::is_str) => {
@@ -91,18 +92,11 @@ fn from_file(path: &Path) -> File {
             other => {
                 let kind = if NUMBERS.contains(name) { "a number" } else { "text in quotes" };
                 file.problems.push(format!("--config {shown}: {key}: must be {kind}, not {}", other.type_str()));
-                file.bad.keys.push(key);
+                file.unreadable.keys.push(key);
             }
         }
     }
     file
-}
-
-/// The parser's own rendering would quote the line, which may hold a secret.
-fn locate(error: &toml::de::Error, text: &str) -> String {
-    let line = |span: std::ops::Range<usize>| 1 + text.bytes().take(span.start).filter(|byte| *byte == b'\n').count();
-    let why = error.span().and_then(|span| toml_errors::likely_cause(text, span.start)).unwrap_or(error.message());
-    format!("{}{why}", error.span().map(|span| format!("line {}: ", line(span))).unwrap_or_default())
 }
 
 fn advice(text: &str) -> &'static str {

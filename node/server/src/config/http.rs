@@ -35,7 +35,7 @@ impl HttpSettings {
         Self { tls: tls.map_err(|why| problems.push(why)).ok().flatten(), reads_need_token }
     }
 
-    /// The scheme of admin URLs. Every node is taken to have the same.
+    /// The scheme of admin URLs. All nodes are assumed to use the same one.
     pub(crate) fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
     }

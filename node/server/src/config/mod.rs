@@ -46,7 +46,7 @@ pub(crate) struct Peer {
     pub(crate) addr: String,
 }
 
-/// Checked settings.
+/// The validated settings of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     pub(crate) name: String,
@@ -58,13 +58,13 @@ pub struct NodeConfig {
     pub(crate) store_dir: PathBuf,
     pub(crate) client_advertise: String,
     pub(crate) cluster_advertise: String,
-    /// What changing admin calls must carry.
+    /// The tokens for mutating admin requests.
     pub(crate) admin_tokens: Option<Watched<AdminTokens>>,
-    /// What the other nodes must know.
+    /// The secrets that authenticate other nodes.
     pub(crate) cluster_secret: Option<Watched<ClusterSecret>>,
-    /// What clients must give.
+    /// The logins of clients.
     pub(crate) credentials: Option<Watched<Credentials>>,
-    /// What clients are shown; without it they use no TLS.
+    /// The certificate for client connections. Without it they use no TLS.
     pub(crate) tls: Option<Watched<ClientTls>>,
     pub(crate) handshake: Handshake,
     pub(crate) admin_port: HttpSettings,
@@ -72,11 +72,11 @@ pub struct NodeConfig {
     pub(crate) remotes: Option<Watched<headwater_remote::RemotesFile>>,
     pub(crate) secrets_backup: Option<PathBuf>,
     pub(crate) max_payload: usize,
-    /// Bytes; `None` is what [`headwater_core::space`] has.
+    /// Bytes; `None` is the default of [`headwater_core::space`].
     pub(crate) min_free_space: Option<u64>,
     /// Bytes of messages in file-backed replicas.
     pub(crate) max_store_size: StoreLimit,
-    /// Bytes a second; 0 is never.
+    /// Bytes per second; 0 disables scrubbing.
     pub(crate) scrub_rate: u64,
     pub(crate) scrub_every: Duration,
     pub(crate) max_round_trip_ms: u64,

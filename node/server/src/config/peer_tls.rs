@@ -60,7 +60,7 @@ impl PeerTlsSettings {
         Some(Self { files, name, is_optional: mode == "optional" })
     }
 
-    /// For the next connection.
+    /// The settings for a new connection, with the current certificates.
     pub(crate) fn now(&self) -> PeerTls {
         PeerTls { certificates: self.files.now(), name: self.name.clone(), is_optional: self.is_optional }
     }

@@ -10,7 +10,7 @@ use super::AdminTokens;
 
 type Salvaged<T> = Option<(Vec<String>, T)>;
 
-/// Users and the token that the auth file no longer has.
+/// Revokes the users and the token that the auth file no longer has.
 pub(crate) fn logins(file: &Watched<Credentials>, loaded: &[String], new: &[Option<String>]) -> Salvaged<Credentials> {
     parsed(file, vec![valid_auth_file(auth_file::apply_removals(&loaded[0], new[0].as_ref()?)?)])
 }
@@ -29,7 +29,7 @@ pub(crate) fn secrets(
     parsed(file, vec![credential_file::apply_removals(&loaded[0], new[0].as_ref()?)?])
 }
 
-/// A changed CA bundle beside a broken certificate or key, if it is valid with those in force.
+/// Applies a changed CA bundle beside a broken certificate or key, if it is valid with the loaded ones.
 pub(crate) fn authorities<T: Send + Sync + 'static>(
     files: &Watched<T>,
     loaded: &[String],

@@ -20,7 +20,7 @@ impl Routes {
         Self { names: Mutex::new(names), gossip: Mutex::default() }
     }
 
-    /// Records who has answered.
+    /// Records which node has answered at each address.
     pub(crate) fn learn(&self, transport: &Transport) {
         for (address, name) in self.names.lock().iter_mut() {
             *name = transport.name_at(address).or_else(|| name.take());

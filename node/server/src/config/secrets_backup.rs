@@ -1,7 +1,7 @@
 //! `--secrets-backup-file`: the last valid content of the certificate, auth and admin token files.
 //!
-//! A running node keeps what it has loaded when one of these files becomes invalid. With the backup, so does a node that
-//! restarts. It is encrypted with the cluster secret, so that a copy of the volume alone reveals no credential.
+//! A running node keeps what it has loaded when one of these files becomes invalid. With the backup, so does a node
+//! that restarts. It is encrypted with the cluster secret, so that a copy of the volume alone reveals no credential.
 //! `docs/formats/secrets-backup.md` has the layout.
 
 use std::path::Path;

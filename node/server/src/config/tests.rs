@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn every_problem_is_told_at_once_and_names_its_flag() {
+fn every_problem_is_reported_at_once_and_names_its_flag() {
     let args = NodeArgs {
         name: Some("n 1".into()),
         listen: Some("localhost".into()),
@@ -38,7 +38,7 @@ fn every_problem_is_told_at_once_and_names_its_flag() {
 }
 
 #[test]
-fn a_node_that_is_not_listed_says_where_it_is() {
+fn a_node_that_is_not_in_peers_needs_an_address_to_advertise() {
     let args = |listen: &str, advertise: Option<&str>| NodeArgs {
         name: Some("n4".into()),
         store_dir: Some("/d".into()),
@@ -68,7 +68,7 @@ fn flags_win_over_the_file() {
     assert_eq!((config.scrub_rate, config.scrub_every), (0, Duration::from_secs(90 * 60)));
 }
 
-/// In Kubernetes an operator that finds its Secret gone makes another token.
+/// On Kubernetes, the operator generates a new token if its Secret is deleted.
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "a settings file, not a store")]
 async fn a_changed_admin_token_needs_no_restart() {
@@ -95,14 +95,14 @@ async fn a_changed_admin_token_needs_no_restart() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a settings file, not a store")]
-fn what_is_wrong_with_the_file_hides_nothing_else() {
+fn a_problem_in_the_file_hides_no_other_problem() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("n.toml");
     let problems = |text: &str| {
         std::fs::write(&path, text).unwrap();
         load(NodeArgs { config: Some(path.clone()), http: Some("x".into()), ..NodeArgs::default() }).unwrap_err()
     };
-    let told =
+    let found =
         problems("name = 5\nlisten = \"foo\"\nbogus = true\nmax-payload = [1]\nstore_dir = \"/tmp/x\"\n[nats]\n");
     for (part, count) in [
         (": name: must be text in quotes, not integer", 1),
@@ -116,14 +116,14 @@ fn what_is_wrong_with_the_file_hides_nothing_else() {
         ("--name", 0),
         ("--max-payload", 0),
     ] {
-        assert_eq!(told.iter().filter(|p| p.contains(part)).count(), count, "{part} in {told:#?}");
+        assert_eq!(found.iter().filter(|p| p.contains(part)).count(), count, "{part} in {found:#?}");
     }
-    let told = problems("= = =");
-    assert!(told.len() == 2 && told[0].starts_with("--config") && told[1].starts_with("--http"), "{told:#?}");
+    let found = problems("= = =");
+    assert!(found.len() == 2 && found[0].starts_with("--config") && found[1].starts_with("--http"), "{found:#?}");
 }
 
 #[test]
-fn a_negative_number_is_a_value_and_told_with_the_rest() {
+fn a_negative_number_is_a_value_and_reported_with_the_rest() {
     use clap::Parser;
     #[derive(Parser)]
     struct Cli {

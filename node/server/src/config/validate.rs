@@ -50,10 +50,10 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     };
     let mut socket = |flag: &str, given: Option<String>, default: &str| -> SocketAddr {
         let text = given.unwrap_or_else(|| default.to_owned());
-        // Of a name's addresses the first of IPv4, as most clients take it.
+        // A host name resolves to its first IPv4 address, which is the one that most clients try.
         let named = || text.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
         text.parse().ok().or_else(named).unwrap_or_else(|| {
-            problems.push(format!("{flag} {text:?}: not an address of this machine with a port, like 127.0.0.1:4222"));
+            problems.push(format!("{flag} {text:?}: not a local address with a port, like 127.0.0.1:4222"));
             SocketAddr::from(([127, 0, 0, 1], 0))
         })
     };
@@ -75,7 +75,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         match part.split_once('=') {
             Some((n, addr)) if !n.is_empty() && host_port(addr) => {
                 if peers.iter().any(|p: &Peer| p.name == n) {
-                    problems.push(format!("--peers: the name {n:?} stands twice"));
+                    problems.push(format!("--peers: duplicate node name {n:?}"));
                 } else if let Some(other) = peers.iter().find(|p| p.addr == addr) {
                     problems.push(format!("--peers: {n} and {} have the same address {addr}", other.name));
                 }
@@ -87,7 +87,8 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let is_listed = peers.iter().any(|p| p.name == name);
     if !peers.is_empty() && !is_listed && args.cluster_advertise.is_none() && cluster_listen.ip().is_unspecified() {
         problems.push(format!(
-            "--cluster-advertise: missing; --peers does not list {name}, so the others have to be told where it is: {cluster_listen} is every address"
+            "--cluster-advertise: missing; --peers does not list {name}, so the other nodes need its address, and \
+             {cluster_listen} is a wildcard"
         ));
     }
 
@@ -182,7 +183,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     });
     let scrub_rate = args.scrub_rate.map_or(SCRUB_RATE, |text| {
         size::parse(&text).unwrap_or_else(|| {
-            problems.push(format!("--scrub-rate {text:?}: use a number of bytes a second, 0 for never"));
+            problems.push(format!("--scrub-rate {text:?}: use a number of bytes per second, or 0 to disable it"));
             0
         })
     });
@@ -209,7 +210,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let format_level = args.format_level.map_or(FormatLevel::NEWEST, |text| {
         let level = text.parse().ok().map(FormatLevel::new);
         level.filter(|level| (FormatLevel::ONE..=FormatLevel::NEWEST).contains(level)).unwrap_or_else(|| {
-            problems.push(format!("--format-level {text:?}: this build knows 1 to {}", FormatLevel::NEWEST));
+            problems.push(format!("--format-level {text:?}: this build supports 1 to {}", FormatLevel::NEWEST));
             FormatLevel::NEWEST
         })
     });

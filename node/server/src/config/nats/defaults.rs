@@ -1,4 +1,4 @@
-//! The addresses, the name and the store of a node whose configuration leaves them open.
+//! The addresses, the name and the store of a node whose configuration does not set them.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::MetadataExt as _;
@@ -14,7 +14,7 @@ use crate::config::file::{DEFAULT_NAME, expand_homes};
 const ANY_HOST: &str = "0.0.0.0";
 const UNUSED: &str = "127.0.0.1:0";
 
-/// Returns the store's directory if no later start could find it.
+/// Fills in the defaults. Returns the store's directory if it has a random name, which no later start could find.
 pub(super) fn fill(args: &mut NodeArgs, settings: &Settings, report: &mut Report) -> Option<PathBuf> {
     expand_homes(args, &mut report.errors);
     let port_of = |name| settings.parsed::<i32>(name).map(|port| port.max(0));

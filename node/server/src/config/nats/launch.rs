@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use headwater_admin::lists::capped;
 use headwater_credentials::auth_file::{self, Proof};
 use headwater_nats_config::{Flags, Report, Settings, Sources as _};
 use headwater_protocol::rfc3339::ApiTime;
@@ -14,7 +15,9 @@ use crate::config::NodeConfig;
 use crate::config::revocations::valid_auth_file;
 
 const STORE_LIMITS: [&str; 2] = ["max-store-size", "max-memory-store"];
-/// The settings that decide who gets as far as a login.
+/// The most errors or warnings that one reload logs.
+const LISTED_MAX: usize = 50;
+/// The settings that decide which clients reach authentication.
 const GATES: [&str; 4] = ["host", "tls", "verify", "tls-ca-file"];
 
 pub(crate) struct Launch {
@@ -23,11 +26,11 @@ pub(crate) struct Launch {
     /// A temporary store with a random name, to delete at the end.
     pub(crate) disposable_store: Option<PathBuf>,
     loaded_ns: AtomicU64,
-    /// The logins in force.
+    /// The logins in effect, as an auth file.
     auth_file: Mutex<Option<String>>,
 }
 
-/// It holds secrets.
+/// Shows no fields, because they hold secrets.
 impl fmt::Debug for Launch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Launch").finish_non_exhaustive()
@@ -50,7 +53,7 @@ impl Launch {
         let (new, mut report) = headwater_nats_config::load(&self.flags, &super::Host);
         let is_valid = report.errors.is_empty();
         if is_valid {
-            report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            capped(&report.warnings, LISTED_MAX).iter().for_each(|warning| tracing::warn!("{warning}"));
             set_store_limits(config, &new, &mut report);
             self.report_restarts(&new, &mut report);
         }
@@ -71,7 +74,7 @@ impl Launch {
             (false, true) => "store limits",
             (false, false) => "nothing",
         };
-        let why = report.errors.join("; ");
+        let why = capped(&report.errors, LISTED_MAX).join("; ");
         if let Some(watched) = config.credentials.as_ref().filter(|_| in_force.is_some()) {
             match logins {
                 Some((credentials, text)) => {

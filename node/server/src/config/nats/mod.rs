@@ -1,6 +1,7 @@
 //! A node that is started with nats-server's flags and configuration file.
 //!
-//! A flag overrides the file, the file overrides the `HEADWATER_*` variables, and those override nats-server's defaults.
+//! A flag overrides the file, the file overrides the `HEADWATER_*` variables, and those override nats-server's
+//! defaults.
 
 mod defaults;
 mod launch;
@@ -25,7 +26,7 @@ pub(crate) struct NatsSettings {
     /// In place of `--peers`.
     pub(crate) routes: Option<Arc<Routes>>,
     pub(crate) cluster_name: Option<String>,
-    /// Clients are not told of other nodes.
+    /// Other nodes are not advertised to clients.
     pub(crate) no_advertise: bool,
     pub(crate) no_http: bool,
     pub(crate) client_limits: ClientLimits,
@@ -176,7 +177,7 @@ fn credentials(auth_file: &str) -> Result<Credentials, String> {
     Credentials::parse(auth_file).map(Credentials::with_shortened_subjects).map_err(|unusable| unusable.why)
 }
 
-/// Installs the credentials, and closes what nats-server would not have opened.
+/// Installs the credentials, and locks the admin API and the cluster port unless they were configured.
 fn protect(
     config: &mut NodeConfig,
     settings: &Settings,
@@ -194,8 +195,8 @@ fn protect(
     }
     if config.cluster_secret.is_none() && config.peer_tls.is_none() && !config.cluster_listen.ip().is_loopback() {
         report.warnings.push(format!(
-            "whoever reaches the cluster port {} can join, and read or change all data: set authorization or tls in \
-             the cluster block, or HEADWATER_CLUSTER_SECRET_FILE",
+            "anyone who reaches the cluster port {} can join, and read or change all data: set authorization or tls \
+             in the cluster block, or HEADWATER_CLUSTER_SECRET_FILE",
             config.cluster_listen
         ));
     }
