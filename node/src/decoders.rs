@@ -1,5 +1,5 @@
-//! Doors to the decoders of what peers send, for the fuzz targets: each takes any bytes, must not panic, and checks
-//! that what decodes encodes to what decodes alike. Beside each decoder is the code, here only the names.
+//! The fuzz targets' entry points to the decoders of peer messages. Each takes any bytes, must not panic, and checks
+//! that a decoded value survives a round trip. The code is beside each decoder, and this module only re-exports it.
 
 pub use headwater_broker::decode_any as broker;
 pub use headwater_raft::decode_any as raft;

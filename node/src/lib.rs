@@ -1,6 +1,6 @@
 //! `headwater`: a durable, replicated stream store that speaks NATS and JetStream.
 //!
-//! All of it is in this library, `main.rs` only starts it; the fuzz targets reach the decoders here ([`decoders`]).
+//! This library holds the command line, and `main.rs` only calls it. [`decoders`] serves the fuzz targets.
 #![cfg_attr(not(test), warn(clippy::print_stdout))]
 
 mod cli;
@@ -14,7 +14,7 @@ use headwater_server::config;
 
 /// A durable, replicated stream store that speaks the NATS protocol and the JetStream API.
 #[derive(Parser)]
-#[command(name = "headwater", version)]
+#[command(name = "headwater", version, max_term_width = 100)]
 #[command(
     after_help = "Without a command, nats-server's flags start a node, as in `headwater -js -sd DIR`; see -help."
 )]
@@ -31,7 +31,7 @@ enum Command {
     Dev(cli::dev::DevArgs),
     /// Show the recovery phase and the applied and persisted indexes of every replica
     ///
-    /// Each replica's last recovery follows the table.
+    /// A legend and each replica's last recovery follow the table. This command changes nothing.
     ///
     /// Exit code: 0 if any node answered, or with --check if all did and every replica has recovered; 1 otherwise.
     Recovery(cli::recovery::RecoveryArgs),
@@ -39,7 +39,8 @@ enum Command {
     Backup(Box<cli::backup::BackupArgs>),
     /// List or decommission nodes
     Nodes(cli::nodes::NodesArgs),
-    /// Recover from a permanent loss of quorum, using the surviving replicas
+    /// Force a new quorum from the surviving replicas after a permanent loss of nodes; can lose messages
+    #[command(visible_alias = "force-quorum")]
     Recover(cli::recover::RecoverArgs),
     /// Publish to three local nodes through two crashes and a durability change, then count lost messages
     Demo(cli::demo::DemoArgs),
@@ -56,7 +57,7 @@ enum Command {
     },
 }
 
-/// Does what the command line says.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     if let Err(why) = headwater_admin_client::files::check_variables(&["SSL_CERT_FILE"]) {
         return cli::reject(&[why], 2);
@@ -80,5 +81,39 @@ pub fn main() -> ExitCode {
         Command::Migrate(args) => cli::run(cli::migrate::run(*args)),
         Command::Inspect(args) => cli::inspect::run(&args),
         Command::Completions { shell } => cli::completions::run(shell),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    fn check_help(command: &mut clap::Command) {
+        let name = command.get_name().to_owned();
+        let ungrouped = command.get_arguments().filter(|arg| arg.get_help_heading().is_none()).count();
+        assert!(ungrouped <= 8, "{name} has {ungrouped} flags without a heading");
+        for help in [command.render_help(), command.render_long_help()] {
+            for line in help.to_string().lines() {
+                assert!(line.chars().count() <= 100, "{name}: {line}");
+            }
+        }
+        command.get_subcommands_mut().for_each(check_help);
+    }
+
+    #[test]
+    fn help_is_grouped_and_wrapped_for_every_command() {
+        let mut command = Cli::command().term_width(100);
+        command.build();
+        check_help(&mut command);
+    }
+
+    #[test]
+    fn force_quorum_is_an_alias_of_recover() {
+        for (name, flag) in [("recover", "--catalogue"), ("force-quorum", "--catalog")] {
+            let parsed = Cli::try_parse_from(["headwater", name, flag, "--voters=n1"]).unwrap();
+            assert!(matches!(parsed.command, Command::Recover(_)), "{name}");
+        }
     }
 }

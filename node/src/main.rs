@@ -11,8 +11,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::INSTRUMENTED_SYSTEM;
 
 fn main() -> ExitCode {
-    // Every stream has queues that are nearly empty. With huge pages the first byte of each takes 2 MiB, which also have to
-    // be zeroed. A kernel that cannot leave them out goes on with them.
+    // Every stream has queues that are nearly empty. With huge pages, the first byte of each would take 2 MiB that must
+    // also be zeroed. If the kernel cannot disable them, the node runs with them.
     headwater_platform::platform().disable_huge_pages();
     let code = headwater::main();
     #[cfg(feature = "count-allocations")]

@@ -127,7 +127,7 @@ def recovery(t):
     def all_rows():
         publish(t.nats, cluster.urls, "rows")
         wait_until(20, "a good row for every replica", lambda: rows_are_good(["n1", "n2", "n3"]))
-        expect(any(row[1] == "(catalogue)" for row in look()), "without --stream the catalogue is missing")
+        expect(any(row[1:2] == ["(catalogue)"] for row in look()), "without --stream the catalogue is missing")
 
     def killed_node_is_unreachable():
         cluster.kill(2)
@@ -176,8 +176,10 @@ def demo(t, binary, directory):
     problems += [f"{key} is {numbers.get(key)}" for key in ("lost", "duplicated", "reordered") if numbers.get(key) != 0]
     if numbers.get("acked", 0) < 100_000 or not 0 < numbers.get("seconds", 0) <= 90:
         problems.append(f"figures {figures}")
-    if done.stdout.count("PERSISTED") != 1 or not re.search(r"(?m)^  n\d: leader, Recovered$", done.stdout):
+    if done.stdout.count("NODE  STREAM") != 1 or not re.search(r"(?m)^  n\d: leader, Recovered$", done.stdout):
         problems.append("a log should have a line per event, and only the final table")
+    if not re.search(r"(?m)^  [\d ]+ of [\d ]+ read, ", done.stdout):
+        problems.append("reading back shows no progress")
     t.record("demo", problems, done.stdout)
     left = processes_of(home) + [str(path) for path in home.iterdir()]
     t.record("demo leaves nothing behind", [f"left: {left}"] if left else [], done.stdout)
@@ -257,7 +259,9 @@ class Dev:
         self.write(self.edited(("allowAsyncFlush: true", "allowAsyncFlush: false\n  maxMsgs: 5000")))
         wait_until(30, "maxMsgs is 5000", lambda: self.info()["config"]["max_msgs"] == 5000)
         wait_until(30, "three replicas that flush before they confirm", lambda: self.flush_modes() == [False] * 3)
-        wait_until(30, "dev says that it is done", lambda: self.said().rstrip().splitlines()[-1].startswith("ORDERS: as its manifest says; promise always+sync"))
+        wait_until(30, "dev says that it is done", lambda: self.said().rstrip().splitlines()[-1].startswith("ORDERS: in sync (syncMode always, sync flush"))
+        switched = re.findall(r"(?m)^ORDERS: n\d switched to sync flush \((\d) of 3\)$", self.said())
+        expect(switched == ["1", "2", "3"], f"progress lines for {switched}")
 
     def reports_a_broken_edit(self):
         before, said = self.info()["config"], len(self.said())
@@ -267,7 +271,7 @@ class Dev:
         self.write(self.edited(("allowAsyncFlush: true", "allowAsyncFlush: false\n  maxMsgs: 6000")))
         after = wait_until(30, "maxMsgs is 6000", lambda: self.info()["config"]["max_msgs"] == 6000 and self.info()["config"])
         broken = self.said()[said:].split("manifests changed\n")[1]
-        lines = [line for line in broken.splitlines() if not line.startswith(("error: ", "the streams are kept as the manifests said before"))]
+        lines = [line for line in broken.splitlines() if not line.startswith(("error: ", "nothing was changed"))]
         expect(not lines, f"the broken edit led to {lines}")
         differs = {key for key in after if after[key] != before.get(key)} - {"metadata"}
         expect(differs == {"max_msgs"}, f"changed: {differs}")
@@ -278,7 +282,7 @@ class Dev:
         wait_until(15, "the typo is named", lambda: "(KeyValue sessions): spec.histroy: unknown" in self.said())
         self.write(text)
         for name in ("ORDERS > billing", "KV_sessions", "OBJ_invoices"):
-            wait_until(30, f"{name} is done", lambda: f"{name}: as its manifest says" in self.said())
+            wait_until(30, f"{name} is done", lambda: f"{name}: in sync" in self.said())
         config = js_api(self.port, "STREAM.INFO.KV_sessions")["config"]
         expect((config["max_age"], config["max_msg_size"]) == (7 * 86400 * 10**9, 65536), f"config {config}")
         self.write(text.replace("maxDeliver: 5", "maxDeliver: 6"))

@@ -2,7 +2,7 @@
 
 import re
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,19 +19,22 @@ class Option:
     env: str
     default: str
     values: list[str]
+    aliases: list[str]
+    heading: str
 
 
 @dataclass
 class Command:
     name: str
+    aliases: list[str]
     about: str
     usage: str
     options: list[Option]
     notes: list[str]
 
 
-def option(syntax: str, text: str) -> Option:
-    tag = r" ?\[(env|default|possible values): ([^\]]*)\]"
+def option(heading: str, syntax: str, text: str) -> Option:
+    tag = r" ?\[(env|default|possible values|alias|aliases): ([^\]]*)\]"
     text = re.sub(r"\((default: [^)]*)\)", r"[\1]", text)
     tags = dict(re.findall(tag, text))
     return Option(
@@ -41,28 +44,31 @@ def option(syntax: str, text: str) -> Option:
         env=tags.get("env", "").rstrip("="),
         default=tags.get("default", ""),
         values=re.findall(r"[^, ]+", tags.get("possible values", "")),
+        aliases=re.findall(r"[^, ]+", tags.get("alias", tags.get("aliases", ""))),
+        heading=heading.removesuffix(":"),
     )
 
 
-def commands(*words: str) -> Iterator[Command]:
+def commands(*words: str, aliases: Sequence[str] = ()) -> Iterator[Command]:
     """Yields a command and all of its subcommands."""
     about, usage, *sections = output(*words, "-h").strip().split("\n\n")
-    command = Command(" ".join(words), about, usage.removeprefix("Usage: "), [], [])
+    command = Command(" ".join(words), list(aliases), about, usage.removeprefix("Usage: "), [], [])
     subcommands = []
     for section in sections:
-        # Clap indents an entry by up to six spaces and its continuation lines by more.
+        # Clap indents an entry by up to six spaces, and its wrapped or next-line text by more.
         heading, *entries = re.split(r"\n {2,6}(?=\S)", section)
         if not entries:
             command.notes.append(section)
         for entry in entries:
             syntax, *text = re.split(r"\s{2,}", entry)
+            item = option(heading, syntax, " ".join(text))
             if heading != "Commands:":
-                command.options.append(option(syntax, " ".join(text)))
+                command.options.append(item)
             elif syntax != "help":
-                subcommands.append(syntax)
+                subcommands.append(item)
     yield command
-    for name in subcommands:
-        yield from commands(*words, name)
+    for item in subcommands:
+        yield from commands(*words, item.syntax, aliases=item.aliases)
 
 
 def config_keys() -> list[str]:
@@ -92,9 +98,10 @@ def lines(command: Command) -> Iterator[str]:
             yield f"flag {command.name} argument-{position}"
             if item.syntax.startswith("<"):
                 required.append(f"argument-{position}")
-        for flag in item.flags:
+        for flag in item.flags + item.aliases:
             yield f"flag {command.name} {flag}{' VALUE' if '<' in item.syntax else ''}"
             yield from (f"flag {command.name} {flag} = {value}" for value in item.values)
         if item.env:
             yield f"env {command.name} {item.env}"
+    yield from (f"command {command.name} alias {alias}" for alias in command.aliases)
     yield f"command {command.name} requires ({' '.join(sorted(required))})"

@@ -21,8 +21,10 @@ def binary(name: str) -> Path:
 
 
 def execute(name: str, *args: str) -> subprocess.CompletedProcess[str]:
-    """Runs a binary with an empty environment, so that the caller's settings cannot reach its output."""
-    return subprocess.run([binary(name), *args], env={}, capture_output=True, encoding="utf-8", timeout=TIMEOUT)
+    """Runs a binary without an environment or a terminal, so that the caller's settings cannot reach its output."""
+    return subprocess.run(
+        [binary(name), *args], env={}, stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", timeout=TIMEOUT
+    )
 
 
 def output(name: str, *args: str) -> str:

@@ -2,9 +2,10 @@
 
 import re
 from collections.abc import Iterable, Iterator
+from itertools import groupby
 
 import schemas
-from cli import Option
+from cli import Command, Option
 from common import ROOT
 from surface import Surface
 
@@ -80,12 +81,16 @@ def table(header: list[str], rows: Iterable[list[str]]) -> str:
     return "\n".join([lines[0], "|---" * len(columns) + "|", *lines[1:]]) if lines else ""
 
 
+def aliases(item: Option | Command) -> str:
+    return f" Alias: {', '.join(map(code, item.aliases))}." if item.aliases else ""
+
+
 def options(items: list[Option], keys: Iterable[str] = ()) -> str:
     def row(item: Option) -> list[str]:
         key = next((key for key in keys if f"--{key}" in item.flags), "")
         default = prose(item.default) if " " in item.default else code(item.default)
         values = f" One of {', '.join(map(code, item.values))}." if item.values else ""
-        return [code(item.syntax), code(item.env), code(key), default, sentence(item.help) + values]
+        return [code(item.syntax), code(item.env), code(key), default, sentence(item.help) + values + aliases(item)]
 
     rows = (row(item) for item in items if not {"--help", "--version"} & set(item.flags))
     return table(["Option", "Environment variable", "TOML key", "Default", "Description"], rows)
@@ -93,7 +98,10 @@ def options(items: list[Option], keys: Iterable[str] = ()) -> str:
 
 def configuration(surface: Surface) -> Iterator[str]:
     by_name = {command.name: command.options for command in surface.commands}
-    yield from ("# Configuration reference", "## Node", NODE, options(by_name["headwater node"], surface.config_keys))
+    yield from ("# Configuration reference", "## Node", NODE)
+    for heading, items in groupby(by_name["headwater node"], lambda item: item.heading):
+        yield f"### {'General' if heading == 'Options' else heading}"
+        yield options(list(items), surface.config_keys)
     yield "## Operator"
     yield "`headwater-operator run` takes flags and environment variables; a flag takes precedence."
     yield from (options(by_name["headwater-operator run"]), "## Logging", LOGGING)
@@ -107,7 +115,7 @@ def cli(surface: Surface) -> Iterator[str]:
     yield table(["Command", "Description"], index)
     for command in surface.commands:
         yield f"{'###' if ' ' in command.name else '##'} {command.name}"
-        yield from (sentence(command.about), f"```text\n{command.usage}\n```")
+        yield from (sentence(command.about) + aliases(command), f"```text\n{command.usage}\n```")
         if command.name in elsewhere:
             yield f"The options are in the [configuration reference](configuration.md#{elsewhere[command.name]})."
         else:

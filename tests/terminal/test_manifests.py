@@ -123,6 +123,7 @@ class Manifests(unittest.TestCase):
                 " a",
                 "a: #b",
                 "\x1b\x9b\u2028",
+                "a\u202eb\u200d\u2028",
             ]
         } | {"empty": ""}
         source = stream(f"metadata: {json.dumps(words)}", api=NACK)
@@ -169,6 +170,7 @@ class Manifests(unittest.TestCase):
             (stream("subjects: [!a, b]"), "starts with !"),
             (stream("subjects: [*.new]"), "line 6 .*quote it"),
             (good.replace("Version: ", "Version:\xa0"), "line 1 has a non-breaking space"),
+            (f"~~~yaml\n{good}~~~\n", "line 1 is a Markdown fence"),
             (good.replace("  ", "\t"), "line 4 is indented with a tab"),
             ("[" * 200_000, "document 1"),
             (bomb, "aliases expand"),
@@ -258,9 +260,9 @@ class Manifests(unittest.TestCase):
             try:
                 dev.stdin.write(stream(name="piped"))
                 dev.stdin.close()
-                self.assertTrue(any(line.startswith("first: as its manifest says") for line in dev.stdout))
+                self.assertTrue(any(line.startswith("first: in sync") for line in dev.stdout))
                 self.write(stream(name="second")).rename(self.dir / "in/b.yaml")
-                for expected in ("manifests changed", "piped: as its manifest says", "second: as its manifest says"):
+                for expected in ("manifests changed", "piped: in sync", "second: in sync"):
                     self.assertTrue(any(line.startswith(expected) for line in dev.stdout), expected)
                 dev.stdout.close()
             finally:

@@ -11,7 +11,7 @@ from api_server import api_server
 from binaries import HEADWATER, OPERATOR, PLUGIN, run
 from servers import ROOT, Cluster, free_port, js_api
 
-ESCAPES = "a\x1b[2J\x9bb"
+ESCAPES = "a\x1b[2J\x9bb\u202ec"
 NACK = "{apiVersion: jetstream.nats.io/v1beta2, kind: Stream, metadata: {name: a}, spec: {}}"
 
 
@@ -75,8 +75,18 @@ class Output(unittest.TestCase):
                 text, data = self.command(*command), self.command(*command, "--json")
                 self.assertEqual(text.returncode, data.returncode)
                 self.assertTrue([json.loads(line) for line in data.stdout.splitlines()], data.stderr)
-                self.assertNotRegex(text.stdout + text.stderr + data.stdout, "[\x1b\x9b]")
+                self.assertNotRegex(text.stdout + text.stderr + data.stdout, "[\x1b\x9b\u202e]")
         self.assertNotRegex(self.node.get(0, "/metrics") + (self.dir / "n1/log").read_text(), "[\x1b\x9b]")
+
+    def test_a_usage_error_escapes_the_argument(self):
+        done = run(HEADWATER, "nodes", ESCAPES)
+        self.assertEqual(done.returncode, 2)
+        self.assertNotRegex(done.stderr, "[\x1b\x9b\u202e]")
+
+    def test_check_shows_headwaters_version(self):
+        version = run(HEADWATER, "--version").stdout.split()[1]
+        shown = run(HEADWATER, "check", "--msgs=1", "--server", self.node.urls).stdout
+        self.assertIn(f"connected to n1 (Headwater {version})", shown)
 
     def test_why_blocked_lists_only_objects_with_problems(self):
         def items(command):

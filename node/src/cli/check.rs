@@ -1,4 +1,4 @@
-//! `headwater check`: publishes to a cluster, reads back what was confirmed, and leaves nothing behind.
+//! `headwater check`: publishes to a cluster, reads back what was acknowledged, and leaves nothing behind.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,11 +17,13 @@ use serde_json::{Value, json};
 use super::advice;
 use super::home;
 
-/// How long a connection, and any answer, may take.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// What an interrupted check leaves behind is empty after this long.
-const MESSAGES_LIVE: Duration = Duration::from_secs(600);
-/// Publishes that await their acknowledgement at a time.
+/// The timeout of the connection and of each request.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A user who may not ask for the version gets no reply at all, so this timeout is short.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The stream's `max_age`, which empties a stream that an interrupted check leaves behind.
+const MAX_AGE: Duration = Duration::from_secs(600);
+/// The most publishes that await their acknowledgment at once.
 const IN_FLIGHT: usize = 1000;
 
 /// Arguments of `headwater check`.
@@ -29,6 +31,15 @@ const IN_FLIGHT: usize = 1000;
 #[command(after_help = "Creates a temporary stream, headwater_check_…, and deletes it afterwards.\n\n\
 Exit code: 0 if every message was acknowledged and read back unchanged; 1 otherwise.")]
 pub(crate) struct CheckArgs {
+    /// Replica count of the temporary stream
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
+    replicas: u8,
+    /// Number of messages to publish
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    msgs: u32,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
     /// Comma-separated NATS server URLs
     #[arg(
         long,
@@ -38,26 +49,18 @@ pub(crate) struct CheckArgs {
         default_value = "nats://127.0.0.1:4222",
         value_delimiter = ','
     )]
+    #[arg(help_heading = "Connection")]
     server: Vec<String>,
-    /// Replica count of the temporary stream
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
-    replicas: u8,
-    /// Number of messages to publish
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    msgs: u32,
     /// Credentials in the format of the node's --auth-file; uses its token or first user that has a plain password
     /// and no permissions
-    #[arg(long, value_name = "FILE", value_parser = home::path())]
+    #[arg(long, value_name = "FILE", value_parser = home::path(), help_heading = "Connection")]
     auth_file: Option<PathBuf>,
     /// Connect with TLS, using ca.crt from this directory, and tls.crt and tls.key for mutual TLS
-    #[arg(long, value_name = "DIR", value_parser = home::path())]
+    #[arg(long, value_name = "DIR", value_parser = home::path(), help_heading = "Connection")]
     tls_dir: Option<PathBuf>,
     /// Begin with the TLS handshake, for nodes with --tls-handshake-first
-    #[arg(long)]
+    #[arg(long, help_heading = "Connection")]
     tls_first: bool,
-    /// Print the result as JSON
-    #[arg(long)]
-    json: bool,
 }
 
 pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
@@ -73,15 +76,22 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let client =
         client.map_err(|error| anyhow!("cannot connect to {urls}: {error}; {}", advice::for_client(&error)))?;
     let server = client.server_info();
+    let is_headwater = server.go == "rust";
+    let version = if is_headwater { headwater_version(&client).await } else { None };
     if !args.json {
-        println!("connected to {} ({})", server.server_name, server.version);
+        println!(
+            "connected to {} ({})",
+            server.server_name,
+            product(is_headwater, version.as_deref(), &server.version)
+        );
     }
 
     let name = format!("headwater_check_{:08x}", rand::random::<u32>());
-    let max_age = u64::try_from(MESSAGES_LIVE.as_nanos())?;
+    let max_age = u64::try_from(MAX_AGE.as_nanos())?;
     let config = json!({"name": name, "subjects": [name], "num_replicas": args.replicas, "max_age": max_age});
-    let made = ask(&client, format!("$JS.API.STREAM.CREATE.{name}"), config.to_string()).await;
-    made.with_context(|| format!("cannot create a stream with {} (--replicas)", counted(args.replicas, "replica")))?;
+    let created = ask(&client, format!("$JS.API.STREAM.CREATE.{name}"), config.to_string()).await;
+    created
+        .with_context(|| format!("cannot create a stream with {} (--replicas)", counted(args.replicas, "replica")))?;
     let outcome = round_trip(&client, &name, args.msgs).await;
     let deleted = ask(&client, format!("$JS.API.STREAM.DELETE.{name}"), String::new()).await;
     let took = outcome?;
@@ -89,7 +99,7 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let (took, replicas) = (took.as_millis(), args.replicas);
     if args.json {
         let result = json!({
-            "server": server.server_name, "version": server.version,
+            "server": server.server_name, "version": server.version, "headwater_version": version,
             "messages": args.msgs, "replicas": replicas, "elapsed_ms": took,
         });
         println!("{result}");
@@ -99,7 +109,22 @@ pub(crate) async fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Publishes, then reads every message by the sequence under which it was confirmed.
+/// The node's own version. INFO cannot carry it: its `version` is that of nats-server, by which SDKs enable features.
+async fn headwater_version(client: &Client) -> Option<String> {
+    let request = ask(client, "$SYS.REQ.USER.INFO".to_owned(), String::new());
+    let answer = tokio::time::timeout(VERSION_TIMEOUT, request).await.ok()?.ok()?;
+    answer["server"]["metadata"]["headwater.version"].as_str().map(str::to_owned)
+}
+
+fn product(is_headwater: bool, version: Option<&str>, info_version: &str) -> String {
+    match (is_headwater, version) {
+        (true, Some(version)) => format!("Headwater {version}"),
+        (true, None) => "Headwater, version unknown".to_owned(),
+        (false, _) => format!("nats-server {info_version}"),
+    }
+}
+
+/// Publishes, then reads every message by the sequence under which it was acknowledged.
 async fn round_trip(client: &Client, stream: &str, msgs: u32) -> anyhow::Result<Duration> {
     let begun = Instant::now();
     let text = |number: u32| format!("{stream} {number}");
@@ -108,19 +133,19 @@ async fn round_trip(client: &Client, stream: &str, msgs: u32) -> anyhow::Result<
         let sequence = ack.and_then(|ack| ack["seq"].as_u64().context("the answer has no sequence"));
         anyhow::Ok((number, sequence.with_context(|| format!("message {number} was not acknowledged"))?))
     };
-    let confirmed: Vec<_> = futures::stream::iter(0..msgs).map(publish).buffered(IN_FLIGHT).try_collect().await?;
-    for (number, sequence) in confirmed {
+    let acknowledged: Vec<_> = futures::stream::iter(0..msgs).map(publish).buffered(IN_FLIGHT).try_collect().await?;
+    for (number, sequence) in acknowledged {
         let found = ask(client, format!("$JS.API.STREAM.MSG.GET.{stream}"), json!({"seq": sequence}).to_string()).await;
         let found = found.with_context(|| format!("message {number}, acknowledged as {sequence}, cannot be read"))?;
         ensure!(
             found["message"]["data"] == BASE64_STANDARD.encode(text(number)),
-            "message {number}, acknowledged as {sequence}, came back as another one"
+            "message {number}, acknowledged as {sequence}, was read back with another payload"
         );
     }
     Ok(begun.elapsed())
 }
 
-/// Sends a JetStream request, and returns the answer unless it is an error.
+/// Sends an API request, and returns the answer unless it is an error.
 async fn ask(client: &Client, subject: String, body: String) -> anyhow::Result<Value> {
     let reply = client.request(subject, body.into()).await?;
     let answer: Value = serde_json::from_slice(&reply.payload).context("the answer is not JSON")?;
@@ -133,7 +158,7 @@ async fn ask(client: &Client, subject: String, body: String) -> anyhow::Result<V
 
 fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
     let mut options =
-        ConnectOptions::new().name("headwater check").connection_timeout(PATIENCE).request_timeout(Some(PATIENCE));
+        ConnectOptions::new().name("headwater check").connection_timeout(TIMEOUT).request_timeout(Some(TIMEOUT));
     let login = match (args.server.iter().find_map(|url| login_in(url)), &args.auth_file) {
         (None, Some(path)) => {
             read(path).and_then(|text| login(&text)).with_context(|| format!("--auth-file {}", path.display()))?
@@ -148,7 +173,7 @@ fn options(args: &CheckArgs) -> anyhow::Result<ConnectOptions> {
     if let Some(dir) = &args.tls_dir {
         let [ca, cert, key] = ["ca.crt", "tls.crt", "tls.key"].map(|name| dir.join(name));
         ensure!(ca.exists() || cert.exists(), "--tls-dir {}: neither ca.crt nor tls.crt is there", dir.display());
-        // A certificate that signed itself is its own authority.
+        // A self-signed certificate is its own CA.
         let paths = [&cert, &key, if ca.exists() { &ca } else { &cert }];
         let text = |path: &PathBuf| {
             if path.exists() { read(path).with_context(|| path.display().to_string()) } else { Ok(String::new()) }
@@ -165,7 +190,7 @@ fn read(path: &Path) -> anyhow::Result<String> {
     Ok(headwater_admin_client::credential_file::decode(&headwater_admin_client::files::read(path)?)?)
 }
 
-/// What the nodes ask of a client.
+/// A client's credentials.
 #[derive(Debug, PartialEq, Eq)]
 enum Login {
     Token(String),
@@ -211,7 +236,7 @@ mod tests {
     const HASH: &str = "$2b$04$EGdrhbKUv8Oc9vGiXX0HQOxSg445d458Muh7DAHskb6QbtCvdxcie";
 
     #[test]
-    fn the_first_secret_that_is_no_hash_is_used() {
+    fn the_first_secret_that_is_not_a_hash_is_used() {
         let users =
             format!("[[users]]\nuser = \"ann\"\npassword = \"{HASH}\"\n[[users]]\nuser = \"bob\"\npassword = \"b\"\n");
         let bob = Some(Login::User("bob".into(), "b".into()));
@@ -221,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn users_that_cannot_create_a_stream_are_passed_over() {
+    fn users_that_cannot_create_a_stream_are_skipped() {
         let user = |name: &str, more: &str| format!("[[users]]\nuser = \"{name}\"\npassword = \"p\"\n{more}\n");
         let others = user("sys", "account = \"$SYS\"") + &user("app", "permissions.publish.allow = [\"a\"]");
         assert_eq!(login(&(others.clone() + &user("ops", ""))).unwrap(), Some(Login::User("ops".into(), "p".into())));
@@ -232,6 +257,13 @@ mod tests {
     fn a_user_without_a_password_logs_in_by_name() {
         let named = Some(Login::User("ann".into(), String::new()));
         assert_eq!(login("[[users]]\nuser = \"ann\"\nno_password = true").unwrap(), named);
+    }
+
+    #[test]
+    fn the_protocol_version_is_never_shown_as_headwaters() {
+        assert_eq!(product(true, Some("1.2.3"), "2.14.5"), "Headwater 1.2.3");
+        assert_eq!(product(true, None, "2.14.5"), "Headwater, version unknown");
+        assert_eq!(product(false, None, "2.14.5"), "nats-server 2.14.5");
     }
 
     #[test]

@@ -1,20 +1,23 @@
-//! `headwater demo`: a stream under load loses two nodes and changes its durability, and everything is counted after.
+//! `headwater demo`: kills two nodes of a stream under load, changes its durability, and then audits every message.
 
 mod live;
 mod load;
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
+use async_nats::Client;
+use headwater_admin::lists::capped;
 use headwater_audit::{Ledger, Report, Verifier, Way};
 use headwater_crds::ReplicaRole;
 use headwater_manifest::File;
 use headwater_plan::ACCOUNT;
 
 use self::live::{Live, grouped};
-use self::load::{Load, connect_only};
+use self::load::{DEFAULT_MESSAGES, Load, connect_only};
 use super::dev::keeper::Keeper;
 use super::dev::manifests::Manifests;
 use super::dev::{members, reconciler, wait_until_ready};
@@ -30,26 +33,29 @@ const FLIP: (&str, &str) = ("allowAsyncFlush: true", "allowAsyncFlush: false");
 const STREAM: &str = "ORDERS";
 const PREFIX: &str = "orders";
 const NODES: u16 = 3;
+/// Single gets would cost a round trip per message and node. These two ways read the same in a fraction of the time.
+const READ_WAYS: [Way; 2] = [Way::DirectBatch, Way::Consumer];
 
-/// How often nodes are looked at.
-const PACE: Duration = Duration::from_millis(200);
-/// How long a manifest may take to be in force.
-const APPLY_PATIENCE: Duration = Duration::from_secs(20);
-/// How long the load with both crashes may take.
-const LOAD_PATIENCE: Duration = Duration::from_secs(50);
-/// How long a killed node stays away.
-const ABSENCE: Duration = Duration::from_millis(2_500);
-/// How long replicas may take to be equal once nobody publishes.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(15);
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
-/// Exit code after Ctrl-C, as shells have it.
+/// How often the nodes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a manifest may take to be applied.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long the load, with both crashes, may take for each `DEFAULT_MESSAGES` or part of it.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(50);
+/// How long a killed node stays down.
+const DOWNTIME: Duration = Duration::from_millis(2_500);
+/// How long the replicas may take to converge after publishing has stopped.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Exit code after Ctrl-C, by the convention of shells.
 const INTERRUPTED: u8 = 130;
 
 /// Arguments of `headwater demo`.
 #[derive(clap::Args)]
 pub(crate) struct DemoArgs {
-    /// Number of acknowledged messages after which publishing stops
-    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..=2_000_000))]
+    /// Minimum number of messages; publishing continues until both killed nodes have recovered
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_MESSAGES)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1_000..=2_000_000))]
     msgs: u64,
     /// Print the result as JSON, and the events on standard error
     #[arg(long)]
@@ -62,14 +68,14 @@ pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     let dir = std::env::temp_dir().join(format!("headwater-demo-{}", std::process::id()));
     std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let mut cluster = LocalCluster::new(NODES, free_base_port(NODES)?, &dir, true)?;
-    let mut live = Live::new(args.msgs, args.json);
+    let mut live = Live::new(args.json);
 
     let outcome = tokio::select! {
-        outcome = act(&mut cluster, &mut live, args.msgs) => Some(outcome),
+        outcome = run_scenario(&mut cluster, &mut live, args.msgs) => Some(outcome),
         () = stop.cancelled() => None,
     };
     live.clear();
-    cluster.stop(STOP_PATIENCE).await;
+    cluster.stop(STOP_TIMEOUT).await;
     let code = match outcome {
         None => {
             live.say("interrupted");
@@ -97,7 +103,7 @@ fn conclude(report: &Report, started: Instant) -> ExitCode {
         return ExitCode::SUCCESS;
     }
     println!("\nfailed: the audit found");
-    for finding in &report.findings {
+    for finding in capped(&report.findings, super::LISTED_MAX) {
         println!("  {finding}");
     }
     ExitCode::FAILURE
@@ -121,8 +127,8 @@ fn clean_up(dir: &Path, remove: bool) {
     }
 }
 
-/// The whole play; `Err` if it could not be played to its end.
-async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::Result<Report> {
+/// Runs the whole demo. `Err` means that it did not get as far as the audit.
+async fn run_scenario(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::Result<Report> {
     let client = AdminClient::new(None)?;
     cluster.start()?;
     wait_until_ready(cluster, &client).await?;
@@ -133,20 +139,20 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     let mut keeper = Keeper::new(reconciler(cluster, &client, "headwater-demo"));
     apply(&mut keeper, MANIFEST, live).await?;
 
-    live.say(&format!("\npublishing {} messages of 128 bytes; two nodes are killed meanwhile", grouped(msgs)));
+    live.say(&format!("\npublishing at least {} messages of 128 bytes; two nodes are killed meanwhile", grouped(msgs)));
     let ledger = Ledger::new();
     let load = Load::start(&clients, STREAM, PREFIX, msgs, &ledger).await?;
-    // The rate is measured from the first draw.
-    live.draw(0, String::new(), Vec::new());
-    let mut stage = Stage { cluster, live, client: &client, ledger: &ledger, load: &load, msgs };
-    tokio::time::timeout(LOAD_PATIENCE, stage.crashes()).await.map_err(|_| {
+    live.start(msgs, "acknowledged");
+    let mut crashes = Crashes { cluster, live, client: &client, ledger: &ledger, load: &load, msgs };
+    let load_timeout = LOAD_TIMEOUT * u32::try_from(msgs.div_ceil(DEFAULT_MESSAGES))?;
+    tokio::time::timeout(load_timeout, crashes.run()).await.map_err(|_| {
         anyhow::anyhow!(
-            "the load was not over after {} s: {} acknowledged",
-            LOAD_PATIENCE.as_secs(),
+            "the load did not finish in {} s: {} acknowledged",
+            load_timeout.as_secs(),
             grouped(ledger.confirmed())
         )
     })??;
-    let sum = tokio::time::timeout(LOAD_PATIENCE, load.finish()).await.context("the publishers did not finish")??;
+    let sum = tokio::time::timeout(LOAD_TIMEOUT, load.finish()).await.context("the publishers did not finish")??;
     live.clear();
     live.say(&format!(
         "{} acknowledged, {} sent again after a crash, {} without an answer, {} refused; writes stalled for {:.1} s at most",
@@ -162,18 +168,17 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     ensure!(flipped != MANIFEST, "{MANIFEST_NAME} no longer says {:?}", FLIP.0);
     apply(&mut keeper, &flipped, live).await?;
     let seen = settled(&client, &members(cluster)).await?;
-    live.say(&format!("\n{}", recovery::render(&seen, Some(STREAM)).trim_end()));
-    check_roll(&seen)?;
+    live.say(&format!("\n{}{}", recovery::render(&seen, Some(STREAM)), recovery::LEGEND.trim_end()));
+    check_rollout(&seen)?;
 
-    live.say("\nreading everything back through every node, against the ledger");
+    live.say("\nreading every acknowledged message back from each node, with direct gets and a consumer");
     let mut nodes = Vec::new();
     for node in &cluster.nodes {
         nodes.push((node.name.clone(), connect_only(&node.client_url()).await?));
     }
-    // Single gets cost a round trip per message and node; these two read the same in a fraction of the time.
-    let report = Verifier::new().ways(&[Way::DirectBatch, Way::Consumer]).verify(&nodes, STREAM, &ledger).await?;
+    let report = read_back(&nodes, &ledger, live).await?;
     live.say(&format!(
-        "{} messages read in {} views, {:.1} s",
+        "{} messages read in {} passes, {:.1} s",
         grouped(report.read),
         report.views.len(),
         report.seconds
@@ -181,7 +186,22 @@ async fn act(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) -> anyhow::
     Ok(report)
 }
 
-/// Has the planner carry a manifest out, and says every step.
+/// Audits the stream through every node. Its progress is the number of messages that the connections have received.
+async fn read_back(nodes: &[(String, Client)], ledger: &Ledger, live: &mut Live) -> anyhow::Result<Report> {
+    let verifier = Verifier::new().ways(&READ_WAYS);
+    let mut audit = Box::pin(verifier.verify(nodes, STREAM, ledger));
+    live.start(ledger.confirmed() * (nodes.len() * READ_WAYS.len()) as u64, "read");
+    loop {
+        if let Ok(report) = tokio::time::timeout(POLL_INTERVAL, &mut audit).await {
+            live.clear();
+            return Ok(report?);
+        }
+        let received = nodes.iter().map(|(_, client)| client.statistics().in_messages.load(Ordering::Relaxed));
+        live.draw(received.sum(), String::new(), Vec::new());
+    }
+}
+
+/// Applies a manifest with the planner, and prints its progress.
 async fn apply(keeper: &mut Keeper, manifest: &str, live: &Live) -> anyhow::Result<()> {
     let mut manifests = Manifests::default();
     manifests.read(&File { name: MANIFEST_NAME.to_owned(), content: Ok(manifest.into()) });
@@ -189,10 +209,10 @@ async fn apply(keeper: &mut Keeper, manifest: &str, live: &Live) -> anyhow::Resu
         bail!("{remark}");
     }
     keeper.set(manifests.streams);
-    let deadline = Instant::now() + APPLY_PATIENCE;
+    let deadline = Instant::now() + APPLY_TIMEOUT;
     let mut last = String::new();
     loop {
-        for line in keeper.turn().await {
+        for line in keeper.reconcile().await {
             live.say(&format!("  {line}"));
             last = line;
         }
@@ -201,18 +221,18 @@ async fn apply(keeper: &mut Keeper, manifest: &str, live: &Live) -> anyhow::Resu
         }
         ensure!(
             Instant::now() < deadline,
-            "the manifest was not in force after {} s; last: {last}",
-            APPLY_PATIENCE.as_secs()
+            "the manifest was not applied after {} s; last: {last}",
+            APPLY_TIMEOUT.as_secs()
         );
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The replicas once all of them have everything.
+/// Waits until every replica has applied every committed entry, and returns their reports.
 async fn settled(client: &AdminClient, members: &[Member]) -> anyhow::Result<Vec<Seen>> {
-    let deadline = Instant::now() + SETTLE_PATIENCE;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let seen = recovery::look(client, members).await;
+        let seen = recovery::poll(client, members).await;
         let mut applied = seen.iter().map(|node| {
             let group = node.report.as_ref().ok()?.stream(ACCOUNT, STREAM)?;
             Some((group.watermarks.applied, group.watermarks.applied == group.watermarks.committed))
@@ -224,22 +244,22 @@ async fn settled(client: &AdminClient, members: &[Member]) -> anyhow::Result<Vec
         if Instant::now() >= deadline {
             bail!(
                 "the replicas are not equal after {} s:\n{}",
-                SETTLE_PATIENCE.as_secs(),
+                SETTLE_TIMEOUT.as_secs(),
                 recovery::render(&seen, Some(STREAM))
             );
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Every replica says that it flushes before it confirms, and the group promises it.
-fn check_roll(seen: &[Seen]) -> anyhow::Result<()> {
+/// Checks that every replica has turned async flush off, and that the group promises so.
+fn check_rollout(seen: &[Seen]) -> anyhow::Result<()> {
     for node in seen {
         let report = node.report.as_ref().map_err(|why| anyhow::anyhow!("{} does not answer: {why}", node.name))?;
         let group = report.stream(ACCOUNT, STREAM).with_context(|| format!("{} has no replica", node.name))?;
         ensure!(
             !group.effective.allow_async_flush && !group.promise.allow_async_flush,
-            "the roll is not complete: {} is {}, the promise is {}",
+            "the rollout is not complete: {} is {}, the promise is {}",
             node.name,
             group.effective,
             group.promise
@@ -248,8 +268,8 @@ fn check_roll(seen: &[Seen]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The load, and the nodes that die under it.
-struct Stage<'a> {
+/// The part of the demo in which nodes are killed under load.
+struct Crashes<'a> {
     cluster: &'a mut LocalCluster,
     live: &'a mut Live,
     client: &'a AdminClient,
@@ -258,9 +278,9 @@ struct Stage<'a> {
     msgs: u64,
 }
 
-impl Stage<'_> {
-    /// Kills a follower, then the leader, each in mid-load, and waits until both have recovered and enough is confirmed.
-    async fn crashes(&mut self) -> anyhow::Result<()> {
+impl Crashes<'_> {
+    /// Kills a follower and then the leader. Returns once both have recovered and `msgs` messages are acknowledged.
+    async fn run(&mut self) -> anyhow::Result<()> {
         self.reach(self.msgs / 5).await?;
         let follower = self.find(ReplicaRole::Follower).await?;
         self.crash(follower, "a follower").await?;
@@ -270,12 +290,12 @@ impl Stage<'_> {
         self.reach(self.msgs).await
     }
 
-    /// Waits until so many messages are confirmed.
-    async fn reach(&mut self, confirmed: u64) -> anyhow::Result<()> {
-        while self.ledger.confirmed() < confirmed {
-            self.look_after()?;
+    /// Waits until this many messages are acknowledged.
+    async fn reach(&mut self, acknowledged: u64) -> anyhow::Result<()> {
+        while self.ledger.confirmed() < acknowledged {
+            self.check_running()?;
             self.draw(None);
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -283,7 +303,7 @@ impl Stage<'_> {
     /// Index of a node whose replica has this role.
     async fn find(&mut self, role: ReplicaRole) -> anyhow::Result<usize> {
         loop {
-            let seen = recovery::look(self.client, &members(self.cluster)).await;
+            let seen = recovery::poll(self.client, &members(self.cluster)).await;
             let found = seen.iter().position(|node| {
                 let group = node.report.as_ref().ok().and_then(|r| r.stream(ACCOUNT, STREAM));
                 group.is_some_and(|g| g.role == role)
@@ -291,41 +311,41 @@ impl Stage<'_> {
             if let Some(i) = found {
                 return Ok(i);
             }
-            self.look_after()?;
-            tokio::time::sleep(PACE).await;
+            self.check_running()?;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn crash(&mut self, i: usize, who: &str) -> anyhow::Result<()> {
+    async fn crash(&mut self, i: usize, role: &str) -> anyhow::Result<()> {
         let name = self.cluster.nodes[i].name.clone();
-        let confirmed = grouped(self.ledger.confirmed());
+        let count = grouped(self.ledger.confirmed());
         self.cluster.kill9(i).with_context(|| format!("cannot kill {name}"))?;
-        self.live.say(&format!("kill -9 {name}, {who}, at {confirmed} acknowledged"));
-        let back = Instant::now() + ABSENCE;
+        self.live.say(&format!("kill -9 {name}, {role}, at {count} acknowledged"));
+        let back = Instant::now() + DOWNTIME;
         while Instant::now() < back {
-            self.look_after()?;
+            self.check_running()?;
             self.draw(None);
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.cluster.start_node(i)?;
         let restarted = Instant::now();
         self.live.say(&format!("{name} restarted"));
         loop {
-            self.look_after()?;
-            let seen = recovery::look(self.client, &members(self.cluster)).await;
+            self.check_running()?;
+            let seen = recovery::poll(self.client, &members(self.cluster)).await;
             self.draw(Some(&seen));
             if recovery::is_recovered(&seen, STREAM) {
-                let confirmed = grouped(self.ledger.confirmed());
+                let count = grouped(self.ledger.confirmed());
                 let seconds = restarted.elapsed().as_secs_f64();
-                self.live.say(&format!("{name} has recovered after {seconds:.1} s, at {confirmed} acknowledged"));
+                self.live.say(&format!("{name} has recovered after {seconds:.1} s, at {count} acknowledged"));
                 return Ok(());
             }
-            tokio::time::sleep(PACE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Nobody but us may end nodes or publishers.
-    fn look_after(&mut self) -> anyhow::Result<()> {
+    /// Fails if a node or a publisher has exited on its own.
+    fn check_running(&mut self) -> anyhow::Result<()> {
         if let Some((name, status)) = self.cluster.ended().into_iter().next() {
             bail!("node {name} exited unexpectedly: {status}");
         }

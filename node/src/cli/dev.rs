@@ -1,9 +1,11 @@
-//! `headwater dev`: a cluster on this machine that keeps streams as manifests say. Kubernetes is not needed.
+//! `headwater dev`: runs a local cluster and reconciles it with manifests, without Kubernetes.
 
 mod dry_run;
 pub(crate) mod keeper;
 mod kinds;
 pub(crate) mod manifests;
+mod progress;
+mod server_rules;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -19,53 +21,55 @@ use super::home;
 use super::local::LocalCluster;
 use crate::cli::planner::{AdminClient, Fleet, Member, Reconciler};
 
-/// How often manifests are compared and children looked after.
-const PACE: Duration = Duration::from_millis(500);
-/// Pause between two looks at the streams while all is as wanted.
-const SETTLED_PACE: Duration = Duration::from_secs(3);
+/// How often the manifest files and the child processes are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the streams are reconciled while all of them are in sync.
+const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// How long the nodes have to become ready.
-const START_PATIENCE: Duration = Duration::from_secs(30);
-/// How long they have to stop; a node's own grace is 25 s, and it takes a fraction of a second.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
-/// How long a stop waits until the fence is given back; without that the next start takes it over all the same.
-const RELEASE_PATIENCE: Duration = Duration::from_secs(2);
-/// Pause before a node that ended by itself is started again: the first, and the longest.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long they have to stop. A node's own grace period is 25 s, and it usually needs a fraction of a second.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a stop waits for the fence to be released. If that fails, the next start takes the fence over anyway.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first and the longest delay before a node that has exited is restarted.
 const RESTART_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// A node that ran this long before it ended is started again after the first pause.
+/// Running for this long resets the delay.
 const STABLE: Duration = Duration::from_secs(60);
 
 /// Arguments of `headwater dev`.
 #[derive(clap::Args)]
 pub(crate) struct DevArgs {
     /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=5), help_heading = "Cluster")]
     nodes: u16,
     /// Client port of the first node; its HTTP port is 4000 higher and its cluster port 2000 higher. Further nodes use
     /// consecutive ports
     #[arg(long, default_value_t = 4222, value_parser = clap::value_parser!(u16).range(1..=61_000))]
+    #[arg(help_heading = "Cluster")]
     port: u16,
     /// Data directory [default: headwater/dev in the user's data directory]
-    #[arg(long, value_name = "DIR", value_parser = home::path())]
+    #[arg(long, value_name = "DIR", value_parser = home::path(), help_heading = "Cluster")]
     dir: Option<PathBuf>,
     /// File or directory of Stream, Consumer, KeyValue and ObjectStore manifests, reloaded on change, or `-` for
     /// standard input; repeatable. While any manifest is invalid, none is applied: the cluster does not start or, if it
     /// is running, keeps its streams unchanged
     #[arg(short, long = "file", alias = "filename", value_name = "FILE", num_args = 1.., value_parser = home::path())]
+    #[arg(help_heading = "Manifests")]
     file: Vec<PathBuf>,
     /// Also read the subdirectories of a directory
-    #[arg(short = 'R', long, requires = "file")]
+    #[arg(short = 'R', long, requires = "file", help_heading = "Manifests")]
     recursive: bool,
     /// Validate the manifests and exit, without starting nodes
-    #[arg(long, requires = "file")]
+    #[arg(long, requires = "file", help_heading = "Manifests")]
     dry_run: bool,
     /// Print the result of --dry-run as JSON
-    #[arg(long, requires = "dry_run")]
+    #[arg(long, requires = "dry_run", help_heading = "Manifests")]
     json: bool,
 }
 
 pub(crate) async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
     // Before the signal handlers, so that Ctrl-C ends a wait for standard input.
-    let mut files = ManifestFiles::new(Sources::new(args.file, args.recursive));
+    let mut files = ManifestFiles::new(Sources::new(args.file, args.recursive), args.nodes.into());
     let manifests = files.changed().unwrap_or_default();
     if args.dry_run || manifests.has_errors() {
         return Ok(dry_run::report(&manifests, args.json));
@@ -83,23 +87,23 @@ pub(crate) async fn run(args: DevArgs) -> anyhow::Result<ExitCode> {
 
     let mut keeper = Keeper::new(reconciler(&cluster, &client, "headwater-dev"));
 
-    let worked = tokio::select! {
-        result = work(&mut cluster, &client, &dir, &mut keeper, files, manifests) => result,
+    let outcome = tokio::select! {
+        result = supervise(&mut cluster, &client, &dir, &mut keeper, files, manifests) => result,
         () = stop.cancelled() => {
             println!("\nstopping");
             Ok(())
         }
     };
-    // Whether the nodes still answer or not, they are stopped.
-    let _released_or_late = tokio::time::timeout(RELEASE_PATIENCE, keeper.release()).await;
-    cluster.stop(STOP_PATIENCE).await;
-    worked?;
+    // The nodes are stopped even if they no longer answer.
+    let _released_or_late = tokio::time::timeout(RELEASE_TIMEOUT, keeper.release()).await;
+    cluster.stop(STOP_TIMEOUT).await;
+    outcome?;
     println!("stopped; the data stays in {}", dir.display());
     Ok(ExitCode::SUCCESS)
 }
 
-/// Starts the nodes and looks after them and the streams; ends only with an error.
-async fn work(
+/// Starts the nodes, restarts those that exit, and reconciles the streams. Returns only with an error.
+async fn supervise(
     cluster: &mut LocalCluster,
     client: &AdminClient,
     dir: &Path,
@@ -111,33 +115,33 @@ async fn work(
     wait_until_ready(cluster, client).await?;
     print_header(cluster, dir);
 
-    let mut nurses: Vec<Nurse> = cluster.nodes.iter().map(|_| Nurse::default()).collect();
-    take_over(keeper, first);
-    let mut looked: Option<Instant> = None;
+    let mut backoffs: Vec<RestartBackoff> = cluster.nodes.iter().map(|_| RestartBackoff::default()).collect();
+    set_manifests(keeper, first);
+    let mut reconciled_at: Option<Instant> = None;
     loop {
-        tend(cluster, &mut nurses)?;
+        restart_exited(cluster, &mut backoffs)?;
         if let Some(changed) = files.changed() {
             println!("manifests changed");
-            take_over(keeper, changed);
-            looked = None;
+            set_manifests(keeper, changed);
+            reconciled_at = None;
         }
-        if looked.is_none_or(|at| !keeper.is_done() || at.elapsed() >= SETTLED_PACE) {
-            for line in keeper.turn().await {
+        if reconciled_at.is_none_or(|at| !keeper.is_done() || at.elapsed() >= IDLE_INTERVAL) {
+            for line in keeper.reconcile().await {
                 println!("{line}");
             }
-            looked = Some(Instant::now());
+            reconciled_at = Some(Instant::now());
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn take_over(keeper: &mut Keeper, manifests: Manifests) {
+fn set_manifests(keeper: &mut Keeper, manifests: Manifests) {
     for remark in &manifests.remarks {
         println!("{}: {remark}", remark.severity());
     }
     if manifests.has_errors() {
         // A half-written file must not look like one that no longer wants its streams.
-        println!("the streams are kept as the manifests said before; fix the errors and save again");
+        println!("nothing was changed; fix the errors and save again");
         return;
     }
     for line in keeper.set(manifests.streams).into_iter().chain(keeper.set_consumers(manifests.consumers)) {
@@ -145,11 +149,11 @@ fn take_over(keeper: &mut Keeper, manifests: Manifests) {
     }
 }
 
-/// Who keeps the streams of a local cluster.
+/// The reconciler of a local cluster.
 ///
-/// The fence is asked for under a name without anything of this process, so that a start after a crash goes on with the
-/// fence of the process before it instead of waiting for its end. There is no second one to be kept apart: a local
-/// cluster's nodes are children of the one process that asks, and end with it.
+/// `holder` does not identify the process, so that a restart after a crash renews the previous process's fence instead
+/// of waiting for it to expire. That is safe because there is never a second holder: the nodes are children of this
+/// process, and exit with it.
 pub(crate) fn reconciler(cluster: &LocalCluster, client: &AdminClient, holder: &str) -> Reconciler {
     Reconciler::new(Fleet::new(client.clone(), members(cluster), holder.to_owned()))
 }
@@ -158,9 +162,9 @@ pub(crate) fn members(cluster: &LocalCluster) -> Vec<Member> {
     cluster.nodes.iter().map(|n| Member { name: n.name.clone(), url: n.admin_url() }).collect()
 }
 
-/// Waits until every node takes clients and knows all the others. Fails if one of them ends.
+/// Waits until every node accepts clients and knows all the others. Fails if one of them exits.
 pub(crate) async fn wait_until_ready(cluster: &mut LocalCluster, client: &AdminClient) -> anyhow::Result<()> {
-    let deadline = Instant::now() + START_PATIENCE;
+    let deadline = Instant::now() + START_TIMEOUT;
     loop {
         if let Some((name, status)) = cluster.ended().into_iter().next() {
             bail!("node {name} exited during startup: {status}; see its log");
@@ -177,7 +181,7 @@ pub(crate) async fn wait_until_ready(cluster: &mut LocalCluster, client: &AdminC
             return Ok(());
         }
         if Instant::now() >= deadline {
-            bail!("{} did not become ready in {} s; see the logs", missing.join(", "), START_PATIENCE.as_secs());
+            bail!("{} did not become ready in {} s; see the logs", missing.join(", "), START_TIMEOUT.as_secs());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -203,16 +207,16 @@ fn print_header(cluster: &LocalCluster, dir: &Path) {
     println!();
 }
 
-/// Looks after one child that may crash.
+/// The exponential backoff between the restarts of one node.
 #[derive(Default)]
-struct Nurse {
+struct RestartBackoff {
     started: Option<Instant>,
     pause: Option<Duration>,
     due: Option<Instant>,
 }
 
-impl Nurse {
-    /// The child has ended: when to start it again.
+impl RestartBackoff {
+    /// Records that the node has exited, and returns the delay before its restart.
     fn ended(&mut self, now: Instant) -> Duration {
         let was_stable = self.started.is_none_or(|at| now.duration_since(at) >= STABLE);
         let pause = match self.pause {
@@ -224,7 +228,7 @@ impl Nurse {
         pause
     }
 
-    /// Whether it is to be started now.
+    /// Whether the restart is due. If so, it counts as done.
     fn is_due(&mut self, now: Instant) -> bool {
         let due = self.due.is_some_and(|at| at <= now);
         if due {
@@ -235,17 +239,17 @@ impl Nurse {
     }
 }
 
-fn tend(cluster: &mut LocalCluster, nurses: &mut [Nurse]) -> anyhow::Result<()> {
+fn restart_exited(cluster: &mut LocalCluster, backoffs: &mut [RestartBackoff]) -> anyhow::Result<()> {
     let now = Instant::now();
     for (name, status) in cluster.ended() {
-        let nurse = cluster.nodes.iter().zip(nurses.iter_mut()).find(|(node, _)| node.name == name);
-        if let Some((_, nurse)) = nurse {
-            let pause = nurse.ended(now);
+        let backoff = cluster.nodes.iter().zip(backoffs.iter_mut()).find(|(node, _)| node.name == name);
+        if let Some((_, backoff)) = backoff {
+            let pause = backoff.ended(now);
             println!("{name} exited ({status}); restarting it in {} s", pause.as_secs());
         }
     }
-    for (i, nurse) in nurses.iter_mut().enumerate() {
-        if nurse.is_due(now) {
+    for (i, backoff) in backoffs.iter_mut().enumerate() {
+        if backoff.is_due(now) {
             cluster.start_node(i)?;
         }
     }
@@ -260,7 +264,7 @@ fn default_dir() -> anyhow::Result<PathBuf> {
         .context("neither XDG_DATA_HOME nor HOME is set: name a directory with --dir")
 }
 
-/// The data of three nodes is no use to one: that would be a cluster without its quorum.
+/// Rejects a directory of another number of nodes: one node of three, for example, would have no quorum.
 fn same_size(dir: &Path, nodes: u16) -> anyhow::Result<()> {
     let found = (1..=u16::from(u8::MAX)).take_while(|i| dir.join(format!("n{i}")).is_dir()).count();
     if found > 0 && found != usize::from(nodes) {
@@ -274,18 +278,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_child_that_keeps_crashing_is_started_ever_later() {
-        let (mut nurse, start) = (Nurse::default(), Instant::now());
+    fn the_restart_delay_doubles_while_a_node_keeps_crashing() {
+        let (mut backoff, start) = (RestartBackoff::default(), Instant::now());
         let mut now = start;
         let mut pauses = Vec::new();
         for _ in 0..7 {
-            pauses.push(nurse.ended(now).as_secs());
-            assert!(!nurse.is_due(now));
+            pauses.push(backoff.ended(now).as_secs());
+            assert!(!backoff.is_due(now));
             now += Duration::from_secs(30);
-            assert!(nurse.is_due(now) && !nurse.is_due(now));
+            assert!(backoff.is_due(now) && !backoff.is_due(now));
         }
         assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
-        assert_eq!(nurse.ended(now + STABLE).as_secs(), 1, "it ran well for a while");
+        assert_eq!(backoff.ended(now + STABLE).as_secs(), 1, "a stable run resets the delay");
     }
 
     #[test]

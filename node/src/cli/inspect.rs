@@ -1,4 +1,4 @@
-//! `headwater inspect PATH`: a store folder or a file of one as text, damaged ones too.
+//! `headwater inspect PATH`: prints a store directory, or one of its files, as text, even if it is damaged.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -21,7 +21,7 @@ pub(crate) struct InspectArgs {
 }
 
 pub(crate) fn run(args: &InspectArgs) -> ExitCode {
-    // What a file belongs to is found by the folders above it.
+    // The parent directories of a file show what it belongs to.
     let path = std::path::absolute(&args.path).unwrap_or_else(|_| args.path.clone());
     if path.exists() && !path.is_file() && !path.is_dir() {
         eprintln!("headwater: {}: neither a file nor a directory", args.path.display());

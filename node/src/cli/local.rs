@@ -30,7 +30,7 @@ impl LocalNode {
 /// Node i = 1…N on `port + i - 1`; HTTP 4000 above, cluster 2000 above. Dropping it kills what still runs.
 pub(crate) struct LocalCluster {
     pub(crate) nodes: Vec<LocalNode>,
-    /// Where the nodes' own logs go; `None` shows warnings on the terminal.
+    /// Whether the nodes log to files. Otherwise their warnings go to the terminal.
     quiet: bool,
 }
 
@@ -89,11 +89,11 @@ impl LocalCluster {
             .args(["--cluster-listen", &format!("127.0.0.1:{}", node.cluster_port)])
             .arg("--store-dir")
             .arg(&node.dir)
-            // The child ends itself when this process is gone, however it went.
+            // The child exits when this process is gone, even after a crash.
             .env("HEADWATER_PARENT", std::process::id().to_string())
             .stdin(Stdio::null())
             .stdout(Stdio::null());
-        // Whoever tries it out connects as is, whatever a node in the same environment would ask for.
+        // Clients connect without credentials or TLS, even if the environment configures them for a node.
         for client_facing in
             ["HEADWATER_AUTH_FILE", "HEADWATER_TLS_CERT_FILE", "HEADWATER_TLS_KEY_FILE", "HEADWATER_TLS_CA_FILE"]
         {
@@ -124,7 +124,7 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Nodes that ended by themselves since the last call, with how.
+    /// The nodes that have exited on their own since the last call, with their exit status.
     pub(crate) fn ended(&mut self) -> Vec<(String, ExitStatus)> {
         let mut ended = Vec::new();
         for node in &mut self.nodes {
@@ -138,8 +138,8 @@ impl LocalCluster {
         ended
     }
 
-    /// SIGTERM to all, then waits; kills what has not stopped after `patience`.
-    pub(crate) async fn stop(&mut self, patience: Duration) {
+    /// SIGTERM to all, then waits; kills what has not stopped after `timeout`.
+    pub(crate) async fn stop(&mut self, timeout: Duration) {
         for node in &self.nodes {
             if let Some(child) = &node.child
                 && let Some(pid) = rustix::process::Pid::from_raw(child.id().cast_signed())
@@ -148,12 +148,12 @@ impl LocalCluster {
                 let _gone = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
             }
         }
-        let deadline = tokio::time::Instant::now() + patience;
+        let deadline = tokio::time::Instant::now() + timeout;
         for node in &mut self.nodes {
             let Some(mut child) = node.child.take() else { continue };
             while matches!(child.try_wait(), Ok(None)) {
                 if tokio::time::Instant::now() >= deadline {
-                    // It did not stop in time; its log is as safe as after kill -9.
+                    // It did not stop in time; its data is as safe as after any crash.
                     let _gone = child.kill();
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;

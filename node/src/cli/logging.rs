@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
+use headwater_admin::table::printable;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
@@ -25,8 +26,9 @@ pub(super) fn start(default: &str, Output { file, omits_time }: Output) {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(file.is_none() && io::stderr().is_terminal())
-        .with_writer(file.unwrap_or_else(|| BoxMakeWriter::new(io::stderr)))
-        // It would say so on stderr, and panic if that fails too: a full disk under the log is no reason to end.
+        .with_writer(file.unwrap_or_else(|| BoxMakeWriter::new(|| Escaping(io::stderr()))))
+        // The library would report a failed write on stderr, and panic if that fails too. A full log disk must not stop
+        // the node.
         .log_internal_errors(false)
         .with_target(false);
     let format = variable("HEADWATER_LOG_FORMAT").map(|format| format.to_lowercase());
@@ -48,10 +50,39 @@ pub(super) fn start(default: &str, Output { file, omits_time }: Output) {
     }
 }
 
+/// Escapes the invisible characters of names in log lines. The library writes each line in one call.
+struct Escaping<W>(W);
+
+impl<W: io::Write> io::Write for Escaping<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        // ESC starts the library's own color codes.
+        let parts: Vec<String> = String::from_utf8_lossy(line).split('\x1b').map(printable).collect();
+        self.0.write_all(parts.join("\x1b").as_bytes()).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 /// The library takes any unknown word for a module, and then logs nothing else.
 fn parse_filter(text: &str) -> Option<EnvFilter> {
     let text = log_filter::expand(text);
     let is_module = |word: &str| ["headwater", "openraft", "audit", "async_nats"].iter().any(|it| word.starts_with(it));
     let selects = |word: &str| word.contains(['=', '[']) || word.parse::<LevelFilter>().is_ok() || is_module(word);
     EnvFilter::try_new(&text).ok().filter(|_| text.split(',').filter(|word| !word.is_empty()).any(selects))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::Escaping;
+
+    #[test]
+    fn a_log_line_keeps_its_colors_and_escapes_format_characters() {
+        let mut log = Escaping(Vec::<u8>::new());
+        log.write_all("\x1b[33mWARN\x1b[0m a\u{202e}b\n".as_bytes()).unwrap();
+        assert_eq!(log.0, b"\x1b[33mWARN\x1b[0m a\\u202eb\n");
+    }
 }

@@ -1,4 +1,4 @@
-//! The commands of the binary. Printing to the terminal is their purpose.
+//! The subcommands of `headwater`, and what they share: the runtime, logging and exit codes.
 
 #[macro_use]
 pub(crate) mod terminal;
@@ -25,10 +25,13 @@ pub(crate) mod recovery;
 use std::future::Future;
 use std::process::ExitCode;
 
+use headwater_admin::lists::capped;
 use headwater_server::config::{self, NodeArgs};
 
-/// Exit code for bad flags or settings, as clap has it.
+/// Exit code for bad flags or settings, the same as clap's.
 const USAGE: u8 = 2;
+/// The most errors, warnings or findings that a command lists. It counts the rest.
+const LISTED_MAX: usize = 50;
 
 pub(crate) fn node(args: NodeArgs) -> ExitCode {
     // Recoveries are timed from here.
@@ -42,7 +45,7 @@ pub(crate) fn node(args: NodeArgs) -> ExitCode {
 }
 
 pub(crate) fn reject(problems: &[String], code: u8) -> ExitCode {
-    for problem in problems {
+    for problem in capped(problems, LISTED_MAX) {
         eprintln!("headwater: {problem}");
     }
     ExitCode::from(code)
@@ -69,7 +72,7 @@ fn run_with(command: impl FnOnce(&tokio::runtime::Runtime) -> anyhow::Result<Exi
     })
 }
 
-/// Logs to stderr; `HEADWATER_LOG` takes a filter, `HEADWATER_LOG_FORMAT=json` one object a line.
+/// Logs to stderr; `HEADWATER_LOG` takes a filter, `HEADWATER_LOG_FORMAT=json` prints one object per line.
 pub(crate) fn telemetry(default: &str) {
     logging::start(default, logging::Output::default());
 }

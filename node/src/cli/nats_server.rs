@@ -5,11 +5,13 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use headwater_admin::lists::capped;
+use headwater_admin::table::printable;
 use headwater_nats_config::{Action, Flags};
 use headwater_server::config::nats::{self, Loaded};
 
-use super::log_file;
 use super::logging::{self, Output};
+use super::{LISTED_MAX, log_file};
 
 const HELP: &str = "\
 Run a node with nats-server's flags. `headwater --help` lists the other commands.
@@ -31,7 +33,7 @@ Run a node with nats-server's flags. `headwater --help` lists the other commands
   --routes URL,...            Other nodes
   --cluster_name NAME         Cluster name
   --cluster_advertise ADDR    Address advertised to other nodes
-  --no_advertise              Do not tell clients of other nodes
+  --no_advertise              Do not advertise other nodes to clients
   -P, --pid FILE              Write the process id
   --ports_file_dir DIR        Write the ports to PROGRAM_PID.ports
   -l, --log FILE              Append the log to a file
@@ -64,13 +66,13 @@ fn run(arguments: Vec<OsString>) -> Result<ExitCode, Vec<String>> {
         Action::Test => {
             let file = flags.config.as_ref().map(|path| format!(" file {}", path.display())).unwrap_or_default();
             let loaded = nats::load(flags)?;
-            for warning in loaded.warnings.iter().chain(&loaded.file_warnings()) {
+            for warning in capped(loaded.warnings.iter().chain(&loaded.file_warnings()), LISTED_MAX) {
                 eprintln!("headwater: warning: {warning}");
             }
             format!("headwater: configuration{file} is valid")
         }
     };
-    let _reader_left = writeln!(std::io::stdout(), "{text}");
+    let _reader_left = writeln!(std::io::stdout(), "{}", printable(&text));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -80,7 +82,7 @@ fn serve(Loaded { config, settings, warnings }: Loaded) -> Result<ExitCode, Vec<
     });
     let filter = if settings.is_on("debug") || settings.is_on("trace") { "info,headwater=debug" } else { "info" };
     logging::start(filter, Output { file: file.transpose()?, omits_time: settings.parsed("log-time") == Some(false) });
-    for warning in warnings {
+    for warning in capped(warnings, LISTED_MAX) {
         tracing::warn!("{warning}");
     }
     Ok(super::serve(config))

@@ -1,4 +1,4 @@
-//! `headwater nodes`: the cluster's nodes, and one that leaves it.
+//! `headwater nodes`: lists the cluster's nodes, and decommissions them.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::recover::read_token;
 use super::recovery::base_url;
 use crate::cli::planner::{AdminClient, ClientError};
 
-/// How long a fence is waited for that another planner holds for a step.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for the fence while another planner holds it.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);
-/// How long the fence is held; it is given back at once.
+/// The fence's time to live, in case this command cannot release it.
 const FENCE_TTL_MS: u64 = 10_000;
 
 /// Arguments of `headwater nodes`.
@@ -30,15 +30,16 @@ keeps its data and does not start: move its store aside."
 pub(crate) struct NodesArgs {
     #[command(subcommand)]
     change: Option<Change>,
-    /// Admin URL of any node
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222", global = true)]
-    url: String,
-    /// File containing the admin token
-    #[arg(long, value_name = "FILE", global = true, value_parser = home::text())]
-    admin_token_file: Option<String>,
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
+    /// Admin URL of any node
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222", global = true)]
+    #[arg(help_heading = "Connection")]
+    url: String,
+    /// File containing the admin token
+    #[arg(long, value_name = "FILE", global = true, value_parser = home::text(), help_heading = "Connection")]
+    admin_token_file: Option<String>,
 }
 
 #[derive(clap::Subcommand)]
@@ -67,14 +68,14 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<ExitCode> {
     let token = args.admin_token_file.as_deref().map(read_token).transpose()?;
     let (client, url) = (AdminClient::new(token)?, base_url(&args.url));
     if let Some(change) = &args.change {
-        carry_out(&client, &url, change).await?;
+        apply_change(&client, &url, change).await?;
     }
     let mut nodes = client.nodes(&url).await?;
     if let Some(Change::Leave { name, wait: true }) = &args.change {
         let has_left = |nodes: &NodesReport| nodes.nodes.iter().all(|node| node.name != *name || node.has_left());
         while !has_left(&nodes) {
             tokio::time::sleep(RETRY).await;
-            // The node that is asked may be the one that is stopped next; then the error says so.
+            // This fails if `--url` is the leaving node, and that node has been stopped.
             nodes = client.nodes(&url).await?;
         }
     }
@@ -87,11 +88,11 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Makes the change under a fence of its own.
-async fn carry_out(client: &AdminClient, url: &str, change: &Change) -> anyhow::Result<()> {
+/// Acquires the fence, makes the change, and releases the fence.
+async fn apply_change(client: &AdminClient, url: &str, change: &Change) -> anyhow::Result<()> {
     let holder = format!("headwater nodes, process {}", std::process::id());
     let mut ask = FenceRequest { holder, ttl_ms: FENCE_TTL_MS };
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + FENCE_TIMEOUT;
     let fence = loop {
         match client.fence(url, &ask).await {
             Ok(fence) => break fence.number,
@@ -109,7 +110,7 @@ async fn carry_out(client: &AdminClient, url: &str, change: &Change) -> anyhow::
         Change::Forget { name } => client.forget(url, name, fence).await,
     };
     ask.ttl_ms = 0;
-    // It runs out by itself.
+    // If the release fails, the fence expires.
     let _late = client.fence(url, &ask).await;
     Ok(changed?)
 }
@@ -149,7 +150,7 @@ fn render(report: &NodesReport, memory: &MemoryReport) -> String {
             NodeState::Leaving if node.has_left() => "left",
             NodeState::Leaving => "leaving",
         };
-        let catalogue = match node.catalogue {
+        let catalog_role = match node.catalogue {
             CatalogueRole::Voter => "voter",
             CatalogueRole::Learner => "learner",
             CatalogueRole::None => "-",
@@ -160,7 +161,7 @@ fn render(report: &NodesReport, memory: &MemoryReport) -> String {
             state.to_owned(),
             if node.up { "yes" } else { "no" }.to_owned(),
             node.replicas.to_string(),
-            catalogue.to_owned(),
+            catalog_role.to_owned(),
             node.version.clone().unwrap_or_else(|| "-".to_owned()),
             node.format_level.map_or_else(|| "-".to_owned(), |level| level.to_string()),
             node.client.clone(),
@@ -184,7 +185,7 @@ fn render(report: &NodesReport, memory: &MemoryReport) -> String {
         }
         let unnamed = node.replicas.saturating_sub(node.waits.len() as u64);
         if !node.waits.is_empty() && unnamed > 0 {
-            text += &format!("{}: and {} more\n", node.name, counted(unnamed, "stream"));
+            text += &format!("{}: and {}\n", node.name, counted(unnamed, "more stream"));
         }
     }
     if let Some(waits) = report.format_waits() {
@@ -200,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leaving_node_says_what_keeps_it() {
+    fn a_leaving_node_lists_the_streams_that_it_waits_for() {
         let node = |name: &str, state, replicas, catalogue| NodeReport {
             name: name.into(),
             node_id: 0xab,
@@ -233,7 +234,7 @@ n5    left     yes         0  learner    0.1.0        2  n5:4222  http://n5:8222
 n1: refused: it is too old
 n4 is near its memory limit of 256 MiB: new messages, streams and durable consumers are rejected
 n4: ORDERS: its new replica is late
-n4: and 1 stream more
+n4: and 1 more stream
 format level 1 is in use; 2 waits for n1 to be up
 ";
         let n4 = NodeMemory {

@@ -1,4 +1,5 @@
-//! `headwater recover`: a person orders a stream, or the catalogue, to go on from the replicas that are left.
+//! `headwater recover`: forces a stream or the catalog to continue from its surviving replicas, after its Raft group
+//! has permanently lost its quorum. Entries that only the lost nodes had are discarded.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,50 +10,51 @@ use headwater_plan::wire::{GroupRecover, GroupRecovered};
 use serde_json::json;
 
 use super::home;
-use super::recovery::{base_url, look, members};
+use super::recovery::{base_url, members, poll};
 use crate::cli::planner::{AdminClient, AdminToken, ClientError};
 
-/// Longest wait for a leader of what goes on, and for a catalogue that takes the order.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for the catalog to accept the request, and for the recovered group to elect a leader.
+const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(500);
-/// The catalogue's group.
-const CATALOGUE: u64 = 0;
+/// The id of the catalog's Raft group.
+const CATALOG: u64 = 0;
 
 /// Arguments of `headwater recover`.
 #[derive(clap::Args)]
-#[command(after_help = "Use this only when nodes are permanently lost. It does nothing while a quorum is reachable. \
-Without --accept-loss it is a dry run that reports what would be lost. Catalog voters that are not named are \
-removed permanently and can rejoin only with an empty data directory.\n\n\
+#[command(after_help = "Use this only when nodes are permanently lost; `headwater recovery` is the read-only \
+report. This command does nothing while a quorum is reachable. Without --accept-loss it is a dry run that reports what \
+would be lost. Catalog voters that are not named are removed permanently and can rejoin only with an empty data \
+directory.\n\n\
 Exit code: 0 if recovery succeeded or was not needed; 1 otherwise.")]
 #[command(group(clap::ArgGroup::new("what").required(true).multiple(false)))]
 pub(crate) struct RecoverArgs {
     /// Stream to recover, as ACCOUNT/NAME outside $G
     #[arg(value_name = "STREAM", group = "what")]
     stream: Option<String>,
-    /// Recover the catalog, which must have a quorum before any stream can be recovered
-    #[arg(long, alias = "catalog", group = "what")]
-    catalogue: bool,
-    /// Recover the catalog and every stream that has a replica on the named nodes
-    #[arg(long, group = "what")]
-    all: bool,
-    /// Comma-separated surviving nodes; recovery continues from the one with the most advanced Raft log
-    #[arg(long, value_name = "NAMES", required = true, value_delimiter = ',')]
-    voters: Vec<String>,
-    /// Perform the recovery, discarding entries that only the lost nodes had
-    #[arg(long)]
-    accept_loss: bool,
-    /// Recover from the named nodes even if another reachable node has more entries
-    #[arg(long)]
-    force: bool,
-    /// Admin URL of a surviving node
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222")]
-    url: String,
-    /// File containing the admin token
-    #[arg(long, value_name = "FILE", value_parser = home::text())]
-    admin_token_file: Option<String>,
     /// Print JSON: one line per group
     #[arg(long)]
     json: bool,
+    /// Recover the catalog, which must have a quorum before any stream can be recovered
+    #[arg(long, visible_alias = "catalogue", group = "what", help_heading = "Recovery")]
+    catalog: bool,
+    /// Recover the catalog and every stream that has a replica on the named nodes
+    #[arg(long, group = "what", help_heading = "Recovery")]
+    all: bool,
+    /// Comma-separated surviving nodes; recovery continues from the one with the most advanced Raft log
+    #[arg(long, value_name = "NAMES", required = true, value_delimiter = ',', help_heading = "Recovery")]
+    voters: Vec<String>,
+    /// Perform the recovery, discarding entries that only the lost nodes had
+    #[arg(long, help_heading = "Recovery")]
+    accept_loss: bool,
+    /// Recover from the named nodes even if another reachable node has more entries
+    #[arg(long, help_heading = "Recovery")]
+    force: bool,
+    /// Admin URL of a surviving node
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222", help_heading = "Connection")]
+    url: String,
+    /// File containing the admin token
+    #[arg(long, value_name = "FILE", value_parser = home::text(), help_heading = "Connection")]
+    admin_token_file: Option<String>,
 }
 
 pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
@@ -60,16 +62,16 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(token)?;
     let url = base_url(&args.url);
     let mut done = true;
-    if args.catalogue || args.all {
-        done &= order(&client, &url, CATALOGUE, &args).await?;
+    if args.catalog || args.all {
+        done &= recover_group(&client, &url, CATALOG, &args).await?;
     }
-    if !args.catalogue {
+    if !args.catalog {
         let groups = groups(&client, &url, args.stream.as_deref()).await;
         if let (Some(name), []) = (&args.stream, groups.as_slice()) {
             bail!("no node that answers has a replica of {name}; `headwater recovery` lists the streams");
         }
         for group in groups {
-            done &= order(&client, &url, group, &args).await?;
+            done &= recover_group(&client, &url, group, &args).await?;
         }
     }
     if !done {
@@ -90,11 +92,11 @@ pub(super) fn read_token(path: &str) -> anyhow::Result<AdminToken> {
 
 /// The streams' groups on the nodes that answer.
 async fn groups(client: &AdminClient, url: &str, stream: Option<&str>) -> Vec<u64> {
-    let seen = look(client, &members(client, &[url.to_owned()]).await).await;
+    let seen = poll(client, &members(client, &[url.to_owned()]).await).await;
     let reports = seen.iter().filter_map(|node| node.report.as_ref().ok());
     let wanted = reports.flat_map(|report| &report.groups).filter(|group| match stream {
         Some(name) => group.qualified_name() == name,
-        None => group.group != CATALOGUE,
+        None => group.group != CATALOG,
     });
     let mut groups: Vec<u64> = wanted.map(|group| group.group).collect();
     groups.sort_unstable();
@@ -102,15 +104,15 @@ async fn groups(client: &AdminClient, url: &str, stream: Option<&str>) -> Vec<u6
     groups
 }
 
-/// Orders one group to go on, and waits until it has a leader. False if nothing was changed that should be.
-async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) -> anyhow::Result<bool> {
-    let name = if group == CATALOGUE { "the catalog".to_owned() } else { format!("group {group}") };
-    let order = GroupRecover { voters: args.voters.clone(), accept_loss: args.accept_loss, force: args.force };
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+/// Recovers one group, and waits until it has a leader. Returns false if it needs recovery and this was a dry run.
+async fn recover_group(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) -> anyhow::Result<bool> {
+    let name = if group == CATALOG { "the catalog".to_owned() } else { format!("group {group}") };
+    let request = GroupRecover { voters: args.voters.clone(), accept_loss: args.accept_loss, force: args.force };
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     let answer = loop {
-        match client.recover_group(url, group, &order).await {
+        match client.recover_group(url, group, &request).await {
             Ok(answer) => break answer,
-            // The catalogue may have just lost its leader, or just found one.
+            // The catalog may be in the middle of an election.
             Err(ClientError::Refused { code, .. }) if code == "no_leader" && tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(RETRY).await;
             }
@@ -135,26 +137,26 @@ async fn order(client: &AdminClient, url: &str, group: u64, args: &RecoverArgs) 
     if !answer.done {
         return Ok(false);
     }
-    let goes_on_as = answer.goes_on_as.unwrap_or(group);
-    while !has_leader(client, url, goes_on_as, &answer.source).await {
+    let new_group = answer.goes_on_as.unwrap_or(group);
+    while !has_leader(client, url, new_group, &answer.source).await {
         if tokio::time::Instant::now() > deadline {
             bail!("{name} has no leader yet: see `headwater recovery`, and the log of {}", answer.source);
         }
         tokio::time::sleep(RETRY).await;
     }
     if !args.json {
-        println!("{} has a leader", if group == CATALOGUE { name } else { format!("group {goes_on_as}") });
+        println!("{} has a leader", if group == CATALOG { name } else { format!("group {new_group}") });
     }
     Ok(true)
 }
 
-/// Whether the node that a group goes on from says who leads it.
+/// Whether `source`, the node that the group was recovered from, reports a leader for it.
 async fn has_leader(client: &AdminClient, url: &str, group: u64, source: &str) -> bool {
-    let seen = look(client, &members(client, &[url.to_owned()]).await).await;
+    let seen = poll(client, &members(client, &[url.to_owned()]).await).await;
     let report = seen.iter().filter(|node| node.name == source).find_map(|node| node.report.as_ref().ok());
     report.is_some_and(|report| {
         let is_led = |g: &headwater_plan::wire::GroupReport| g.group == group && g.leader.is_some();
-        // Of its own voters it is the only one until the others have caught up.
+        // `source` is the only voter until the other replicas have caught up.
         report.groups.iter().any(|g| is_led(g) && g.voters.iter().any(|voter| voter.node == source))
     })
 }
@@ -168,7 +170,7 @@ fn text(name: &str, answer: &GroupRecovered) -> String {
     };
     let lost_streams = match escape(&answer.lost_streams.join(", ")) {
         names if names.is_empty() => String::new(),
-        names => format!("  lost with their only replicas there: {names}\n"),
+        names => format!("  lost streams, whose replicas were all on those nodes: {names}\n"),
     };
     format!(
         "{of} {verb}{as_group} from {}, whose Raft log ends at entry {} of term {}\n  removed voters: {}\n{lost_streams}  may be lost: {}\n",
@@ -185,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_says_what_would_be_lost_before_it_is_done() {
+    fn a_dry_run_says_what_would_be_lost() {
         let answer = GroupRecovered {
             done: false,
             group: 3,
@@ -204,7 +206,10 @@ mod tests {
                         may be lost: a little\n";
         assert_eq!(text("group 3", &answer), expected);
         let with_streams = GroupRecovered { lost_streams: vec!["A".into(), "B".into()], ..answer.clone() };
-        assert!(text("the catalog", &with_streams).contains("n3\n  lost with their only replicas there: A, B\n  may"));
+        assert!(
+            text("the catalog", &with_streams)
+                .contains("n3\n  lost streams, whose replicas were all on those nodes: A, B\n  may")
+        );
         let done = text("group 3", &GroupRecovered { done: true, goes_on_as: Some(7), ..answer });
         assert!(done.starts_with("ORDERS (group 3) continues as group 7 from n1"), "{done}");
     }

@@ -20,32 +20,40 @@ use super::home;
 use crate::cli::planner::{AdminClient, Member};
 use crate::cli::recover::read_token;
 
-/// Pause between two looks with `--watch`.
-const PACE: Duration = Duration::from_secs(1);
+/// The interval of `--watch`.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The catalog's name in the table. Scripts written for 0.1.0 (level 2) select rows by this spelling.
-const CATALOGUE: &str = "(catalogue)";
+const CATALOG_ROW: &str = "(catalogue)";
+/// Explains the columns of [`render`].
+pub(crate) const LEGEND: &str = "
+APPLIED: the last Raft index that the replica has applied.
+PERSISTED: the last one that its store has fsynced. A restart replays the entries after it.
+BEHIND: committed entries that the replica has not applied yet, whatever PERSISTED is.
+SNAPSHOT: the index of its newest snapshot, which is async if it is ahead of the data on disk.
+FLUSH, SYNC: its allowAsyncFlush and syncMode. PROMISE: those of the stream's weakest voter.
+";
 
 /// Arguments of `headwater recovery`.
 #[derive(clap::Args)]
 pub(crate) struct RecoveryArgs {
-    /// Admin URL of a node. Given once, the other nodes are discovered through it; repeated, only these are queried
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222")]
-    url: Vec<String>,
-    /// File containing the admin token, for nodes with --admin-token-for-reads
-    #[arg(long, value_name = "FILE", value_parser = home::text())]
-    admin_token_file: Option<String>,
-    /// Refresh every second
-    #[arg(long)]
-    watch: bool,
     /// Show only this stream, as ACCOUNT/NAME outside $G; fails if no reachable node has it
     #[arg(long, value_name = "NAME")]
     stream: Option<String>,
-    /// Print JSON: one line per poll, with one object per node
+    /// Refresh every second
     #[arg(long)]
-    json: bool,
+    watch: bool,
     /// Fail unless every node answers, and every stream shown has all its replicas recovered and voting
     #[arg(long, conflicts_with = "watch")]
     check: bool,
+    /// Print JSON: one line per poll, with one object per node
+    #[arg(long)]
+    json: bool,
+    /// Admin URL of a node. Given once, the other nodes are discovered through it; repeated, only these are queried
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8222", help_heading = "Connection")]
+    url: Vec<String>,
+    /// File containing the admin token, for nodes with --admin-token-for-reads
+    #[arg(long, value_name = "FILE", value_parser = home::text(), help_heading = "Connection")]
+    admin_token_file: Option<String>,
 }
 
 /// One node's answer.
@@ -65,14 +73,13 @@ impl Seen<DetailedReport> {
 pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(args.admin_token_file.as_deref().map(read_token).transpose()?)?;
     loop {
-        let mut detailed = look_in_detail(&client, &members(&client, &args.url).await).await;
+        let mut detailed = poll_in_detail(&client, &members(&client, &args.url).await).await;
         let mut seen: Vec<Seen> = detailed.iter().map(Seen::without_details).collect();
         let missing = args.stream.as_deref().filter(|name| keep_only(&mut seen, name) == 0);
         for node in detailed.iter_mut().filter_map(|node| node.report.as_mut().ok()) {
             node.report.groups.retain(|group| args.stream.as_ref().is_none_or(|name| group.qualified_name() == *name));
         }
-        let text =
-            if args.json { render_json(&detailed) } else { render(&seen, None) + render_records(&detailed).as_str() };
+        let text = if args.json { render_json(&detailed) } else { render_text(&seen, &detailed) };
         let mut text = printable(&text);
         if args.watch && !args.json && std::io::stdout().is_terminal() {
             // Overwriting the previous table avoids the flicker of clearing the screen.
@@ -98,11 +105,11 @@ pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
             }
             return Ok(ExitCode::SUCCESS);
         }
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Leaves one stream's replicas; how many there are.
+/// Drops the replicas of all other streams, and returns the number that remain.
 fn keep_only(seen: &mut [Seen], stream: &str) -> usize {
     let reports = seen.iter_mut().filter_map(|node| node.report.as_mut().ok());
     reports
@@ -113,13 +120,13 @@ fn keep_only(seen: &mut [Seen], stream: &str) -> usize {
         .sum()
 }
 
-/// A node's address as a person types it, as a URL.
+/// Turns a node's address, with or without a scheme, into a URL.
 pub(super) fn base_url(typed: &str) -> String {
     let url = typed.trim_end_matches('/');
     if url.contains("://") { url.to_owned() } else { format!("http://{url}") }
 }
 
-/// The nodes to ask: those named, or, if one is named, all that it knows.
+/// The nodes to ask: those in `urls` or, if there is only one, all the members that it knows.
 pub(super) async fn members(client: &AdminClient, urls: &[String]) -> Vec<Member> {
     let named = |url: &String| {
         let url = base_url(url);
@@ -136,17 +143,23 @@ pub(super) async fn members(client: &AdminClient, urls: &[String]) -> Vec<Member
 }
 
 /// Asks every node at once.
-pub(crate) async fn look(client: &AdminClient, members: &[Member]) -> Vec<Seen> {
-    look_in_detail(client, members).await.iter().map(Seen::without_details).collect()
+pub(crate) async fn poll(client: &AdminClient, members: &[Member]) -> Vec<Seen> {
+    poll_in_detail(client, members).await.iter().map(Seen::without_details).collect()
 }
 
-async fn look_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<DetailedReport>> {
+async fn poll_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<DetailedReport>> {
     join_all(members.iter().map(|member| async {
         let report = client.detailed_recovery(&member.url).await;
         let name = report.as_ref().map_or_else(|_| member.name.clone(), |r| r.report.node.clone());
         Seen { name, url: member.url.clone(), report: report.map_err(|error| Arc::new(error.into())) }
     }))
     .await
+}
+
+/// The table, the recovery records and, if the table has a replica, its legend.
+fn render_text(seen: &[Seen], detailed: &[Seen<DetailedReport>]) -> String {
+    let has_replicas = seen.iter().any(|node| node.report.as_ref().is_ok_and(|report| !report.groups.is_empty()));
+    format!("{}{}{}", render(seen, None), render_records(detailed), if has_replicas { LEGEND } else { "" })
 }
 
 /// One line for each replica that has completed a recovery.
@@ -173,7 +186,7 @@ fn render_json<R: serde::Serialize>(seen: &[Seen<R>]) -> String {
     format!("{}\n", json!(nodes))
 }
 
-/// The table, one row per replica, streams together.
+/// The table, with one row per replica, sorted by stream. Warnings follow it.
 pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
     let mut table = Table::new(&[
         ("NODE", false),
@@ -212,7 +225,7 @@ pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
     for node in seen {
         if let Some(space) = node.report.as_ref().ok().and_then(|report| report.space).filter(|space| space.is_low) {
             text += &format!(
-                "{}: takes no new messages: {} bytes free on the store's file system, less than {}\n",
+                "{}: rejects new messages: {} bytes free on the store's file system, less than {}\n",
                 node.name, space.free_bytes, space.min_free_bytes
             );
         }
@@ -229,7 +242,7 @@ pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
 }
 
 fn stream_name(group: &GroupReport) -> String {
-    if group.stream.is_empty() { CATALOGUE.to_owned() } else { escape(&group.qualified_name()) }
+    if group.stream.is_empty() { CATALOG_ROW.to_owned() } else { escape(&group.qualified_name()) }
 }
 
 fn cells(node: &str, group: &GroupReport, committed: u64) -> Vec<String> {
@@ -275,7 +288,7 @@ fn sync(durability: Durability) -> String {
     }
 }
 
-/// Whether every replica of the stream answers, has recovered, and follows the same leader.
+/// Whether every replica of the stream answers, has recovered, and knows a leader.
 pub(crate) fn is_recovered(seen: &[Seen], stream: &str) -> bool {
     seen.iter().all(|node| {
         let group = node.report.as_ref().ok().and_then(|r| r.stream(headwater_plan::ACCOUNT, stream));
@@ -327,7 +340,15 @@ mod tests {
     }
 
     #[test]
-    fn every_replica_is_a_row_and_so_is_a_silent_node() {
+    fn a_table_with_replicas_has_a_legend() {
+        let mut all = [seen("n1", ReplicaRole::Leader, 7, Snapshot { index: 5, r#async: false, missing: 0 })];
+        assert!(render_text(&all, &[]).contains("\nBEHIND: committed entries"));
+        keep_only(&mut all, "OTHER");
+        assert!(!render_text(&all, &[]).contains("BEHIND:"));
+    }
+
+    #[test]
+    fn every_replica_is_a_row_and_so_is_an_unreachable_node() {
         let mut all = vec![
             seen("n1", ReplicaRole::Leader, 120, Snapshot { index: 110, r#async: true, missing: 105 }),
             seen("n2", ReplicaRole::Follower, 90, Snapshot { index: 5, r#async: false, missing: 0 }),
@@ -344,7 +365,7 @@ NODE  STREAM  ROLE      PHASE      APPLIED  PERSISTED  BEHIND  SNAPSHOT         
 n1    ORDERS  leader    Recovered      120          5       0  110 async, 105 in WAL  async  interval(2m)  interval(2m)+async
 n2    ORDERS  follower  Recovered       90          5      30  5                      async  interval(2m)  interval(2m)+async
 n3    unreachable: connection refused
-n2: takes no new messages: 90 bytes free on the store's file system, less than 100
+n2: rejects new messages: 90 bytes free on the store's file system, less than 100
 ";
         assert_eq!(render(&all, None), expected);
         assert!(!render(&all, Some("OTHER")).contains("ORDERS"));

@@ -1,4 +1,4 @@
-//! Output for all commands. These macros replace the standard ones, which panic on a closed pipe and pass control
+//! Output for all commands. These macros replace the standard ones, which panic on a closed pipe and pass invisible
 //! characters on to the terminal.
 
 use std::io::{ErrorKind, Write as _};
@@ -47,11 +47,12 @@ pub(crate) fn exit_code(code: ExitCode) -> ExitCode {
     if code == ExitCode::SUCCESS && OUTPUT_FAILED.load(Ordering::Relaxed) { ExitCode::FAILURE } else { code }
 }
 
-/// Prints help or a usage error. clap quotes a misplaced argument, which may be a URL with a password.
+/// Prints help or a usage error. clap quotes a misplaced argument, which may be a URL with a password or
+/// hold invisible characters.
 pub(crate) fn usage(error: &clap::Error) -> ExitCode {
     let quoted = error.context().map(|(_, value)| value.to_string());
     let text = quoted.fold(error.to_string(), |text, value| text.replace(&value, &without_login(&value)));
-    if text == error.to_string() {
+    if !error.use_stderr() || printable(&text) == error.to_string() {
         error.exit();
     }
     err(&text);

@@ -55,48 +55,48 @@ pub(super) enum Verb {
 #[derive(clap::Args)]
 pub(super) struct StorageArgs {
     /// A directory, `file:///directory` or `s3://bucket/prefix`
-    #[arg(long, value_name = "URL", value_parser = home::text())]
+    #[arg(long, value_name = "URL", value_parser = home::text(), help_heading = "Storage")]
     pub(super) storage: String,
     /// URL of an S3-compatible service other than AWS
-    #[arg(long, value_name = "URL", env = "AWS_ENDPOINT_URL", hide_env_values = true)]
+    #[arg(long, value_name = "URL", env = "AWS_ENDPOINT_URL", hide_env_values = true, help_heading = "Storage")]
     pub(super) s3_endpoint: Option<String>,
     /// Region of the bucket
-    #[arg(long, value_name = "REGION", env = "AWS_REGION", default_value = "us-east-1")]
+    #[arg(long, value_name = "REGION", env = "AWS_REGION", default_value = "us-east-1", help_heading = "Storage")]
     pub(super) s3_region: String,
     /// PEM file with further CAs to trust for S3
-    #[arg(long, value_name = "FILE", value_parser = home::path())]
+    #[arg(long, value_name = "FILE", value_parser = home::path(), help_heading = "Storage")]
     pub(super) s3_ca_file: Option<PathBuf>,
     /// How long to retry a failed S3 request, at most 3m
-    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = retry_time)]
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = retry_time, help_heading = "Storage")]
     pub(super) s3_retry_for: Duration,
 }
 
 #[derive(clap::Args)]
 pub(super) struct ClusterArgs {
     /// Admin URL of any node
-    #[arg(long, default_value = "http://127.0.0.1:8222")]
+    #[arg(long, default_value = "http://127.0.0.1:8222", help_heading = "Connection")]
     pub(super) url: String,
     /// File containing the admin token
-    #[arg(long, value_name = "FILE", value_parser = home::text())]
+    #[arg(long, value_name = "FILE", value_parser = home::text(), help_heading = "Connection")]
     pub(super) admin_token_file: Option<String>,
     /// Include this stream, as ACCOUNT/NAME outside $G; repeatable [default: all streams]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Streams")]
     pub(super) stream: Vec<StreamName>,
     /// Include all streams of this account; repeatable
-    #[arg(long)]
+    #[arg(long, help_heading = "Streams")]
     pub(super) account: Vec<String>,
     /// Leave out this stream; repeatable
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Streams")]
     pub(super) exclude: Vec<StreamName>,
 }
 
 #[derive(clap::Args)]
 pub(super) struct RetentionArgs {
     /// Prune, and keep the latest N backups
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", help_heading = "Retention")]
     pub(super) keep_last: Option<NonZeroUsize>,
     /// Prune, and keep the backups younger than this, such as 7d
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, help_heading = "Retention")]
     pub(super) keep_within: Option<Duration>,
 }
 
@@ -125,30 +125,6 @@ pub(super) struct RestoreArgs {
     /// Backup to restore [default: the latest]
     #[arg(long)]
     pub(super) id: Option<BackupId>,
-    /// New name of a single stream; ACCOUNT/NAME also changes its account
-    #[arg(long = "as", value_name = "NAME")]
-    pub(super) rename: Option<String>,
-    /// New subject of a single stream; repeatable. Stored messages keep theirs
-    #[arg(long)]
-    pub(super) subject: Vec<String>,
-    /// Replicas of each stream [default: as backed up, at most the number of nodes]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=5))]
-    pub(super) replicas: Option<u8>,
-    /// Last sequence to restore of a single stream
-    #[arg(long, value_name = "SEQ")]
-    pub(super) up_to_seq: Option<u64>,
-    /// Leave out messages newer than this RFC 3339 time
-    #[arg(long, value_name = "TIME", value_parser = time)]
-    pub(super) up_to_time: Option<u64>,
-    /// Leave out the consumers
-    #[arg(long)]
-    pub(super) no_consumers: bool,
-    /// Drop placement tags, for a cluster that lacks them
-    #[arg(long)]
-    pub(super) no_placement: bool,
-    /// Restore mirrors and streams with sources as ordinary streams
-    #[arg(long)]
-    pub(super) no_origins: bool,
     /// Leave existing streams as they are, and restore the others
     #[arg(long)]
     pub(super) skip_existing: bool,
@@ -158,6 +134,31 @@ pub(super) struct RestoreArgs {
     /// How long to wait for the replicas after the upload
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
     pub(super) wait: Duration,
+    /// Last sequence to restore of a single stream
+    #[arg(long, value_name = "SEQ", help_heading = "Restored messages and consumers")]
+    pub(super) up_to_seq: Option<u64>,
+    /// Leave out messages newer than this RFC 3339 time
+    #[arg(long, value_name = "TIME", value_parser = time, help_heading = "Restored messages and consumers")]
+    pub(super) up_to_time: Option<u64>,
+    /// Leave out the consumers
+    #[arg(long, help_heading = "Restored messages and consumers")]
+    pub(super) no_consumers: bool,
+    /// New name of a single stream; ACCOUNT/NAME also changes its account
+    #[arg(long = "as", value_name = "NAME", help_heading = "Restored configuration")]
+    pub(super) rename: Option<String>,
+    /// New subject of a single stream; repeatable. Stored messages keep theirs
+    #[arg(long, help_heading = "Restored configuration")]
+    pub(super) subject: Vec<String>,
+    /// Replicas of each stream [default: as backed up, at most the number of nodes]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=5))]
+    #[arg(help_heading = "Restored configuration")]
+    pub(super) replicas: Option<u8>,
+    /// Drop placement tags, for a cluster that lacks them
+    #[arg(long, help_heading = "Restored configuration")]
+    pub(super) no_placement: bool,
+    /// Restore mirrors and streams with sources as ordinary streams
+    #[arg(long, help_heading = "Restored configuration")]
+    pub(super) no_origins: bool,
 }
 
 /// A request must end well before its command's lock can go stale.

@@ -3,6 +3,7 @@
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use headwater_admin::table::printable;
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 
 /// The width of the bar in characters.
@@ -10,10 +11,12 @@ const BAR: usize = 30;
 
 /// Without a terminal, it prints one line per event.
 pub(super) struct Live {
-    wanted: u64,
+    /// The count at which the bar is full, and what is counted, such as "acknowledged".
+    total: u64,
+    verb: &'static str,
     /// Leaves standard output to the JSON result.
     to_stderr: bool,
-    /// Exists from the first [`Live::draw`] until [`Live::clear`].
+    /// Exists from [`Live::start`] until [`Live::clear`].
     bar: Option<ProgressBar>,
     /// The progress and the replicas' states that were last printed without a terminal.
     quarters: u64,
@@ -21,9 +24,17 @@ pub(super) struct Live {
 }
 
 impl Live {
-    /// `wanted` is the number of messages to publish.
-    pub(super) fn new(wanted: u64, to_stderr: bool) -> Self {
-        Self { wanted, to_stderr, bar: None, quarters: 0, states: Vec::new() }
+    pub(super) fn new(to_stderr: bool) -> Self {
+        Self { total: 1, verb: "", to_stderr, bar: None, quarters: 0, states: Vec::new() }
+    }
+
+    /// Starts a bar that counts to `total`. The rate is measured from this call.
+    pub(super) fn start(&mut self, total: u64, verb: &'static str) {
+        (self.total, self.verb, self.quarters) = (total.max(1), verb, 0);
+        self.bar = Some(match std::io::stdout().is_terminal() {
+            true => ProgressBar::new(self.total).with_style(style(verb)),
+            false => ProgressBar::hidden(),
+        });
     }
 
     /// Prints a permanent line.
@@ -35,20 +46,17 @@ impl Live {
         }
     }
 
-    /// Shows `table` above the bar. Without a terminal, prints each quarter of the load and the `states` that changed.
-    pub(super) fn draw(&mut self, acknowledged: u64, table: String, states: Vec<String>) {
-        let bar = self.bar.get_or_insert_with(|| match std::io::stdout().is_terminal() {
-            true => ProgressBar::new(self.wanted).with_style(style()),
-            false => ProgressBar::hidden(),
-        });
+    /// Shows `table` above the bar. Without a terminal, prints each quarter and the `states` that changed.
+    pub(super) fn draw(&mut self, done: u64, table: String, states: Vec<String>) {
+        let Some(bar) = &self.bar else { return };
         if !bar.is_hidden() {
-            bar.set_position(acknowledged);
-            bar.set_message(table);
+            bar.set_position(done);
+            bar.set_message(printable(&table));
             return;
         }
-        let (quarters, elapsed) = ((acknowledged * 4 / self.wanted).min(4), bar.elapsed());
+        let (quarters, elapsed) = ((done * 4 / self.total).min(4), bar.elapsed());
         if std::mem::replace(&mut self.quarters, quarters) != quarters {
-            self.say(&format!("  {}", counts(acknowledged, self.wanted, elapsed)));
+            self.say(&format!("  {}", counts(done, self.total, self.verb, elapsed)));
         }
         if !states.is_empty() {
             let before = std::mem::replace(&mut self.states, states);
@@ -67,10 +75,10 @@ impl Live {
     }
 }
 
-fn style() -> ProgressStyle {
-    let write_counts = |state: &ProgressState, out: &mut dyn std::fmt::Write| {
+fn style(verb: &'static str) -> ProgressStyle {
+    let write_counts = move |state: &ProgressState, out: &mut dyn std::fmt::Write| {
         // indicatif passes a String, so the write cannot fail.
-        let _ = out.write_str(&counts(state.pos(), state.len().unwrap_or(0), state.elapsed()));
+        let _ = out.write_str(&counts(state.pos(), state.len().unwrap_or(0), verb, state.elapsed()));
     };
     ProgressStyle::with_template(&format!("{{msg}}[{{bar:{BAR}}}] {{counts}}"))
         .expect("the template is constant")
@@ -78,9 +86,10 @@ fn style() -> ProgressStyle {
         .with_key("counts", write_counts)
 }
 
-fn counts(acknowledged: u64, wanted: u64, elapsed: Duration) -> String {
-    let rate = acknowledged as f64 / elapsed.as_secs_f64().max(0.001);
-    format!("{} of {} acknowledged, {rate:.0} a second", grouped(acknowledged), grouped(wanted))
+/// `done` can exceed `total`, because publishing continues until the killed nodes have recovered.
+fn counts(done: u64, total: u64, verb: &str, elapsed: Duration) -> String {
+    let rate = done as f64 / elapsed.as_secs_f64().max(0.001);
+    format!("{} of {} {verb}, {} per second", grouped(done.min(total)), grouped(total), grouped(rate as u64))
 }
 
 /// Digits in groups of three.
@@ -99,6 +108,12 @@ pub(super) fn grouped(n: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_count_stops_at_its_total() {
+        let text = counts(38_906, 5_000, "acknowledged", Duration::from_secs(2));
+        assert_eq!(text, "5 000 of 5 000 acknowledged, 19 453 per second");
+    }
 
     #[test]
     fn digits_are_grouped() {

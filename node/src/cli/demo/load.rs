@@ -1,4 +1,5 @@
-//! Real publishers with a ledger, on connections of their own that know every node.
+//! The demo's publishers. Each has its own connection, fails over between the nodes, and records its acknowledgments
+//! in the audit's ledger.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,30 +10,28 @@ use async_nats::Client;
 use headwater_audit::{Ledger, Published, Publisher, PublisherError, Until};
 use tokio::task::JoinHandle;
 
-/// Publishers.
+/// The default of `--msgs`, which at `RATE_MAX` is about what is published during both crashes.
+pub(super) const DEFAULT_MESSAGES: u64 = 100_000;
 const PUBLISHERS: u32 = 4;
-/// Messages a second and publisher: fast enough to be a load, slow enough that two nodes die and return in mid-load.
-const RATE: f64 = 3_000.0;
+/// Messages per second of each publisher: a real load, but slow enough to last through both crashes.
+const RATE_MAX: f64 = 3_000.0;
 /// Payload bytes.
 const PAYLOAD: usize = 128;
-/// A publisher may go this far beyond its share while it waits for the last act.
-const ENOUGH: u64 = 4;
-/// About what is published while both crashes go by.
-const CRASHES_TAKE: u64 = 100_000;
-/// Different subjects.
+/// A publisher may send this many times its share, if the nodes are slow to recover.
+const OVERRUN_FACTOR: u64 = 4;
+/// The number of distinct subjects.
 const SUBJECTS: u64 = 64;
-/// An application's patience before it sends a message again, under the same id.
+/// How long a publisher waits before it sends a message again, with the same id.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a connection may take.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Publishers at work.
+/// The running publishers.
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<Result<Published, PublisherError>>>,
 }
 
-/// How it went, over all publishers.
+/// The totals of all publishers.
 #[derive(Debug, Default)]
 pub(super) struct Sum {
     pub(super) refused: u64,
@@ -42,7 +41,7 @@ pub(super) struct Sum {
 }
 
 impl Load {
-    /// Starts publishing to `<prefix>.<n>` until told to stop.
+    /// Starts publishing to `<prefix>.<n>` until [`Load::finish`].
     pub(super) async fn start(
         urls: &[String],
         stream: &str,
@@ -51,15 +50,15 @@ impl Load {
         ledger: &Ledger,
     ) -> anyhow::Result<Self> {
         let stop = Arc::new(AtomicBool::new(false));
-        // The crashes take their time, however few messages are wanted.
-        let most = wanted.max(CRASHES_TAKE).div_ceil(u64::from(PUBLISHERS)).saturating_mul(ENOUGH);
+        // The crashes take the same time however few messages are wanted.
+        let most = wanted.max(DEFAULT_MESSAGES).div_ceil(u64::from(PUBLISHERS)).saturating_mul(OVERRUN_FACTOR);
         let mut tasks = Vec::new();
         for id in 1..=PUBLISHERS {
             let client = connect(urls).await?;
             let (stream, prefix, ledger) = (stream.to_owned(), prefix.to_owned(), ledger.clone());
             let until = Until::count_or_stopped(most, Arc::clone(&stop));
             tasks.push(tokio::spawn(async move {
-                let publisher = Publisher::new(id).payload(PAYLOAD).rate(RATE).ack_timeout(ACK_TIMEOUT);
+                let publisher = Publisher::new(id).payload(PAYLOAD).rate(rate(wanted)).ack_timeout(ACK_TIMEOUT);
                 let subject = |n: u64| format!("{prefix}.{}", n % SUBJECTS);
                 publisher.run(&client, &stream, &ledger, subject, &until).await
             }));
@@ -67,12 +66,12 @@ impl Load {
         Ok(Self { stop, tasks })
     }
 
-    /// Whether a publisher has ended before it was told to.
+    /// Whether a publisher has exited before [`Load::finish`].
     pub(super) fn has_ended(&self) -> bool {
         self.tasks.iter().any(JoinHandle::is_finished)
     }
 
-    /// Stops, and waits until every message that was sent has its outcome.
+    /// Stops, and waits until the outcome of every message is known.
     pub(super) async fn finish(mut self) -> anyhow::Result<Sum> {
         self.stop.store(true, Ordering::Relaxed);
         let mut sum = Sum::default();
@@ -95,17 +94,34 @@ impl Drop for Load {
     }
 }
 
+/// A smaller load is published more slowly, so that it lasts through both crashes without far exceeding `wanted`.
+fn rate(wanted: u64) -> f64 {
+    RATE_MAX * wanted.min(DEFAULT_MESSAGES) as f64 / DEFAULT_MESSAGES as f64
+}
+
 async fn connect(urls: &[String]) -> anyhow::Result<Client> {
     let options = async_nats::ConnectOptions::new()
-        .connection_timeout(CONNECT_PATIENCE)
+        .connection_timeout(CONNECT_TIMEOUT)
         .ping_interval(Duration::from_secs(2))
         // Lost connections are the point of the demo.
         .event_callback(|_| async {});
     options.connect(urls).await.with_context(|| format!("cannot connect to {}", urls.join(", ")))
 }
 
-/// A connection to this one node, that stays with it.
+/// Connects to one node, and never fails over to another.
 pub(super) async fn connect_only(url: &str) -> anyhow::Result<Client> {
-    let options = async_nats::ConnectOptions::new().connection_timeout(CONNECT_PATIENCE).ignore_discovered_servers();
+    let options = async_nats::ConnectOptions::new().connection_timeout(CONNECT_TIMEOUT).ignore_discovered_servers();
     options.connect(url).await.with_context(|| format!("cannot connect to {url}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_load_lasts_as_long_as_the_default_one() {
+        let seconds = |wanted: u64| (wanted as f64 / rate(wanted)).round() as u64;
+        assert_eq!(seconds(5_000), seconds(DEFAULT_MESSAGES));
+        assert!(seconds(2_000_000) > seconds(DEFAULT_MESSAGES));
+    }
 }

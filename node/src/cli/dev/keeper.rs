@@ -1,40 +1,42 @@
-//! Keeps the streams and consumers of the manifests, and says in lines what it does and what it waits for.
+//! Reconciles the streams and consumers of the manifests, and turns each pass into progress lines without repeats.
 
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use headwater_plan::consumer::{DesiredConsumer, text};
-use headwater_plan::{Desired, Observed, Plan, WaitingOn};
+use headwater_plan::{Desired, Plan, WaitingOn};
 
-use crate::cli::planner::{Pass, Reconciler, Taken};
+use super::progress::{self, Switches};
+use crate::cli::planner::{Outcome, Pass, Reconciler};
 
-/// How long a refused step is not tried again, as long as the manifests stay the same.
+/// How long to wait before retrying a refused step, unless the manifests change.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
-/// How a stream stood at the last look.
+/// The state of one stream or consumer after its last pass.
 #[derive(Default)]
-struct Standing {
-    /// What was last said about it, numbers aside.
-    said: String,
-    refused: Option<(String, Instant)>,
+struct Tracker {
+    /// Identifies the last line that was printed, without the details that change during one wait.
+    last_key: String,
+    refused_at: Option<Instant>,
     done: bool,
     is_consumer: bool,
+    switches: Switches,
 }
 
-/// See the module's description.
+/// The current manifests, and the progress of each.
 pub(crate) struct Keeper {
     reconciler: Reconciler,
     desired: Vec<Desired>,
     consumers: Vec<DesiredConsumer>,
-    standing: HashMap<String, Standing>,
+    trackers: HashMap<String, Tracker>,
 }
 
 impl Keeper {
     pub(crate) fn new(reconciler: Reconciler) -> Self {
-        Self { reconciler, desired: Vec::new(), consumers: Vec::new(), standing: HashMap::new() }
+        Self { reconciler, desired: Vec::new(), consumers: Vec::new(), trackers: HashMap::new() }
     }
 
-    /// Takes over new manifests; returns what is to be said about streams that have none any more.
+    /// Replaces the streams' manifests. Returns a line for each stream that no longer has one.
     pub(crate) fn set(&mut self, desired: Vec<Desired>) -> Vec<String> {
         let gone: Vec<String> = self
             .desired
@@ -43,7 +45,7 @@ impl Keeper {
             .map(|old| format!("{}: removed from the manifests; the stream and its messages stay", old.name))
             .collect();
         self.desired = desired;
-        self.standing.clear();
+        self.trackers.clear();
         gone
     }
 
@@ -55,40 +57,39 @@ impl Keeper {
         gone.map(|name| format!("{name}: removed from the manifests; the consumer stays")).collect()
     }
 
-    /// Whether everything was as its manifest says at the last look.
+    /// Whether everything matched its manifest in the last pass.
     pub(crate) fn is_done(&self) -> bool {
         let mut names = self.desired.iter().map(|d| d.name.clone()).chain(self.consumers.iter().map(label));
-        names.all(|name| self.standing.get(&name).is_some_and(|s| s.done))
+        names.all(|name| self.trackers.get(&name).is_some_and(|tracker| tracker.done))
     }
 
-    /// Gives the fence back, so that whoever keeps the streams next need not wait for its end.
+    /// Releases the fence, so that the next planner need not wait for it to expire.
     pub(crate) async fn release(&mut self) {
         self.reconciler.fleet.release().await;
     }
 
-    /// One look at every stream and at most one step for each. Returns what there is to say.
-    pub(crate) async fn turn(&mut self) -> Vec<String> {
+    /// Polls the nodes once, and takes at most one step for each stream and consumer. Returns the lines to print.
+    pub(crate) async fn reconcile(&mut self) -> Vec<String> {
         let mut lines = Vec::new();
         if self.desired.is_empty() && self.consumers.is_empty() {
             return lines;
         }
-        let answers = self.reconciler.look().await;
+        let answers = self.reconciler.poll().await;
         for desired in &self.desired {
-            let standing = self.standing.entry(desired.name.clone()).or_default();
-            if standing.was_just_refused() {
-                continue;
-            }
-            let pass = self.reconciler.pass(&answers, desired).await;
-            if let Some(line) = standing.note(&pass) {
-                lines.push(format!("{}: {line}", desired.name));
+            let tracker = self.trackers.entry(desired.name.clone()).or_default();
+            if !tracker.was_just_refused() {
+                let pass = self.reconciler.pass(&answers, desired).await;
+                let switched = tracker.switches.completed(&pass.observed);
+                let new = switched.into_iter().chain(tracker.record(&pass));
+                lines.extend(new.map(|line| format!("{}: {line}", desired.name)));
             }
         }
         for desired in &self.consumers {
-            let standing = self.standing.entry(label(desired)).or_default();
-            standing.is_consumer = true;
-            if !standing.was_just_refused() {
+            let tracker = self.trackers.entry(label(desired)).or_default();
+            tracker.is_consumer = true;
+            if !tracker.was_just_refused() {
                 let pass = self.reconciler.consumer_pass(&answers, desired).await;
-                lines.extend(standing.note(&pass).map(|line| format!("{}: {line}", label(desired))));
+                lines.extend(tracker.record(&pass).map(|line| format!("{}: {line}", label(desired))));
             }
         }
         if self.is_done() {
@@ -103,52 +104,51 @@ pub(super) fn label(desired: &DesiredConsumer) -> String {
     format!("{} > {}", desired.stream, desired.object.name)
 }
 
-impl Standing {
+impl Tracker {
     fn was_just_refused(&self) -> bool {
-        self.refused.as_ref().is_some_and(|(_, at)| at.elapsed() < REFUSED_PAUSE)
+        self.refused_at.is_some_and(|at| at.elapsed() < REFUSED_PAUSE)
     }
 
-    /// What there is to say about a pass, if it was not said before.
-    fn note(&mut self, pass: &Pass) -> Option<String> {
+    /// Records a pass, and returns its line unless that repeats the previous one.
+    fn record(&mut self, pass: &Pass) -> Option<String> {
         self.done = pass.is_done();
-        let (key, line) = match &pass.step {
-            Some((step, Taken::Yes)) => {
-                // The same step twice is news: it did not last.
-                self.said.clear();
-                return Some(format!("{step}{}", promise(&pass.observed)));
+        let (key, line) = match pass.plan.step.as_ref().zip(pass.outcome.as_ref()) {
+            Some((step, Outcome::Applied)) => {
+                // A repeated step is printed again, because it means that something undid the first.
+                self.last_key.clear();
+                return progress::taken(step, &pass.observed);
             }
-            Some((_, Taken::Overtaken)) => return None,
-            Some((step, Taken::NotNow(why))) => (format!("not now {step}"), format!("waits to {step}: {why}")),
-            Some((step, Taken::Refused(why))) => {
-                self.refused = Some((step.clone(), Instant::now()));
-                (format!("refused {step} {why}"), format!("refused: {step}: {why}"))
+            Some((_, Outcome::Stale)) => return None,
+            Some((step, Outcome::Unavailable(why))) => {
+                let key = format!("cannot {} yet", progress::action(step));
+                (key.clone(), format!("{key}: {why}"))
+            }
+            Some((step, Outcome::Refused(why))) => {
+                self.refused_at = Some(Instant::now());
+                let line = format!("cannot {}: {why}", progress::action(step));
+                (line.clone(), line)
             }
             None if self.done => {
-                let leader = pass.observed.leader().map(|l| format!(", leader {l}")).unwrap_or_default();
-                let line = format!("as its manifest says{}{leader}", promise(&pass.observed));
+                let line = progress::in_sync(&pass.observed);
                 (line.clone(), line)
             }
             None => (waiting_key(&pass.plan), waiting_text(&pass.plan, self.is_consumer)),
         };
-        if self.said == key {
+        if self.last_key == key {
             return None;
         }
-        self.said = key;
+        self.last_key = key;
         Some(line)
     }
 }
 
-fn promise(observed: &Observed) -> String {
-    observed.promise().map(|p| format!("; promise {p}")).unwrap_or_default()
-}
-
 fn waiting_text(plan: &Plan, is_consumer: bool) -> String {
-    let describe = |w: &WaitingOn| if is_consumer { text::waiting(w) } else { w.to_string() };
-    let texts: Vec<String> = plan.waiting.iter().map(|w| format!("waits: {}", describe(w))).collect();
-    texts.join("; ")
+    let describe =
+        |w: &WaitingOn| if is_consumer { format!("waiting: {}", text::waiting(w)) } else { progress::waiting(w) };
+    plan.waiting.iter().map(describe).collect::<Vec<_>>().join("; ")
 }
 
-/// What is awaited, without the numbers that change while it is.
+/// Identifies what a plan waits for, without the details that change during the wait.
 fn waiting_key(plan: &Plan) -> String {
     let keys: Vec<String> = plan
         .waiting
@@ -165,11 +165,17 @@ fn waiting_key(plan: &Plan) -> String {
 
 #[cfg(test)]
 mod tests {
+    use headwater_plan::{Observed, Step};
+
     use super::*;
     use crate::cli::planner::ClientError;
 
-    fn pass(plan: Plan, step: Option<(String, Taken)>) -> Pass {
-        Pass { observed: Observed::nothing("x"), plan, step }
+    fn pass(plan: Plan, outcome: Option<Outcome>) -> Pass {
+        Pass { observed: Observed::nothing("x"), plan, outcome }
+    }
+
+    fn create(outcome: Outcome) -> Pass {
+        pass(Plan::step(Step::CreateStream { config: serde_json::Value::Null }), Some(outcome))
     }
 
     fn drain(persisted: u64) -> Pass {
@@ -178,23 +184,24 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_is_told_once_and_a_step_every_time() {
-        let mut standing = Standing::default();
-        assert!(standing.note(&drain(1)).unwrap().contains("n2 drains"));
-        assert_eq!(standing.note(&drain(2)), None);
-        let step = || pass(Plan::default(), Some(("grant".into(), Taken::Yes)));
-        assert!(standing.note(&step()).is_some() && standing.note(&step()).is_some());
-        assert!(standing.note(&drain(3)).is_some(), "after a step it is news again");
-        assert!(standing.note(&pass(Plan::default(), None)).unwrap().contains("as its manifest says"));
-        assert!(standing.done);
+    fn a_wait_is_printed_once_and_a_step_every_time() {
+        let mut tracker = Tracker::default();
+        assert!(tracker.record(&drain(1)).unwrap().starts_with("waiting for n2"));
+        assert_eq!(tracker.record(&drain(2)), None);
+        for _ in 0..2 {
+            assert_eq!(tracker.record(&create(Outcome::Applied)).unwrap(), "created");
+        }
+        assert!(tracker.record(&drain(3)).is_some(), "after a step, the same wait is printed again");
+        assert_eq!(tracker.record(&pass(Plan::default(), None)).unwrap(), "in sync");
+        assert!(tracker.done);
     }
 
     #[test]
-    fn a_refusal_is_kept_for_a_while() {
-        let mut standing = Standing::default();
+    fn a_refused_step_is_not_retried_at_once() {
+        let mut tracker = Tracker::default();
         let why = ClientError::Refused { status: 400, code: "10065".into(), message: "subjects overlap".into() };
-        let plan = Plan::wait(vec![WaitingOn::ReplicasChange]);
-        let line = standing.note(&pass(plan, Some(("create the stream".into(), Taken::Refused(why))))).unwrap();
-        assert!(line.contains("subjects overlap") && standing.refused.is_some() && !standing.done);
+        let line = tracker.record(&create(Outcome::Refused(why))).unwrap();
+        assert!(line.starts_with("cannot create it: ") && line.contains("subjects overlap"), "{line}");
+        assert!(tracker.was_just_refused() && !tracker.done);
     }
 }

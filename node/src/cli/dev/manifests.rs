@@ -1,19 +1,30 @@
 //! Validates the manifests of `headwater dev`. Every problem is reported with its file, object and field.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
+use headwater_admin::lists::capped;
 use headwater_crds::{Consumer, GROUP, KeyValue, ObjectStore, Stream, VERSION};
 use headwater_manifest::{File, FindingKind, Object, Sources};
 use headwater_plan::Desired;
 use headwater_plan::consumer::DesiredConsumer;
+use headwater_protocol::count::counted;
 use headwater_protocol::subject::FilterSet;
 use serde::Serialize;
 use serde_yaml::{Mapping, Value};
 
 use super::kinds::{Kind, Valid};
+use super::server_rules;
+use crate::cli::LISTED_MAX;
 
-/// What the files say.
+/// The most errors, or notes, that are listed for one object, so that one object cannot hide those of the others.
+const LISTED_PER_OBJECT_MAX: usize = 20;
+/// The most duplicates that one error names.
+const DUPLICATES_MAX: usize = 5;
+/// A longer message, which quotes a huge value, loses its middle.
+const MESSAGE_BYTES_MAX: usize = 1000;
+
+/// The validated content of the files.
 #[derive(Debug, Default)]
 pub(crate) struct Manifests {
     /// Valid streams and buckets, by their name on the server.
@@ -23,17 +34,17 @@ pub(crate) struct Manifests {
     pub(crate) objects: Vec<Value>,
     /// Where each of `streams` is written.
     places: Vec<String>,
-    /// What is wrong, or left aside; one line each.
+    /// The errors and notes, one line each.
     pub(crate) remarks: Vec<Remark>,
 }
 
-/// One thing to tell about a file.
+/// An error or a note about a file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Remark {
     pub(crate) place: String,
     #[serde(rename = "message")]
     pub(crate) text: String,
-    /// Whether a stream is not kept because of it.
+    /// An error keeps all manifests from being applied. A note does not.
     #[serde(skip)]
     pub(crate) is_error: bool,
 }
@@ -54,12 +65,14 @@ impl fmt::Display for Remark {
 #[derive(Debug)]
 pub(crate) struct ManifestFiles {
     sources: Sources,
+    /// The size of the cluster.
+    nodes: usize,
     seen: Option<Vec<File>>,
 }
 
 impl ManifestFiles {
-    pub(crate) fn new(sources: Sources) -> Self {
-        Self { sources, seen: None }
+    pub(crate) fn new(sources: Sources, nodes: usize) -> Self {
+        Self { sources, nodes, seen: None }
     }
 
     /// The manifests, if any file's content has changed since the last call.
@@ -75,29 +88,63 @@ impl ManifestFiles {
         loaded.files.iter().for_each(|file| manifests.read(file));
         self.seen = Some(loaded.files);
         manifests.compare();
+        manifests.note_missing_nodes(self.nodes);
+        manifests.cap_remarks();
         Some(manifests)
     }
 }
 
 impl Manifests {
-    /// Whether a stream is left out because of what is wrong.
+    /// Whether any manifest is invalid.
     pub(crate) fn has_errors(&self) -> bool {
         self.remarks.iter().any(|remark| remark.is_error)
     }
 
     fn error(&mut self, place: String, text: String) {
-        self.remarks.push(Remark { place, text, is_error: true });
+        self.remarks.push(Remark { place, text: shortened(text), is_error: true });
     }
 
     fn note(&mut self, place: String, text: String) {
-        self.remarks.push(Remark { place, text, is_error: false });
+        self.remarks.push(Remark { place, text: shortened(text), is_error: false });
+    }
+
+    /// Drops the notes and errors beyond the limits, and ends with their counts.
+    fn cap_remarks(&mut self) {
+        for (is_error, noun) in [(false, "more note"), (true, "more error")] {
+            let (mut kept, mut omitted) = (0_usize, 0_usize);
+            let mut by_place: HashMap<String, usize> = HashMap::new();
+            self.remarks.retain(|remark| {
+                if remark.is_error != is_error {
+                    return true;
+                }
+                if kept == LISTED_MAX || by_place.get(&remark.place) == Some(&LISTED_PER_OBJECT_MAX) {
+                    omitted += 1;
+                    return false;
+                }
+                kept += 1;
+                *by_place.entry(remark.place.clone()).or_default() += 1;
+                true
+            });
+            if omitted > 0 {
+                self.remarks.push(Remark { place: "not shown".to_owned(), text: counted(omitted, noun), is_error });
+            }
+        }
+    }
+
+    /// This is not an error, because the manifest may be meant for a larger cluster.
+    fn note_missing_nodes(&mut self, nodes: usize) {
+        let streams = self.streams.iter().map(Desired::replicas).zip(&self.places);
+        for (replicas, place) in streams.filter(|(replicas, _)| *replicas > nodes) {
+            let text = format!("spec.replicas: {replicas} replicas need {replicas} nodes, and --nodes is {nodes}");
+            self.remarks.push(Remark { place: place.clone(), text, is_error: false });
+        }
     }
 
     /// Reads every document of one file.
     pub(crate) fn read(&mut self, file: &File) {
         let objects = headwater_manifest::read(file);
         if objects.is_empty() {
-            // No error: a file may come to hold its first stream later.
+            // Not an error, because the file may get its first stream later.
             self.note(file.name.clone(), "holds no Stream".to_owned());
         }
         for object in objects {
@@ -139,14 +186,17 @@ impl Manifests {
         }
     }
 
-    /// What only all manifests together can have wrong.
+    /// Finds the conflicts between manifests.
     fn compare(&mut self) {
-        self.refuse_twins();
+        self.refuse_duplicate_streams();
         self.refuse_overlaps();
-        self.refuse_twin_consumers();
+        self.refuse_duplicate_consumers();
+        for (place, text) in server_rules::together(&self.streams, &self.consumers) {
+            self.error(place, text);
+        }
     }
 
-    fn refuse_twin_consumers(&mut self) {
+    fn refuse_duplicate_consumers(&mut self) {
         let mut owners: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for desired in &self.consumers {
             owners.entry(super::keeper::label(desired)).or_default().push(desired.object.owner.to_string());
@@ -154,7 +204,7 @@ impl Manifests {
         for (name, owners) in owners.into_iter().filter(|(_, owners)| owners.len() > 1) {
             self.error(
                 format!("consumer {name}"),
-                format!("spec.durableName: is used by {}; rename or remove one", owners.join(" and ")),
+                format!("spec.durableName: is used by {}; rename or remove one", listed(&owners, " and ")),
             );
         }
     }
@@ -197,50 +247,53 @@ impl Manifests {
             }
             _ if !errors.is_empty() => {}
             Err(why) => errors.push(located("metadata", &why.to_string())),
-            Ok(Ok(Valid::Stream(desired))) => {
-                self.streams.push(desired);
-                self.places.push(place.clone());
-            }
-            Ok(Ok(Valid::Consumer(desired))) => self.consumers.push(desired),
+            Ok(Ok(Valid::Stream(desired))) => match server_rules::stream(&desired) {
+                Ok(_) => {
+                    self.streams.push(desired);
+                    self.places.push(place.clone());
+                }
+                Err(why) => errors.push(why),
+            },
+            Ok(Ok(Valid::Consumer(desired))) => match server_rules::consumer(&desired) {
+                Ok(_) => self.consumers.push(desired),
+                Err(why) => errors.push(why),
+            },
         }
         self.objects.push(written);
         errors.into_iter().for_each(|error| self.error(place.clone(), error));
     }
 
-    /// Two manifests for one stream would take turns for ever: neither is used.
-    fn refuse_twins(&mut self) {
+    /// Two manifests for one stream would overwrite each other endlessly, so neither is used.
+    fn refuse_duplicate_streams(&mut self) {
         let mut owners: BTreeMap<String, Vec<(String, String)>> = BTreeMap::new();
         for (desired, place) in self.streams.iter().zip(&self.places) {
             owners.entry(desired.name.clone()).or_default().push((desired.owner.to_string(), place.clone()));
         }
-        for (name, twins) in owners.into_iter().filter(|(_, twins)| twins.len() > 1) {
-            let (owners, found_at): (Vec<_>, Vec<_>) = twins.into_iter().unzip();
-            let (streams, places) = (std::mem::take(&mut self.streams), std::mem::take(&mut self.places));
-            (self.streams, self.places) =
-                streams.into_iter().zip(places).filter(|(desired, _)| desired.name != name).unzip();
-            self.error(
-                format!("stream {name}"),
-                format!("spec.name: is used by {}; rename or remove {}", owners.join(" and "), found_at.join(" or ")),
-            );
+        owners.retain(|_, manifests| manifests.len() > 1);
+        let (streams, places) = (std::mem::take(&mut self.streams), std::mem::take(&mut self.places));
+        (self.streams, self.places) =
+            streams.into_iter().zip(places).filter(|(desired, _)| !owners.contains_key(&desired.name)).unzip();
+        for (name, manifests) in owners {
+            let (objects, places): (Vec<_>, Vec<_>) = manifests.into_iter().unzip();
+            let (objects, places) = (listed(&objects, " and "), listed(&places, " or "));
+            self.error(format!("stream {name}"), format!("spec.name: is used by {objects}; rename or remove {places}"));
         }
     }
-}
 
-impl Manifests {
-    /// A subject belongs to one stream: the cluster would take the first of these manifests and refuse the other for
-    /// ever. Every subject is told with the first that it overlaps, and two manifests once.
+    /// A subject belongs to one stream, so the cluster would accept the first of two overlapping manifests and always
+    /// refuse the second. Each pair of manifests is reported once, with the first subject that overlaps.
     fn refuse_overlaps(&mut self) {
         let mut earlier = FilterSet::new();
-        // Which stream each of `earlier` is of, and how it is written.
+        // The stream and the text of each filter in `earlier`.
         let mut owners: Vec<(usize, &str)> = Vec::new();
         let mut found = Vec::new();
         for (at, desired) in self.streams.iter().enumerate() {
             let subjects = subjects_of(desired);
-            let mut told = BTreeSet::new();
+            let mut reported = BTreeSet::new();
             for subject in &subjects {
                 if let Some(other) = earlier.overlapping(subject.as_bytes())
                     && let Some((stream, theirs)) = owners.get(other)
-                    && told.insert(*stream)
+                    && reported.insert(*stream)
                 {
                     let text = format!("spec.subjects: {subject:?} overlaps {theirs:?} of {}", self.places[*stream]);
                     found.push((self.places[at].clone(), text));
@@ -255,6 +308,24 @@ impl Manifests {
             self.error(place, text);
         }
     }
+}
+
+/// The first few items, and a count of the others.
+fn listed(items: &[String], separator: &str) -> String {
+    match items.len() {
+        ..=DUPLICATES_MAX => items.join(separator),
+        _ => capped(items, DUPLICATES_MAX).join(", "),
+    }
+}
+
+/// Keeps the start of a long message, which names the field, and its end, which says what is wrong.
+fn shortened(text: String) -> String {
+    if text.len() <= MESSAGE_BYTES_MAX {
+        return text;
+    }
+    let [head, tail] =
+        [MESSAGE_BYTES_MAX / 2, text.len() - MESSAGE_BYTES_MAX / 2].map(|at| text.floor_char_boundary(at));
+    format!("{}…{}", &text[..head], &text[tail..])
 }
 
 /// What a stream will store: its subjects, or its name if the manifest has none.
@@ -276,10 +347,79 @@ mod tests {
         let mut manifests = Manifests::default();
         manifests.read(&file("s.yaml", text));
         manifests.compare();
+        manifests.note_missing_nodes(3);
+        manifests.cap_remarks();
         manifests
     }
 
     const HEAD: &str = "apiVersion: headwater.dev/v1alpha1\nkind: Stream\n";
+
+    fn manifest(kind: &str, name: &str, spec: &str) -> String {
+        format!("apiVersion: headwater.dev/v1alpha1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n---\n")
+    }
+
+    fn assert_one_error(text: &str, part: &str) {
+        let remarks = read(text).remarks;
+        assert!(matches!(&remarks[..], [only] if only.is_error && only.text.contains(part)), "{part}: {remarks:?}");
+    }
+
+    #[test]
+    fn what_exceeds_a_limit_of_the_server_is_an_error() {
+        let metadata = format!("metadata: {{a: {}}}", "x".repeat(200 << 10));
+        let list =
+            |count: usize, prefix: &str| (0..count).map(|n| format!("{prefix}{n}")).collect::<Vec<_>>().join(",");
+        for (kind, spec, part) in [
+            ("Stream", metadata.clone(), "metadata exceeds"),
+            ("KeyValue", metadata, "metadata exceeds"),
+            ("Stream", format!("subjects: [{}]", list(10_001, "s")), "10001 items"),
+            ("Stream", format!("subjects: [{}]", list(5_000, &"s".repeat(240))), "bytes as JSON"),
+            ("Stream", "subjects: ['$JS.API.>']".to_owned(), "jetstream api"),
+            ("Stream", "metadata: {_headwater.a: b}".to_owned(), "is reserved"),
+            ("Consumer", format!("streamName: s, filterSubject: {}", "x".repeat(100_000)), "a subject has"),
+        ] {
+            assert_one_error(&manifest(kind, "a", &spec), part);
+        }
+    }
+
+    #[test]
+    fn a_manifest_is_checked_against_the_stream_that_it_reads() {
+        let queue = manifest("Stream", "q", "subjects: [q.*], retention: workqueue, maxMsgSize: 100");
+        let consumer = |name: &str, spec: &str| manifest("Consumer", name, &format!("streamName: q, {spec}"));
+        let first = consumer("a", "filterSubject: q.a");
+        assert_eq!(read(&format!("{queue}{first}{}", consumer("b", "filterSubject: q.b"))).remarks, []);
+        for (others, part) in [
+            (consumer("a", "deliverPolicy: new"), "must be deliver all"),
+            (consumer("a", "replicas: 3"), "replica"),
+            (format!("{first}{}", consumer("b", "maxDeliver: 5")), "overlap those of a"),
+            (manifest("Stream", "m", "mirror: {name: q}, maxMsgSize: 10"), "max message size"),
+        ] {
+            assert_one_error(&format!("{queue}{others}"), part);
+        }
+    }
+
+    #[test]
+    fn more_replicas_than_nodes_get_a_note() {
+        let manifests = read(&manifest("Stream", "a", "replicas: 5"));
+        assert!(!manifests.has_errors() && manifests.remarks[0].text.ends_with("--nodes is 3"), "{manifests:?}");
+    }
+
+    #[test]
+    fn long_lists_of_errors_end_with_a_count_of_the_rest() {
+        let repeated = |name: &str| manifest("Stream", name, &format!("subjects: [{}]", ["a"; 1001].join(",")));
+        let remarks = read(&(repeated("a") + &manifest("Stream", "b", "replicas: 9"))).remarks;
+        assert_eq!(remarks.len(), LISTED_PER_OBJECT_MAX + 2);
+        assert!(remarks[LISTED_PER_OBJECT_MAX].text.starts_with("spec.replicas"), "{remarks:?}");
+        assert_eq!(remarks.last().unwrap().to_string(), "not shown: 980 more errors");
+        assert_eq!(read(&manifest("Stream", "a", "replicas: 9").repeat(200)).remarks.len(), LISTED_MAX + 1);
+        assert_one_error(&manifest("Stream", "a", "").repeat(200), "and 195 more");
+    }
+
+    #[test]
+    fn a_huge_value_is_not_quoted_whole() {
+        let remarks = read(&manifest("Stream", "a", &format!("maxAge: {}", "é".repeat(100_000)))).remarks;
+        let text = &remarks[0].text;
+        assert!(text.len() < 2 * MESSAGE_BYTES_MAX && text.starts_with("spec.maxAge") && text.ends_with("(line 4)"));
+    }
 
     #[test]
     fn the_examples_are_valid() {
@@ -316,8 +456,8 @@ mod tests {
         );
         let manifests = read(&text);
         assert_eq!(manifests.streams.iter().map(|s| s.name.as_str()).collect::<Vec<_>>(), ["good"]);
-        let told: Vec<String> = manifests.remarks.iter().map(ToString::to_string).collect();
-        for (line, parts) in told.iter().zip([
+        let lines: Vec<String> = manifests.remarks.iter().map(ToString::to_string).collect();
+        for (line, parts) in lines.iter().zip([
             ["document 2 (Stream bad)", "spec.replicas"],
             ["document 2 (Stream bad)", "spec.syncInterval"],
             ["document 3 (Stream typed)", "spec.replicas"],
@@ -326,7 +466,7 @@ mod tests {
         ]) {
             assert!(line.starts_with("s.yaml") && parts.iter().all(|p| line.contains(p)), "{line} lacks {parts:?}");
         }
-        assert_eq!(told.len(), 5, "{told:?}");
+        assert_eq!(lines.len(), 5, "{lines:?}");
     }
 
     #[test]
@@ -359,33 +499,34 @@ mod tests {
         ));
         manifests.read(&file(
             "b.yaml",
-            &(stream("new", "subjects: [other, orders.new, orders.old, '*.x']") + &stream("two", "subjects: ['*']")),
+            &(stream("new", "subjects: [other, orders.new, orders.old, 'orders.x.*']")
+                + &stream("two", "subjects: ['*']")),
         ));
         assert!(!manifests.has_errors());
         manifests.compare();
-        let told: Vec<String> = manifests.remarks.iter().map(ToString::to_string).collect();
+        let lines: Vec<String> = manifests.remarks.iter().map(ToString::to_string).collect();
         let overlap = |stream: &str, subject: &str, other: &str| {
             let first = "a.yaml, document 1 (Stream orders)";
             format!("b.yaml, {stream}: spec.subjects: {subject:?} overlaps {other:?} of {first}")
         };
         let first = overlap("document 1 (Stream new)", "orders.new", "orders.>");
         let second = overlap("document 2 (Stream two)", "*", "orders");
-        assert_eq!(told, [first, second]);
+        assert_eq!(lines, [first, second]);
         assert!(manifests.has_errors());
     }
 
     #[test]
-    fn a_file_without_streams_is_told() {
+    fn a_file_without_streams_gets_a_note() {
         for text in ["", "# later\n", "---\n---\n"] {
-            let told: Vec<String> = read(text).remarks.iter().map(ToString::to_string).collect();
-            assert_eq!(told, ["s.yaml: holds no Stream"], "{text:?}");
+            let lines: Vec<String> = read(text).remarks.iter().map(ToString::to_string).collect();
+            assert_eq!(lines, ["s.yaml: holds no Stream"], "{text:?}");
             assert!(!read(text).has_errors());
         }
         assert_eq!(read(&format!("{HEAD}metadata: {{name: a}}\nspec: {{}}\n")).remarks, []);
     }
 
     #[test]
-    fn broken_yaml_is_told_with_its_place() {
+    fn broken_yaml_is_reported_with_its_place() {
         let manifests = read("a: [1\n---\nb: }");
         assert_eq!(manifests.remarks.len(), 1);
         assert!(manifests.remarks[0].is_error && manifests.remarks[0].place == "s.yaml, document 1");
@@ -399,7 +540,7 @@ mod tests {
             use std::io::Write as _;
             std::fs::File::create(&path).unwrap().write_all(text.as_bytes()).unwrap();
         };
-        let mut files = ManifestFiles::new(Sources::new(vec![path.clone()], false));
+        let mut files = ManifestFiles::new(Sources::new(vec![path.clone()], false), 3);
         assert!(files.changed().unwrap().remarks[0].text.contains("cannot be read"));
         assert!(files.changed().is_none());
         write(&format!("{HEAD}metadata: {{name: a}}\nspec: {{}}\n"));

@@ -47,7 +47,7 @@ impl Tally {
         }
     }
 
-    /// Times never decrease in a Headwater stream, so one that went back at the source is raised to the one before.
+    /// Times never decrease in a Headwater stream, so a time that decreased at the source is raised to the one before.
     fn is_time_kept(&self, source: &Message, copy: &Message) -> bool {
         let (previous_seq, previous_ns) = self.previous;
         let expected = source.time_ns.max(previous_ns);

@@ -50,7 +50,7 @@ pub(super) struct Plan {
     pub(super) report: Report,
 }
 
-/// For a stream that a migration has made: the incarnation of its origin, and the last sequence that came from there.
+/// For a copy made by a migration: the incarnation of its origin, and the last sequence that came from there.
 pub(super) fn origin_of(copy: &StreamInfo) -> Option<(u64, u64)> {
     let number = |key: &str| copy.config["metadata"][key].as_str()?.parse::<u64>().ok();
     Some((number(META_ORIGIN)?, number(META_THROUGH).unwrap_or(copy.state.last_seq)))

@@ -1,5 +1,6 @@
 //! Progress on stderr: bars on a terminal, and a line for each step elsewhere.
 
+use headwater_admin::table::escape;
 use headwater_protocol::count::counted;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
@@ -24,7 +25,7 @@ impl Progress {
 
     fn bar(&self, template: &str, prefix: &str, len: u64) -> ProgressBar {
         let style = ProgressStyle::with_template(template).expect("the template is constant");
-        let bar = self.0.add(ProgressBar::new(len).with_style(style).with_prefix(prefix.to_owned()));
+        let bar = self.0.add(ProgressBar::new(len).with_style(style).with_prefix(escape(prefix)));
         bar.tick();
         bar
     }

@@ -48,11 +48,11 @@ impl Side {
 
     pub(super) async fn retry<T>(&self, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> anyhow::Result<T> {
         // A nats-server that has just started denies a stream that it has not recovered yet.
-        let may_pass = |error: &Error| error.is_transient() || error.is(&STREAM_NOT_FOUND);
+        let is_retryable = |error: &Error| error.is_transient() || error.is(&STREAM_NOT_FOUND);
         let started = Instant::now();
         loop {
             let error = match Box::pin(attempt()).await {
-                Err(error) if may_pass(&error) && started.elapsed() < self.retry_for => error,
+                Err(error) if is_retryable(&error) && started.elapsed() < self.retry_for => error,
                 outcome => return outcome.context(self.label),
             };
             if self.warned_at.get().is_none_or(|at| at.elapsed() >= WARN_EVERY) {

@@ -1,4 +1,5 @@
-//! The nodes of a cluster, seen from outside: asked all at once, and changed under one fence.
+//! A client of all the nodes of a cluster. It polls them concurrently, and makes its changes under a fence: a lease
+//! whose number lets the cluster reject the requests of a planner that has been superseded.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +11,10 @@ use headwater_plan::{NodeAnswer, Request, Step, StreamView};
 
 use super::now;
 
-/// How long a fence stays live without another request.
+/// How long a fence lasts unless it is renewed.
 const FENCE_TTL: Duration = Duration::from_secs(15);
 
-/// See the module's description.
+/// The nodes, and the fence that this process holds.
 pub(crate) struct Fleet {
     client: AdminClient,
     members: Vec<Member>,
@@ -27,8 +28,8 @@ impl Fleet {
         Self { client, members, holder, fence: None }
     }
 
-    /// Asks every node at once.
-    pub(crate) async fn look(&self) -> Vec<NodeAnswer> {
+    /// Fetches every node's recovery report concurrently.
+    pub(crate) async fn poll(&self) -> Vec<NodeAnswer> {
         join_all(self.members.iter().map(|member| async {
             let report = self.client.recovery(&member.url).await;
             NodeAnswer {
@@ -42,7 +43,7 @@ impl Fleet {
         .await
     }
 
-    /// The catalogue's entry of a stream, from the first node that can say.
+    /// The catalog's entry for a stream, from the first node that answers.
     pub(crate) async fn entry(&self, answers: &[NodeAnswer], account: &str, name: &str) -> StreamView {
         let mut why = Vec::new();
         for answer in answers {
@@ -83,7 +84,7 @@ impl Fleet {
         result
     }
 
-    /// The fencing number of this process: extended in time, asked anew when it may have run out.
+    /// This process's fencing number. The fence is acquired on first use, and renewed after half of its lifetime.
     pub(crate) async fn fence(&mut self, answers: &[NodeAnswer]) -> Result<u64, ClientError> {
         if let Some((since, number)) = self.fence
             && since.elapsed() < FENCE_TTL / 2
@@ -107,7 +108,7 @@ impl Fleet {
         Err(last)
     }
 
-    /// Gives the fence back, so that nobody waits for its end.
+    /// Releases the fence, so that another planner need not wait for it to expire.
     pub(crate) async fn release(&mut self) {
         if self.fence.take().is_none() {
             return;
@@ -120,7 +121,7 @@ impl Fleet {
         }
     }
 
-    /// Sends a change, to the node called `first` before all others, until one takes it or refuses it for good.
+    /// Sends a change to one node after another, starting with `first`, until one accepts or permanently refuses it.
     pub(crate) async fn send(
         &mut self,
         answers: &[NodeAnswer],
@@ -143,7 +144,7 @@ impl Fleet {
     }
 }
 
-/// Those that answered, `first` ahead of all others.
+/// The nodes that answered, starting with `first`.
 fn answering<'a>(answers: &'a [NodeAnswer], first: Option<&str>) -> Vec<&'a NodeAnswer> {
     let mut nodes: Vec<&NodeAnswer> = answers.iter().filter(|a| a.report.is_ok()).collect();
     nodes.sort_by_key(|answer| first != Some(answer.name.as_str()));

@@ -1,41 +1,41 @@
-//! Keeps streams as manifests say, for `dev` and `demo`: look, plan, check the plan, take one step.
+//! One reconciliation for `dev` and `demo`: observe, plan, check the plan, and take one step.
 
 use headwater_admin_client::{ClientError, FailureClass};
-use headwater_plan::consumer::{self, DesiredConsumer, text};
-use headwater_plan::{Desired, NodeAnswer, Observed, Plan, assemble, render, request};
+use headwater_plan::consumer::{self, DesiredConsumer};
+use headwater_plan::{Desired, NodeAnswer, Observed, Plan, assemble, request};
 
 use super::fleet::Fleet;
 use super::now;
 
-/// What became of a planned step.
+/// The result of sending a planned step.
 #[derive(Debug)]
-pub(crate) enum Taken {
-    Yes,
-    /// What it was planned from is old: plan again.
-    Overtaken,
-    /// Nobody could take it now.
-    NotNow(ClientError),
-    /// It is refused, and will be until the manifest or the cluster changes.
+pub(crate) enum Outcome {
+    Applied,
+    /// The cluster has changed since it was observed, so the next pass plans again.
+    Stale,
+    /// A transient failure, which the next pass retries.
+    Unavailable(ClientError),
+    /// The server refuses the step until the manifest or the cluster changes.
     Refused(ClientError),
 }
 
-/// One look at one stream, and what was done.
+/// One reconciliation of one stream or consumer.
 #[derive(Debug)]
 pub(crate) struct Pass {
     pub(crate) observed: Observed,
     pub(crate) plan: Plan,
-    /// The step in words, and what became of it.
-    pub(crate) step: Option<(String, Taken)>,
+    /// Present if the plan has a step.
+    pub(crate) outcome: Option<Outcome>,
 }
 
 impl Pass {
-    /// Whether all is as wanted.
+    /// Whether the stream or consumer matches its manifest.
     pub(crate) fn is_done(&self) -> bool {
         self.plan.is_done()
     }
 }
 
-/// See the module's description.
+/// Runs the operator's planner against a local cluster.
 pub(crate) struct Reconciler {
     pub(crate) fleet: Fleet,
 }
@@ -45,9 +45,9 @@ impl Reconciler {
         Self { fleet }
     }
 
-    /// Asks every node, for the passes that follow at once.
-    pub(crate) async fn look(&self) -> Vec<NodeAnswer> {
-        self.fleet.look().await
+    /// Polls every node. The passes of one round share the answers.
+    pub(crate) async fn poll(&self) -> Vec<NodeAnswer> {
+        self.fleet.poll().await
     }
 
     /// Takes the next step of one stream, if there is one.
@@ -58,44 +58,40 @@ impl Reconciler {
         let verdict = headwater_plan::lint(desired, &observed, &planned, now());
         let plan = verdict.map_or_else(|violations| headwater_plan::lint::withheld(&violations), |()| planned);
         let Some(step) = &plan.step else {
-            return Pass { observed, plan, step: None };
+            return Pass { observed, plan, outcome: None };
         };
-        let words = render::step(step);
         let result = match self.fleet.fence(answers).await {
             Ok(fence) => {
                 let call = request(step, desired, &observed, fence);
-                // A step that names a node is about that node; the leader takes all others.
+                // A transfer goes to the node that gives up leadership, and any other step to the leader.
                 let first =
                     step.node().filter(|_| matches!(call, headwater_plan::Request::Transfer(_))).or(observed.leader());
                 self.fleet.send(answers, first, (&desired.account, &desired.name), &call).await
             }
             Err(error) => Err(error),
         };
-        Pass { observed, plan, step: Some((words, taken(result))) }
+        Pass { observed, plan, outcome: Some(outcome_of(result)) }
     }
 
     /// Takes the next step of one consumer, if there is one.
     pub(crate) async fn consumer_pass(&mut self, answers: &[NodeAnswer], desired: &DesiredConsumer) -> Pass {
         let observed = self.fleet.consumer(answers, desired).await;
         let plan = consumer::plan(desired, &observed, now());
-        let step = match &plan.step {
-            Some(step) => {
-                let result = self.fleet.change_consumer(answers, step, desired, &observed).await;
-                Some((text::step(step), taken(result)))
-            }
+        let outcome = match &plan.step {
+            Some(step) => Some(outcome_of(self.fleet.change_consumer(answers, step, desired, &observed).await)),
             None => None,
         };
-        Pass { observed: Observed::nothing("a consumer has no replicas of its own"), plan, step }
+        Pass { observed: Observed::nothing("a consumer has no replicas of its own"), plan, outcome }
     }
 }
 
-fn taken(result: Result<(), ClientError>) -> Taken {
+fn outcome_of(result: Result<(), ClientError>) -> Outcome {
     match result {
-        Ok(()) => Taken::Yes,
+        Ok(()) => Outcome::Applied,
         Err(error) => match error.class() {
-            FailureClass::Overtaken | FailureClass::NotFound => Taken::Overtaken,
-            FailureClass::Transient => Taken::NotNow(error),
-            FailureClass::Credentials | FailureClass::Terminal => Taken::Refused(error),
+            FailureClass::Overtaken | FailureClass::NotFound => Outcome::Stale,
+            FailureClass::Transient => Outcome::Unavailable(error),
+            FailureClass::Credentials | FailureClass::Terminal => Outcome::Refused(error),
         },
     }
 }
