@@ -1,4 +1,4 @@
-//! The checks themselves: no network here, only the ledger and what was read.
+//! The checks that compare the ledger with what was read. They do no I/O. The crate's documentation lists I1 to I8.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
@@ -7,7 +7,7 @@ use crate::digest::Digest;
 use crate::ledger::{Entry, Ledger, MessageId, Outcome};
 use crate::report::{Invariant, Report};
 
-/// One message as a server gave it.
+/// One message as a server returned it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
     pub seq: u64,
@@ -43,29 +43,30 @@ pub struct ConsumerState {
     pub ack_floor_consumer_seq: u64,
 }
 
-/// An audit under way: fed with views, it gives a [`Report`] in the end.
+/// An audit in progress. It takes views and produces a [`Report`]. A view is the whole stream as read from one node
+/// with one read method.
 pub struct Audit {
     run: Ledger,
     entries: HashMap<MessageId, Entry>,
-    /// Sequences whose messages may be gone by right.
+    /// Sequences that were deleted or purged on purpose.
     removed: Vec<RangeInclusive<u64>>,
-    /// Whether everything below a node's reported first sequence may be gone by right.
+    /// Whether the stream's limits may have removed everything below a node's first sequence.
     limits: bool,
-    /// How many messages of a subject the stream keeps, if it counts them.
+    /// The stream's limit of messages per subject, if it has one.
     history: Option<usize>,
     /// The first content seen at each sequence, and the view it was seen in.
     base: HashMap<u64, (Digest, usize)>,
     lost: HashSet<MessageId>,
     duplicated: HashSet<MessageId>,
     reordered: HashSet<MessageId>,
-    removed_by_right: HashSet<MessageId>,
-    stored_unconfirmed: HashSet<MessageId>,
+    removed_on_purpose: HashSet<MessageId>,
+    stored_unacknowledged: HashSet<MessageId>,
     report: Report,
 }
 
 impl Audit {
-    /// Starts an audit of `ledger`. `removed` are sequences that were deleted or purged by right;
-    /// with `limits`, a node's first sequence may also have moved up by the stream's limits.
+    /// Starts an audit of `ledger`. `removed` are sequences that were deleted or purged on purpose. With `limits`, the
+    /// stream's limits may also have advanced a node's first sequence.
     pub fn new(ledger: &Ledger, removed: Vec<RangeInclusive<u64>>, limits: bool) -> Audit {
         let entries: HashMap<_, _> = ledger.entries().into_iter().map(|entry| (entry.id, entry)).collect();
         let mut report = Report { sent: entries.len() as u64, confirmed: ledger.confirmed(), ..Report::default() };
@@ -79,7 +80,7 @@ impl Audit {
             if let Outcome::Acked { seq, .. } = entry.outcome
                 && let Some(other) = at.insert(seq, entry.id)
             {
-                let text = format!("messages {other} and {} were both confirmed at sequence {seq}", entry.id);
+                let text = format!("messages {other} and {} were both acknowledged at sequence {seq}", entry.id);
                 report.find(Invariant::TwoContents, "", text);
             }
         }
@@ -93,55 +94,55 @@ impl Audit {
             lost: HashSet::new(),
             duplicated: HashSet::new(),
             reordered: HashSet::new(),
-            removed_by_right: HashSet::new(),
-            stored_unconfirmed: HashSet::new(),
+            removed_on_purpose: HashSet::new(),
+            stored_unacknowledged: HashSet::new(),
             report,
         }
     }
 
-    /// The stream keeps this many messages of each subject: older ones may be gone by right.
+    /// Sets how many messages the stream keeps of each subject. Older ones may be missing.
     #[must_use]
     pub fn keeping(mut self, messages: usize) -> Audit {
         self.history = Some(messages);
         self
     }
 
-    /// A view that could not be read, or not to its end.
+    /// Records a view that could not be read completely.
     pub fn unread(&mut self, view: &str, why: impl Into<String>) {
         self.report.find(Invariant::Unread, view, why);
     }
 
-    /// Checks one complete view: everything read from one node in one way, in sequence order,
-    /// and the state the node reported just before.
+    /// Checks one complete view. `messages` are in sequence order, and `state` is what the node reported just before
+    /// they were read.
     pub fn view(&mut self, name: &str, state: &NodeState, messages: &[Stored]) {
         let index = self.report.views.len();
         self.report.views.push(name.to_owned());
         self.report.read += messages.len() as u64;
 
-        let mut places: HashMap<MessageId, u64> = HashMap::with_capacity(messages.len());
+        let mut stored_seqs: HashMap<MessageId, u64> = HashMap::with_capacity(messages.len());
         for stored in messages {
             self.compare(name, index, stored);
             let Some(id) = stored.msg_id.as_deref().and_then(|text| self.run.parse_msg_id(text)) else {
                 continue;
             };
-            if let Some(before) = places.insert(id, stored.seq) {
+            if let Some(before) = stored_seqs.insert(id, stored.seq) {
                 self.duplicated.insert(id);
                 let text = format!("message {id} is stored at sequences {before} and {}", stored.seq);
                 self.report.find(Invariant::Duplicated, name, text);
-                // Where it was confirmed decides whether it's lost; the other place is the copy.
+                // The loss check uses the acknowledged sequence. The other one is the duplicate.
                 if matches!(self.entries.get(&id), Some(Entry { outcome: Outcome::Acked { seq, .. }, .. }) if *seq == before)
                 {
-                    places.insert(id, before);
+                    stored_seqs.insert(id, before);
                 }
             }
-            self.own(name, id, stored);
+            self.check_own_message(name, id, stored);
         }
-        self.missing(name, state, messages, &places);
-        self.order(name, &places);
+        self.missing(name, state, messages, &stored_seqs);
+        self.order(name, &stored_seqs);
         self.gaps(name, state, messages, index);
     }
 
-    /// I2 and I6: the same sequence, another content.
+    /// I2 and I6: a sequence has the same content in every view.
     fn compare(&mut self, view: &str, index: usize, stored: &Stored) {
         match self.base.entry(stored.seq) {
             std::collections::hash_map::Entry::Vacant(slot) => {
@@ -156,8 +157,8 @@ impl Audit {
         }
     }
 
-    /// A stored message of ours: is it what was sent, and where it was confirmed?
-    fn own(&mut self, view: &str, id: MessageId, stored: &Stored) {
+    /// I2: a stored message of this run has the subject and payload that were sent.
+    fn check_own_message(&mut self, view: &str, id: MessageId, stored: &Stored) {
         let Some(entry) = self.entries.get(&id) else {
             let text = format!("sequence {} holds message {id}, which was never sent", stored.seq);
             self.report.find(Invariant::TwoContents, view, text);
@@ -171,18 +172,18 @@ impl Audit {
             }
         }
         if !matches!(entry.outcome, Outcome::Acked { .. }) {
-            self.stored_unconfirmed.insert(id);
+            self.stored_unacknowledged.insert(id);
         }
     }
 
-    /// I1: confirmed messages the view lacks, or holds elsewhere only.
-    fn missing(&mut self, view: &str, state: &NodeState, messages: &[Stored], places: &HashMap<MessageId, u64>) {
+    /// I1: finds acknowledged messages that the view lacks, or holds only at another sequence.
+    fn missing(&mut self, view: &str, state: &NodeState, messages: &[Stored], stored_seqs: &HashMap<MessageId, u64>) {
         let mut missing = BTreeSet::new();
         let mut subjects: HashMap<&str, Vec<u64>> = HashMap::new();
         if self.history.is_some() {
             messages.iter().for_each(|stored| subjects.entry(&stored.subject).or_default().push(stored.seq));
         }
-        let outlived = |entry: &Entry, at: u64| {
+        let is_superseded = |entry: &Entry, at: u64| {
             let newer =
                 subjects.get(entry.subject.as_str()).map_or(0, |seqs| seqs.iter().filter(|seq| **seq > at).count());
             self.history.is_some_and(|history| newer >= history)
@@ -191,22 +192,22 @@ impl Audit {
             let Outcome::Acked { seq, .. } = entry.outcome else {
                 continue;
             };
-            match places.get(&entry.id) {
-                Some(&place) if place == seq => {}
-                None if self.may_be_gone(seq, state) || outlived(entry, seq) => {
-                    self.removed_by_right.insert(entry.id);
+            match stored_seqs.get(&entry.id) {
+                Some(&stored_seq) if stored_seq == seq => {}
+                None if self.may_be_gone(seq, state) || is_superseded(entry, seq) => {
+                    self.removed_on_purpose.insert(entry.id);
                 }
-                place => {
-                    missing.insert((seq, entry.id, place.copied()));
+                stored_seq => {
+                    missing.insert((seq, entry.id, stored_seq.copied()));
                 }
             }
         }
-        for (seq, id, place) in missing {
+        for (seq, id, stored_seq) in missing {
             self.lost.insert(id);
-            let text = match place {
-                None => format!("message {id}, confirmed at sequence {seq}, is not there"),
-                Some(place) => {
-                    format!("message {id}, confirmed at sequence {seq}, is at {place} instead")
+            let text = match stored_seq {
+                None => format!("message {id}, acknowledged at sequence {seq}, is missing"),
+                Some(stored_seq) => {
+                    format!("message {id}, acknowledged at sequence {seq}, is at {stored_seq} instead")
                 }
             };
             self.report.find(Invariant::Lost, view, text);
@@ -217,23 +218,23 @@ impl Audit {
         (self.limits && seq < state.first_seq) || self.removed.iter().any(|range| range.contains(&seq))
     }
 
-    /// I5, among messages sent once and confirmed on the connection they were sent on: what was
-    /// retried, or was under way when the connection changed, has no promised place.
-    fn order(&mut self, view: &str, places: &HashMap<MessageId, u64>) {
+    /// I5, for messages that were sent once and acknowledged on the same connection. No order is guaranteed for a
+    /// message that was retried or was in flight during a reconnect.
+    fn order(&mut self, view: &str, stored_seqs: &HashMap<MessageId, u64>) {
         let mut ordered: BTreeMap<(u32, u64), Vec<(u64, u64)>> = BTreeMap::new();
-        for (id, &place) in places {
+        for (id, &stored_seq) in stored_seqs {
             if let Some(&Entry { attempts: 1, connection: Some(connection), .. }) = self.entries.get(id) {
-                ordered.entry((id.publisher, connection)).or_default().push((id.number, place));
+                ordered.entry((id.publisher, connection)).or_default().push((id.number, stored_seq));
             }
         }
         for ((publisher, _), mut list) in ordered {
             list.sort_unstable();
             for pair in list.windows(2) {
-                let ((number, place), (next, next_place)) = (pair[0], pair[1]);
-                if next_place < place {
+                let ((number, stored_seq), (next, next_seq)) = (pair[0], pair[1]);
+                if next_seq < stored_seq {
                     self.reordered.insert(MessageId { publisher, number: next });
                     let text = format!(
-                        "publisher {publisher}: message {number} is at {place}, the later {next} at {next_place}"
+                        "publisher {publisher}: message {number} is at {stored_seq}, the later {next} at {next_seq}"
                     );
                     self.report.find(Invariant::Reordered, view, text);
                 }
@@ -241,7 +242,7 @@ impl Audit {
         }
     }
 
-    /// I6 the other way round (a sequence some view has and this one lacks) and I7.
+    /// I6 for sequences that an earlier view has and this one lacks, and I7.
     fn gaps(&mut self, view: &str, state: &NodeState, messages: &[Stored], index: usize) {
         let seqs: HashSet<u64> = messages.iter().map(|stored| stored.seq).collect();
         let mut absent: Vec<_> = self
@@ -255,11 +256,7 @@ impl Audit {
         absent.sort_unstable();
         for (seq, seen_in) in absent {
             let other = self.report.views.get(seen_in).cloned().unwrap_or_default();
-            self.report.find(
-                Invariant::ViewsDiffer,
-                view,
-                format!("sequence {seq} is not there, but {other} holds it"),
-            );
+            self.report.find(Invariant::ViewsDiffer, view, format!("sequence {seq} is missing, but {other} holds it"));
         }
         let subjects: HashSet<&str> = messages.iter().map(|stored| stored.subject.as_str()).collect();
         let span = if state.last_seq >= state.first_seq { state.last_seq - state.first_seq + 1 } else { 0 };
@@ -284,12 +281,12 @@ impl Audit {
         }
     }
 
-    /// I3: against what is confirmed, and against what earlier audits of this ledger saw.
+    /// I3: compares a node's state with the acknowledged sequences, and with what earlier audits of this ledger saw.
     pub fn state(&mut self, node: &str, state: &NodeState) {
         let (first, last) = self.run.seen();
-        let confirmed = self.run.highest_confirmed();
-        if state.last_seq < confirmed {
-            let text = format!("the last sequence is {}, but {confirmed} was confirmed", state.last_seq);
+        let acknowledged = self.run.highest_confirmed();
+        if state.last_seq < acknowledged {
+            let text = format!("the last sequence is {}, but {acknowledged} was acknowledged", state.last_seq);
             self.report.find(Invariant::WentBack, node, text);
         }
         if state.last_seq < last {
@@ -308,7 +305,7 @@ impl Audit {
         }
     }
 
-    /// I6 for the reported states: all nodes must report the same.
+    /// I6: all nodes must report the same state.
     pub fn states_equal(&mut self, states: &[(String, NodeState)]) {
         if let Some(((first, base), rest)) = states.split_first() {
             for (node, state) in rest.iter().filter(|(_, state)| state != base) {
@@ -335,12 +332,12 @@ impl Audit {
         }
     }
 
-    /// I8 for the audit's own consumer: a delivery that wasn't the expected one.
+    /// I8: records an unexpected delivery to the audit's own consumer.
     pub(crate) fn delivery(&mut self, view: &str, text: impl Into<String>) {
         self.report.find(Invariant::Consumer, view, text);
     }
 
-    /// The report. `seconds` is how long the audit took.
+    /// Returns the report. `seconds` is how long the audit took.
     pub fn finish(mut self, seconds: f64) -> Report {
         if self.report.views.is_empty() && self.report.counts.is_empty() {
             self.report.find(Invariant::Unread, "", "nothing was read");
@@ -348,8 +345,8 @@ impl Audit {
         self.report.lost = self.lost.len() as u64;
         self.report.duplicated = self.duplicated.len() as u64;
         self.report.reordered = self.reordered.len() as u64;
-        self.report.removed = self.removed_by_right.difference(&self.lost).count() as u64;
-        self.report.stored_unconfirmed = self.stored_unconfirmed.len() as u64;
+        self.report.removed = self.removed_on_purpose.difference(&self.lost).count() as u64;
+        self.report.stored_unconfirmed = self.stored_unacknowledged.len() as u64;
         self.report.seconds = seconds;
         self.report
     }

@@ -1,14 +1,15 @@
-//! `headwater-audit keep`: publishers that go on while others do things to the cluster, and answer for it when asked.
+//! `headwater-audit keep`: publishers that run while a test disrupts the cluster, and audit the stream on request.
 //!
-//! Each line of standard input is an order, each line of standard output its answer, as JSON:
+//! Each line of standard input is a command, and each line of standard output is a reply in JSON:
 //!
-//! | order | does | answer |
+//! | command | action | reply |
 //! |---|---|---|
-//! | `publish` | goes on publishing | `{}` |
-//! | `rest` | stops, once every message that was sent has its outcome | a [`Rest`] |
-//! | `audit A,B,C` | reads the stream back from each of these servers; only at rest | a [`headwater_audit::Report`] |
+//! | `publish` | starts or resumes publishing | `{}` |
+//! | `rest` | stops publishing, and waits until every message sent has an outcome | a [`Summary`] |
+//! | `audit A,B,C` | reads the stream back from these servers; not while publishing | a [`headwater_audit::Report`] |
 //!
-//! An order that fails is answered `{"error": "…"}`, and the ledger stays. It ends with its input.
+//! The reply to a failed command is `{"error": "…"}`, and the ledger is kept. The program exits at the end of its
+//! input.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -24,15 +25,15 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-/// An application's patience before it sends a message again, under the same id.
+/// How long a publisher waits for an ack before it resends the message under the same id.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A server that says nothing for twice this long is left for another.
+/// A client reconnects to another server after twice this long without a reply.
 const PING_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 pub(crate) struct KeepArgs {
-    /// Servers to publish through, comma-separated; the others are learnt from them
+    /// Servers to publish through, comma-separated; the others are discovered from them
     #[arg(long, default_value = "nats://127.0.0.1:4222", value_delimiter = ',')]
     servers: Vec<String>,
     /// The stream
@@ -44,7 +45,7 @@ pub(crate) struct KeepArgs {
     /// Publishers, each on its own connection
     #[arg(long, default_value_t = 2)]
     publishers: u32,
-    /// Messages a second and publisher
+    /// Messages per second for each publisher
     #[arg(long, default_value_t = 50.0)]
     rate: f64,
     /// Messages that the stream keeps of each subject; default: all
@@ -54,55 +55,55 @@ pub(crate) struct KeepArgs {
 
 /// What happened between `publish` and `rest`, over all publishers.
 #[derive(Debug, Default, Serialize)]
-struct Rest {
+struct Summary {
     confirmed: u64,
     refused: u64,
-    /// Without an answer until they were given up, after 60 s.
+    /// Messages that got no answer within 60 s.
     unknown: u64,
     retries: u64,
-    /// The longest time in which a publisher got nothing confirmed, in seconds.
+    /// The longest time that a publisher went without an acknowledgement, in seconds.
     longest_gap: f64,
     seconds: f64,
 }
 
-/// The ledger, and who writes it.
+/// The ledger and the publishers that write it.
 struct Keeper {
     args: KeepArgs,
     ledger: Ledger,
     /// Empty until the first `publish`.
     clients: Vec<Client>,
     stop: Arc<AtomicBool>,
-    at_work: Vec<JoinHandle<Result<Published, PublisherError>>>,
+    publishers: Vec<JoinHandle<Result<Published, PublisherError>>>,
 }
 
-/// Follows orders until there are no more.
+/// Executes commands until standard input ends.
 ///
 /// # Errors
-/// When standard input or output is gone in a way that is not its end.
+/// If reading standard input or writing standard output fails.
 pub(crate) async fn keep(args: KeepArgs) -> anyhow::Result<ExitCode> {
     let mut keeper =
-        Keeper { args, ledger: Ledger::new(), clients: Vec::new(), stop: Arc::default(), at_work: Vec::new() };
+        Keeper { args, ledger: Ledger::new(), clients: Vec::new(), stop: Arc::default(), publishers: Vec::new() };
     loop {
-        // Reading a terminal or pipe blocks, and the publishers live on this thread.
+        // Reading a terminal or pipe blocks, and the publishers run on this thread.
         let line = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose()).await??;
         let Some(line) = line else { return Ok(ExitCode::SUCCESS) };
-        let answer = keeper.obey(line.trim()).await.unwrap_or_else(|why| json!({ "error": format!("{why:#}") }));
+        let answer = keeper.execute(line.trim()).await.unwrap_or_else(|why| json!({ "error": format!("{why:#}") }));
         writeln!(io::stdout(), "{answer}")?;
     }
 }
 
 impl Keeper {
-    async fn obey(&mut self, order: &str) -> anyhow::Result<Value> {
-        match order.split_once(' ').unwrap_or((order, "")) {
+    async fn execute(&mut self, command: &str) -> anyhow::Result<Value> {
+        match command.split_once(' ').unwrap_or((command, "")) {
             ("publish", "") => self.publish().await.map(|()| json!({})),
-            ("rest", "") => Ok(serde_json::to_value(self.rest().await?)?),
+            ("rest", "") => Ok(serde_json::to_value(self.stop_publishing().await?)?),
             ("audit", servers) if !servers.is_empty() => self.audit(servers).await,
-            _ => bail!("{order:?} is not an order; there are: publish, rest, audit SERVER,SERVER"),
+            _ => bail!("{command:?} is not a command; the commands are: publish, rest, audit SERVER,SERVER"),
         }
     }
 
     async fn publish(&mut self) -> anyhow::Result<()> {
-        if !self.at_work.is_empty() {
+        if !self.publishers.is_empty() {
             bail!("already publishing");
         }
         let Self { args, ledger, clients, .. } = self;
@@ -116,7 +117,7 @@ impl Keeper {
             let publisher = Publisher::new(id).rate(args.rate).ack_timeout(ACK_TIMEOUT);
             let (stream, subject) = (args.stream.clone(), args.subject.clone());
             let (ledger, until) = (ledger.clone(), Until::stopped(Arc::clone(&self.stop)));
-            self.at_work.push(tokio::spawn(async move {
+            self.publishers.push(tokio::spawn(async move {
                 let subject = |n: u64| subject.replace("{n}", &(n % 16).to_string());
                 publisher.run(&client, &stream, &ledger, subject, &until).await
             }));
@@ -124,14 +125,14 @@ impl Keeper {
         Ok(())
     }
 
-    async fn rest(&mut self) -> anyhow::Result<Rest> {
-        if self.at_work.is_empty() {
+    async fn stop_publishing(&mut self) -> anyhow::Result<Summary> {
+        if self.publishers.is_empty() {
             bail!("not publishing");
         }
         self.stop.store(true, Ordering::Relaxed);
-        let mut sum = Rest::default();
-        for task in std::mem::take(&mut self.at_work) {
-            let run = task.await.context("a publisher broke")??;
+        let mut sum = Summary::default();
+        for task in std::mem::take(&mut self.publishers) {
+            let run = task.await.context("a publisher panicked")??;
             sum.confirmed += run.confirmed;
             sum.refused += run.refused;
             sum.unknown += run.unknown;
@@ -143,8 +144,8 @@ impl Keeper {
     }
 
     async fn audit(&self, servers: &str) -> anyhow::Result<Value> {
-        if !self.at_work.is_empty() {
-            bail!("still publishing: nobody may while the stream is read back");
+        if !self.publishers.is_empty() {
+            bail!("still publishing: send `rest` before `audit`");
         }
         let mut nodes = Vec::new();
         for server in servers.split(',') {

@@ -1,4 +1,4 @@
-//! The ledger: what was sent, and what the server said to it.
+//! The ledger: every message that was sent, and the server's answer to it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +16,7 @@ use crate::digest::Digest;
 pub struct MessageId {
     /// Which publisher sent it.
     pub publisher: u32,
-    /// Its place in that publisher's order, from 0.
+    /// Its position in that publisher's order, from 0.
     pub number: u64,
 }
 
@@ -35,16 +35,16 @@ impl FromStr for MessageId {
     }
 }
 
-/// What the server said to one message.
+/// The server's answer to one message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// Confirmed at this sequence; `duplicate` if the server recognised a retry.
+    /// Acknowledged at this sequence. `duplicate` is set if the server recognised a retry.
     Acked { seq: u64, duplicate: bool },
-    /// Refused, in the server's words. The message must not be expected, nor is it forbidden:
-    /// an earlier attempt whose answer was lost may have been stored.
+    /// Rejected, with the server's error text. The message may still be in the stream, because an earlier attempt whose
+    /// answer was lost may have been stored.
     Refused(String),
-    /// No answer, in the end. It may be stored, at most once.
+    /// No attempt got an answer. The message may be stored, at most once.
     Unknown,
 }
 
@@ -53,14 +53,14 @@ pub enum Outcome {
 pub struct Entry {
     pub id: MessageId,
     pub subject: String,
-    /// SHA-256 of the payload, by our own reckoning at the time of sending.
+    /// SHA-256 of the payload, computed by the publisher when it was sent.
     pub digest: Digest,
     /// Nanoseconds since 1970 at the first attempt.
     pub sent_at: u64,
-    /// How often it was sent; order is only promised for messages sent once.
+    /// How often it was sent. Order is guaranteed only for messages sent once.
     pub attempts: u32,
-    /// The connection it was sent and confirmed on (a count of connects), if that was one and the
-    /// same; order is only promised within one.
+    /// The number of the connection on which it was both sent and acknowledged, or `None` after a retry or reconnect.
+    /// Order is guaranteed only within one connection.
     pub connection: Option<u64>,
     pub outcome: Outcome,
 }
@@ -68,14 +68,14 @@ pub struct Entry {
 #[derive(Debug, Default)]
 struct Inner {
     publishers: BTreeMap<u32, Vec<Entry>>,
-    confirmed: u64,
-    /// Contradictions seen while publishing: the server confirmed one id at two sequences.
+    acknowledged: u64,
+    /// Contradictions seen while publishing: the server acknowledged one id at two sequences.
     contradictions: Vec<String>,
     /// Highest first and last sequence any audit of this ledger has seen.
     seen: (u64, u64),
 }
 
-/// What a file can't be read as.
+/// Why a ledger file could not be read.
 #[derive(Debug)]
 pub enum LedgerError {
     Io(io::Error),
@@ -126,7 +126,7 @@ impl Ledger {
         Ledger::named(format!("{:x}-{:x}", std::process::id(), now()))
     }
 
-    /// An empty ledger with a run name of the caller's, which prefixes every message id.
+    /// An empty ledger with the given run name, which prefixes every message id.
     pub fn named(run: impl Into<String>) -> Ledger {
         Ledger { run: run.into().into(), inner: Arc::default() }
     }
@@ -141,17 +141,17 @@ impl Ledger {
         text.strip_prefix(&*self.run)?.strip_prefix('.')?.parse().ok()
     }
 
-    /// How many messages are confirmed so far.
+    /// How many messages have been acknowledged so far.
     pub fn confirmed(&self) -> u64 {
-        self.lock().confirmed
+        self.lock().acknowledged
     }
 
-    /// How many messages were sent so far, confirmed or not.
+    /// How many messages have been sent so far, acknowledged or not.
     pub fn sent(&self) -> u64 {
         self.lock().publishers.values().map(|entries| entries.len() as u64).sum()
     }
 
-    /// The highest confirmed sequence, 0 if none.
+    /// The highest acknowledged sequence, or 0 if there is none.
     pub fn highest_confirmed(&self) -> u64 {
         let inner = self.lock();
         let acked = inner.publishers.values().flatten().filter_map(|entry| match entry.outcome {
@@ -166,7 +166,7 @@ impl Ledger {
         self.lock().publishers.values().flatten().cloned().collect()
     }
 
-    /// What the server contradicted itself in while we published.
+    /// One description for each message that the server acknowledged at two different sequences.
     pub fn contradictions(&self) -> Vec<String> {
         self.lock().contradictions.clone()
     }
@@ -176,13 +176,13 @@ impl Ledger {
         self.lock().seen
     }
 
-    /// Remembers a first and last sequence, so that a later audit notices going backwards.
+    /// Records a first and last sequence, so that a later audit notices if either moves backwards.
     pub(crate) fn note_seen(&self, first: u64, last: u64) {
         let mut inner = self.lock();
         inner.seen = (inner.seen.0.max(first), inner.seen.1.max(last));
     }
 
-    /// Adds a message about to be sent for the first time; its outcome is unknown until told.
+    /// Adds a message that is about to be sent for the first time. Its outcome is unknown until [`Ledger::answer`].
     pub(crate) fn open(&self, publisher: u32, subject: String, payload: &[u8]) -> MessageId {
         let mut inner = self.lock();
         let entries = inner.publishers.entry(publisher).or_default();
@@ -205,7 +205,7 @@ impl Ledger {
         self.lock().publishers.get(&publisher).map_or(0, |entries| entries.len() as u64)
     }
 
-    /// Notes one more attempt, on connection `connection`. Returns the subject to send it to.
+    /// Records one more attempt, on connection `connection`. Returns the subject to send it to.
     pub(crate) fn attempt(&self, id: MessageId, connection: u64) -> Option<String> {
         self.with(id, |entry| {
             entry.attempts += 1;
@@ -214,27 +214,27 @@ impl Ledger {
         })
     }
 
-    /// Notes the server's answer, heard on connection `connection`. An answer never replaces a
-    /// confirmation; a second confirmation must name the same sequence.
+    /// Records the server's answer, received on connection `connection`. An answer never replaces an acknowledgement,
+    /// and a second acknowledgement must name the same sequence.
     pub(crate) fn answer(&self, id: MessageId, connection: u64, outcome: Outcome) {
         let mut inner = self.lock();
         let Some(entry) = inner.entry(id) else { return };
         match (&entry.outcome, &outcome) {
             (&Outcome::Acked { seq: before, .. }, &Outcome::Acked { seq, .. }) if before != seq => {
-                let text = format!("message {id} was confirmed at sequence {before}, then at {seq}");
+                let text = format!("message {id} was acknowledged at sequence {before}, then at {seq}");
                 inner.contradictions.push(text);
             }
             (Outcome::Acked { .. }, _) => {}
             (_, Outcome::Acked { .. }) => {
                 entry.connection = entry.connection.filter(|&sent_on| sent_on == connection);
                 entry.outcome = outcome;
-                inner.confirmed += 1;
+                inner.acknowledged += 1;
             }
             _ => entry.outcome = outcome,
         }
     }
 
-    /// Writes the ledger as JSON lines: a head, then one entry per line.
+    /// Writes the ledger as JSON lines: a header, then one entry per line.
     ///
     /// # Errors
     /// Any error of the writer.
@@ -261,7 +261,7 @@ impl Ledger {
         let mut inner = Inner { seen: head.seen, contradictions: head.contradictions, ..Inner::default() };
         for (i, line) in lines {
             let entry: Entry = serde_json::from_str(&line?).map_err(|e| LedgerError::Format(i + 1, e.to_string()))?;
-            inner.confirmed += u64::from(matches!(entry.outcome, Outcome::Acked { .. }));
+            inner.acknowledged += u64::from(matches!(entry.outcome, Outcome::Acked { .. }));
             let entries = inner.publishers.entry(entry.id.publisher).or_default();
             if entry.id.number != entries.len() as u64 {
                 return Err(LedgerError::Format(i + 1, format!("message {} is out of order", entry.id)));
@@ -276,7 +276,7 @@ impl Ledger {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No panic happens under the lock, and the data would still be whole if one did.
+        // Nothing panics under the lock, and the data would still be consistent if something did.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_counts_once_and_loses_its_place_in_the_order() {
+    fn a_retried_message_counts_once_and_has_no_guaranteed_order() {
         let ledger = Ledger::named("run");
         let id = ledger.open(1, "s".into(), b"x");
         ledger.attempt(id, 1);
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn confirmed_twice_at_different_sequences_is_a_contradiction() {
+    fn two_acks_at_different_sequences_are_a_contradiction() {
         let ledger = Ledger::named("run");
         let id = ledger.open(1, "s".into(), b"x");
         ledger.attempt(id, 1);
@@ -325,11 +325,11 @@ mod tests {
         ledger.answer(id, 1, acked(10));
         assert_eq!(ledger.contradictions().len(), 1);
         ledger.answer(id, 1, Outcome::Refused("late".into()));
-        assert_eq!(ledger.entries()[0].outcome, acked(9), "a confirmation stands");
+        assert_eq!(ledger.entries()[0].outcome, acked(9), "an acknowledgement is final");
     }
 
     #[test]
-    fn confirmed_on_another_connection_is_outside_the_order() {
+    fn a_message_acknowledged_after_a_reconnect_has_no_guaranteed_order() {
         let ledger = Ledger::named("run");
         let id = ledger.open(1, "s".into(), b"x");
         ledger.attempt(id, 1);
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_brings_back_the_same_ledger() {
+    fn a_ledger_round_trips_through_a_file() {
         let ledger = Ledger::named("run");
         for n in 0..3 {
             let id = ledger.open(1, format!("s.{n}"), &[n]);

@@ -1,5 +1,5 @@
-//! `headwater-audit publish` writes a ledger, `headwater-audit verify` reads everything back, `headwater-audit keep` does
-//! both when told to.
+//! `headwater-audit publish` writes a ledger, and `headwater-audit verify` reads the stream back and compares them.
+//! `headwater-audit keep` does both on commands from standard input.
 
 mod keep;
 
@@ -14,7 +14,7 @@ use clap::{Args, Parser, Subcommand};
 use headwater_audit::{Ledger, Publisher, Until, Verifier, Way};
 
 #[derive(Parser)]
-#[command(version, about = "Publishes with a ledger of every confirmation, and audits a stream against it")]
+#[command(version, about = "Publishes with a ledger of every acknowledgement, and audits a stream against it")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -26,7 +26,7 @@ enum Command {
     Publish(PublishArgs),
     /// Read the stream back from every server and compare
     Verify(VerifyArgs),
-    /// Publish and audit by orders from standard input, with one ledger
+    /// Publish and audit on commands from standard input, with one ledger
     Keep(keep::KeepArgs),
 }
 
@@ -59,13 +59,13 @@ struct PublishArgs {
     /// Publishers, each on its own connection
     #[arg(long, default_value_t = 1)]
     publishers: u32,
-    /// Messages under way at once, per publisher
+    /// Messages in flight at once, per publisher
     #[arg(long, default_value_t = 256)]
     concurrency: usize,
     /// Payload size in bytes
     #[arg(long, default_value_t = 128)]
     size: usize,
-    /// Seconds before a message without an answer is given up
+    /// Seconds to retry a message that gets no answer
     #[arg(long, default_value_t = 60)]
     give_up: u64,
 }
@@ -74,7 +74,7 @@ struct PublishArgs {
 struct VerifyArgs {
     #[command(flatten)]
     target: Target,
-    /// Only batched direct gets and consumers, not one get per message
+    /// Read only with batched direct gets and consumers, not with one get per message
     #[arg(long)]
     batched: bool,
     /// The stream's limits may have removed its oldest messages
@@ -99,7 +99,7 @@ fn main() -> ExitCode {
 }
 
 fn failed(error: &anyhow::Error) -> ExitCode {
-    // Nothing is left to be told of an error on standard error.
+    // There is nowhere to report a failure to write to standard error.
     let _ = writeln!(io::stderr(), "headwater-audit: {error:#}");
     ExitCode::from(2)
 }
@@ -127,7 +127,7 @@ async fn publish(args: &PublishArgs) -> anyhow::Result<ExitCode> {
         done.iter().fold((0, 0), |(refused, unknown), run| (refused + run.refused, unknown + run.unknown));
     writeln!(
         io::stdout(),
-        "sent {}, confirmed {}, refused {refused}, unknown {unknown}",
+        "sent {}, acknowledged {}, rejected {refused}, unknown {unknown}",
         ledger.sent(),
         ledger.confirmed()
     )?;

@@ -1,4 +1,4 @@
-//! Decodes messages as servers give them, so that every way of reading gives the same [`Stored`].
+//! Decodes the servers' replies, so that every read method produces the same [`Stored`] for a message.
 
 use async_nats::{HeaderMap, Message};
 
@@ -28,7 +28,8 @@ pub(crate) fn delivery(message: &Message) -> Result<(Stored, u64, u64, u64), Rea
     let reply = message.reply.as_deref().ok_or_else(|| error("a delivery without reply subject"))?;
     let bad = || error(format!("not an acknowledgement subject: {reply}"));
     let tokens: Vec<&str> = reply.split('.').collect();
-    // `$JS.ACK.<stream>.<consumer>.<5 numbers>`, or with domain and account before the stream (and maybe a token behind).
+    // `$JS.ACK.<stream>.<consumer>.<5 numbers>`, or with a domain and account before the stream and an optional last
+    // token.
     let numbers = match tokens.len() {
         9 => &tokens[4..9],
         11.. => &tokens[6..11],
@@ -55,7 +56,7 @@ fn header_list(headers: &HeaderMap) -> Vec<(String, String)> {
     pairs.collect()
 }
 
-/// A header block, `NATS/1.0` line first.
+/// Parses a header block, which starts with the `NATS/1.0` line.
 pub(crate) fn parse_headers(block: &[u8]) -> Result<Vec<(String, String)>, ReadError> {
     if block.is_empty() {
         return Ok(Vec::new());
@@ -90,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn header_blocks() {
+    fn header_blocks_are_parsed_or_rejected() {
         assert_eq!(parse_headers(b""), Ok(vec![]));
         let block = b"NATS/1.0\r\nNats-Msg-Id: a:b\r\nX:1\r\n\r\n";
         assert_eq!(parse_headers(block), Ok(vec![("Nats-Msg-Id".into(), "a:b".into()), ("X".into(), "1".into())]));
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_covers_every_part_and_no_order_of_headers() {
+    fn the_digest_covers_every_part_and_ignores_header_order() {
         let headers = |a: &str, b: &str| vec![(a.to_owned(), "1".to_owned()), (b.to_owned(), "1".to_owned())];
         let base = build(1, "s", headers("A", "B"), 5, b"x").whole;
         assert_eq!(base, build(1, "s", headers("B", "A"), 5, b"x").whole);

@@ -14,7 +14,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::ledger::{Ledger, MessageId, Outcome};
 
-/// When a publisher stops sending new messages. What is under way is still brought to an end.
+/// When a publisher stops sending new messages. It still waits for the outcome of those in flight.
 #[derive(Debug, Clone, Default)]
 pub struct Until {
     count: Option<u64>,
@@ -47,14 +47,13 @@ impl Until {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Published {
     pub confirmed: u64,
-    /// Confirmed with `duplicate: true`: a retry the server recognised.
+    /// Acknowledged with `duplicate: true`: a retry that the server recognised.
     pub recognised_retries: u64,
     pub refused: u64,
     pub unknown: u64,
     /// Attempts beyond the first, over all messages.
     pub retries: u64,
-    /// The longest time between two confirmations (or the start and the first one): how long
-    /// writes stood still.
+    /// The longest write stall: the time between two acknowledgements, or from the start to the first.
     pub longest_gap: Duration,
     pub elapsed: Duration,
 }
@@ -71,8 +70,8 @@ impl fmt::Display for PublisherError {
 
 impl std::error::Error for PublisherError {}
 
-/// One asynchronous publisher: many messages under way at once, in order, each retried under its
-/// own id until answered or given up.
+/// One asynchronous publisher. It sends in order with many messages in flight, and retries each under its own id until
+/// it is answered or times out.
 #[derive(Debug, Clone)]
 pub struct Publisher {
     id: u32,
@@ -83,9 +82,8 @@ pub struct Publisher {
     give_up: Duration,
 }
 
-/// Errors an application retries: the message may be accepted soon.
-/// 10008 no leader, 10023 resources, 10039/10076 JetStream not available, 10158 the same id is
-/// still under way, 10167 too many requests.
+/// Errors that an application retries, because the message may be accepted soon: 10008 no leader, 10023 resources,
+/// 10039 and 10076 JetStream not available, 10158 the same id is still in flight, 10167 too many requests.
 const RETRIED: [u64; 6] = [10008, 10023, 10039, 10076, 10158, 10167];
 
 #[derive(Deserialize)]
@@ -115,8 +113,8 @@ enum Answer {
 }
 
 impl Publisher {
-    /// Publisher number `id` of a run; every publisher of a ledger needs its own number.
-    /// 128-byte payloads, 256 under way, 2 s for an answer, 60 s before giving a message up.
+    /// Publisher number `id` of a run. Every publisher of a ledger needs its own number. The defaults are 128-byte
+    /// payloads, 256 messages in flight, a 2 s ack timeout and 60 s of retries.
     pub fn new(id: u32) -> Publisher {
         Publisher {
             id,
@@ -128,14 +126,14 @@ impl Publisher {
         }
     }
 
-    /// Payload size in bytes; at least what the self-describing start of it takes.
+    /// Payload size in bytes. A payload is never shorter than the message id that it starts with.
     #[must_use]
     pub fn payload(mut self, bytes: usize) -> Publisher {
         self.payload = bytes;
         self
     }
 
-    /// How many messages may be under way at once (at least 1).
+    /// How many messages may be in flight at once (at least 1).
     #[must_use]
     pub fn concurrency(mut self, messages: usize) -> Publisher {
         self.concurrency = messages.max(1);
@@ -156,37 +154,37 @@ impl Publisher {
         self
     }
 
-    /// How long to retry a message before its outcome is called unknown. Keep it below the
-    /// stream's duplicate window: a retry after it may be stored twice by right.
+    /// How long to retry a message before its outcome is recorded as unknown. Keep it below the stream's duplicate
+    /// window, after which a retry may legitimately be stored twice.
     #[must_use]
     pub fn give_up(mut self, after: Duration) -> Publisher {
         self.give_up = after;
         self
     }
 
-    /// Publishes to `stream` until told to stop, and returns when every message has its outcome.
-    /// `subject_of` gives the subject of the n-th message. Reconnects of `client` are survived:
-    /// what had no answer is sent again, with the same id.
+    /// Publishes to `stream` until `until` is reached, and returns when every message has an outcome. `subject_of`
+    /// gives the subject of the n-th message. After a reconnect of `client`, unanswered messages are resent with the
+    /// same id.
     ///
     /// # Errors
-    /// If the client can't subscribe or is closed for good.
+    /// If the client can't subscribe or is permanently closed.
     pub async fn run(
         &self,
         client: &Client,
         stream: &str,
         ledger: &Ledger,
         mut subject_of: impl FnMut(u64) -> String,
-        until: &Until,
+        until_is_reached_by_the_count_or_the_stop_flag: &Until,
     ) -> Result<Published, PublisherError> {
         let closed = |what: &str| PublisherError(format!("{what}: the client is closed"));
         let inbox = client.new_inbox();
         let mut replies = client.subscribe(format!("{inbox}.*")).await.map_err(|e| PublisherError(e.to_string()))?;
-        // The subscription must be at the server before the first reply can be.
+        // The subscription must reach the server before the first reply is sent.
         client.flush().await.map_err(|e| PublisherError(e.to_string()))?;
 
         let statistics = client.statistics();
         let connection = || statistics.connects.load(Ordering::Relaxed);
-        let mut flight = Flight::default();
+        let mut in_flight = InFlight::default();
         let mut done = Published::default();
         let (started, first) = (Instant::now(), ledger.next_number(self.id));
         let mut last_ack = started;
@@ -195,34 +193,34 @@ impl Publisher {
 
         loop {
             let sent = ledger.next_number(self.id) - first;
-            let stopped = until.reached(sent);
-            if stopped && flight.is_empty() {
+            let stopped = until_is_reached_by_the_count_or_the_stop_flag.reached(sent);
+            if stopped && in_flight.is_empty() {
                 break;
             }
             let allowed = self.rate.is_none_or(|rate| (sent as f64) < started.elapsed().as_secs_f64() * rate + 1.0);
-            let retry = flight.next_retry(Instant::now());
-            let fresh = retry.is_none() && !stopped && allowed && flight.waiting.len() < self.concurrency;
+            let retry = in_flight.next_retry(Instant::now());
+            let fresh = retry.is_none() && !stopped && allowed && in_flight.waiting.len() < self.concurrency;
             tokio::select! {
                 biased;
                 _ = tick.tick() => {
-                    for id in flight.expire(Instant::now()) {
+                    for id in in_flight.expire(Instant::now()) {
                         done.unknown += 1;
                         ledger.answer(id, connection(), Outcome::Unknown);
                     }
-                    if let Some(id) = retry { flight.put_back(id); }
+                    if let Some(id) = retry { in_flight.put_back(id); }
                 }
                 reply = replies.next() => {
                     let reply = reply.ok_or_else(|| closed("replies"))?;
                     if let Some(number) = reply.subject.rsplit('.').next().and_then(|token| token.parse().ok()) {
                         let id = MessageId { publisher: self.id, number };
-                        if self.hear(&reply, id, connection(), stream, ledger, &mut flight, &mut done) {
+                        if self.on_reply(&reply, id, connection(), stream, ledger, &mut in_flight, &mut done) {
                             done.longest_gap = done.longest_gap.max(last_ack.elapsed());
                             last_ack = Instant::now();
                         }
                     }
-                    if let Some(id) = retry { flight.put_back(id); }
+                    if let Some(id) = retry { in_flight.put_back(id); }
                 }
-                // Last, so that sending never keeps answers and deadlines from being looked at.
+                // This branch is last, so that sending never starves replies and deadlines.
                 () = std::future::ready(()), if retry.is_some() || fresh => {
                     let id = match retry {
                         Some(id) => { done.retries += 1; id }
@@ -230,7 +228,7 @@ impl Publisher {
                             let number = first + sent;
                             let payload = self.payload_of(ledger, number);
                             let id = ledger.open(self.id, subject_of(number), &payload);
-                            flight.opened(id, Instant::now() + self.give_up);
+                            in_flight.opened(id, Instant::now() + self.give_up);
                             id
                         }
                     };
@@ -239,12 +237,12 @@ impl Publisher {
                     headers.insert("Nats-Msg-Id", ledger.msg_id(id).as_str());
                     let payload = self.payload_of(ledger, id.number);
                     let reply = format!("{inbox}.{}", id.number);
-                    // A client without a server takes what its buffer holds and then waits for room, perhaps for good.
+                    // A disconnected client fills its buffer and then blocks, possibly forever.
                     let publish = client.publish_with_reply_and_headers(subject, reply, headers, payload);
                     if let Ok(sent) = tokio::time::timeout(self.ack_timeout, publish).await {
                         sent.map_err(|e| PublisherError(e.to_string()))?;
                     }
-                    flight.sent(id, Instant::now() + self.ack_timeout);
+                    in_flight.sent(id, Instant::now() + self.ack_timeout);
                 }
             }
         }
@@ -252,22 +250,22 @@ impl Publisher {
         Ok(done)
     }
 
-    /// Takes one reply. True if it confirmed a message that was under way.
+    /// Handles one reply. Returns true if it acknowledged a message that was in flight.
     #[expect(clippy::too_many_arguments, reason = "the parts of one loop turn, borrowed apart")]
-    fn hear(
+    fn on_reply(
         &self,
         reply: &Message,
         id: MessageId,
         connection: u64,
         stream: &str,
         ledger: &Ledger,
-        flight: &mut Flight,
+        in_flight: &mut InFlight,
         done: &mut Published,
     ) -> bool {
         match answer(reply, stream) {
             Answer::Final(outcome) => {
-                let first_answer = flight.answered(id);
-                let confirmed = match outcome {
+                let first_answer = in_flight.answered(id);
+                let is_acknowledged = match outcome {
                     Outcome::Acked { duplicate, .. } => {
                         done.confirmed += u64::from(first_answer);
                         done.recognised_retries += u64::from(first_answer && duplicate);
@@ -279,18 +277,18 @@ impl Publisher {
                     }
                 };
                 ledger.answer(id, connection, outcome);
-                confirmed
+                is_acknowledged
             }
             Answer::TryAgain(outcome) => {
                 ledger.answer(id, connection, outcome);
-                flight.again(id, Instant::now() + Duration::from_millis(100));
+                in_flight.schedule_retry(id, Instant::now() + Duration::from_millis(100));
                 false
             }
         }
     }
 
-    /// Run, publisher and number in clear, then bytes that follow from them: any mix-up of two
-    /// messages or of two parts of one changes the digest.
+    /// The run, publisher and number as text, then pseudo-random bytes derived from them. Mixing up two messages, or
+    /// two parts of one, changes the digest.
     fn payload_of(&self, ledger: &Ledger, number: u64) -> Bytes {
         let mut payload = ledger.msg_id(MessageId { publisher: self.id, number }).into_bytes();
         payload.push(b' ');
@@ -299,8 +297,8 @@ impl Publisher {
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
-            let room = (self.payload - payload.len()).min(8);
-            payload.extend_from_slice(&state.to_le_bytes()[..room]);
+            let len = (self.payload - payload.len()).min(8);
+            payload.extend_from_slice(&state.to_le_bytes()[..len]);
         }
         payload.into()
     }
@@ -325,22 +323,22 @@ fn answer(reply: &Message, stream: &str) -> Answer {
         Ok(ack) => {
             Answer::Final(Outcome::Refused(format!("an answer for stream {:?}, sequence {}", ack.stream, ack.seq)))
         }
-        Err(error) => Answer::Final(Outcome::Refused(format!("an answer that is not one: {error}"))),
+        Err(error) => Answer::Final(Outcome::Refused(format!("a malformed answer: {error}"))),
     }
 }
 
-/// The messages under way.
+/// The messages in flight.
 #[derive(Default)]
-struct Flight {
-    /// When to give each up, and when its present attempt is over (`None` while it waits to be sent again).
+struct InFlight {
+    /// Each message's final deadline, and the deadline of its current attempt (`None` while it waits to be resent).
     waiting: HashMap<MessageId, (Instant, Option<Instant>)>,
-    /// In the order in which attempts end: all attempts last equally long. Holds stale items.
+    /// Sorted by deadline, because all attempts have the same timeout. May hold stale items.
     deadlines: VecDeque<(Instant, MessageId)>,
-    /// To be sent again, each not before its time.
+    /// Messages to resend, each with the earliest time to do so.
     retries: VecDeque<(Instant, MessageId)>,
 }
 
-impl Flight {
+impl InFlight {
     fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -356,12 +354,12 @@ impl Flight {
         }
     }
 
-    /// True if it was under way until now.
+    /// Removes the message. Returns true if it was in flight.
     fn answered(&mut self, id: MessageId) -> bool {
         self.waiting.remove(&id).is_some()
     }
 
-    fn again(&mut self, id: MessageId, not_before: Instant) {
+    fn schedule_retry(&mut self, id: MessageId, not_before: Instant) {
         if let Some((_, attempt @ Some(_))) = self.waiting.get_mut(&id) {
             *attempt = None;
             self.retries.push_back((not_before, id));
@@ -386,7 +384,7 @@ impl Flight {
         self.retries.push_front((Instant::now(), id));
     }
 
-    /// Ends attempts without an answer: most are queued again, those returned are given up.
+    /// Queues timed-out attempts for a retry. Removes and returns the messages that are past their final deadline.
     fn expire(&mut self, now: Instant) -> Vec<MessageId> {
         let mut given_up = Vec::new();
         while self.deadlines.front().is_some_and(|&(deadline, _)| deadline <= now) {
@@ -394,7 +392,7 @@ impl Flight {
                 break;
             };
             if self.waiting.get(&id).is_some_and(|&(_, attempt)| attempt == Some(deadline)) {
-                self.again(id, now);
+                self.schedule_retry(id, now);
             }
         }
         self.waiting.retain(|&id, &mut (give_up, _)| {
@@ -417,30 +415,30 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_without_answer_is_sent_again_until_given_up() {
-        let (mut flight, start) = (Flight::default(), Instant::now());
+    fn an_unanswered_message_is_resent_until_its_final_deadline() {
+        let (mut in_flight, start) = (InFlight::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);
-        flight.opened(id(0), at(250));
-        flight.sent(id(0), at(100));
-        assert!(flight.expire(at(99)).is_empty());
-        assert_eq!(flight.next_retry(at(99)), None);
-        assert!(flight.expire(at(100)).is_empty());
-        assert_eq!(flight.next_retry(at(100)), Some(id(0)));
-        flight.sent(id(0), at(200));
-        assert_eq!(flight.expire(at(250)), [id(0)]);
-        assert!(flight.is_empty());
-        assert_eq!(flight.next_retry(at(300)), None, "given up, so not sent again");
+        in_flight.opened(id(0), at(250));
+        in_flight.sent(id(0), at(100));
+        assert!(in_flight.expire(at(99)).is_empty());
+        assert_eq!(in_flight.next_retry(at(99)), None);
+        assert!(in_flight.expire(at(100)).is_empty());
+        assert_eq!(in_flight.next_retry(at(100)), Some(id(0)));
+        in_flight.sent(id(0), at(200));
+        assert_eq!(in_flight.expire(at(250)), [id(0)]);
+        assert!(in_flight.is_empty());
+        assert_eq!(in_flight.next_retry(at(300)), None, "given up, so not sent again");
     }
 
     #[test]
     fn a_late_answer_cancels_the_retry() {
-        let (mut flight, start) = (Flight::default(), Instant::now());
-        flight.opened(id(0), start + Duration::from_secs(9));
-        flight.sent(id(0), start);
-        flight.expire(start);
-        assert!(flight.answered(id(0)));
-        assert_eq!(flight.next_retry(start), None);
-        assert!(!flight.answered(id(0)), "a second answer is not a second confirmation");
+        let (mut in_flight, start) = (InFlight::default(), Instant::now());
+        in_flight.opened(id(0), start + Duration::from_secs(9));
+        in_flight.sent(id(0), start);
+        in_flight.expire(start);
+        assert!(in_flight.answered(id(0)));
+        assert_eq!(in_flight.next_retry(start), None);
+        assert!(!in_flight.answered(id(0)), "a second answer is not a second acknowledgement");
     }
 
     #[test]
@@ -453,11 +451,14 @@ mod tests {
     }
 
     #[test]
-    fn until() {
+    fn until_is_reached_by_the_count_or_the_stop_flag() {
         let stop = Arc::new(AtomicBool::new(false));
-        let until = Until::count_or_stopped(2, Arc::clone(&stop));
-        assert!(!until.reached(1) && until.reached(2));
+        let until_is_reached_by_the_count_or_the_stop_flag = Until::count_or_stopped(2, Arc::clone(&stop));
+        assert!(
+            !until_is_reached_by_the_count_or_the_stop_flag.reached(1)
+                && until_is_reached_by_the_count_or_the_stop_flag.reached(2)
+        );
         stop.store(true, Ordering::Relaxed);
-        assert!(until.reached(0));
+        assert!(until_is_reached_by_the_count_or_the_stop_flag.reached(0));
     }
 }

@@ -65,19 +65,19 @@ pub(crate) fn error(text: impl fmt::Display) -> ReadError {
     ReadError(text.to_string())
 }
 
-/// What was read, and what was odd about the way it came.
+/// The messages that were read, and a description of each unexpected delivery.
 #[derive(Debug, Default)]
 pub(crate) struct ReadOut {
     pub(crate) messages: Vec<Stored>,
-    pub(crate) oddities: Vec<String>,
+    pub(crate) unexpected: Vec<String>,
 }
 
-/// One node's side of a stream.
+/// Reads a stream through one node.
 pub(crate) struct Reader<'a> {
     pub(crate) client: &'a Client,
     pub(crate) stream: &'a str,
-    /// How long to keep trying one request: leaders change.
-    pub(crate) patience: Duration,
+    /// How long to retry one request. It must outlast a leader change.
+    pub(crate) retry_for: Duration,
 }
 
 #[derive(Debug, Deserialize)]
@@ -89,8 +89,8 @@ struct ApiError {
 }
 
 const NO_MESSAGE: u64 = 10037;
-/// Requests under way at once: enough to hide the round trip, little enough for a small machine.
-const UNDER_WAY: usize = 64;
+/// Requests in flight at once: enough to hide the round trip, and few enough for a small machine.
+const IN_FLIGHT: usize = 64;
 const BATCH: u64 = 1000;
 
 impl Reader<'_> {
@@ -139,11 +139,11 @@ impl Reader<'_> {
         let (first, last) = (state.first_seq, state.last_seq);
         match way {
             Way::StreamGet => {
-                let found = stream::iter(first..=last).map(|seq| self.stream_get(seq)).buffered(UNDER_WAY);
+                let found = stream::iter(first..=last).map(|seq| self.stream_get(seq)).buffered(IN_FLIGHT);
                 collect(found).await
             }
             Way::DirectGet => {
-                let found = stream::iter(first..=last).map(|seq| self.direct_get(seq)).buffered(UNDER_WAY);
+                let found = stream::iter(first..=last).map(|seq| self.direct_get(seq)).buffered(IN_FLIGHT);
                 collect(found).await
             }
             Way::DirectBatch => self.direct_batch(first, last).await,
@@ -186,14 +186,14 @@ impl Reader<'_> {
 
     async fn direct_batch(&self, first: u64, last: u64) -> Result<ReadOut, ReadError> {
         let mut out = ReadOut::default();
-        let (mut next, deadline) = (first, Instant::now() + self.patience);
+        let (mut next, deadline) = (first, Instant::now() + self.retry_for);
         let mut progress = deadline;
         while next <= last {
             let before = next;
             let end = self.one_batch(&mut next, last, &mut out.messages).await;
             match end {
                 Ok(true) => break,
-                Ok(false) if next > before => progress = Instant::now() + self.patience,
+                Ok(false) if next > before => progress = Instant::now() + self.retry_for,
                 Ok(false) => {}
                 Err(why) if Instant::now() >= progress => return Err(why),
                 Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
@@ -247,7 +247,7 @@ impl Reader<'_> {
         let _: serde::de::IgnoredAny =
             self.api(&format!("CONSUMER.CREATE.{stream}.{name}"), config.to_string().into()).await?;
         let out = self.pull(&name, last).await;
-        // It would go away by itself; what it is asked here changes nothing of what was read.
+        // The consumer would expire by itself, so a failed delete does not affect the result.
         let _: Result<serde::de::IgnoredAny, _> =
             self.api(&format!("CONSUMER.DELETE.{stream}.{name}"), Bytes::new()).await;
         out
@@ -257,7 +257,7 @@ impl Reader<'_> {
         let inbox = self.client.new_inbox();
         let mut replies = self.client.subscribe(inbox.clone()).await.map_err(error)?;
         let next = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{consumer}", self.stream);
-        let (mut out, mut expected, mut deadline) = (ReadOut::default(), 1, Instant::now() + self.patience);
+        let (mut out, mut expected, mut deadline) = (ReadOut::default(), 1, Instant::now() + self.retry_for);
         loop {
             let body = json!({ "batch": BATCH, "expires": 1_000_000_000_u64 }).to_string();
             self.client.publish_with_reply(next.clone(), inbox.clone(), body.into()).await.map_err(error)?;
@@ -276,25 +276,25 @@ impl Reader<'_> {
                 }
                 let (stored, delivered, cseq, pending) = delivery(&message)?;
                 if cseq != expected || delivered != 1 {
-                    out.oddities.push(format!(
-                        "sequence {} came as delivery {cseq} for the {delivered}. time, expected was {expected} for the first",
+                    out.unexpected.push(format!(
+                        "sequence {} has consumer sequence {cseq} and delivery count {delivered}, \
+                         expected {expected} and 1",
                         stored.seq
                     ));
                 }
                 (got, expected) = (got + 1, cseq + 1);
-                deadline = Instant::now() + self.patience;
+                deadline = Instant::now() + self.retry_for;
                 let seq = stored.seq;
                 if seq <= last {
                     out.messages.push(stored);
                 }
-                // The stream's last messages may be deleted: what the consumer left out shows in
-                // the recount.
+                // The stream's last messages may have been deleted. The recount detects any that the consumer skipped.
                 if seq >= last || pending == 0 {
                     return Ok(out);
                 }
             }
             if Instant::now() >= deadline {
-                return Err(error(format!("the consumer gave nothing after {} messages", out.messages.len())));
+                return Err(error(format!("the consumer stalled after {} messages", out.messages.len())));
             }
         }
     }
@@ -305,7 +305,7 @@ impl Reader<'_> {
         struct Failed {
             error: ApiError,
         }
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.retry_for;
         loop {
             let message = self.request(&format!("$JS.API.{subject}"), body.clone()).await?;
             match serde_json::from_slice::<Failed>(&message.payload) {
@@ -323,7 +323,7 @@ impl Reader<'_> {
     }
 
     async fn request(&self, subject: &str, body: Bytes) -> Result<Message, ReadError> {
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.retry_for;
         loop {
             let request = Request::new().payload(body.clone()).timeout(Some(Duration::from_secs(2)));
             match self.client.send_request(subject.to_owned(), request).await {
@@ -343,7 +343,7 @@ impl Reader<'_> {
 
 async fn collect(found: impl Stream<Item = Result<Option<Stored>, ReadError>>) -> Result<ReadOut, ReadError> {
     let messages = found.try_filter_map(|found| async move { Ok(found) }).try_collect().await?;
-    Ok(ReadOut { messages, oddities: Vec::new() })
+    Ok(ReadOut { messages, unexpected: Vec::new() })
 }
 
 #[derive(Deserialize)]

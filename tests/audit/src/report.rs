@@ -5,10 +5,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-/// Which promise a finding is about; the numbers of the crate's documentation.
+/// The check that a finding violates. The crate's documentation lists I1 to I8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Invariant {
-    /// I1: a confirmed message can't be read where it was confirmed.
+    /// I1: an acknowledged message can't be read at its acknowledged sequence.
     Lost,
     /// I2: one sequence holds two contents.
     TwoContents,
@@ -20,11 +20,11 @@ pub enum Invariant {
     Reordered,
     /// I6: two views differ.
     ViewsDiffer,
-    /// I7: a reported count isn't the recount.
+    /// I7: a reported count differs from the recount.
     WrongCount,
     /// I8: a consumer is beyond the stream, or wasn't given every message once.
     Consumer,
-    /// The audit couldn't read something, so it can't vouch for it.
+    /// The audit couldn't read something, so that part is unchecked.
     Unread,
 }
 
@@ -32,7 +32,7 @@ pub enum Invariant {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     pub invariant: Invariant,
-    /// Node and way of reading, or empty if it concerns no single view.
+    /// The node and read method, or empty if the finding concerns no single view.
     pub view: String,
     pub text: String,
 }
@@ -50,19 +50,19 @@ pub struct Report {
     /// Messages in the ledger.
     pub sent: u64,
     pub confirmed: u64,
-    /// Confirmed messages that some view lacks or holds with another content.
+    /// Acknowledged messages that some view lacks or holds with different content.
     pub lost: u64,
     /// Messages stored more than once in some view.
     pub duplicated: u64,
     /// Messages stored before an earlier one of their publisher.
     pub reordered: u64,
-    /// Confirmed messages that limits or deletes had removed by right.
+    /// Acknowledged messages that limits or deletes removed on purpose.
     pub removed: u64,
-    /// Unconfirmed messages that were found stored all the same, which is allowed.
+    /// Unacknowledged messages that were stored anyway, which is allowed.
     pub stored_unconfirmed: u64,
     /// Messages read over all views.
     pub read: u64,
-    /// Views compared: each node, each way of reading.
+    /// The views that were compared: one for each node and read method.
     pub views: Vec<String>,
     pub seconds: f64,
     /// The first few findings of each kind; `counts` has them all.
@@ -79,7 +79,7 @@ impl Report {
         self.counts.is_empty()
     }
 
-    /// Notes a finding.
+    /// Records a finding.
     pub(crate) fn find(&mut self, invariant: Invariant, view: &str, text: impl Into<String>) {
         let count = self.counts.entry(invariant).or_default();
         *count += 1;
@@ -93,12 +93,12 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "confirmed {}, lost {}, duplicated {}, reordered {}",
+            "acknowledged {}, lost {}, duplicated {}, reordered {}",
             self.confirmed, self.lost, self.duplicated, self.reordered
         )?;
         writeln!(
             f,
-            "sent {}, removed by right {}, stored unconfirmed {}; {} messages read in {} views, {:.1} s",
+            "sent {}, removed on purpose {}, stored without an ack {}; {} messages read in {} views, {:.1} s",
             self.sent,
             self.removed,
             self.stored_unconfirmed,

@@ -12,7 +12,7 @@ mod tests {
     use super::parse_rfc3339;
 
     #[test]
-    fn known_times() {
+    fn utc_times_parse_to_nanoseconds() {
         assert_eq!(parse_rfc3339("1970-01-01T00:00:00Z"), Some(0));
         assert_eq!(parse_rfc3339("2000-03-01T00:00:00.5Z"), Some(951_868_800_500_000_000));
         assert_eq!(parse_rfc3339("2024-02-29T23:59:59.000000001Z"), Some(1_709_251_199_000_000_001));
@@ -20,7 +20,7 @@ mod tests {
     }
 
     #[test]
-    fn not_times() {
+    fn malformed_times_and_offsets_are_rejected() {
         for text in
             ["", "2024-02-29", "2024-13-01T00:00:00Z", "2024-01-01T00:00:00+01:00", "2024-01-01T00:00:00.x1Z", "T.Z"]
         {

@@ -1,4 +1,4 @@
-//! Reads a stream back from every node and hands it to the checks.
+//! Reads a stream back from every node and passes it to the checks.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -11,7 +11,7 @@ use crate::ledger::Ledger;
 use crate::reader::{Reader, Way};
 use crate::report::Report;
 
-/// The audit couldn't even begin.
+/// The audit could not start.
 #[derive(Debug)]
 pub struct VerifyError(String);
 
@@ -30,7 +30,7 @@ pub struct Verifier {
     removed: Vec<RangeInclusive<u64>>,
     limits: bool,
     history: Option<usize>,
-    patience: Duration,
+    retry_for: Duration,
 }
 
 impl Default for Verifier {
@@ -40,13 +40,13 @@ impl Default for Verifier {
             removed: Vec::new(),
             limits: false,
             history: None,
-            patience: Duration::from_secs(15),
+            retry_for: Duration::from_secs(15),
         }
     }
 }
 
 impl Verifier {
-    /// All four ways; nothing may be gone; 15 s for a request before it counts as unread.
+    /// Uses all four read methods, allows no removals, and retries a request for 15 s before it counts as unread.
     pub fn new() -> Verifier {
         Verifier::default()
     }
@@ -60,7 +60,7 @@ impl Verifier {
         self
     }
 
-    /// Sequences that were deleted or purged by right.
+    /// Sequences that were deleted or purged on purpose.
     #[must_use]
     pub fn removed(mut self, seqs: RangeInclusive<u64>) -> Verifier {
         self.removed.push(seqs);
@@ -81,10 +81,10 @@ impl Verifier {
         self
     }
 
-    /// How long to keep trying one request.
+    /// How long to retry one request.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Verifier {
-        self.patience = patience;
+    pub fn patience(mut self, timeout: Duration) -> Verifier {
+        self.retry_for = timeout;
         self
     }
 
@@ -109,7 +109,7 @@ impl Verifier {
         }
         let mut states = Vec::new();
         for (name, client) in nodes {
-            let reader = Reader { client, stream, patience: self.patience };
+            let reader = Reader { client, stream, retry_for: self.retry_for };
             match reader.info().await {
                 Err(why) => audit.unread(name, format!("stream info: {why}")),
                 Ok((config, state)) => {
@@ -136,8 +136,8 @@ impl Verifier {
             match reader.read(way, state).await {
                 Err(why) => audit.unread(&view, why.to_string()),
                 Ok(out) => {
-                    for oddity in out.oddities {
-                        audit.delivery(&view, oddity);
+                    for description in out.unexpected {
+                        audit.delivery(&view, description);
                     }
                     audit.view(&view, state, &out.messages);
                 }

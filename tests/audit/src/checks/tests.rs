@@ -1,9 +1,9 @@
-//! Every check must see the fault it is for, and must not see it where there is none.
+//! Each check reports its own fault, and reports nothing on correct data.
 
 use super::*;
 
-/// A ledger of `n` messages of publisher 1, confirmed at 1..=n, and a true view of them.
-fn sound(n: u64) -> (Ledger, NodeState, Vec<Stored>) {
+/// A ledger of `n` messages of publisher 1, acknowledged at 1..=n, and a correct view of them.
+fn correct(n: u64) -> (Ledger, NodeState, Vec<Stored>) {
     let ledger = Ledger::named("run");
     for i in 0..n {
         let id = ledger.open(1, format!("s.{i}"), format!("payload {i}").as_bytes());
@@ -42,22 +42,22 @@ fn kinds(report: &Report) -> Vec<Invariant> {
 }
 
 #[test]
-fn nothing_wrong() {
-    let (ledger, state, view) = sound(5);
+fn correct_views_are_clean() {
+    let (ledger, state, view) = correct(5);
     let report = report(&ledger, &[(&state, &view), (&state, &view)]);
     assert!(report.is_clean(), "{report}");
     assert_eq!((report.confirmed, report.read), (5, 10));
-    assert!(report.to_string().starts_with("confirmed 5, lost 0, duplicated 0, reordered 0\n"));
+    assert!(report.to_string().starts_with("acknowledged 5, lost 0, duplicated 0, reordered 0\n"));
 }
 
 #[test]
-fn nothing_read_is_not_clean() {
+fn an_audit_that_read_nothing_is_not_clean() {
     assert!(!report(&Ledger::named("run"), &[]).is_clean());
 }
 
 #[test]
-fn a_confirmed_message_gone() {
-    let (ledger, state, view) = sound(3);
+fn a_missing_acknowledged_message_is_lost() {
+    let (ledger, state, view) = correct(3);
     let report = report(
         &ledger,
         &[(&NodeState { messages: 2, num_subjects: 2, num_deleted: 1, ..state }, &[view[0].clone(), view[2].clone()])],
@@ -66,8 +66,8 @@ fn a_confirmed_message_gone() {
 }
 
 #[test]
-fn gone_by_right_is_not_lost() {
-    let (ledger, state, view) = sound(3);
+fn a_message_removed_on_purpose_is_not_lost() {
+    let (ledger, state, view) = correct(3);
     let state = NodeState { messages: 2, num_subjects: 2, num_deleted: 1, ..state };
     let mut audit = Audit::new(&ledger, vec![2..=2], false);
     audit.view("n1", &state, &[view[0].clone(), view[2].clone()]);
@@ -82,7 +82,7 @@ fn gone_by_right_is_not_lost() {
 }
 
 #[test]
-fn only_newer_messages_of_the_subject_outlive_one() {
+fn only_newer_messages_of_its_subject_supersede_a_message() {
     let ledger = Ledger::named("run");
     let mut view = Vec::new();
     for (i, subject) in ["a", "b", "a"].into_iter().enumerate() {
@@ -99,21 +99,21 @@ fn only_newer_messages_of_the_subject_outlive_one() {
     };
     assert_eq!(lost(1, &[1, 2]), 0, "the first one was replaced");
     assert_eq!(lost(2, &[1, 2]), 1, "two are kept of each");
-    assert_eq!(lost(1, &[0, 1]), 1, "the newest never goes");
-    assert_eq!(lost(1, &[2]), 1, "another subject's is no replacement");
+    assert_eq!(lost(1, &[0, 1]), 1, "the newest must stay");
+    assert_eq!(lost(1, &[2]), 1, "a message on another subject replaces nothing");
 }
 
 #[test]
-fn another_payload() {
-    let (ledger, state, mut view) = sound(3);
+fn a_changed_payload_is_reported() {
+    let (ledger, state, mut view) = correct(3);
     view[1].payload = Digest::of(b"other");
     let report = report(&ledger, &[(&state, &view)]);
     assert_eq!((report.lost, kinds(&report)), (1, vec![Invariant::TwoContents]), "{report}");
 }
 
 #[test]
-fn moved_to_another_sequence() {
-    let (ledger, _, mut view) = sound(3);
+fn a_message_at_another_sequence_is_lost() {
+    let (ledger, _, mut view) = correct(3);
     view[2] = stored(&ledger, 4, 2);
     let state = NodeState { messages: 3, bytes: 300, first_seq: 1, last_seq: 4, num_deleted: 1, num_subjects: 3 };
     let report = report(&ledger, &[(&state, &view)]);
@@ -121,8 +121,8 @@ fn moved_to_another_sequence() {
 }
 
 #[test]
-fn stored_twice() {
-    let (ledger, _, mut view) = sound(3);
+fn a_message_stored_twice_is_a_duplicate() {
+    let (ledger, _, mut view) = correct(3);
     view.push(stored(&ledger, 4, 1));
     let state = NodeState { messages: 4, bytes: 400, first_seq: 1, last_seq: 4, num_deleted: 0, num_subjects: 3 };
     let report = report(&ledger, &[(&state, &view)]);
@@ -131,8 +131,8 @@ fn stored_twice() {
 }
 
 #[test]
-fn an_unconfirmed_message_may_be_stored_once() {
-    let (ledger, _, mut view) = sound(2);
+fn an_unacknowledged_message_may_be_stored_once() {
+    let (ledger, _, mut view) = correct(2);
     let id = ledger.open(1, "s.2".into(), b"payload 2");
     ledger.attempt(id, 1);
     view.push(stored(&ledger, 3, 2));
@@ -147,7 +147,7 @@ fn an_unconfirmed_message_may_be_stored_once() {
 }
 
 #[test]
-fn order_broken_by_first_attempts_only() {
+fn order_is_checked_only_for_messages_sent_once() {
     let build = |attempts: u64| {
         let ledger = Ledger::named("run");
         for (i, seq) in [(0, 1), (1, 3), (2, 2)] {
@@ -163,17 +163,17 @@ fn order_broken_by_first_attempts_only() {
     };
     let broken = build(1);
     assert_eq!((broken.reordered, kinds(&broken)), (1, vec![Invariant::Reordered]));
-    assert!(build(2).is_clean(), "a retried message has no promised place");
+    assert!(build(2).is_clean(), "a retried message has no guaranteed order");
 }
 
 #[test]
-fn views_that_differ() {
-    let (ledger, state, view) = sound(3);
+fn views_that_differ_are_reported() {
+    let (ledger, state, view) = correct(3);
     let mut other = view.clone();
     other[1].whole = Digest::of(b"another time or header");
     assert_eq!(kinds(&report(&ledger, &[(&state, &view), (&state, &other)])), [Invariant::ViewsDiffer]);
 
-    // A foreign message (none of ours) that only one node holds.
+    // Only one node holds a message that is not in the ledger.
     let foreign =
         Stored { seq: 4, subject: "x".into(), msg_id: None, payload: Digest::of(b""), whole: Digest::of(b"f"), len: 0 };
     let long = NodeState { messages: 4, bytes: 400, last_seq: 4, num_subjects: 4, ..state };
@@ -184,8 +184,8 @@ fn views_that_differ() {
 }
 
 #[test]
-fn reported_states_that_differ() {
-    let (ledger, state, _) = sound(1);
+fn states_that_differ_are_reported() {
+    let (ledger, state, _) = correct(1);
     let mut audit = Audit::new(&ledger, vec![], false);
     let other = NodeState { bytes: 7, ..state };
     audit.states_equal(&[("n1".into(), state.clone()), ("n2".into(), state), ("n3".into(), other)]);
@@ -193,8 +193,8 @@ fn reported_states_that_differ() {
 }
 
 #[test]
-fn going_backwards() {
-    let (ledger, state, view) = sound(3);
+fn a_sequence_that_moves_backwards_is_reported() {
+    let (ledger, state, view) = correct(3);
     let short = NodeState { messages: 2, last_seq: 2, num_subjects: 2, ..state };
     let report_short = report(&ledger, &[(&short, &view[..2])]);
     assert_eq!(kinds(&report_short), [Invariant::Lost, Invariant::WentBack]);
@@ -205,14 +205,14 @@ fn going_backwards() {
 }
 
 #[test]
-fn wrong_counts() {
-    let (ledger, state, view) = sound(3);
+fn each_wrong_count_is_reported() {
+    let (ledger, state, view) = correct(3);
     let wrong = NodeState { messages: 4, num_subjects: 1, num_deleted: 5, bytes: 1, ..state };
     assert_eq!(report(&ledger, &[(&wrong, &view)]).counts[&Invariant::WrongCount], 4);
 }
 
 #[test]
-fn two_confirmations_of_one_sequence() {
+fn two_messages_acknowledged_at_one_sequence_are_reported() {
     let ledger = Ledger::named("run");
     for _ in 0..2 {
         let id = ledger.open(1, "s".into(), b"x");
@@ -223,8 +223,8 @@ fn two_confirmations_of_one_sequence() {
 }
 
 #[test]
-fn consumers_beyond_the_stream() {
-    let (ledger, state, _) = sound(3);
+fn impossible_consumer_positions_are_reported() {
+    let (ledger, state, _) = correct(3);
     let mut audit = Audit::new(&ledger, vec![], false);
     let consumer = |delivered, floor| ConsumerState {
         name: "c".into(),
