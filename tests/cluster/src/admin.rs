@@ -1,7 +1,6 @@
-//! A node's own account of its recovery, `GET /v1/recovery`, and moving leadership.
+//! A client for the admin API: recovery reports, the node list and leadership transfers.
 //!
-//! Read with types of our own, not the server's: these tests also hold the JSON to what is
-//! documented.
+//! It defines its own types instead of using the server's, so that these tests also check the documented JSON.
 
 use std::time::Duration;
 
@@ -10,35 +9,35 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-/// What a node says of itself.
+/// A node's answer to `GET /v1/recovery`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Recovery {
     pub cluster_id: String,
     pub node: String,
     /// Its Raft incarnation, as text.
     pub node_id: String,
-    /// Identity of this start.
+    /// Identifies this boot.
     pub boot_id: String,
     pub groups: Vec<Group>,
 }
 
-/// Something that a stream has lost.
+/// A loss of messages that a stream reports.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Loss {
     /// `damaged` or `unsynced`.
     pub kind: String,
-    /// The first sequence that it is about.
+    /// The first affected sequence.
     pub first_seq: u64,
-    /// Messages; 0 is not known.
+    /// The number of messages, or 0 if it is unknown.
     pub messages: u64,
-    /// Why, for a person.
+    /// The cause, as text for an administrator.
     pub why: String,
 }
 
 /// One replica on that node. All positions are log indexes.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Group {
-    /// The stream's name; empty for the meta group.
+    /// The stream's name; empty for the catalog.
     pub stream: String,
     pub role: String,
     #[serde(default)]
@@ -50,13 +49,13 @@ pub struct Group {
     pub phase: String,
     #[serde(default)]
     pub phase_why: Option<String>,
-    /// What the stream has lost, as the replica knows it.
+    /// The losses that this replica knows of.
     #[serde(default)]
     pub losses: Vec<Loss>,
     pub effective: Durability,
     pub desired: Durability,
     pub promise: Durability,
-    /// Who votes.
+    /// The group's voters.
     #[serde(default)]
     pub voters: Vec<Voter>,
     /// Names of nodes whose replicas do not vote yet.
@@ -100,7 +99,7 @@ pub struct Durability {
 }
 
 impl Recovery {
-    /// Asks a node.
+    /// Fetches a node's report.
     ///
     /// # Errors
     /// If it doesn't answer within 2 s, or not with a recovery document.
@@ -143,7 +142,7 @@ pub struct Member {
     pub format_level: Option<u16>,
 }
 
-/// What a stream waits for that is still on a leaving node.
+/// Why a stream still has a replica on a leaving node.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Wait {
     pub stream: String,
@@ -151,7 +150,7 @@ pub struct Wait {
 }
 
 impl Member {
-    /// Asks a node for all.
+    /// Fetches the list of nodes from one node.
     ///
     /// # Errors
     /// If it doesn't answer within 2 s, or not with a list of nodes.
@@ -164,13 +163,13 @@ impl Member {
         Ok(answer.error_for_status()?.json::<Nodes>().await?.nodes)
     }
 
-    /// Whether it was told to leave, and nothing is there any more.
+    /// Whether the node was asked to leave, and has no replica and no catalog vote any more.
     pub fn has_left(&self) -> bool {
         self.state == "leaving" && self.replicas == 0 && self.catalogue != "voter"
     }
 }
 
-/// Changes something through the node with this URL, under a fence. `body` is an object without one.
+/// Acquires a fence and sends a change to the node with this URL. `body` is a JSON object, to which the fence is added.
 pub(crate) async fn change(
     client: &reqwest::Client,
     http: &str,

@@ -28,25 +28,25 @@ use crate::sampler::Sampler;
 use crate::server::{Ports, Server};
 use crate::small_disk::SmallDisk;
 
-/// Everything but single gets: for audits of many messages.
+/// The read methods that are fast enough for audits of many messages.
 pub const DIRECT_VIEWS: [Way; 2] = [Way::DirectBatch, Way::Consumer];
 
-/// Measures how long something took, with a limit. Only failing says more than a number.
+/// Measures elapsed time and checks it against a limit.
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Starts.
+    /// Starts measuring.
     pub fn start() -> Stopwatch {
         Stopwatch(Instant::now())
     }
 
-    /// Fails if more than `limit` has passed.
+    /// Returns the elapsed time.
     ///
     /// # Errors
-    /// Then.
+    /// If more than `limit` has passed.
     pub fn within(&self, limit: Duration, what: &str) -> anyhow::Result<Duration> {
         let took = self.0.elapsed();
-        ensure!(took <= limit, "{what} took {took:.1?}, allowed are {limit:?}");
+        ensure!(took <= limit, "{what} took {took:.1?}, the limit is {limit:?}");
         Ok(took)
     }
 }
@@ -82,7 +82,7 @@ impl Cluster {
         Cluster::prepare_of(Server::find()?, false, count)
     }
 
-    /// As [`Cluster::prepare`], of that server; `always` has the reference sync before it confirms.
+    /// As [`Cluster::prepare`], for the given server. With `always`, nats-server fsyncs before each ack.
     ///
     /// # Errors
     /// If there's no port or no directory.
@@ -107,15 +107,15 @@ impl Cluster {
         })
     }
 
-    /// `count` nodes, of which the first `founders` begin the cluster: all nodes are told of these only, so that the others
-    /// can come and go. None is started.
+    /// Prepares `count` nodes, of which the first `initial_members` bootstrap the cluster. Only those are in `--peers`,
+    /// so that the others can join and leave. None is started.
     ///
     /// # Errors
     /// As [`Cluster::prepare`].
-    pub fn founded_by(founders: usize, count: usize) -> anyhow::Result<Cluster> {
+    pub fn bootstrapped_by(initial_members: usize, count: usize) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::prepare(count)?;
         for node in &mut cluster.nodes {
-            node.founders = founders;
+            node.initial_members = initial_members;
         }
         Ok(cluster)
     }
@@ -130,13 +130,13 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// As [`Cluster::on_networks`], of nodes that look each other's names up, as in Kubernetes.
+    /// As [`Cluster::on_networks`], but the nodes find each other by host name, as in Kubernetes.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Cluster::on_networks`].
     pub async fn on_named_networks() -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::prepare_networks()?;
-        cluster.tell_names(&[0, 1, 2])?;
+        cluster.set_dns(&[0, 1, 2])?;
         for node in &mut cluster.nodes {
             node.by_name = true;
         }
@@ -157,15 +157,15 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The names that nodes can look up from now on.
+    /// Makes the host names of exactly these nodes resolve, to their current addresses.
     ///
     /// # Errors
     /// If the cluster wasn't started on networks.
-    pub fn tell_names(&self, nodes: &[usize]) -> anyhow::Result<()> {
-        self.networks.as_ref().context("nodes without networks")?.tell_names(nodes)
+    pub fn set_dns(&self, nodes: &[usize]) -> anyhow::Result<()> {
+        self.networks.as_ref().context("nodes without networks")?.set_dns(nodes)
     }
 
-    /// Node `i`, which must not run, comes back at another address.
+    /// Gives node `i`, which must not run, a new address.
     ///
     /// # Errors
     /// If it runs, or the cluster wasn't started on networks.
@@ -178,7 +178,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Nothing that node `from` sends reaches node `to` from now on. Clients reach both.
+    /// Drops all packets from node `from` to node `to`. Clients still reach both.
     ///
     /// # Errors
     /// If the cluster wasn't started on networks.
@@ -186,7 +186,7 @@ impl Cluster {
         self.networks.as_mut().context("nodes without networks")?.cut(from, to)
     }
 
-    /// Everything reaches everybody again.
+    /// Ends all partitions.
     ///
     /// # Errors
     /// As [`Cluster::cut`].
@@ -214,20 +214,20 @@ impl Cluster {
         Cluster::prepare(count)?.mount_power_disks(bytes, SYNCS_ONLY).await
     }
 
-    /// Three nodes of that server, as [`Cluster::on_power_disks`], but on file systems that commit when they like to.
-    /// `always` has the reference sync before it confirms.
+    /// Starts three nodes of `server` as [`Cluster::on_power_disks`] does, but with ext4's default commit interval, for
+    /// a fair comparison of the servers. With `always`, nats-server fsyncs before each ack.
     ///
     /// # Errors
     /// As [`Cluster::on_power_disks`].
-    pub async fn beside(server: Server, always: bool, bytes: u64) -> anyhow::Result<Cluster> {
+    pub async fn for_comparison(server: Server, always: bool, bytes: u64) -> anyhow::Result<Cluster> {
         Cluster::prepare_of(server, always, 3)?.mount_power_disks(bytes, COMMITS).await
     }
 
-    /// As [`Cluster::on_power_disks`], on three file systems of this kind, with every process in a mount namespace of its
-    /// own, as in a container.
+    /// As [`Cluster::on_power_disks`], on three file systems of this kind. Every process has its own mount namespace,
+    /// as in a container.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Cluster::on_power_disks`].
     pub async fn in_containers(file_system: &str, bytes: u64) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::prepare(3)?;
         for node in &mut cluster.nodes {
@@ -246,8 +246,8 @@ impl Cluster {
         Ok(self)
     }
 
-    /// Cuts the power of these nodes at one moment: they are killed, and their disks hold what was synced. The nodes are
-    /// not started again.
+    /// Cuts the power of these nodes at the same time: they are killed, and their disks keep only what was synced. The
+    /// nodes are not restarted.
     ///
     /// # Errors
     /// If one doesn't run, or a disk can't be copied and mounted.
@@ -270,12 +270,12 @@ impl Cluster {
         &self.disks[i]
     }
 
-    /// Waits until node `i` has ended by itself; returns the end of its log.
+    /// Waits until node `i` has exited by itself, and returns the end of its log.
     ///
     /// # Errors
-    /// If it goes on for longer than `limit`.
+    /// If it still runs after `limit`.
     pub async fn ended(&mut self, i: usize, limit: Duration) -> anyhow::Result<String> {
-        self.until(limit, &format!("n{} ends", i + 1), async |cluster: &mut Cluster| {
+        self.until(limit, &format!("n{} exits", i + 1), async |cluster: &mut Cluster| {
             ensure!(cluster.nodes[i].check_alive().is_err(), "it runs");
             Ok(())
         })
@@ -283,7 +283,7 @@ impl Cluster {
         Ok(self.nodes[i].log_tail())
     }
 
-    /// What `answer` comes to, or `None` if node `i` ends by itself before, or in two seconds nothing has come.
+    /// Awaits `answer`. Returns `None` if node `i` exits first, or after two seconds.
     pub async fn unless_ended<T>(&mut self, i: usize, answer: impl Future<Output = T>) -> Option<T> {
         let ended = async {
             for _ in 0..200 {
@@ -341,21 +341,21 @@ impl Cluster {
         .await
     }
 
-    /// Puts node `i`'s disk under these rules, a line each, from its next operation on: see
-    /// `node/storage/src/disk/faulty.rs`. Only debug builds of the server follow them.
+    /// Injects disk faults into node `i`, from its next operation on. `rules` has one rule per line: see
+    /// `node/storage/src/disk/faulty.rs`. Only debug builds of the server apply them.
     ///
     /// # Errors
     /// If they can't be written.
     pub fn set_faults(&self, i: usize, rules: &str) -> anyhow::Result<()> {
         let file = self.nodes[i].faults();
-        // At once, or half a rule might be read.
+        // Replaces the file atomically, so that the node never reads half a rule.
         let next = file.with_extension("next");
         fs::File::create(&next)?.write_all(rules.as_bytes())?;
         #[expect(clippy::disallowed_methods, reason = "no file of a store")]
         Ok(fs::rename(next, file)?)
     }
 
-    /// Ends what [`Cluster::set_faults`] began.
+    /// Removes the rules of [`Cluster::set_faults`].
     ///
     /// # Errors
     /// If there are no rules.
@@ -394,7 +394,7 @@ impl Cluster {
     /// `kill -9` of node `i`; returns when the process is gone.
     ///
     /// # Errors
-    /// If it doesn't run, or had ended by itself.
+    /// If it doesn't run, or had already exited.
     pub fn kill9(&mut self, i: usize) -> anyhow::Result<()> {
         self.nodes[i].kill9()
     }
@@ -402,7 +402,7 @@ impl Cluster {
     /// `kill -9` of every node that runs, as nearly at once as can be.
     ///
     /// # Errors
-    /// If one had ended by itself.
+    /// If one had already exited.
     pub fn kill_all(&mut self) -> anyhow::Result<()> {
         self.nodes.iter_mut().filter(|node| node.pid().is_some()).try_for_each(Node::kill9)
     }
@@ -431,7 +431,7 @@ impl Cluster {
         self.nodes[i].pause()
     }
 
-    /// Lets a paused process go on.
+    /// Resumes a paused process (SIGCONT).
     ///
     /// # Errors
     /// If it doesn't run.
@@ -448,10 +448,10 @@ impl Cluster {
         Ok(fs::remove_dir_all(self.nodes[i].store())?)
     }
 
-    /// Fails if any node that should run has ended by itself.
+    /// Checks that no node has exited by itself.
     ///
     /// # Errors
-    /// Then, with the end of its log.
+    /// If one has. The error includes the end of its log.
     pub fn check_alive(&mut self) -> anyhow::Result<()> {
         self.nodes.iter_mut().try_for_each(Node::check_alive)
     }
@@ -480,7 +480,7 @@ impl Cluster {
     /// JetStream through [`Cluster::any_client`].
     ///
     /// # Errors
-    /// As there.
+    /// As [`Cluster::any_client`].
     pub async fn jetstream(&self) -> anyhow::Result<jetstream::Context> {
         Ok(jetstream::new(self.any_client().await?))
     }
@@ -536,7 +536,7 @@ impl Cluster {
         .await
     }
 
-    /// What node `i` says of its recovery.
+    /// Node `i`'s recovery report.
     ///
     /// # Errors
     /// If it doesn't answer.
@@ -552,31 +552,31 @@ impl Cluster {
         Member::all(&self.http, &self.nodes[i].http()).await
     }
 
-    /// The newest formats that the cluster writes, as node `i` knows it.
+    /// The cluster's format level, as node `i` knows it.
     ///
     /// # Errors
     /// If it doesn't answer.
     pub async fn format_level(&self, i: usize) -> anyhow::Result<u16> {
         let answer = self.http.get(format!("{}/v1/nodes", self.nodes[i].http())).timeout(Duration::from_secs(2));
         let report: Value = answer.send().await?.error_for_status()?.json().await?;
-        // A build from before there were levels does not say.
+        // A build that predates format levels reports none.
         Ok(u16::try_from(report["format_level"].as_u64().unwrap_or(1))?)
     }
 
-    /// Tells node `i` to `leave`, or to `stay` after all, through node `via`.
+    /// Asks node `i` to `leave`, or to `stay` after all, through node `via`.
     ///
     /// # Errors
-    /// If that is refused: then with the answer.
-    pub async fn tell(&self, via: usize, i: usize, what: &str) -> anyhow::Result<()> {
+    /// If the request is rejected. The error includes the answer.
+    pub async fn change_membership(&self, via: usize, i: usize, what: &str) -> anyhow::Result<()> {
         let path = format!("/v1/nodes/{}/{what}", self.nodes[i].name());
         change(&self.http, &self.nodes[via].http(), Method::POST, &path, json!({})).await?;
         Ok(())
     }
 
-    /// Has the cluster forget node `i`, through node `via`.
+    /// Makes the cluster forget node `i`, through node `via`.
     ///
     /// # Errors
-    /// If that is refused: then with the answer.
+    /// If the request is rejected. The error includes the answer.
     pub async fn forget(&self, via: usize, i: usize) -> anyhow::Result<()> {
         let path = format!("/v1/nodes/{}", self.nodes[i].name());
         change(&self.http, &self.nodes[via].http(), Method::DELETE, &path, json!({})).await?;
@@ -608,7 +608,7 @@ impl Cluster {
         .await
     }
 
-    /// The whole AUDIT: every node leads in turn, and everything is read from every node each time.
+    /// The full audit: makes each node the leader in turn, and reads the stream from every node each time.
     ///
     /// # Errors
     /// If a node can't be made leader, or an audit isn't clean.
@@ -616,17 +616,17 @@ impl Cluster {
         for i in 0..self.nodes.len() {
             self.lead(stream, i).await?;
             self.wait_replicas(stream).await?;
-            // Stream gets are what the leader answers; the other ways were read at the first turn.
+            // Only stream gets depend on the leader. The first round has covered the other read methods.
             let ways: &[Way] = if i == 0 { &Way::ALL } else { &[Way::StreamGet] };
             self.audit_with(Verifier::new().ways(ways), stream, ledger).await?;
         }
         Ok(())
     }
 
-    /// Waits until node `i` says it's recovered; returns how long that took.
+    /// Waits until node `i` reports that it has recovered, and returns how long that took.
     ///
     /// # Errors
-    /// If it doesn't within `limit`, or ends.
+    /// If it doesn't within `limit`, or a node exits.
     pub async fn wait_recovered(&mut self, i: usize, limit: Duration) -> anyhow::Result<Duration> {
         let watch = Stopwatch::start();
         self.until(limit, &format!("n{} is recovered", i + 1), async |cluster: &mut Cluster| {
@@ -658,7 +658,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until every replica of the stream has what the leader has, and shows it.
+    /// Waits until every replica of the stream has caught up with the leader and applied its entries.
     ///
     /// # Errors
     /// If one hasn't within 15 s.
@@ -666,7 +666,7 @@ impl Cluster {
         self.wait_lag(stream, 0).await
     }
 
-    /// As [`Cluster::wait_replicas`], under load: there is always a little that the leader has and another one has not.
+    /// As [`Cluster::wait_replicas`], but allows the small lag that followers always have under load.
     ///
     /// # Errors
     /// As [`Cluster::wait_replicas`].
@@ -685,7 +685,7 @@ impl Cluster {
                 "{replicas:?}"
             );
             if lag_max == 0 && cluster.is_headwater() {
-                // What a follower has, it shows only once it has heard that it is committed.
+                // A follower applies an entry only after it learns that the entry is committed.
                 let mut applied = BTreeSet::new();
                 for i in (0..cluster.nodes.len()).filter(|&i| cluster.nodes[i].is_up()) {
                     applied.extend(cluster.recovery(i).await?.stream(stream).map(|group| group.watermarks.applied));
@@ -697,10 +697,10 @@ impl Cluster {
         .await
     }
 
-    /// Reads everything back from every node and compares it with the ledger; fails unless clean.
+    /// Reads everything back from every node and compares it with the ledger.
     ///
     /// # Errors
-    /// Then, with the report.
+    /// If the audit is not clean, or nothing was acknowledged. The error includes the report of an unclean audit.
     pub async fn audit(&self, stream: &str, ledger: &Ledger) -> anyhow::Result<Report> {
         self.audit_with(Verifier::new(), stream, ledger).await
     }
@@ -708,7 +708,7 @@ impl Cluster {
     /// As [`Cluster::audit`], with the verifier's options.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Cluster::audit`].
     pub async fn audit_with(&self, verifier: Verifier, stream: &str, ledger: &Ledger) -> anyhow::Result<Report> {
         let report = self.report(verifier, stream, ledger).await?;
         ensure!(report.confirmed > 0, "the ledger is empty: nothing was tested");
@@ -763,7 +763,7 @@ impl Drop for Cluster {
             && let Some(dir) = self.dir.take()
         {
             let kept: PathBuf = dir.keep();
-            // The test has failed already; it can't fail for not being able to say where.
+            // The test has already failed, so a failure to print is ignored.
             let _ = writeln!(io::stderr(), "kept: logs and stores in {}", kept.display());
         }
     }

@@ -1,4 +1,4 @@
-//! Holds what a fault left of a stream to what was promised.
+//! Checks that a fault cost a stream no more than its durability settings allow.
 
 use std::time::{Duration, SystemTime};
 
@@ -10,15 +10,15 @@ use headwater_audit::{Invariant, Ledger, Outcome, Verifier};
 use crate::cluster::Cluster;
 use crate::promise::{Durable, Loss, Mode, SYNC_INTERVAL};
 
-/// Until a message that was sent is acknowledged, and a sync that is due has ended, on a busy machine.
+/// Extra time for an ack to arrive and a due fsync to finish on a busy machine.
 const SLACK: Duration = Duration::from_secs(2);
 
-/// A moment of the clock that the ledger's times of sending are taken from.
+/// A reading of the wall clock, which the ledger also uses for its send times.
 #[derive(Debug, Clone, Copy)]
 pub struct Moment(SystemTime);
 
 impl Moment {
-    #[expect(clippy::disallowed_methods, reason = "compared with the ledger's times of sending")]
+    #[expect(clippy::disallowed_methods, reason = "compared with the ledger's send times")]
     pub fn now() -> Moment {
         Moment(SystemTime::now())
     }
@@ -42,7 +42,7 @@ impl Cluster {
         config
     }
 
-    /// The nodes that hold a replica, by what the leader says.
+    /// The nodes that hold a replica, according to the leader.
     pub fn members(&self, info: &Info) -> Vec<usize> {
         let Some(cluster) = &info.cluster else { return Vec::new() };
         let names: Vec<&str> =
@@ -50,12 +50,12 @@ impl Cluster {
         (0..self.nodes().len()).filter(|i| names.contains(&self.nodes()[*i].name())).collect()
     }
 
-    /// Reads the stream back from every node and compares it with the ledger: at most `allowed` may be missing since
-    /// the fault at `cut`, nothing else may be wrong, and nobody may have published since. Returns how many confirmed
-    /// messages are lost.
+    /// Reads the stream back from every node and compares it with the ledger. The fault at `cut` may have lost at most
+    /// `allowed`, and nothing else may be wrong. If messages can be lost, publishing must have stopped at the fault.
+    /// Returns how many acknowledged messages were lost.
     ///
     /// # Errors
-    /// If more is, or anything else is wrong: with the audit's report.
+    /// If more was lost, or anything else is wrong. The error includes the audit's report.
     pub async fn judge(
         &mut self,
         verifier: Verifier,
@@ -66,9 +66,10 @@ impl Cluster {
     ) -> anyhow::Result<u64> {
         self.wait_replicas(stream).await?;
         let last = self.stream_info(stream).await?.state.last_sequence;
-        // A leader that missed its majority may still hold messages whose publisher has given up: they come before this one.
+        // A leader that lost its quorum may still hold uncommitted messages whose publishers have given up. One more
+        // publish commits them before the audit reads.
         let context = self.jetstream().await?;
-        self.until(Duration::from_secs(15), "a last message is confirmed", async |_: &mut Cluster| {
+        self.until(Duration::from_secs(15), "a last message is acknowledged", async |_: &mut Cluster| {
             context.publish(format!("{stream}.last"), Bytes::new()).await?.await?;
             Ok(())
         })
@@ -81,7 +82,7 @@ impl Cluster {
             .collect();
         let report = self.report(verifier, stream, ledger).await?;
         let beyond = lost.len() as u64;
-        ensure!(report.lost == beyond, "{stream}: {beyond} confirmed beyond {last}: not a suffix\n{report}");
+        ensure!(report.lost == beyond, "{stream}: {beyond} acknowledged beyond {last}: not a suffix\n{report}");
         let findings: &[Invariant] =
             if lost.is_empty() { &[] } else { &[Invariant::Lost, Invariant::WentBack, Invariant::WrongCount] };
         ensure!(report.counts.keys().all(|found| findings.contains(found)), "{stream}:\n{report}");

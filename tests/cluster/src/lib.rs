@@ -1,10 +1,9 @@
-//! Three real `headwater node` processes on loopback, killed, paused and wiped from outside, and
-//! judged through NATS clients and the admin API only.
+//! A harness for real `headwater node` processes on loopback. Tests kill, pause and wipe them from outside, and observe
+//! them through NATS clients and the admin API.
 //!
-//! The binary is `HEADWATER_BIN`, or `target/{debug,release}/headwater` beside the test. Pointed
-//! at a `nats-server`, the same tests run against that one instead: what it promises too must
-//! hold there, which keeps the tests honest. Checks that need Headwater's admin API are skipped
-//! there ([`Cluster::is_headwater`]).
+//! The binary is `HEADWATER_BIN`, or `target/{debug,release}/headwater` beside the test. If it is a `nats-server`, the
+//! same tests run against that instead, which validates the tests for the guarantees that both servers give. Checks
+//! that need Headwater's admin API are skipped there ([`Cluster::is_headwater`]).
 //!
 //! Every process is killed when its [`Cluster`] is dropped. If the test failed, its directory with
 //! logs and stores is kept, and its path printed.

@@ -1,4 +1,4 @@
-//! Publishers that keep a ledger while nodes die under them.
+//! Background publishers that record a ledger while a test injects faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::{Cluster, connect};
 
-/// What load to make.
+/// The shape of a [`Load`].
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
     /// Subjects are `<prefix>.<n>`.
@@ -24,17 +24,18 @@ pub struct LoadOptions {
     /// Payload bytes.
     pub size: usize,
     pub subjects: u64,
-    /// Each publisher stays with one node, the next one with the next; otherwise each is with whichever node is there.
+    /// Pins the first publisher to the first node, the second to the second, and so on. Otherwise each uses any node
+    /// that is up.
     pub each_with_one_node: bool,
-    /// Time to an application's retry.
+    /// How long a publisher waits for an ack before it retries.
     pub ack_timeout: Duration,
-    /// Time until a message without an answer is given up, its outcome unknown.
+    /// How long a publisher retries a message before it records the outcome as unknown.
     pub give_up: Duration,
 }
 
 impl LoadOptions {
-    /// Two publishers of 400 messages a second each: a few thousand messages in a test, which is
-    /// what can be read back twelve ways in the time a test has.
+    /// Two publishers of 400 messages a second each. That is a few thousand messages per test, few enough to read back
+    /// from three nodes with four methods.
     pub fn on(prefix: &str) -> LoadOptions {
         LoadOptions {
             prefix: prefix.to_owned(),
@@ -73,7 +74,7 @@ impl LoadOptions {
     }
 }
 
-/// Load under way.
+/// Running publishers.
 pub struct Load {
     stop: Arc<AtomicBool>,
     connections: Connections,
@@ -81,8 +82,8 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts publishers, each on its own connection. `first` is the number of the first of them;
-    /// numbers may be used again with the same ledger only after the earlier load has finished.
+    /// Starts publishers, each on its own connection. They are always numbered from 1, so a ledger can be reused only
+    /// after its previous load has finished.
     ///
     /// # Errors
     /// If a publisher can't connect.
@@ -111,7 +112,7 @@ impl Load {
         Ok(Load { stop, connections, tasks })
     }
 
-    /// Stops, lets everything under way come to its end, and returns how each publisher fared.
+    /// Stops publishing, waits for the messages in flight, and returns each publisher's result.
     ///
     /// # Errors
     /// If a publisher failed.
@@ -126,8 +127,8 @@ impl Load {
     }
 }
 
-/// A thread of their own for the publishers' connections, which end with it: what a client without a server has
-/// buffered must not reach one that starts later.
+/// A thread for the publishers' connections, which close when it ends. That keeps messages that a disconnected client
+/// has buffered from reaching a server that starts later.
 struct Connections {
     runtime: Handle,
     end: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
@@ -152,7 +153,7 @@ impl Drop for Connections {
     }
 }
 
-/// The longest time any publisher went without a confirmation.
+/// The longest time that any publisher went without an acknowledgement.
 pub fn longest_gap(published: &[Published]) -> Duration {
     published.iter().map(|run| run.longest_gap).max().unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! A network of its own for each node, on one bridge with the test, so that what one sends to another can be kept from
-//! arriving while both run, and while the test reaches both.
+//! A network namespace for each node, all on one bridge with the test. The test can partition running nodes from each
+//! other and still reach all of them.
 
 use std::fs;
 use std::io::Write as _;
@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use crate::node::host_name;
 use crate::ports::reserve;
 
-static MADE: AtomicU32 = AtomicU32::new(0);
+static CREATED: AtomicU32 = AtomicU32::new(0);
 
 /// Network namespaces, removed when dropped.
 #[derive(Debug)]
@@ -23,29 +23,30 @@ pub(crate) struct Networks {
     subnet: u8,
     /// Last byte of each node's address.
     hosts: Vec<u8>,
-    /// Whose packets to whom are dropped.
+    /// Directed links (from, to) whose packets are dropped.
     cuts: Vec<(usize, usize)>,
 }
 
 fn ip(arguments: &[&str]) -> anyhow::Result<()> {
     let output = Command::new("ip").args(arguments).output().context("ip, of the Debian package iproute2")?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    ensure!(output.status.success(), "ip {}: {} {said}", arguments.join(" "), output.status);
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    ensure!(output.status.success(), "ip {}: {} {stderr}", arguments.join(" "), output.status);
     Ok(())
 }
 
 impl Networks {
     pub(crate) fn new(count: usize) -> anyhow::Result<Networks> {
-        // The kernel takes its time to remove what had another name.
-        let (process, nth) = (std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        // The kernel removes devices asynchronously, so each set of networks gets new names.
+        let (process, nth) = (std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
         let subnet =
             (0..251).map(|offset| (process + offset) % 251).find(|subnet| reserve(&format!("subnet-{subnet}")));
         let subnet = u8::try_from(subnet.context("no free subnet")?)?;
-        // Dropped, and with it what there is so far, if a step fails.
+        // If a step fails, dropping `networks` removes what has been created so far.
         let hosts = (1..).take(count).collect();
         let networks = Networks { bridge: format!("hw{process}x{nth}"), subnet, hosts, cuts: Vec::new() };
         let bridge = networks.bridge.as_str();
-        // Stays: a client that outlives its nodes must not look for them in somebody else's network.
+        // This route is never removed, so that a client that outlives its nodes cannot reach a real network with the
+        // same addresses.
         ip(&["route", "replace", "blackhole", &format!("10.77.{subnet}.0/24"), "metric", "9999"])?;
         ip(&["link", "add", bridge, "type", "bridge"])?;
         ip(&["address", "add", &format!("10.77.{subnet}.254/24"), "dev", bridge])?;
@@ -70,7 +71,7 @@ impl Networks {
         Ipv4Addr::new(10, 77, self.subnet, self.hosts[node])
     }
 
-    /// Gives a node, which must not run, an address that nobody had before.
+    /// Gives a node, which must not run, an address that has not been used before.
     pub(crate) fn move_away(&mut self, node: usize) -> anyhow::Result<Ipv4Addr> {
         let namespace = self.namespace(node);
         ip(&["-n", &namespace, "address", "del", &format!("{}/24", self.address(node)), "dev", "eth0"])?;
@@ -80,14 +81,14 @@ impl Networks {
         Ok(self.address(node))
     }
 
-    /// What every node finds when it looks names up, from now on: where these nodes are, and none of the others.
-    pub(crate) fn tell_names(&self, nodes: &[usize]) -> anyhow::Result<()> {
+    /// Rewrites every node's hosts file so that the names of exactly these nodes resolve.
+    pub(crate) fn set_dns(&self, nodes: &[usize]) -> anyhow::Result<()> {
         let mut hosts = "127.0.0.1 localhost\n".to_owned();
         for node in nodes {
             hosts += &format!("{} {}\n", self.address(*node), host_name(*node));
         }
         for node in 0..self.hosts.len() {
-            // `ip netns exec` lays this file over /etc/hosts: it must stay the same one.
+            // `ip netns exec` bind-mounts this file over /etc/hosts, so it must be rewritten in place.
             let dir = self.names(node);
             fs::create_dir_all(&dir)?;
             fs::File::create(dir.join("hosts"))?.write_all(hosts.as_bytes())?;
@@ -99,7 +100,7 @@ impl Networks {
         Path::new("/etc/netns").join(self.namespace(node))
     }
 
-    /// Nothing that `from` sends reaches `to` from now on; what `to` sends arrives, and waits for its receipt.
+    /// Drops all packets from `from` to `to`. Packets in the other direction arrive, but their TCP acks are dropped.
     pub(crate) fn cut(&mut self, from: usize, to: usize) -> anyhow::Result<()> {
         self.route("add", from, to)?;
         self.cuts.push((from, to));

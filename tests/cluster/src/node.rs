@@ -25,18 +25,18 @@ pub struct Build {
 const CONTAINER: &str = r#"for volume in "${0%/*/store}"/*/store; do [ "$volume" = "$0" ] || umount "$volume"; done
 mount --bind "$0" "$0" && exec "$@""#;
 
-/// A node of a [`crate::Cluster`]: its place on disk, its ports, and its process if it runs.
+/// A node of a [`crate::Cluster`]: its directory, its ports, and its process if it runs.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) name: String,
     pub(crate) dir: PathBuf,
     pub(crate) index: usize,
     pub(crate) ports: Vec<Ports>,
-    /// How many nodes the cluster began with: all, unless [`crate::Cluster::founded_by`] says otherwise.
-    pub(crate) founders: usize,
-    /// Its `--peers`, if not the founders.
+    /// How many nodes bootstrap the cluster: all, unless [`crate::Cluster::bootstrapped_by`] says otherwise.
+    pub(crate) initial_members: usize,
+    /// Its `--peers`, if that is not the list of initial members.
     pub(crate) seeds: Option<String>,
-    /// Nodes are told each other's names, which [`crate::networks::Networks::tell_names`] says where they are.
+    /// Whether `--peers` has host names, which [`crate::networks::Networks::set_dns`] maps to addresses.
     pub(crate) by_name: bool,
     pub(crate) always: bool,
     /// The network namespace that it runs in, if not the test's own.
@@ -54,7 +54,7 @@ pub struct Node {
     paused: bool,
 }
 
-/// What other nodes look node `i` up as.
+/// The host name of node `i`.
 pub(crate) fn host_name(i: usize) -> String {
     format!("n{}.headwater.test", i + 1)
 }
@@ -62,13 +62,13 @@ pub(crate) fn host_name(i: usize) -> String {
 impl Node {
     pub(crate) fn new(index: usize, ports: Vec<Ports>, dir: PathBuf, always: bool) -> Node {
         let name = format!("n{}", index + 1);
-        let founders = ports.len();
+        let initial_members = ports.len();
         Node {
             name,
             dir,
             index,
             ports,
-            founders,
+            initial_members,
             seeds: None,
             by_name: false,
             always,
@@ -121,7 +121,7 @@ impl Node {
         self.dir.join("log")
     }
 
-    /// The file with the rules that its disk is under.
+    /// The file with its disk fault rules.
     pub(crate) fn faults(&self) -> PathBuf {
         self.dir.join("faults")
     }
@@ -136,7 +136,7 @@ impl Node {
         let server = other.as_ref().unwrap_or(server);
         let mut command = server.command(self.index, &self.ports, &self.peers(), &self.dir, self.always)?;
         if let Some(namespace) = &self.namespace {
-            // It becomes the server, with the same process id.
+            // `ip netns exec` execs the server, which keeps the process id.
             let mut inside = Command::new("ip");
             inside.args(["netns", "exec", namespace]).arg(command.get_program()).args(command.get_args());
             command = inside;
@@ -165,36 +165,36 @@ impl Node {
         Ok(())
     }
 
-    /// Four threads and one in turn, so that peers differ and a restart changes the number. The variable of this process
-    /// gives every node the same.
+    /// Alternates between four threads and one, so that peers differ and a restart changes the number. If
+    /// `HEADWATER_THREADS` is set, every node uses that instead.
     fn threads(&self) -> String {
         let in_turn = if (self.index + self.starts).is_multiple_of(2) { "4" } else { "1" };
         std::env::var("HEADWATER_THREADS").unwrap_or_else(|_| in_turn.to_owned())
     }
 
-    /// The founders, as `--peers` takes them.
+    /// The value of `--peers`: the initial members, unless the test has set others.
     fn peers(&self) -> String {
         let host = |i: usize, ports: &Ports| match self.by_name {
             true => host_name(i),
             false => ports.host.to_string(),
         };
-        let founders = self.ports.iter().enumerate().take(self.founders);
-        let peers: Vec<_> = founders.map(|(i, p)| format!("n{}={}:{}", i + 1, host(i, p), p.cluster)).collect();
+        let initial_members = self.ports.iter().enumerate().take(self.initial_members);
+        let peers: Vec<_> = initial_members.map(|(i, p)| format!("n{}={}:{}", i + 1, host(i, p), p.cluster)).collect();
         self.seeds.clone().unwrap_or_else(|| peers.join(","))
     }
 
-    /// Fails if the process ended by itself, with the end of its log.
+    /// Fails if the process has exited by itself, with the end of its log.
     pub(crate) fn check_alive(&mut self) -> anyhow::Result<()> {
         if let Some(child) = &mut self.child
             && let Some(status) = child.try_wait()?
         {
             self.child = None;
-            bail!("{} ended by itself ({status}); its log ends:\n{}", self.name, self.log_tail());
+            bail!("{} exited by itself ({status}); its log ends:\n{}", self.name, self.log_tail());
         }
         Ok(())
     }
 
-    /// `kill -9`, and waits until the process is gone. A paused one is killed as it stands.
+    /// Sends SIGKILL, and waits until the process is gone. A paused process is killed without being resumed.
     pub(crate) fn kill9(&mut self) -> anyhow::Result<()> {
         self.check_alive()?;
         let mut child = self.child.take().with_context(|| format!("{} does not run", self.name))?;
@@ -204,12 +204,12 @@ impl Node {
         Ok(())
     }
 
-    /// SIGTERM, and waits for the clean end; fails if it takes longer than `patience` or isn't clean.
-    pub(crate) fn stop(&mut self, patience: Duration) -> anyhow::Result<()> {
+    /// Sends SIGTERM, and waits for the process to exit. Fails if that takes longer than `timeout` or isn't clean.
+    pub(crate) fn stop(&mut self, timeout: Duration) -> anyhow::Result<()> {
         self.check_alive()?;
         self.signal(Signal::TERM)?;
         let mut child = self.child.take().with_context(|| format!("{} does not run", self.name))?;
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let status: ExitStatus = loop {
             if let Some(status) = child.try_wait()? {
                 break status;
@@ -217,11 +217,12 @@ impl Node {
             if Instant::now() >= deadline {
                 child.kill()?;
                 child.wait()?;
-                bail!("{} did not stop within {patience:?} of SIGTERM; its log ends:\n{}", self.name, self.log_tail());
+                bail!("{} did not stop within {timeout:?} of SIGTERM; its log ends:\n{}", self.name, self.log_tail());
             }
             std::thread::sleep(Duration::from_millis(20));
         };
-        // nats-server ends with status 1 on SIGTERM; a signal or a panic is what must not be.
+        // nats-server exits with status 1 on SIGTERM, so only a signal or a higher status, such as a panic's, is a
+        // failure.
         if status.signal().is_some() || status.code().is_some_and(|code| code > 1) {
             bail!("{} stopped with {status}; its log ends:\n{}", self.name, self.log_tail());
         }

@@ -14,8 +14,7 @@ pub(crate) fn reserve(name: &str) -> bool {
     socket.map(|socket| RESERVED.lock().unwrap_or_else(PoisonError::into_inner).push(socket)).is_ok()
 }
 
-/// Below the range systems take outgoing ports from, so that a port given here isn't taken by a
-/// connection while its node is down.
+/// Below the ephemeral port range, so that no outgoing connection takes a node's port while the node is down.
 const FIRST: u16 = 21_000;
 const SPAN: u16 = 9_000;
 

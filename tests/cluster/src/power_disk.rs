@@ -1,5 +1,5 @@
-//! A file system of its own for one node's store, in an image file: what the image holds while the node is stopped in
-//! mid-load is what a power cut leaves.
+//! Simulates power cuts. Each node's store is a file system in an image file. A copy of the image, taken while the node
+//! is paused under load, holds what a power cut would leave.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 
 /// A file system image on a loop device, mounted over a directory; unmounted when dropped.
 ///
-/// With `SYNCS_ONLY` nothing but a sync reaches the image while a test runs, and a copy of it is of one moment.
+/// With `SYNCS_ONLY`, only fsyncs write to the image during a test, so a copy of it shows a single point in time.
 #[derive(Debug)]
 pub struct PowerDisk {
     dir: PathBuf,
@@ -20,24 +20,24 @@ pub struct PowerDisk {
     /// Mount options.
     options: String,
     copies: u32,
-    /// What the copy takes the place of, while it is still mounted.
+    /// The previous image, which stays mounted until the copy replaces it.
     replaced: Option<PathBuf>,
 }
 
-/// Seconds to ext4's own next commit, longer than any test.
+/// An ext4 commit interval, in seconds, that is longer than any test.
 pub(crate) const SYNCS_ONLY: u32 = 600;
-/// As ext4 has it by itself.
+/// The default commit interval of ext4.
 pub(crate) const COMMITS: u32 = 5;
 
 fn run(command: &mut Command) -> anyhow::Result<String> {
     let output = command.output().with_context(|| format!("{command:?}"))?;
-    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    ensure!(output.status.success(), "{command:?}: {} {said}", output.status);
+    let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    ensure!(output.status.success(), "{command:?}: {} {stderr}", output.status);
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Without a journal a name is not made durable by the next sync of any file, but by that of its directory only: what
-/// `make mutants` looks at. Such a file system is checked before it is mounted again.
+/// With a journal, an fsync of any file also persists new directory entries. Without one, only an fsync of the
+/// directory does, which `make mutants` relies on. Such a file system needs `e2fsck` before it is mounted again.
 fn has_journal() -> bool {
     std::env::var_os("HEADWATER_NO_JOURNAL").is_none()
 }
@@ -80,7 +80,7 @@ impl PowerDisk {
         Ok(PowerDisk { dir: dir.to_owned(), image, device, options, copies: 0, replaced: None })
     }
 
-    /// Copies the image as it is. Whoever writes to the file system must have been stopped.
+    /// Copies the image. Every process that writes to the file system must be paused.
     pub(crate) fn cut(&mut self) -> anyhow::Result<()> {
         self.copies += 1;
         let copy = self.image.with_extension(format!("img{}", self.copies));
@@ -116,7 +116,7 @@ impl PowerDisk {
 
 impl Drop for PowerDisk {
     fn drop(&mut self) {
-        // Lazily: a process of a failed test may still be there.
+        // Unmounts lazily, because a process of a failed test may still be running.
         let unmounted = run(Command::new("umount").arg("-l").arg(&self.dir));
         let detached = run(Command::new("losetup").args(["--detach", &self.device]));
         if let Err(error) = unmounted.and(detached) {

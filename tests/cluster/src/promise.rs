@@ -1,4 +1,4 @@
-//! What a fault may take of what was acknowledged: the table of `docs/durability.md` as a function.
+//! Which acknowledged messages a fault may lose: the table of `docs/durability.md` as a function.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ pub const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 impl Mode {
     pub const ALL: [Mode; 3] = [Mode::Always, Mode::Interval, Mode::NoWait];
 
-    /// As streams are told it.
+    /// The value of `headwater.sync_mode` in a stream's metadata.
     pub fn name(self) -> &'static str {
         match self {
             Mode::Always => "always",
@@ -27,7 +27,7 @@ impl Mode {
     }
 }
 
-/// A stream's settings that could have to do with what is lost.
+/// The stream settings that might affect what a fault loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Durable {
     pub mode: Mode,
@@ -40,7 +40,7 @@ pub struct Durable {
 pub enum Cause {
     /// `kill -9`: the kernel still has what was written.
     Kill,
-    /// Power: what was not synced is gone.
+    /// A power cut: everything that was not synced is gone.
     Power,
 }
 
@@ -48,14 +48,14 @@ pub enum Cause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Loss {
     Nothing,
-    /// At most what came in the last [`SYNC_INTERVAL`]; a suffix, the same on every replica.
+    /// At most the messages of the last [`SYNC_INTERVAL`]: a suffix, the same on every replica.
     LastInterval,
     /// A suffix without a bound, the same on every replica.
     Suffix,
 }
 
-/// What a stream may lose when `hit` of its replicas are hit at one moment. Neither the number of replicas, but for
-/// what a majority is, nor `async_flush` changes it, nor whether another replica was behind.
+/// What a stream may lose when `hit` of its replicas fail at the same time. The replica count matters only for whether
+/// a majority is left. `async_flush` and lagging replicas make no difference.
 pub fn promise(stream: Durable, cause: Cause, hit: usize) -> Loss {
     let Durable { mode, async_flush: _, replicas } = stream;
     let majority_is_left = 2 * (replicas - hit.min(replicas)) > replicas;
@@ -73,8 +73,8 @@ mod tests {
 
     const PAGE: &str = include_str!("../../../docs/durability.md");
 
-    /// What a cell of the page's table says.
-    fn said(cell: &str) -> Loss {
+    /// Parses a cell of the page's table.
+    fn parse_cell(cell: &str) -> Loss {
         let cell = cell.trim();
         if cell == "nothing" || cell.starts_with("nothing:") {
             Loss::Nothing
@@ -83,7 +83,7 @@ mod tests {
         } else if cell.starts_with("what ") {
             Loss::Suffix
         } else {
-            panic!("a cell that no promise is known for: {cell:?}")
+            panic!("an unrecognised cell: {cell:?}")
         }
     }
 
@@ -92,11 +92,11 @@ mod tests {
         let [row] = rows[..] else { panic!("{} rows for {fault:?}", rows.len()) };
         let cells: Vec<&str> = row.split('|').collect();
         assert_eq!(cells.len(), 6, "{row}");
-        [said(cells[2]), said(cells[3]), said(cells[4])]
+        [parse_cell(cells[2]), parse_cell(cells[3]), parse_cell(cells[4])]
     }
 
     #[test]
-    fn is_the_table_of_the_page() {
+    fn promises_match_the_documented_table() {
         /// Replicas, and how many of them are hit.
         type Hits = &'static [(usize, usize)];
         let rows: [(&str, Cause, Hits); 6] = [
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_hit_loses_nothing() {
+    fn a_stream_with_no_failed_replica_loses_nothing() {
         for mode in Mode::ALL {
             for replicas in [1, 3, 5] {
                 let stream = Durable { mode, async_flush: true, replicas };

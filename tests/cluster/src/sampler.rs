@@ -31,7 +31,7 @@ pub struct Sampler {
 const EVERY: Duration = Duration::from_millis(50);
 
 impl Sampler {
-    /// Starts sampling the nodes with these monitoring URLs. A node that is down is passed over.
+    /// Starts sampling the nodes with these monitoring URLs. A node that is down is skipped.
     pub fn start(nodes: Vec<(String, String)>) -> Sampler {
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&stop);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_each_violation() {
+    fn each_violation_is_reported() {
         let good = [10, 20, 30, 40, 50, 60, 45, 55];
         let samples = sample(&[group(good, 30)]);
         assert_eq!((samples.violations.len(), samples.with_async_snapshot, samples.lagging), (0, 1, 1));

@@ -21,7 +21,7 @@ pub(crate) struct Ports {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Server {
     Headwater(PathBuf),
-    /// The reference: what these tests ask of both must hold there as well.
+    /// The reference server, for tests of the guarantees that both servers give.
     NatsServer(PathBuf),
 }
 
@@ -39,17 +39,17 @@ impl Server {
             bail!("HEADWATER_BIN={} is not a file", path.display());
         }
         let path = path.canonicalize()?;
-        let is_reference = path.file_name().is_some_and(|name| name == "nats-server");
-        Ok(if is_reference { Server::NatsServer(path) } else { Server::Headwater(path) })
+        let is_nats_server = path.file_name().is_some_and(|name| name == "nats-server");
+        Ok(if is_nats_server { Server::NatsServer(path) } else { Server::Headwater(path) })
     }
 
-    /// The command that runs node `index` of `ports.len()`, keeping everything in `dir`. `founders` are those that a
-    /// Headwater cluster begins with, as `--peers` takes them.
+    /// The command that runs node `index` of `ports.len()`, keeping everything in `dir`. `peers` is the value of
+    /// Headwater's `--peers`.
     pub(crate) fn command(
         &self,
         index: usize,
         ports: &[Ports],
-        founders: &str,
+        peers: &str,
         dir: &Path,
         always: bool,
     ) -> anyhow::Result<Command> {
@@ -60,7 +60,7 @@ impl Server {
                 let mut command = Command::new(path);
                 command.args(["node", "--name", &name]);
                 command.args(["--listen", &format!("{host}:{client}"), "--http", &format!("{host}:{http}")]);
-                command.args(["--cluster-listen", &format!("{host}:{cluster}"), "--peers", founders]);
+                command.args(["--cluster-listen", &format!("{host}:{cluster}"), "--peers", peers]);
                 command.arg("--store-dir").arg(store);
                 Ok(command)
             }

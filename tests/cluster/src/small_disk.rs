@@ -28,7 +28,7 @@ impl SmallDisk {
         self.0.join("filler")
     }
 
-    /// Leaves no room at all.
+    /// Fills the file system to the last byte.
     ///
     /// # Errors
     /// If writing fails for another reason.
@@ -47,7 +47,7 @@ impl SmallDisk {
         Ok(())
     }
 
-    /// Gives the room back.
+    /// Frees the space that [`SmallDisk::fill`] took.
     ///
     /// # Errors
     /// If the file can't be removed.
@@ -58,7 +58,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a process of a failed test may still be there.
+        // Unmounts lazily, because a process of a failed test may still be running.
         let status = Command::new("umount").arg("-l").arg(&self.0).status();
         if !status.is_ok_and(|status| status.success()) {
             let _closed = writeln!(std::io::stderr(), "{} stays mounted", self.0.display());

@@ -1,4 +1,4 @@
-//! What a node says of its recovery, asked in every way there is at the same time: the answers must agree.
+//! Checks that the admin API, the metrics and `headwater recovery` agree on a node's recovery progress.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -20,32 +20,32 @@ struct Printed {
     report: Option<Recovery>,
 }
 
-/// Of one replica, what every view has: its phase, and how far it has applied and persisted.
+/// The fields of a replica that all three sources report: its phase, and its applied and persisted indexes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Seen {
+struct Progress {
     phase: usize,
     applied: u64,
     persisted: u64,
 }
 
-impl Seen {
-    fn new(phase: &str, applied: u64, persisted: u64) -> anyhow::Result<Seen> {
+impl Progress {
+    fn new(phase: &str, applied: u64, persisted: u64) -> anyhow::Result<Progress> {
         let rank = PHASES.iter().position(|known| *known == phase);
-        Ok(Seen { phase: rank.with_context(|| format!("{phase} is no phase of this"))?, applied, persisted })
+        Ok(Progress { phase: rank.with_context(|| format!("unexpected phase {phase}"))?, applied, persisted })
     }
 
-    fn of(group: &Group) -> anyhow::Result<Seen> {
-        Seen::new(&group.phase, group.watermarks.applied, group.watermarks.persisted)
+    fn of(group: &Group) -> anyhow::Result<Progress> {
+        Progress::new(&group.phase, group.watermarks.applied, group.watermarks.persisted)
     }
 
-    /// Nothing of it goes back within a boot.
-    fn is_until(self, later: Seen) -> bool {
+    /// Whether no field is ahead of `later`. Within a boot, none of them moves backwards.
+    fn is_at_most(self, later: Progress) -> bool {
         self.phase <= later.phase && self.applied <= later.applied && self.persisted <= later.persisted
     }
 }
 
-/// What the metrics say of each stream.
-fn metrics(text: &str) -> anyhow::Result<HashMap<String, Seen>> {
+/// Parses each stream's progress from the metrics.
+fn metrics(text: &str) -> anyhow::Result<HashMap<String, Progress>> {
     let mut all: HashMap<String, (&str, u64, u64)> = HashMap::new();
     for line in text.lines().filter(|line| line.starts_with("headwater_replica_")) {
         let (name, rest) = line.split_once("{stream=\"").context("a replica without a stream")?;
@@ -63,7 +63,7 @@ fn metrics(text: &str) -> anyhow::Result<HashMap<String, Seen>> {
         }
     }
     all.into_iter()
-        .map(|(stream, (phase, applied, persisted))| Ok((stream, Seen::new(phase, applied, persisted)?)))
+        .map(|(stream, (phase, applied, persisted))| Ok((stream, Progress::new(phase, applied, persisted)?)))
         .collect()
 }
 
@@ -78,33 +78,33 @@ impl Cluster {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// What node `i` says of its recovery; the admin API is asked before and after the metrics and the command, and theirs
-    /// must lie between.
+    /// Node `i`'s recovery report, cross-checked. Queries the admin API, the metrics, the command and the admin API
+    /// again. Progress must not move backwards from one answer to the next.
     ///
     /// # Errors
-    /// If they don't, or one doesn't answer.
+    /// If the answers disagree, or one is missing.
     pub async fn agreed_recovery(&self, i: usize) -> anyhow::Result<Recovery> {
         let http = self.nodes()[i].http();
         let before = self.recovery(i).await?;
         let text =
             self.http.get(format!("{http}/metrics")).timeout(Duration::from_secs(2)).send().await?.text().await?;
         let metrics = metrics(&text)?;
-        // Given twice, the node is asked itself and nobody else is.
+        // With more than one `--url`, the command asks only the given nodes and discovers no others.
         let command =
             Command::new(self.binary()).args(["recovery", "--json", "--url", &http, "--url", &http]).output()?;
         let printed: Vec<Printed> = serde_json::from_slice(&command.stdout)?;
         let printed = printed.into_iter().find_map(|node| node.report).context("the command has no report")?;
         let after = self.recovery(i).await?;
-        ensure!(before.boot_id == after.boot_id && printed.boot_id == before.boot_id, "it was started again");
+        ensure!(before.boot_id == after.boot_id && printed.boot_id == before.boot_id, "the node restarted");
         for group in &before.groups {
             let name = &group.stream;
-            let [first, shown, last] = [&before, &printed, &after].map(|of| of.stream(name).map(Seen::of));
+            let [first, shown, last] = [&before, &printed, &after].map(|of| of.stream(name).map(Progress::of));
             let (Some(first), Some(shown), Some(last)) = (first.transpose()?, shown.transpose()?, last.transpose()?)
             else {
                 anyhow::bail!("{name:?} is not in every answer");
             };
             let counted = *metrics.get(name).with_context(|| format!("no metrics of {name:?}"))?;
-            let agree = first.is_until(counted) && counted.is_until(shown) && shown.is_until(last);
+            let agree = first.is_at_most(counted) && counted.is_at_most(shown) && shown.is_at_most(last);
             ensure!(agree, "{name:?}: first {first:?}, metrics {counted:?}, command {shown:?}, then {last:?}");
         }
         Ok(after)
@@ -116,15 +116,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_metrics() {
+    fn progress_is_parsed_from_metrics() {
         let text = "# TYPE headwater_replica_phase gauge\n\
                     headwater_replica_applied_index{stream=\"A\"} 7\n\
                     headwater_replica_persisted_index{stream=\"A\"} 5\n\
                     headwater_replica_phase{stream=\"A\",phase=\"CatchingUp\"} 0\n\
                     headwater_replica_phase{stream=\"A\",phase=\"Persisting\"} 1\n";
         let seen = metrics(text).unwrap();
-        assert_eq!(seen["A"], Seen { phase: 3, applied: 7, persisted: 5 });
-        assert!(seen["A"].is_until(Seen { phase: 4, applied: 7, persisted: 7 }));
-        assert!(!seen["A"].is_until(Seen { phase: 2, applied: 7, persisted: 7 }));
+        assert_eq!(seen["A"], Progress { phase: 3, applied: 7, persisted: 5 });
+        assert!(seen["A"].is_at_most(Progress { phase: 4, applied: 7, persisted: 7 }));
+        assert!(!seen["A"].is_at_most(Progress { phase: 2, applied: 7, persisted: 7 }));
     }
 }

@@ -50,9 +50,10 @@ fn stages(c: &mut Criterion) {
             index += 1;
             let entry = WalEntry { index: LogIndex::new(index), term: Term::new(1), kind: 1, payload: frame.clone() };
             wal.append(AppendBatch { group, entries: vec![entry], need: Need::Written, done: Box::new(|_| {}) });
-            // As its checkpoints would: the log never grows beyond what a node keeps.
+            // Purges as checkpoints would, so that the WAL stays as small as on a real node.
             if index % 256 == 0 {
-                wal.purge(group, LogPosition { index: LogIndex::new(index), term: Term::new(1) }).expect("a sound log");
+                wal.purge(group, LogPosition { index: LogIndex::new(index), term: Term::new(1) })
+                    .expect("a healthy WAL");
             }
         });
     });
@@ -75,7 +76,7 @@ fn subjects(c: &mut Criterion) {
     group.bench_function("look up", |b| {
         b.iter(|| index.last_by_subject(turn.next().map_or(b"", |name| name.as_bytes())));
     });
-    // A key-value stream with one message for each key: the new one goes in, the old one out.
+    // A key-value stream that keeps one message per key: each write adds one entry and removes the previous one.
     group.bench_function("replace", |b| {
         b.iter(|| {
             let subject = turn.next().map_or(&b""[..], |name| name.as_bytes());

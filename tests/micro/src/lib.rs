@@ -1,4 +1,4 @@
-//! What the micro-benchmarks of the publish path have in common: one loop turn's messages.
+//! Fixtures for the micro-benchmarks of the publish path: the messages of one turn of the event loop.
 
 use bytes::Bytes;
 use headwater_core::durability::Durability;
@@ -6,12 +6,12 @@ use headwater_core::frame::OwnedRecord;
 use headwater_core::ids::{Generation, StreamId, StreamSeq, Term, Timestamp};
 use headwater_core::stream::{Admission, Damaged, Publish, Records, Settings, StreamState};
 
-/// Messages that one read of a busy connection brings.
+/// The number of messages in one read from a busy connection.
 pub const MESSAGES: u64 = 500;
-/// Bytes of each.
+/// Payload bytes of each message.
 pub const SIZE: usize = 128;
 
-/// No message is ever looked up.
+/// A record store for benchmarks that never read a message.
 pub struct NoRecords;
 
 impl Records for NoRecords {
@@ -20,7 +20,7 @@ impl Records for NoRecords {
     }
 }
 
-/// A stream without messages, that takes any subject.
+/// An empty stream that accepts any subject.
 pub fn stream() -> StreamState {
     let settings = Settings { name: "S".into(), subjects: vec![">".into()], ..Settings::default() };
     let generation = Generation::new(1);

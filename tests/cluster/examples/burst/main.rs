@@ -1,6 +1,6 @@
-//! `make burst`: how long a publisher waits for its confirmations while others send a burst to the same stream, of
-//! nats-server and of Headwater in each mode, one after the other. A table, and no assertion.
-//! `DISK_MB=150` lets the disk take that many megabytes a second for all of them together.
+//! `make burst`: a publisher's ack latency while others send bursts to the same stream, for nats-server and for
+//! Headwater in each sync mode. It prints a table and asserts nothing. `DISK_MB=150` limits the disk to that many
+//! megabytes a second for all nodes together.
 
 mod slow_disk;
 
@@ -16,34 +16,34 @@ use futures::{StreamExt as _, stream};
 use headwater_cluster_tests::{Cluster, Server};
 
 const STREAM: &str = "BURST";
-/// One message of the publisher that is looked at.
+/// The pause between two messages of the measured publisher.
 const PROBE_EVERY: Duration = Duration::from_millis(2);
 const PROBE_BYTES: usize = 128;
 const PHASE: Duration = Duration::from_secs(10);
-/// What others send: 20 MB a second.
+/// The message size of the bursts, which total 20 MB a second.
 const BURST_BYTES: usize = 1024;
-const BURST_UNDER_WAY: usize = 1000;
-/// How often, and how many at once, as fast as they are taken: in many small bursts, and in few large ones.
+const BURST_IN_FLIGHT: usize = 1000;
+/// The period and message count of small and of large bursts. Each is sent as fast as the server takes it.
 const SMALL: (Duration, usize) = (Duration::from_millis(10), 200);
 const LARGE: (Duration, usize) = (Duration::from_secs(1), 20_000);
 
 /// Name, and `headwater.sync_mode`, or `None` for nats-server.
 const ROWS: [(&str, Option<&str>); 4] = [
-    ("nats-server, as it comes", None),
+    ("nats-server, defaults", None),
     ("Headwater, noWait", Some("noWait")),
     ("Headwater, interval 1s", Some("interval")),
     ("Headwater, always", Some("always")),
 ];
 
-/// Waits for confirmations, of messages sent one every [`PROBE_EVERY`] whatever became of the last, in order of length.
+/// Sends a message every [`PROBE_EVERY`] without waiting for the previous ack. Returns the ack latencies, sorted.
 async fn probe(context: &jetstream::Context) -> anyhow::Result<Vec<Duration>> {
-    let mut waits = Vec::new();
+    let mut latencies = Vec::new();
     let mut acks = stream::FuturesUnordered::new();
     let mut tick = tokio::time::interval(PROBE_EVERY);
     let end = Instant::now() + PHASE;
     while Instant::now() < end || !acks.is_empty() {
         tokio::select! {
-            Some(wait) = acks.next() => waits.push(wait),
+            Some(latency) = acks.next() => latencies.push(latency),
             _ = tick.tick(), if Instant::now() < end => acks.push(async {
                 let sent = Instant::now();
                 context.publish(format!("{STREAM}.probe"), vec![0; PROBE_BYTES].into()).await?.await?;
@@ -51,12 +51,12 @@ async fn probe(context: &jetstream::Context) -> anyhow::Result<Vec<Duration>> {
             }),
         }
     }
-    let mut waits: Vec<Duration> = waits.into_iter().collect::<anyhow::Result<_>>()?;
-    waits.sort_unstable();
-    Ok(waits)
+    let mut latencies: Vec<Duration> = latencies.into_iter().collect::<anyhow::Result<_>>()?;
+    latencies.sort_unstable();
+    Ok(latencies)
 }
 
-/// Bytes that no compression makes shorter.
+/// Incompressible bytes.
 fn noise() -> Bytes {
     let mut state = 1_u64;
     let next = || {
@@ -77,7 +77,7 @@ async fn bursts(servers: Vec<String>, (every, messages): (Duration, usize)) -> a
             context.publish(format!("{STREAM}.burst"), payload.clone()).await?.await?;
             anyhow::Ok(())
         };
-        let mut all = stream::iter(0..messages).map(one).buffer_unordered(BURST_UNDER_WAY);
+        let mut all = stream::iter(0..messages).map(one).buffer_unordered(BURST_IN_FLIGHT);
         while let Some(done) = all.next().await {
             done?;
         }
@@ -85,9 +85,9 @@ async fn bursts(servers: Vec<String>, (every, messages): (Duration, usize)) -> a
     Ok(())
 }
 
-fn of(waits: &[Duration], part: f64) -> String {
-    let at = ((waits.len() as f64 * part) as usize).min(waits.len().saturating_sub(1));
-    waits.get(at).map_or_else(String::new, |wait| format!("{:.1}", wait.as_secs_f64() * 1e3))
+fn percentile_ms(latencies: &[Duration], part: f64) -> String {
+    let at = ((latencies.len() as f64 * part) as usize).min(latencies.len().saturating_sub(1));
+    latencies.get(at).map_or_else(String::new, |latency| format!("{:.1}", latency.as_secs_f64() * 1e3))
 }
 
 async fn row(mode: Option<&str>) -> anyhow::Result<Vec<Vec<Duration>>> {
@@ -108,17 +108,17 @@ async fn row(mode: Option<&str>) -> anyhow::Result<Vec<Vec<Duration>>> {
     }
     cluster.create_stream(config).await?;
     cluster.wait_replicas(STREAM).await?;
-    let mut waits = vec![probe(&cluster.jetstream().await?).await?];
+    let mut latencies = vec![probe(&cluster.jetstream().await?).await?];
     for burst in [SMALL, LARGE] {
         let servers = cluster.urls();
-        // On a thread of its own, so that what is measured is not the client.
+        // The bursts get their own thread, so that the client does not delay the probes.
         let others = thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(bursts(servers, burst))
         });
-        waits.push(probe(&cluster.jetstream().await?).await?);
+        latencies.push(probe(&cluster.jetstream().await?).await?);
         others.join().map_err(|_| anyhow!("it panicked")).flatten().context("the burst")?;
     }
-    Ok(waits)
+    Ok(latencies)
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -129,14 +129,16 @@ async fn main() -> anyhow::Result<()> {
     }
     let mut out = std::io::stdout();
     let columns = ["alone", "200 KB each 10 ms", "20 MB each second"];
-    writeln!(out, "{:<26}{}", "ms until confirmed, beside", columns.map(|name| format!(" {name:^26}")).concat())?;
+    writeln!(out, "{:<26}{}", "ack latency in ms", columns.map(|name| format!(" {name:^26}")).concat())?;
     writeln!(out, "{:<26}{}", "", format!(" {:>8} {:>8} {:>8}", "p50", "p99", "max").repeat(columns.len()))?;
     for (name, mode) in ROWS {
-        // What the row before has left for the disk to do is none of this one's.
+        // Flushes what the previous row wrote, so that it does not slow this one.
         std::process::Command::new("sync").status()?;
-        let waits = row(mode).await.context(name)?;
-        let part = |waits: &Vec<_>| [0.5, 0.99, 1.0].map(|part| format!(" {:>8}", of(waits, part))).concat();
-        writeln!(out, "{name:<26}{}", waits.iter().map(part).collect::<String>())?;
+        let latencies = row(mode).await.context(name)?;
+        let part = |latencies: &Vec<_>| {
+            [0.5, 0.99, 1.0].map(|part| format!(" {:>8}", percentile_ms(latencies, part))).concat()
+        };
+        writeln!(out, "{name:<26}{}", latencies.iter().map(part).collect::<String>())?;
     }
     Ok(())
 }

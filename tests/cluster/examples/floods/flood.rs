@@ -64,7 +64,7 @@ impl Item {
         Ok(())
     }
 
-    /// Sends through all nodes until they reject for lack of memory, and says how it went.
+    /// Sends through all nodes until they reject for lack of memory, and returns a summary.
     pub(crate) async fn flood(self, cluster: &mut Cluster, ledger: &mut Ledger) -> anyhow::Result<String> {
         let clients = &[cluster.client(0).await?, cluster.client(1).await?, cluster.client(2).await?];
         let in_flight = match self {

@@ -1,5 +1,5 @@
-//! A publisher that costs next to nothing, so that what is measured is the server: it sends at a given rate, or as fast as
-//! a window of unconfirmed messages allows, and notes how long each confirmation takes.
+//! A minimal publisher, so that the server is the bottleneck. It sends at a given rate, or as fast as a window of
+//! unacknowledged messages allows, and records each ack's latency.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -15,33 +15,33 @@ pub(crate) struct Plan {
     pub(crate) messages: u64,
     /// Messages a second; `None` is as fast as `window` allows.
     pub(crate) rate: Option<u64>,
-    /// Most messages that are not confirmed yet.
+    /// The maximum number of unacknowledged messages.
     pub(crate) window: u64,
     pub(crate) size: usize,
 }
 
-/// What came of it.
+/// The result of a run.
 pub(crate) struct Outcome {
-    /// From first sent to last confirmed.
+    /// From the first publish to the last ack.
     pub(crate) took: Duration,
-    /// Time until confirmed, each, in order of length.
-    waits: Vec<Duration>,
+    /// The ack latencies, sorted.
+    latencies: Vec<Duration>,
 }
 
 impl Outcome {
     /// Messages a second.
     pub(crate) fn rate(&self) -> f64 {
-        self.waits.len() as f64 / self.took.as_secs_f64()
+        self.latencies.len() as f64 / self.took.as_secs_f64()
     }
 
-    /// The wait that `part` of all messages did not exceed, in milliseconds.
-    pub(crate) fn wait_ms(&self, part: f64) -> f64 {
-        let at = ((self.waits.len() as f64 * part) as usize).min(self.waits.len().saturating_sub(1));
-        self.waits.get(at).map_or(0.0, |wait| wait.as_secs_f64() * 1e3)
+    /// The latency that the fraction `part` of all messages did not exceed, in milliseconds.
+    pub(crate) fn latency_ms(&self, part: f64) -> f64 {
+        let at = ((self.latencies.len() as f64 * part) as usize).min(self.latencies.len().saturating_sub(1));
+        self.latencies.get(at).map_or(0.0, |wait| wait.as_secs_f64() * 1e3)
     }
 }
 
-/// A connection that has said who it is.
+/// Opens a connection and sends `CONNECT`.
 pub(crate) fn connect(address: &str) -> anyhow::Result<TcpStream> {
     let mut socket = TcpStream::connect(address).with_context(|| format!("connecting to {address}"))?;
     socket.set_nodelay(true)?;
@@ -50,7 +50,7 @@ pub(crate) fn connect(address: &str) -> anyhow::Result<TcpStream> {
     Ok(socket)
 }
 
-/// Bytes that no compression makes shorter.
+/// Incompressible bytes.
 pub(crate) fn noise(len: usize) -> Vec<u8> {
     let mut state = 1_u64;
     let next = || {
@@ -66,10 +66,10 @@ pub(crate) fn publish(address: &str, plan: &Plan, subject: impl Fn(u64, &mut Vec
     socket.write_all(b"SUB _INBOX.scale.* 1\r\n")?;
     let started = Instant::now();
     let sent_at: Arc<Vec<AtomicU64>> = Arc::new((0..plan.messages).map(|_| AtomicU64::new(0)).collect());
-    let confirmed = Arc::new(AtomicU64::new(0));
+    let acknowledged = Arc::new(AtomicU64::new(0));
     let reader = {
-        let (sent_at, confirmed, socket) = (Arc::clone(&sent_at), Arc::clone(&confirmed), socket.try_clone()?);
-        thread::spawn(move || read_acks(socket, &sent_at, &confirmed, started))
+        let (sent_at, acknowledged, socket) = (Arc::clone(&sent_at), Arc::clone(&acknowledged), socket.try_clone()?);
+        thread::spawn(move || read_acks(socket, &sent_at, &acknowledged, started))
     };
     let payload = noise(plan.size);
     let mut out = Vec::with_capacity(1 << 16);
@@ -79,7 +79,7 @@ pub(crate) fn publish(address: &str, plan: &Plan, subject: impl Fn(u64, &mut Vec
             break;
         }
         let due = plan.rate.map_or(plan.messages, |rate| (started.elapsed().as_secs_f64() * rate as f64) as u64 + 1);
-        let until = due.min(confirmed.load(Ordering::Relaxed) + plan.window).min(plan.messages).min(next + 256);
+        let until = due.min(acknowledged.load(Ordering::Relaxed) + plan.window).min(plan.messages).min(next + 256);
         if next >= until {
             thread::sleep(Duration::from_micros(100));
             continue;
@@ -97,24 +97,24 @@ pub(crate) fn publish(address: &str, plan: &Plan, subject: impl Fn(u64, &mut Vec
         socket.write_all(&out)?;
         next = until;
     }
-    let mut waits = reader.join().map_err(|_| anyhow!("the reader panicked"))??;
+    let mut latencies = reader.join().map_err(|_| anyhow!("the reader panicked"))??;
     let took = started.elapsed();
-    waits.sort_unstable();
-    Ok(Outcome { took, waits })
+    latencies.sort_unstable();
+    Ok(Outcome { took, latencies })
 }
 
 fn read_acks(
     socket: TcpStream,
     sent_at: &[AtomicU64],
-    confirmed: &AtomicU64,
+    acknowledged: &AtomicU64,
     started: Instant,
 ) -> anyhow::Result<Vec<Duration>> {
     socket.set_read_timeout(Some(Duration::from_secs(30)))?;
     let mut answer = socket.try_clone()?;
     let mut reader = BufReader::with_capacity(1 << 16, socket);
     let (mut line, mut body) = (Vec::new(), Vec::new());
-    let mut waits = Vec::with_capacity(sent_at.len());
-    while waits.len() < sent_at.len() {
+    let mut latencies = Vec::with_capacity(sent_at.len());
+    while latencies.len() < sent_at.len() {
         line.clear();
         if reader.read_until(b'\n', &mut line)? == 0 {
             bail!("the server closed the connection");
@@ -139,8 +139,8 @@ fn read_acks(
             bail!("{}", String::from_utf8_lossy(&body).trim());
         }
         let now = u64::try_from(started.elapsed().as_nanos())?;
-        waits.push(Duration::from_nanos(now - sent_at[number].load(Ordering::Relaxed)));
-        confirmed.fetch_add(1, Ordering::Relaxed);
+        latencies.push(Duration::from_nanos(now - sent_at[number].load(Ordering::Relaxed)));
+        acknowledged.fetch_add(1, Ordering::Relaxed);
     }
-    Ok(waits)
+    Ok(latencies)
 }

@@ -1,5 +1,5 @@
-//! `make scale`: what many streams, subjects, consumers, connections and much data cost. Three nodes on this machine, one
-//! part after the other; figures, and no assertion.
+//! `make scale`: the cost of many streams, subjects, consumers and connections, and of much data. The parts run one
+//! after the other on local nodes. It prints figures and asserts nothing.
 
 mod client;
 mod usage;
@@ -14,7 +14,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_cluster_tests::Cluster;
 use usage::Usage;
 
-const REST: Duration = Duration::from_secs(20);
+const IDLE_TIME: Duration = Duration::from_secs(20);
 
 fn say(line: &str) -> anyhow::Result<()> {
     let mut out = std::io::stdout();
@@ -41,13 +41,13 @@ async fn leader(cluster: &mut Cluster, name: &str) -> anyhow::Result<String> {
     Ok(cluster.nodes()[leader].url().trim_start_matches("nats://").to_owned())
 }
 
-fn waits(outcome: &Outcome) -> String {
+fn latencies(outcome: &Outcome) -> String {
     format!(
-        "{:.0} msg/s, confirmed after {:.1} ms (p50), {:.1} (p99), {:.1} (p99.9)",
+        "{:.0} msg/s, acknowledged after {:.1} ms (p50), {:.1} (p99), {:.1} (p99.9)",
         outcome.rate(),
-        outcome.wait_ms(0.5),
-        outcome.wait_ms(0.99),
-        outcome.wait_ms(0.999)
+        outcome.latency_ms(0.5),
+        outcome.latency_ms(0.99),
+        outcome.latency_ms(0.999)
     )
 }
 
@@ -57,7 +57,7 @@ async fn fresh(nodes: usize) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// Creates streams with three replicas, and reports what they cost at rest.
+/// Creates R3 streams, and reports what they cost while idle.
 async fn idle(count: u64) -> anyhow::Result<Cluster> {
     let cluster = fresh(3).await?;
     let (started, empty) = (Instant::now(), Usage::of(&cluster)?);
@@ -68,12 +68,13 @@ async fn idle(count: u64) -> anyhow::Result<Cluster> {
     };
     stream::iter((0..count).map(create)).buffer_unordered(32).try_collect::<()>().await?;
     let took = started.elapsed();
-    tokio::time::sleep(2 * REST).await;
+    tokio::time::sleep(2 * IDLE_TIME).await;
     let before = Usage::of(&cluster)?;
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(IDLE_TIME).await;
     let after = Usage::of(&cluster)?;
     say(&format!(
-        "{count} streams at rest: {:.1} % of a core and {:.0} MiB on the busiest node ({:.0} MiB without streams); made in {:.0} s",
+        "{count} idle streams: {:.1} % of a core and {:.0} MiB on the busiest node \
+         ({:.0} MiB without streams); created in {:.0} s",
         after.busiest_since(&before),
         after.largest_mib(),
         empty.largest_mib(),
@@ -97,13 +98,13 @@ async fn streams() -> anyhow::Result<()> {
         let busiest = after.busiest_since(&before);
         say(&format!(
             "  {each} messages a second to each: {}; {busiest:.0} % of a core on the busiest node",
-            waits(&outcome)
+            latencies(&outcome)
         ))?;
     }
     Ok(())
 }
 
-/// Waits at some rates, the last of them half of what one connection can publish.
+/// Measures ack latency at several rates. The last is half of what one connection can publish.
 async fn tail() -> anyhow::Result<()> {
     for mode in ["interval", "always"] {
         let mut cluster = fresh(3).await?;
@@ -113,17 +114,17 @@ async fn tail() -> anyhow::Result<()> {
         let subject = |_, out: &mut Vec<u8>| out.extend_from_slice(b"TAIL.x");
         let plan = Plan { messages: 3_000_000, rate: None, window: 4000, size: 128 };
         let peak = client::publish(&address, &plan, subject)?;
-        say(&format!("{mode}, one connection, 4 000 under way: {}", waits(&peak)))?;
+        say(&format!("{mode}, one connection, 4 000 in flight: {}", latencies(&peak)))?;
         let half = (peak.rate() / 2.0) as u64;
         for rate in [100_000, 200_000, half] {
             let plan = Plan { messages: rate * 20, rate: Some(rate), window: u64::MAX / 2, size: 128 };
-            say(&format!("  for 20 s: {}", waits(&client::publish(&address, &plan, subject)?)))?;
+            say(&format!("  for 20 s: {}", latencies(&client::publish(&address, &plan, subject)?)))?;
         }
     }
     Ok(())
 }
 
-/// As many messages to a thousand subjects, then to as many subjects as messages.
+/// Publishes the same number of messages to a thousand subjects, and then to one subject each.
 async fn subjects() -> anyhow::Result<()> {
     let count = number("SUBJECTS", 10_000_000)?;
     let mut few_rate = 0.0;
@@ -149,7 +150,7 @@ async fn subjects() -> anyhow::Result<()> {
         let more = Usage::of(&cluster)?.more_than(&before) / 3.0;
         say(&format!(
             "{count} messages to {distinct} subjects: the last tenth {}; {:.0} MiB a node",
-            waits(&end),
+            latencies(&end),
             more / 1_048_576.0
         ))?;
         if distinct == 1000 {
@@ -196,7 +197,7 @@ async fn consumers() -> anyhow::Result<()> {
     say(&format!(
         "{CONSUMERS} consumers: {delivered:.0} deliveries, each acknowledged, in {took:.1} s ({:.0} a second); publishers meanwhile: {}",
         delivered / took,
-        waits(&outcome)
+        latencies(&outcome)
     ))
 }
 
@@ -230,11 +231,11 @@ async fn connections() -> anyhow::Result<()> {
     say(&format!(
         "{CONNECTIONS} connections: {:.0} KiB each; beside them {}",
         more / 1024.0 / CONNECTIONS as f64,
-        waits(&outcome)
+        latencies(&outcome)
     ))
 }
 
-/// Processor time of one replica for each message, by how much it holds.
+/// Measures one replica's CPU time per message as the stream grows.
 async fn stored() -> anyhow::Result<()> {
     const SIZE: usize = 4096;
     let gigabytes = number("GB", 50)?;

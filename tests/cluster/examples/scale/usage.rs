@@ -1,4 +1,4 @@
-//! What the nodes' processes use.
+//! CPU time and memory of the node processes.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use headwater_cluster_tests::Cluster;
 
-/// At one moment, each node.
+/// One sample of every node.
 pub(crate) struct Usage {
     at: Instant,
     cpu: Vec<Duration>,
@@ -50,7 +50,7 @@ impl Usage {
         self.resident.iter().max().map_or(0.0, |bytes| *bytes as f64 / MIB)
     }
 
-    /// How much more all nodes together have than `before`, in bytes.
+    /// The growth of all nodes' resident memory since `before`, in bytes.
     pub(crate) fn more_than(&self, before: &Self) -> f64 {
         self.resident.iter().sum::<u64>() as f64 - before.resident.iter().sum::<u64>() as f64
     }

@@ -162,7 +162,7 @@ fn a_sleeping_stream_announces_each_loss_of_its_quorum() {
         };
         for outage in 1..=2 {
             cluster.until(RECOVERED, "the stream sleeps", &sleeps).await?;
-            // Periodic work then passes over it.
+            // After this long, periodic work skips the sleeping stream.
             sleep(1500).await;
             let mut lost = client.subscribe("$JS.EVENT.ADVISORY.STREAM.QUORUM_LOST.S").await?;
             client.flush().await?;
@@ -282,7 +282,7 @@ fn a_restarted_node_holds_requests_until_their_stream_is_open() {
 }
 
 #[test]
-fn a_waiting_pull_is_told_of_a_shutdown() {
+fn a_waiting_pull_is_notified_of_a_shutdown() {
     run_on(one_node(), async |cluster| {
         cluster.create_stream(Cluster::stream_config("S", 1)).await?;
         let client = cluster.client(0).await?;

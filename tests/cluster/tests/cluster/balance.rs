@@ -113,7 +113,7 @@ fn no_leader_returns_to_a_node_that_is_excluded_in_maintenance_or_emptied() {
 
 #[test]
 fn replicas_spread_to_new_nodes_and_zones() {
-    run_on(async { Cluster::founded_by(3, 5) }, async |cluster| {
+    run_on(async { Cluster::bootstrapped_by(3, 5) }, async |cluster| {
         cluster.set_env("HEADWATER_BALANCE", "all");
         for (node, zone) in ["a", "a", "b"].into_iter().enumerate() {
             cluster.set_env("HEADWATER_TOPOLOGY_ZONE", zone);
@@ -156,7 +156,7 @@ fn replicas_spread_to_new_nodes_and_zones() {
 
 #[test]
 fn a_move_to_a_node_that_dies_is_reversed() {
-    run_on(async { Cluster::founded_by(3, 4) }, async |cluster| {
+    run_on(async { Cluster::bootstrapped_by(3, 4) }, async |cluster| {
         cluster.set_env("HEADWATER_BALANCE", "all");
         cluster.set_env("HEADWATER_TOPOLOGY_HOST", "shared");
         for node in 0..3 {

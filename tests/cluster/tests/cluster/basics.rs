@@ -18,8 +18,12 @@ async fn next(subscriber: &mut async_nats::Subscriber) -> anyhow::Result<String>
     Ok(String::from_utf8(message.context("the subscription ended")?.payload.to_vec())?)
 }
 
-/// Waits until interest registered at one node is known at another: a message gets through.
-async fn joined(from: &Client, subject: &str, subscriber: &mut async_nats::Subscriber) -> anyhow::Result<()> {
+/// Waits until a subscription on one node has propagated to another, so that a probe message arrives.
+async fn wait_for_interest(
+    from: &Client,
+    subject: &str,
+    subscriber: &mut async_nats::Subscriber,
+) -> anyhow::Result<()> {
     for _ in 0..100 {
         from.publish(subject.to_owned(), "probe".into()).await?;
         if let Ok(Some(_)) = tokio::time::timeout(Duration::from_millis(50), subscriber.next()).await {
@@ -38,13 +42,13 @@ fn core_messages_cross_the_nodes() {
     run(async |cluster: &mut Cluster| {
         let clients = [cluster.client(0).await?, cluster.client(1).await?, cluster.client(2).await?];
         let mut wide = clients[0].subscribe("a.>").await?;
-        joined(&clients[1], "a.probe", &mut wide).await?;
+        wait_for_interest(&clients[1], "a.probe", &mut wide).await?;
         for n in 0..500 {
             clients[1].publish(format!("a.{}", n % 7), n.to_string().into()).await?;
         }
         for n in 0..500 {
             let got = next(&mut wide).await?;
-            ensure!(got == n.to_string(), "message {n} came as {got}");
+            ensure!(got == n.to_string(), "message {n} arrived as {got}");
         }
 
         let mut headers = async_nats::HeaderMap::new();
@@ -52,7 +56,7 @@ fn core_messages_cross_the_nodes() {
         clients[2].publish_with_headers("a.h", headers, "with".into()).await?;
         let message = tokio::time::timeout(Duration::from_secs(5), wide.next()).await?.context("ended")?;
         let value = message.headers.and_then(|headers| headers.get("X-Key").map(ToString::to_string));
-        ensure!(value.as_deref() == Some("some value"), "the header came as {value:?}");
+        ensure!(value.as_deref() == Some("some value"), "the header arrived as {value:?}");
 
         let mut service = clients[2].subscribe("svc").await?;
         clients[2].flush().await?;
@@ -91,12 +95,13 @@ fn core_messages_cross_the_nodes() {
     });
 }
 
-/// Clients learn of the other nodes, and go there when theirs dies.
+/// Clients discover the other nodes, and reconnect to one when theirs dies.
 #[test]
-fn b60_clients_move_to_another_node() {
+fn clients_reconnect_to_another_node_when_theirs_dies() {
     run(async |cluster: &mut Cluster| {
         let url = cluster.nodes()[0].url();
-        // The library takes the other addresses from the INFO it is greeted with, so it connects once all are known.
+        // The client library reads the other addresses from the first INFO, so the test connects once that lists them
+        // all.
         cluster
             .until(Duration::from_secs(10), "INFO names the other nodes", async |_: &mut Cluster| {
                 let known = async_nats::connect(&url).await?.server_info().connect_urls;
@@ -122,8 +127,8 @@ fn b60_clients_move_to_another_node() {
     });
 }
 
-/// Who has created a stream may publish to it at once through every node, also where no answer is asked for, as within an
-/// atomic batch: nothing is lost on nodes that have not heard of its leader by Raft yet.
+/// A client that has created a stream may publish to it at once through every node, even without a reply subject, as
+/// within an atomic batch. Nodes that have not yet learned of the leader through Raft must not drop the message.
 #[test]
 fn new_streams_take_messages_through_every_node() {
     run(async |cluster: &mut Cluster| {
@@ -135,7 +140,7 @@ fn new_streams_take_messages_through_every_node() {
                 client.publish(format!("{name}.x"), "x".into()).await?;
             }
             cluster
-                .until(Duration::from_secs(2), "each node passes its message on", async |cluster: &mut Cluster| {
+                .until(Duration::from_secs(2), "each node forwards its message", async |cluster: &mut Cluster| {
                     let stored = cluster.stream_info(&name).await?.state.messages;
                     ensure!(stored == 3, "{name} has {stored} of 3 messages");
                     Ok(())

@@ -1,4 +1,4 @@
-//! A replica that was away for longer than the log is kept.
+//! WAL size limits, and catch-up by snapshot for a replica that was down for longer than the Raft log is retained.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -14,14 +14,14 @@ use crate::{RECOVERED, run, sleep};
 const SIZE: usize = 512 << 10;
 /// Two full blocks of 64 MiB and some of a third.
 const BEFORE: usize = 290;
-/// 900 MiB: more than the 8 segments of 64 MiB that the log is to have.
+/// 900 MiB: more than the WAL's target of 8 segments of 64 MiB.
 const MEANWHILE: usize = 1800;
-/// More than the entries that a log keeps for followers that are behind: an emptied one gets blocks.
+/// More entries than the Raft log retains for lagging followers, so that a wiped follower needs a snapshot.
 const BEYOND_THE_LOG: usize = 600;
-/// These, the one being written and one being let go, and two spares.
-const LOG_BYTES_MAX: u64 = 12 * (64 << 20);
+/// The 8 segments of the target, one being written, one being released, and two spares.
+const WAL_BYTES_MAX: u64 = 12 * (64 << 20);
 
-/// 900 MiB are read, sent, written, synced and read again.
+/// Time to read, send, write, sync and reread 900 MiB.
 const COPIED: Duration = Duration::from_secs(60);
 
 async fn publish(cluster: &mut Cluster, count: usize) -> anyhow::Result<()> {
@@ -34,22 +34,21 @@ async fn publish(cluster: &mut Cluster, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The figures of the last snapshot that came to a node: bytes received, bytes it had.
+/// The bytes that a node received and reused for its last snapshot, according to its log file.
 fn last_snapshot(log: &str) -> Option<(u64, u64)> {
-    let line = log.lines().rfind(|line| line.contains("snapshot came"))?;
+    let line = log.lines().rfind(|line| line.contains("snapshot received"))?;
     let figure = |name: &str| line.split(name).nth(1)?.split_whitespace().next()?.parse().ok();
     Some((figure("received=")?, figure("reused=")?))
 }
 
-fn log_bytes(cluster: &Cluster, node: usize) -> anyhow::Result<u64> {
+fn wal_bytes(cluster: &Cluster, node: usize) -> anyhow::Result<u64> {
     let files = std::fs::read_dir(cluster.nodes()[node].store().join("wal"))?;
     files.map(|file| Ok(file?.metadata()?.len())).sum()
 }
 
-/// B51, B30, B45: while a follower is away the others' logs do not grow without end, and it comes back by what it
-/// misses: blocks that it has are not sent again.
+/// While a follower is down, the other nodes' WALs stay bounded. When it returns, it receives only the blocks it lacks.
 #[test]
-fn b51_b30_log_is_bounded_and_only_the_missing_part_is_copied() {
+fn the_wal_is_bounded_while_a_follower_is_down_and_only_missing_blocks_are_sent() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("AWAY", 3)).await?;
         publish(cluster, BEFORE).await?;
@@ -59,22 +58,22 @@ fn b51_b30_log_is_bounded_and_only_the_missing_part_is_copied() {
         publish(cluster, MEANWHILE).await?;
         for node in (0..3).filter(|node| *node != away) {
             let wal = cluster
-                .until(RECOVERED, "the log is let go of", async |cluster: &mut Cluster| {
-                    let bytes = log_bytes(cluster, node)?;
-                    ensure!(bytes <= LOG_BYTES_MAX, "n{} has {} MiB of log", node + 1, bytes >> 20);
+                .until(RECOVERED, "the WAL is trimmed", async |cluster: &mut Cluster| {
+                    let bytes = wal_bytes(cluster, node)?;
+                    ensure!(bytes <= WAL_BYTES_MAX, "n{} has {} MiB of WAL", node + 1, bytes >> 20);
                     Ok(bytes)
                 })
                 .await?;
-            ensure!(wal > 0, "it has a log");
+            ensure!(wal > 0, "it has no WAL");
         }
         cluster.restart(away)?;
         cluster.wait_recovered(away, COPIED).await?;
         cluster.wait_replicas("AWAY").await?;
         let log = cluster.nodes()[away].log_text();
         let (received, reused) = last_snapshot(&log).context("it caught up without a snapshot")?;
-        ensure!(reused >= 120 << 20, "{reused} bytes were there, {received} were sent");
-        ensure!(received < (MEANWHILE * SIZE + (70 << 20)) as u64, "{received} bytes were sent, {reused} were there");
-        // It stands on what it has taken over.
+        ensure!(reused >= 120 << 20, "{reused} bytes were reused, {received} were sent");
+        ensure!(received < (MEANWHILE * SIZE + (70 << 20)) as u64, "{received} bytes were sent, {reused} were reused");
+        // The follower can lead, serve and restart from the snapshot it installed.
         cluster.lead("AWAY", away).await?;
         let info = cluster.stream_info("AWAY").await?;
         ensure!(info.state.messages as usize == BEFORE + MEANWHILE, "{:?}", info.state);
@@ -89,8 +88,8 @@ fn b51_b30_log_is_bounded_and_only_the_missing_part_is_copied() {
     });
 }
 
-/// Clients that go on trying for `time`, whatever comes of it.
-async fn insist(cluster: &mut Cluster, time: Duration) -> anyhow::Result<()> {
+/// Publishes from four clients for `time`, ignoring errors.
+async fn keep_publishing(cluster: &mut Cluster, time: Duration) -> anyhow::Result<()> {
     let (context, began) = (cluster.jetstream().await?, Instant::now());
     let payload = noise(7, SIZE);
     let publishers = (0..4).map(|n| {
@@ -98,7 +97,7 @@ async fn insist(cluster: &mut Cluster, time: Duration) -> anyhow::Result<()> {
         async move {
             while began.elapsed() < time {
                 let sent = async { context.publish(format!("AWAY.{n}"), payload.clone()).await?.await };
-                // Refused, or without an answer.
+                // The publish may be rejected or time out.
                 let _tried = tokio::time::timeout(Duration::from_secs(1), sent).await;
             }
         }
@@ -107,25 +106,25 @@ async fn insist(cluster: &mut Cluster, time: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// B51: the log does not grow without end while no store is flushed, nor while there is no quorum, however long clients try.
+/// The WAL stays bounded while no store can flush and while there is no quorum, however long clients keep publishing.
 #[test]
-fn b51_log_is_bounded_without_a_flush_and_without_a_quorum() {
+fn the_wal_is_bounded_without_a_flush_and_without_a_quorum() {
     const TRIED: Duration = Duration::from_secs(12);
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("AWAY", 3)).await?;
         for node in 0..3 {
             cluster.set_faults(node, "any streams/ delay 3600000")?;
         }
-        insist(cluster, TRIED).await?;
+        keep_publishing(cluster, TRIED).await?;
         let bounded = |cluster: &Cluster, nodes: &[usize]| {
             for node in nodes {
-                let bytes = log_bytes(cluster, *node)?;
-                ensure!(bytes <= LOG_BYTES_MAX, "n{} has {} MiB of log", node + 1, bytes >> 20);
+                let bytes = wal_bytes(cluster, *node)?;
+                ensure!(bytes <= WAL_BYTES_MAX, "n{} has {} MiB of WAL", node + 1, bytes >> 20);
             }
             anyhow::Ok(())
         };
         bounded(cluster, &[0, 1, 2]).context("no store is flushed")?;
-        // Their jobs are still waiting for the disk.
+        // The flush jobs are still blocked on the disk, so the nodes must be killed.
         cluster.kill_all()?;
         for node in 0..3 {
             cluster.no_faults(node)?;
@@ -136,31 +135,31 @@ fn b51_log_is_bounded_without_a_flush_and_without_a_quorum() {
         for node in (0..3).filter(|node| *node != left) {
             cluster.kill9(node)?;
         }
-        insist(cluster, TRIED).await?;
+        keep_publishing(cluster, TRIED).await?;
         bounded(cluster, &[left]).context("no quorum")?;
         for node in (0..3).filter(|node| *node != left) {
             cluster.restart(node)?;
         }
         cluster.wait_all_recovered(COPIED).await?;
         // Leaders may still move.
-        cluster.until(RECOVERED, "writes go on", async |cluster: &mut Cluster| publish(cluster, 10).await).await?;
+        cluster.until(RECOVERED, "writes continue", async |cluster: &mut Cluster| publish(cluster, 10).await).await?;
         cluster.wait_replicas("AWAY").await
     });
 }
 
-/// How many blocks of a snapshot were written to since then.
+/// How many blocks of an incoming snapshot were modified after `since`.
 fn blocks_since(cluster: &Cluster, node: usize, since: SystemTime) -> usize {
-    let files = |folder: &Path| std::fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.path());
+    let files = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path());
     files(&cluster.nodes()[node].store().join("streams"))
-        .filter(|folder| folder.extension().is_some_and(|ext| ext == "incoming"))
-        .flat_map(|folder| files(&folder.join("blocks")))
+        .filter(|dir| dir.extension().is_some_and(|ext| ext == "incoming"))
+        .flat_map(|dir| files(&dir.join("blocks")))
         .filter(|file| file.extension().is_some_and(|ext| ext == "blk"))
         .filter(|block| block.metadata().and_then(|block| block.modified()).is_ok_and(|at| at > since))
         .count()
 }
 
-/// Waits until so many blocks of a snapshot have been written to from now on.
-async fn coming_in(cluster: &Cluster, node: usize, blocks: usize) -> anyhow::Result<()> {
+/// Waits until `blocks` blocks of an incoming snapshot have been modified, counting from this call.
+async fn wait_for_incoming_blocks(cluster: &Cluster, node: usize, blocks: usize) -> anyhow::Result<()> {
     #[expect(clippy::disallowed_methods, reason = "compared with the times of files")]
     let (began, since) = (Stopwatch::start(), SystemTime::now());
     while blocks_since(cluster, node, since) < blocks {
@@ -170,35 +169,35 @@ async fn coming_in(cluster: &Cluster, node: usize, blocks: usize) -> anyhow::Res
     Ok(())
 }
 
-/// B12, B23, B45: an emptied follower of a stream that nobody writes to; in the middle of its catch-up the node that sends is
-/// killed, and then it is itself, twice: nothing half is taken for whole, and what had come whole is not sent again.
+/// A wiped follower of an idle stream catches up by snapshot. The sender is killed during the transfer, and then the
+/// follower is, twice. No partial block may count as complete, and complete blocks must not be sent again.
 #[test]
-fn b45_killed_in_the_middle_of_a_catch_up() {
+fn a_snapshot_transfer_resumes_after_either_side_is_killed() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("AWAY", 3)).await?;
         publish(cluster, BEYOND_THE_LOG).await?;
         cluster.wait_replicas("AWAY").await?;
         let before = cluster.stream_info("AWAY").await?.state;
         let leader = cluster.leader_of("AWAY").await?;
-        let emptied = (leader + 1) % 3;
-        cluster.kill9(emptied)?;
-        cluster.wipe(emptied)?;
-        cluster.restart(emptied)?;
-        coming_in(cluster, emptied, 1).await?;
+        let wiped = (leader + 1) % 3;
+        cluster.kill9(wiped)?;
+        cluster.wipe(wiped)?;
+        cluster.restart(wiped)?;
+        wait_for_incoming_blocks(cluster, wiped, 1).await?;
         cluster.kill9(leader)?;
         cluster.restart(leader)?;
         for blocks in [2, 1] {
-            coming_in(cluster, emptied, blocks).await?;
-            cluster.kill9(emptied)?;
-            cluster.restart(emptied)?;
+            wait_for_incoming_blocks(cluster, wiped, blocks).await?;
+            cluster.kill9(wiped)?;
+            cluster.restart(wiped)?;
         }
-        cluster.wait_recovered(emptied, COPIED).await?;
+        cluster.wait_recovered(wiped, COPIED).await?;
         cluster.wait_all_recovered(RECOVERED).await?;
         cluster.wait_replicas("AWAY").await?;
-        cluster.lead("AWAY", emptied).await?;
-        let log = cluster.nodes()[emptied].log_text();
+        cluster.lead("AWAY", wiped).await?;
+        let log = cluster.nodes()[wiped].log_text();
         let (received, reused) = last_snapshot(&log).context("it caught up without a snapshot")?;
-        ensure!(reused >= 60 << 20, "{received} bytes were sent at last, {reused} were there");
+        ensure!(reused >= 60 << 20, "{received} bytes were sent in the last transfer, {reused} were reused");
         let after = cluster.stream_info("AWAY").await?.state;
         let figures = |state: &State| (state.messages, state.bytes, state.last_sequence);
         ensure!(figures(&after) == figures(&before), "{before:?}, then {after:?}");

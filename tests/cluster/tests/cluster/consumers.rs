@@ -11,14 +11,13 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
 use crate::{RECOVERED, run, sleep};
 
-/// Takes everything the consumer gives, with confirmed acks, until it has had `until` distinct
-/// sequences or `patience` passes without one. Counts deliveries, and notes those that came after
-/// their own ack was confirmed.
+/// Drains a consumer with confirmed acks until it has `goal` distinct sequences, and fails if `timeout` passes without
+/// a new one. Counts deliveries, and records those that arrive after their own ack was confirmed.
 struct Drain {
     deliveries: HashMap<u64, u64>,
     acked: HashSet<u64>,
     after_ack: Vec<u64>,
-    /// In the order in which sequences first came.
+    /// The sequences in the order of their first delivery.
     order: Vec<u64>,
 }
 
@@ -31,15 +30,15 @@ impl Drain {
         &mut self,
         consumer: &PullConsumer,
         goal: impl Fn() -> Option<u64>,
-        patience: Duration,
+        timeout: Duration,
     ) -> anyhow::Result<()> {
-        let mut deadline = Instant::now() + patience;
+        let mut deadline = Instant::now() + timeout;
         loop {
             if let Some(goal) = goal() {
                 if self.acked.len() as u64 >= goal {
                     return Ok(());
                 }
-                // An ack whose answer was lost may have taken effect: then the server says that nothing is left.
+                // An ack whose confirmation was lost may have taken effect. The server then reports nothing pending.
                 if self.deliveries.len() as u64 >= goal {
                     let mut again = consumer.clone();
                     if again.info().await.is_ok_and(|info| info.num_ack_pending == 0 && info.num_pending == 0) {
@@ -49,7 +48,7 @@ impl Drain {
             }
             ensure!(
                 Instant::now() < deadline,
-                "nothing new for {patience:?} after {} messages of {:?}",
+                "nothing new for {timeout:?} after {} messages of {:?}",
                 self.acked.len(),
                 goal()
             );
@@ -59,7 +58,8 @@ impl Drain {
                 sleep(100).await;
                 continue;
             };
-            // The whole batch is read before its first ack: a copy that was sent before an ack was confirmed proves nothing.
+            // Reads the whole batch before acknowledging any of it, because a redelivery that was sent before the ack
+            // was confirmed is legitimate.
             let mut received = Vec::new();
             while let Ok(Some(Ok(message))) = tokio::time::timeout(Duration::from_secs(2), batch.next()).await {
                 let seq = message.info().map_err(|error| anyhow::anyhow!("{error}"))?.stream_sequence;
@@ -73,7 +73,8 @@ impl Drain {
                 received.push((seq, message));
             }
             for (seq, message) in received {
-                // The library's own double ack takes the 503 of a time without leader for a confirmation; a request does not.
+                // The client library's double ack mistakes the 503 of a leaderless stream for a confirmation. A request
+                // does not.
                 let Some(reply) = message.reply.clone() else { continue };
                 let client = message.context.client();
                 let ack = client.request(reply, "+ACK".into());
@@ -81,17 +82,17 @@ impl Drain {
                 if tokio::time::timeout(Duration::from_secs(1), ack).await.is_ok_and(|acked| acked.is_ok())
                     && self.acked.insert(seq)
                 {
-                    deadline = Instant::now() + patience;
+                    deadline = Instant::now() + timeout;
                 }
             }
         }
     }
 }
 
-/// B60, scenario 42: a durable consumer with explicit acks drains a stream while publishers write
-/// and the leader is killed. Every message comes; none comes after its ack was confirmed.
+/// A durable consumer with explicit acks drains a stream while publishers write and the leader is killed. Every message
+/// is delivered, and none again after its ack was confirmed.
 #[test]
-fn b60_durable_consumer_through_failover() {
+fn a_durable_consumer_gets_every_message_through_a_failover() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("WORK", 3)).await?;
         let context = cluster.jetstream().await?;
@@ -139,10 +140,9 @@ fn b60_durable_consumer_through_failover() {
     });
 }
 
-/// I8, B55: acks confirmed before everything is killed stay confirmed; what was not acked comes
-/// again, and new messages come as well.
+/// Confirmed acks survive a kill of all nodes. Unacknowledged messages are redelivered, and new ones are delivered.
 #[test]
-fn b55_consumer_state_survives_kill_all() {
+fn consumer_state_survives_a_kill_of_all_nodes() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("STATE", 3)).await?;
         let (ledger, client) = (Ledger::new(), cluster.any_client().await?);
@@ -182,10 +182,10 @@ fn b55_consumer_state_survives_kill_all() {
     });
 }
 
-/// B63: reading on from the first accepted connection after a kill, while new messages are
-/// written: no gap where the disk's messages end and memory's begin.
+/// A consumer starts reading right after a restart, while new messages are written. It must see no gap between the
+/// messages on disk and those in memory.
 #[test]
-fn b63_no_gap_between_disk_and_memory() {
+fn a_consumer_sees_no_gap_between_messages_on_disk_and_in_memory() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("TAIL", 1)).await?;
         let ledger = Ledger::new();
@@ -196,7 +196,7 @@ fn b63_no_gap_between_disk_and_memory() {
         cluster.restart(owner)?;
         let load = Load::start(cluster, "TAIL", &ledger, LoadOptions::on("TAIL")).await?;
         let consumer = cluster
-            .until(Duration::from_secs(10), "a consumer can be made", async |cluster: &mut Cluster| {
+            .until(Duration::from_secs(10), "a consumer can be created", async |cluster: &mut Cluster| {
                 let stream = cluster.jetstream().await?.get_stream("TAIL").await?;
                 let config = pull::Config { ack_policy: AckPolicy::Explicit, ..Default::default() };
                 let consumer: PullConsumer = stream.create_consumer(config).await?;
@@ -207,15 +207,15 @@ fn b63_no_gap_between_disk_and_memory() {
         drain.run(&consumer, || Some(2500), Duration::from_secs(15)).await?;
         load.finish().await?;
         let gap = drain.order.iter().zip(1..).find(|&(&seq, expected)| seq != expected);
-        ensure!(gap.is_none(), "came as (sequence, expected) {:?}", gap.context("a gap")?);
+        ensure!(gap.is_none(), "(delivered, expected) is {:?}", gap.context("a gap")?);
         Ok(())
     });
 }
 
-/// B24, B30, B55: streams that are emptied, by a purge before everything is killed, or by age while nothing runs: what is
-/// gone stays gone, sequences go on behind it, and so does a consumer that had seen a part of it.
+/// Streams are emptied by a purge before all nodes are killed, or by age while they are down. Removed messages stay
+/// removed, sequences continue after them, and so does a consumer that had read some of them.
 #[test]
-fn b55_consumers_of_emptied_streams_go_on() {
+fn consumers_continue_after_their_streams_are_emptied_across_a_crash() {
     const SENT: u64 = 50;
     const AFTER: u64 = 5;
     const AGE: Duration = Duration::from_secs(4);
@@ -238,7 +238,7 @@ fn b55_consumers_of_emptied_streams_go_on() {
         for (name, replicas) in &names {
             let mut config = Cluster::stream_config(name, *replicas);
             config.max_age = if is_aged(name) { AGE } else { Duration::ZERO };
-            // A window is not longer than the age.
+            // The duplicate window may not exceed the maximum age.
             config.duplicate_window = Duration::from_secs(2);
             cluster.create_stream(config).await?;
             let stream = context.get_stream(name).await?;
@@ -260,16 +260,16 @@ fn b55_consumers_of_emptied_streams_go_on() {
         for (name, _) in &names {
             let emptied = cluster.until(RECOVERED, "the stream is empty", async |cluster: &mut Cluster| {
                 let state = cluster.stream_info(name).await?.state;
-                let looks = (state.messages, state.first_sequence, state.last_sequence);
-                ensure!(looks == (0, SENT + 1, SENT), "{name} has {looks:?}");
+                let counts = (state.messages, state.first_sequence, state.last_sequence);
+                ensure!(counts == (0, SENT + 1, SENT), "{name} has {counts:?}");
                 Ok(())
             });
             emptied.await?;
             for n in 0..AFTER {
                 context.publish(format!("{name}.{n}"), "y".into()).await?.await?;
             }
-            let came = take(name, AFTER as usize).await?;
-            ensure!(came == (SENT + 1..=SENT + AFTER).collect::<Vec<_>>(), "{name}: {came:?} came");
+            let delivered = take(name, AFTER as usize).await?;
+            ensure!(delivered == (SENT + 1..=SENT + AFTER).collect::<Vec<_>>(), "{name}: got {delivered:?}");
             let mut consumer: PullConsumer = context.get_consumer_from_stream("C", name).await?;
             let info = consumer.info().await?;
             let left = (info.num_pending, info.num_ack_pending);

@@ -1,4 +1,4 @@
-//! kill -9 and SIGSTOP under load, and nothing confirmed may be lost.
+//! `kill -9` and SIGSTOP under load. No acknowledged message may be lost, except as `noWait` allows.
 
 use std::time::Duration;
 
@@ -13,11 +13,12 @@ use serde_json::json;
 
 use crate::{RECOVERED, resumed, run, sleep};
 
-/// Replicas that may have forgotten something: all must be heard, and some fetch everything.
+/// The timeout for replicas that may have lost acknowledged entries. They wait for all their peers, and some refetch
+/// the whole stream.
 const REJOINED: Duration = Duration::from_secs(30);
 
-/// A follower, then the leader, killed in mid-load and restarted; then the whole AUDIT with each
-/// node as leader, and once more after a clean restart of all.
+/// Kills and restarts a follower under load, and then the leader. Audits with each node as leader, and once more after
+/// a clean restart of all nodes.
 async fn kill_follower_and_leader(cluster: &mut Cluster, config: Config) -> anyhow::Result<()> {
     let stream = config.name.clone();
     cluster.create_stream(config).await?;
@@ -35,9 +36,9 @@ async fn kill_follower_and_leader(cluster: &mut Cluster, config: Config) -> anyh
     cluster.kill9(leader)?;
     let before = ledger.confirmed();
     cluster
-        .until(resumed(cluster), "writes go on after the leader's death", async |_: &mut Cluster| {
-            // More than what was under way when it died.
-            ensure!(ledger.confirmed() > before + 200, "{} confirmed since", ledger.confirmed() - before);
+        .until(resumed(cluster), "writes continue after the leader's death", async |_: &mut Cluster| {
+            // More than were in flight when the leader died.
+            ensure!(ledger.confirmed() > before + 200, "{} acknowledged since", ledger.confirmed() - before);
             Ok(())
         })
         .await?;
@@ -45,7 +46,7 @@ async fn kill_follower_and_leader(cluster: &mut Cluster, config: Config) -> anyh
     cluster.wait_recovered(leader, RECOVERED).await?;
     sleep(500).await;
     let published = load.finish().await?;
-    ensure!(longest_gap(&published) <= resumed(cluster), "writes stood still for {:?}", longest_gap(&published));
+    ensure!(longest_gap(&published) <= resumed(cluster), "writes stalled for {:?}", longest_gap(&published));
     ensure!(published.iter().all(|run| run.unknown + run.refused == 0), "{published:?}");
 
     cluster.wait_replicas(&stream).await?;
@@ -61,15 +62,15 @@ async fn kill_follower_and_leader(cluster: &mut Cluster, config: Config) -> anyh
     Ok(())
 }
 
-/// B01, B23, I9: the default, `always`.
+/// `always` is the default sync mode.
 #[test]
-fn b01_kill_follower_and_leader_always() {
+fn killing_a_follower_and_the_leader_loses_nothing_in_always() {
     run(async |cluster| kill_follower_and_leader(cluster, Cluster::stream_config("KA", 3)).await);
 }
 
-/// B01, B20: `interval`, on a stream made with metadata as a plain NATS client does.
+/// The sync mode is set through stream metadata, as a plain NATS client would do it.
 #[test]
-fn b01_kill_follower_and_leader_interval() {
+fn killing_a_follower_and_the_leader_loses_nothing_in_interval() {
     run(async |cluster| {
         let mut config = Cluster::stream_config("KI", 3);
         config.metadata.insert("headwater.sync_mode".into(), "interval".into());
@@ -97,9 +98,9 @@ fn b01_kill_follower_and_leader_interval() {
     });
 }
 
-/// A replica of the stream knows that a suffix may be gone. One that came late has joined the others anew, and has nothing
-/// to tell.
-async fn said_to_have_lost(cluster: &Cluster, stream: &str) -> anyhow::Result<()> {
+/// Checks that some replica reports a possibly lost suffix. A replica that started late has rejoined as a new member,
+/// and reports nothing.
+async fn expect_reported_loss(cluster: &Cluster, stream: &str) -> anyhow::Result<()> {
     let mut known = 0;
     for node in (0..3).filter(|_| cluster.is_headwater()) {
         let recovery = cluster.recovery(node).await?;
@@ -107,30 +108,30 @@ async fn said_to_have_lost(cluster: &Cluster, stream: &str) -> anyhow::Result<()
         ensure!(losses.iter().all(|loss| loss.kind == "unsynced"), "n{}: {losses:?}", node + 1);
         known += losses.len();
     }
-    ensure!(known > 0 || !cluster.is_headwater(), "nobody says that something may be lost");
+    ensure!(known > 0 || !cluster.is_headwater(), "no replica reports a possible loss");
     Ok(())
 }
 
-/// B20, B36: all three killed in mid-load within milliseconds, and started in two orders. In `always` the same
-/// stream and ledger go through all of it. In `noWait` what is lost is a suffix, the same on every replica: the log that
-/// reaches furthest goes on, whoever starts first. The simulator tries every order.
+/// All three nodes are killed under load within milliseconds, and restarted in two orders. One `always` stream and its
+/// ledger go through both rounds. A `noWait` stream loses at most a suffix, the same on every replica, because the
+/// longest log wins whichever node starts first. The simulator tries every order.
 #[test]
-fn b20_kill_all_and_restart() {
+fn killing_all_nodes_loses_nothing_in_always_and_at_most_a_suffix_in_no_wait() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("ORDERS", 3)).await?;
         let ledger = Ledger::new();
         for order in [[0, 1, 2], [2, 1, 0]] {
-            let hasty = format!("HASTY{}{}{}", order[0], order[1], order[2]);
-            let hasty_ledger = Ledger::named(&hasty);
+            let weak = format!("WEAK{}{}{}", order[0], order[1], order[2]);
+            let weak_ledger = Ledger::named(&weak);
             let durable = Durable { mode: Mode::NoWait, async_flush: true, replicas: 3 };
-            cluster.create_stream(Cluster::durable_config(&hasty, durable)).await?;
+            cluster.create_stream(Cluster::durable_config(&weak, durable)).await?;
             let load = Load::start(cluster, "ORDERS", &ledger, LoadOptions::on("ORDERS").rate(200.0)).await?;
-            let options = LoadOptions::on(&hasty).rate(500.0).give_up(Duration::from_millis(500));
-            let hasty_load = Load::start(cluster, &hasty, &hasty_ledger, options).await?;
+            let options = LoadOptions::on(&weak).rate(500.0).give_up(Duration::from_millis(500));
+            let weak_load = Load::start(cluster, &weak, &weak_ledger, options).await?;
             sleep(1000).await;
             let cut = Moment::now();
             cluster.kill_all()?;
-            hasty_load.finish().await?;
+            weak_load.finish().await?;
             for i in order {
                 cluster.restart(i)?;
                 sleep(300).await;
@@ -138,10 +139,10 @@ fn b20_kill_all_and_restart() {
             cluster.wait_all_recovered(REJOINED).await.with_context(|| format!("{order:?}"))?;
             let (before, leader) = (ledger.confirmed(), cluster.leader_of("ORDERS").await?);
             cluster
-                .until(resumed(cluster), "writes go on", async |_: &mut Cluster| {
+                .until(resumed(cluster), "writes continue", async |_: &mut Cluster| {
                     ensure!(
                         ledger.confirmed() > before + 100,
-                        "n{} leads, {} confirmed since",
+                        "n{} leads, {} acknowledged since",
                         leader + 1,
                         ledger.confirmed() - before
                     );
@@ -150,9 +151,9 @@ fn b20_kill_all_and_restart() {
                 .await?;
             load.finish().await?;
             let (verifier, allowed) = (Verifier::new().ways(&DIRECT_VIEWS), promise(durable, Cause::Kill, 3));
-            cluster.judge(verifier, &hasty, &hasty_ledger, allowed, cut).await.with_context(|| format!("{order:?}"))?;
-            said_to_have_lost(cluster, &hasty).await.with_context(|| format!("{order:?}"))?;
-            cluster.jetstream().await?.delete_stream(&hasty).await?;
+            cluster.judge(verifier, &weak, &weak_ledger, allowed, cut).await.with_context(|| format!("{order:?}"))?;
+            expect_reported_loss(cluster, &weak).await.with_context(|| format!("{order:?}"))?;
+            cluster.jetstream().await?.delete_stream(&weak).await?;
         }
         cluster.wait_replicas("ORDERS").await?;
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "ORDERS", &ledger).await?;
@@ -160,10 +161,10 @@ fn b20_kill_all_and_restart() {
     });
 }
 
-/// B02: a replica stopped with work unfinished for longer than its sync interval, let go, and
-/// killed right after; a follower first, then the leader.
+/// A replica with unsynced writes is paused for longer than its sync interval, resumed, and killed right after: first a
+/// follower, then the leader.
 #[test]
-fn b02_paused_then_killed() {
+fn a_kill_right_after_a_long_pause_loses_nothing() {
     run(async |cluster| {
         let mut config = Cluster::stream_config("PAUSE", 3);
         config.metadata.insert("headwater.sync_mode".into(), "interval".into());
@@ -189,9 +190,10 @@ fn b02_paused_then_killed() {
     });
 }
 
-/// B46: one replica alone, killed in mid-load. What was confirmed is there from the first answer on.
+/// The node of an R1 stream is killed under load. Its first answer after the restart must include every acknowledged
+/// message.
 #[test]
-fn b46_single_replica_killed() {
+fn an_r1_stream_has_every_acknowledged_message_in_its_first_answer_after_a_kill() {
     run(async |cluster| {
         let mut interval = Cluster::stream_config("ONE-I", 1);
         interval.metadata.insert("headwater.sync_mode".into(), "interval".into());
@@ -204,13 +206,13 @@ fn b46_single_replica_killed() {
                 let load = Load::start(cluster, &stream, &ledger, LoadOptions::on(&stream)).await?;
                 sleep(700).await;
                 let owner = cluster.leader_of(&stream).await?;
-                let confirmed = ledger.highest_confirmed();
+                let acknowledged = ledger.highest_confirmed();
                 cluster.kill9(owner)?;
                 cluster.restart(owner)?;
                 let info = cluster.stream_info(&stream).await?;
                 ensure!(
-                    info.state.last_sequence >= confirmed,
-                    "the first answer ends at {}, {confirmed} was confirmed",
+                    info.state.last_sequence >= acknowledged,
+                    "the first answer ends at {}, {acknowledged} was acknowledged",
                     info.state.last_sequence
                 );
                 cluster.wait_recovered(owner, RECOVERED).await?;
@@ -222,10 +224,10 @@ fn b46_single_replica_killed() {
     });
 }
 
-/// B35: a stream and a consumer confirmed just before everything is killed are there afterwards,
-/// with the messages; a deleted one does not come back.
+/// A stream and a consumer that were created just before all nodes are killed exist afterwards, with the messages. A
+/// deleted stream does not come back.
 #[test]
-fn b35_metadata_survives_kill_all() {
+fn created_and_deleted_streams_survive_a_kill_of_all_nodes() {
     run(async |cluster| {
         for (round, delay) in [0, 100, 1000].into_iter().enumerate() {
             let (name, gone) = (format!("META{round}"), format!("GONE{round}"));
@@ -272,7 +274,7 @@ fn b35_metadata_survives_kill_all() {
     });
 }
 
-/// The audit itself: a message deleted behind the ledger's back is reported as lost.
+/// Tests the audit: a message that is deleted without the ledger's knowledge is reported as lost.
 #[test]
 fn the_audit_notices_a_missing_message() {
     run(async |cluster| {
@@ -287,15 +289,15 @@ fn the_audit_notices_a_missing_message() {
         let report = cluster.report(Verifier::new(), "HOLE", &ledger).await?;
         ensure!(report.lost == 1 && !report.is_clean(), "the audit says\n{report}");
         let report = cluster.report(Verifier::new().removed(20..=20), "HOLE", &ledger).await?;
-        ensure!(report.is_clean(), "removed by right, but the audit says\n{report}");
+        ensure!(report.is_clean(), "removed on purpose, but the audit says\n{report}");
         Ok(())
     });
 }
 
-/// B46: a leader that was stopped while another one was elected answers nothing that has been overwritten since, not even
-/// what waited for it when it woke.
+/// A leader is paused while another is elected. When it resumes, it must not serve an overwritten value, even to
+/// requests that were queued during the pause.
 #[test]
-fn b46_leader_that_was_stopped_answers_nothing_old() {
+fn a_leader_deposed_while_paused_serves_no_stale_read() {
     run(async |cluster| {
         let mut config = Cluster::stream_config("LAST", 3);
         config.max_messages_per_subject = 1;
@@ -307,8 +309,8 @@ fn b46_leader_that_was_stopped_answers_nothing_old() {
             let client = cluster.client(old).await?;
             let other = async_nats::jetstream::new(cluster.client((old + 1) % 3).await?);
             cluster.pause(old)?;
-            let confirmed = cluster
-                .until(Duration::from_secs(15), "another leader confirms", async |_: &mut Cluster| {
+            let acknowledged = cluster
+                .until(Duration::from_secs(15), "another leader acknowledges", async |_: &mut Cluster| {
                     Ok(other.publish("LAST.k", "x".into()).await?.await?.sequence)
                 })
                 .await?;
@@ -323,7 +325,7 @@ fn b46_leader_that_was_stopped_answers_nothing_old() {
             for answer in gets.into_iter().flatten().filter(|answer| answer["error"].is_null()) {
                 answered += 1;
                 let seq = answer["message"]["seq"].as_u64();
-                ensure!(seq == Some(confirmed), "message {seq:?} for {confirmed}: {answer}");
+                ensure!(seq == Some(acknowledged), "message {seq:?} for {acknowledged}: {answer}");
             }
         }
         ensure!(answered > 20 || !cluster.is_headwater(), "only {answered} answers");

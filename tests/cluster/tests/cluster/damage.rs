@@ -1,4 +1,5 @@
-//! Damage in blocks that a start does not read, because it reads their indexes.
+//! Corrupt files. Startup reads only the index of a full block, so corruption in it is found later, by a read or a
+//! scrub.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -22,8 +23,8 @@ const SIZE: usize = 512 << 10;
 const MESSAGES: usize = 150;
 /// A message in the middle of the first block.
 const DAMAGED: u64 = 60;
-/// The damaged replica gives up its files and fetches everything.
-const HEALED: Duration = Duration::from_secs(40);
+/// Time for a corrupt replica to discard its files and refetch the stream.
+const REPAIRED: Duration = Duration::from_secs(40);
 
 async fn fill(cluster: &mut Cluster, stream: &str) -> anyhow::Result<()> {
     let context = cluster.jetstream().await?;
@@ -58,10 +59,10 @@ fn flip(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Healed, and what heals it has been seen to.
-async fn wait_healed(cluster: &mut Cluster, node: usize, stream: &str) -> anyhow::Result<()> {
+/// Waits until the replica has rejoined as a new member and recovered.
+async fn wait_repaired(cluster: &mut Cluster, node: usize, stream: &str) -> anyhow::Result<()> {
     cluster
-        .until(HEALED, "the replica is healed", async |cluster: &mut Cluster| {
+        .until(REPAIRED, "the replica is repaired", async |cluster: &mut Cluster| {
             let recovery = cluster.recovery(node).await?;
             let group = recovery.stream(stream).context("not there")?;
             ensure!(cluster.nodes()[node].log_text().contains("rejoining as a new member"), "not fetched");
@@ -71,7 +72,7 @@ async fn wait_healed(cluster: &mut Cluster, node: usize, stream: &str) -> anyhow
         .await
 }
 
-/// The phase of the only copy of a stream, once its node answers.
+/// Waits until the replica of an R1 stream reports `phase`.
 async fn wait_phase(cluster: &mut Cluster, node: usize, stream: &str, phase: &str) -> anyhow::Result<()> {
     cluster
         .until(RECOVERED, &format!("{stream} is {phase}"), async |cluster: &mut Cluster| {
@@ -83,7 +84,7 @@ async fn wait_phase(cluster: &mut Cluster, node: usize, stream: &str, phase: &st
         .await
 }
 
-/// Publishes a little, so that a checkpoint covers the full block and it gets its index.
+/// Waits until the full block has an index, which it gets once a checkpoint covers it.
 async fn wait_indexed(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
     cluster
         .until(RECOVERED, "the full block has an index", async |cluster: &mut Cluster| {
@@ -95,9 +96,10 @@ async fn wait_indexed(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> 
         .await
 }
 
-/// B09: a replica that meets damage when it leads answers nothing wrong, steps aside, and is healed by its peers.
+/// A leader that reads a corrupt block returns an error instead of wrong data, steps down, and is repaired from its
+/// peers.
 #[test]
-fn b09_flip_in_a_full_block_is_met_when_it_is_read() {
+fn a_leader_that_reads_a_corrupt_block_returns_an_error_and_is_repaired() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("FLIP", 3)).await?;
         fill(cluster, "FLIP").await?;
@@ -114,26 +116,26 @@ fn b09_flip_in_a_full_block_is_met_when_it_is_read() {
         let answer = api(&client, "STREAM.MSG.GET.FLIP", &json!({ "seq": DAMAGED })).await?;
         ensure!(
             answer["error"]["err_code"] == 10051,
-            "not said: {}",
+            "no corruption error: {}",
             answer.to_string().get(..300).unwrap_or_default()
         );
         let text = answer["error"]["description"].to_string();
         ensure!(text.contains("0000000001.blk is damaged at offset"), "{text}");
-        wait_healed(cluster, bad, "FLIP").await?;
+        wait_repaired(cluster, bad, "FLIP").await?;
         cluster.wait_replicas("FLIP").await?;
         cluster.lead("FLIP", bad).await?;
         let stream = cluster.jetstream().await?.get_stream("FLIP").await?;
         for seq in [1, DAMAGED, MESSAGES as u64] {
             let payload = stream.get_raw_message(seq).await?.payload;
-            ensure!(payload == noise(seq, SIZE), "message {seq} is another");
+            ensure!(payload == noise(seq, SIZE), "message {seq} differs");
         }
         Ok(())
     });
 }
 
-/// B09: damage that nobody has met is found by reading everything again, and healed while there are peers.
+/// A scrub finds corruption that no client has read, and the replica is repaired from its peers.
 #[test]
-fn b09_flip_that_nobody_reads_is_found_and_healed() {
+fn a_scrub_finds_a_corrupt_block_and_the_replica_is_repaired() {
     run(async |cluster| {
         cluster.set_env("HEADWATER_SCRUB_EVERY", "2s");
         cluster.set_env("HEADWATER_SCRUB_RATE", "100000000");
@@ -145,20 +147,23 @@ fn b09_flip_that_nobody_reads_is_found_and_healed() {
         cluster.stop(bad)?;
         flip(cluster, bad)?;
         cluster.restart(bad)?;
-        wait_healed(cluster, bad, "COLD").await?;
-        ensure!(cluster.nodes()[bad].log_text().contains("0000000001.blk is damaged at offset"), "it is said where");
+        wait_repaired(cluster, bad, "COLD").await?;
+        ensure!(
+            cluster.nodes()[bad].log_text().contains("0000000001.blk is damaged at offset"),
+            "the offset is not logged"
+        );
         cluster.wait_replicas("COLD").await?;
         cluster.lead("COLD", bad).await?;
         let stream = cluster.jetstream().await?.get_stream("COLD").await?;
-        ensure!(stream.get_raw_message(DAMAGED).await?.payload == noise(DAMAGED, SIZE), "another message");
+        ensure!(stream.get_raw_message(DAMAGED).await?.payload == noise(DAMAGED, SIZE), "the message differs");
         Ok(())
     });
 }
 
-/// B09: the same message damaged in two of three replicas, the leader's and another: they step aside one after the other,
-/// the one sound replica leads, and what is damaged is not what the others get.
+/// The same message is corrupt on the leader and on one follower. Both rejoin, one after the other, and copy the data
+/// of the intact replica, never the corrupt block.
 #[test]
-fn b09_flip_in_two_replicas_is_healed_from_the_third() {
+fn two_corrupt_replicas_are_repaired_from_the_third() {
     run(async |cluster| {
         cluster.set_env("HEADWATER_SCRUB_EVERY", "2s");
         cluster.set_env("HEADWATER_SCRUB_RATE", "100000000");
@@ -178,7 +183,7 @@ fn b09_flip_in_two_replicas_is_healed_from_the_third() {
         }
         cluster.start_all().await?;
         for node in bad {
-            wait_healed(cluster, node, "TWO").await?;
+            wait_repaired(cluster, node, "TWO").await?;
         }
         cluster.wait_replicas("TWO").await?;
         for node in 0..3 {
@@ -186,16 +191,17 @@ fn b09_flip_in_two_replicas_is_healed_from_the_third() {
             let stream = cluster.jetstream().await?.get_stream("TWO").await?;
             for seq in [1, DAMAGED, MESSAGES as u64] {
                 let payload = stream.get_raw_message(seq).await?.payload;
-                ensure!(payload == noise(seq, SIZE), "message {seq} is another at n{}", node + 1);
+                ensure!(payload == noise(seq, SIZE), "message {seq} differs at n{}", node + 1);
             }
         }
         Ok(())
     });
 }
 
-/// B09: of the only copy everything else stays readable, the hole is reported, and it is not taken for no message.
+/// In an R1 stream, reading a corrupt message returns an error rather than "not found". The loss is reported, and all
+/// other messages stay readable.
 #[test]
-fn b09_hole_in_the_only_copy_is_reported() {
+fn a_corrupt_message_in_an_r1_stream_is_reported_and_the_rest_stays_readable() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("ONLY", 1)).await?;
         cluster.until(RECOVERED, "it is filled", async |cluster: &mut Cluster| fill(cluster, "ONLY").await).await?;
@@ -207,8 +213,8 @@ fn b09_hole_in_the_only_copy_is_reported() {
         cluster.wait_recovered(node, RECOVERED).await?;
         let client = cluster.client(node).await?;
         let get = async |seq: u64| api(&client, "STREAM.MSG.GET.ONLY", &json!({ "seq": seq })).await;
-        ensure!(get(DAMAGED - 2).await?["message"]["seq"] == DAMAGED - 2, "its neighbours can be read");
-        ensure!(get(DAMAGED + 2).await?["message"]["seq"] == DAMAGED + 2, "its neighbours can be read");
+        ensure!(get(DAMAGED - 2).await?["message"]["seq"] == DAMAGED - 2, "a neighbour is unreadable");
+        ensure!(get(DAMAGED + 2).await?["message"]["seq"] == DAMAGED + 2, "a neighbour is unreadable");
         let answer = get(DAMAGED).await?;
         ensure!(answer["error"]["err_code"] == 10051, "{}", answer.to_string().get(..300).unwrap_or_default());
         let recovery = cluster.recovery(node).await?;
@@ -235,15 +241,18 @@ fn b09_hole_in_the_only_copy_is_reported() {
             got.push(message.info().map_err(|e| anyhow!(e))?.stream_sequence);
             message.ack().await.map_err(|e| anyhow!(e))?;
         }
-        ensure!(got == [DAMAGED - 2, DAMAGED - 1, DAMAGED + 1, DAMAGED + 2], "{got:?}: it costs no request");
+        ensure!(
+            got == [DAMAGED - 2, DAMAGED - 1, DAMAGED + 1, DAMAGED + 2],
+            "{got:?}: the corrupt message must be skipped within the batch"
+        );
         cluster
-            .until(RECOVERED, "nothing waits for it", async |_: &mut Cluster| {
+            .until(RECOVERED, "no ack is pending", async |_: &mut Cluster| {
                 let pending = consumer.info().await?.num_ack_pending;
                 ensure!(pending == 0, "{pending} pending");
                 Ok(())
             })
             .await?;
-        // Limits and purges go on around it, too.
+        // Limits still apply to a stream with a corrupt message.
         let mut config = stream.info().await?.config.clone();
         config.max_messages = 60;
         context.update_stream(config).await?;
@@ -251,8 +260,12 @@ fn b09_hole_in_the_only_copy_is_reported() {
         ensure!(state.messages == 60 && state.first_sequence == MESSAGES as u64 + 1 - 59, "{state:?}");
         let recovery = cluster.recovery(node).await?;
         let group = recovery.stream("ONLY").context("not there")?;
-        ensure!(group.phase == "Recovered", "it goes on");
-        ensure!(group.losses.is_empty(), "the limit has removed what was damaged: {:?}", group.losses);
+        ensure!(group.phase == "Recovered", "it is still damaged");
+        ensure!(
+            group.losses.is_empty(),
+            "the limit removed the corrupt message, but losses remain: {:?}",
+            group.losses
+        );
         cluster.kill9(node)?;
         cluster.restart(node)?;
         cluster.wait_recovered(node, RECOVERED).await?;
@@ -262,9 +275,9 @@ fn b09_hole_in_the_only_copy_is_reported() {
     });
 }
 
-/// B09: the newest block of the only copy has no index; what is damaged there is gone, and nothing else.
+/// The newest block has no index. An R1 stream loses the corrupt message in it, and nothing else.
 #[test]
-fn b09_hole_in_the_newest_block_of_the_only_copy() {
+fn corruption_in_the_newest_block_of_an_r1_stream_loses_only_that_message() {
     corrupt_message_in_the_newest_block(7);
 }
 
@@ -285,7 +298,7 @@ fn corrupt_message_in_the_newest_block(digit: u64) {
             publish(n).await?;
         }
         let node = cluster.leader_of("NEWEST").await?;
-        // An orderly stop writes a checkpoint.
+        // A clean stop writes a checkpoint.
         cluster.stop(node)?;
         let streams = std::fs::read_dir(cluster.nodes()[node].store().join("streams"))?;
         let blocks: Vec<_> = streams
@@ -308,11 +321,11 @@ fn corrupt_message_in_the_newest_block(digit: u64) {
                 left.push(String::from_utf8_lossy(&message.payload).into_owned());
             }
         }
-        ensure!(left.len() == 19 && !left.contains(&digit.to_string()), "left is {left:?}");
+        ensure!(left.len() == 19 && !left.contains(&digit.to_string()), "{left:?} remain");
         let recovery = cluster.recovery(node).await?;
         let why = recovery.stream("NEWEST").context("not there")?.phase_why.clone().unwrap_or_default();
         ensure!(why.contains("0000000001.blk is damaged at offset"), "{why}");
-        // The next starts find nothing wrong, and know of it all the same, until a person accepts it.
+        // Later boots find no corruption, but keep reporting the loss until an administrator accepts it.
         let losses = async |cluster: &Cluster| {
             let recovery = cluster.recovery(node).await?;
             anyhow::Ok(recovery.stream("NEWEST").context("not there")?.losses.clone())
@@ -361,7 +374,7 @@ fn store_files(dir: &Path, out: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What kind of file it is: its path without numbers.
+/// The kind of a file: its path without digits.
 fn kind(store: &Path, file: &Path) -> String {
     let relative = file.strip_prefix(store).unwrap_or(file).to_string_lossy();
     relative.chars().filter(|c| !c.is_ascii_digit()).collect()
@@ -375,16 +388,16 @@ const SIMULATED: [&str; 4] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Damage {
     Flip,
-    Cut,
+    Truncate,
 }
 
 impl Damage {
-    fn strike(self, path: &Path) -> anyhow::Result<()> {
+    fn apply(self, path: &Path) -> anyhow::Result<()> {
         let file = std::fs::File::options().read(true).write(true).open(path)?;
-        // What counts of a segment of the log are its first bytes.
+        // Only the start of a preallocated WAL segment is sure to hold data.
         let at = if path.extension().is_some_and(|ext| ext == "wal") { 70 } else { file.metadata()?.len() / 2 };
         match self {
-            Damage::Cut => Ok(file.set_len(at)?),
+            Damage::Truncate => Ok(file.set_len(at)?),
             Damage::Flip => {
                 let mut byte = [0];
                 file.read_exact_at(&mut byte, at)?;
@@ -394,11 +407,11 @@ impl Damage {
     }
 }
 
-/// B09, B32: each kind of file of a node, with a byte flipped and cut in half while it is down. The node heals it from its
-/// peers, or does not start and says which file it is, where, what it expected and what it found; put right, it starts
-/// again. Nothing is lost, and nothing wrong is served.
+/// Each kind of file has a bit flipped, and is truncated, while its node is down. The node either repairs itself from
+/// its peers, or refuses to start and logs the file, the offset, and what it expected and found. It then starts once
+/// the file is restored. Nothing is lost, and no wrong data is served.
 #[test]
-fn b32_damage_in_each_kind_of_file() {
+fn each_kind_of_file_is_repaired_or_named_when_corrupt() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("KINDS", 3)).await?;
         fill(cluster, "KINDS").await?;
@@ -407,27 +420,27 @@ fn b32_damage_in_each_kind_of_file() {
         let bad = (cluster.leader_of("KINDS").await? + 1) % 3;
         wait_indexed(cluster, bad).await?;
         let store = cluster.nodes()[bad].store();
-        let (mut tried, mut healed, mut refused) = (BTreeSet::new(), 0, 0);
+        let (mut tried, mut repaired, mut refused) = (BTreeSet::new(), 0, 0);
         loop {
             cluster.stop(bad)?;
             let mut files = Vec::new();
             store_files(&store, &mut files)?;
             files.sort();
-            // The newest of a kind: of the log that is the one that is written to.
+            // Takes the newest file of each kind. For the WAL, that is the active segment.
             let both = files
                 .into_iter()
                 .rev()
                 .filter(|file| !SIMULATED.contains(&&*kind(&store, file)))
-                .flat_map(|file| [Damage::Flip, Damage::Cut].map(|how| (file.clone(), how)));
+                .flat_map(|file| [Damage::Flip, Damage::Truncate].map(|how| (file.clone(), how)));
             let next = both.into_iter().find(|(file, how)| !tried.contains(&(kind(&store, file), *how)));
             let Some((path, how)) = next else { break };
             tried.insert((kind(&store, &path), how));
             let whole = std::fs::read(&path)?;
-            how.strike(&path)?;
+            how.apply(&path)?;
             let what = path.display().to_string();
             cluster.restart(bad)?;
             let back = cluster
-                .until(HEALED, &format!("n{} heals {what}, or ends", bad + 1), async |cluster: &mut Cluster| {
+                .until(REPAIRED, &format!("n{} repairs {what}, or exits", bad + 1), async |cluster: &mut Cluster| {
                     if cluster.check_alive().is_err() {
                         return Ok(false);
                     }
@@ -437,7 +450,7 @@ fn b32_damage_in_each_kind_of_file() {
                 .await
                 .with_context(|| format!("{how:?}"))?;
             if back {
-                healed += 1;
+                repaired += 1;
                 continue;
             }
             refused += 1;
@@ -447,21 +460,22 @@ fn b32_damage_in_each_kind_of_file() {
                     where_and_what.contains(": expected ") && where_and_what.contains(", found ")
                 })
             });
-            ensure!(said, "{what} is damaged ({how:?}), and that is not said:\n{log}");
+            ensure!(said, "{what} is damaged ({how:?}), but that is not logged:\n{log}");
             let file = std::fs::File::options().write(true).open(&path)?;
             file.set_len(whole.len() as u64)?;
             file.write_all_at(&whole, 0)?;
             drop(file);
             cluster.restart(bad)?;
-            cluster.wait_recovered(bad, HEALED).await.with_context(|| format!("with {what} as it was"))?;
+            cluster.wait_recovered(bad, REPAIRED).await.with_context(|| format!("with {what} restored"))?;
         }
         cluster.restart(bad)?;
-        cluster.wait_recovered(bad, HEALED).await?;
-        let _shown_or_not = writeln!(std::io::stderr(), "{healed} healed, {refused} refused of {tried:?}");
-        ensure!(tried.len() >= 8 && healed > 0, "{healed} healed, {refused} refused of {tried:?}");
+        cluster.wait_recovered(bad, REPAIRED).await?;
+        let _shown_or_not = writeln!(std::io::stderr(), "{repaired} repaired, {refused} refused of {tried:?}");
+        ensure!(tried.len() >= 8 && repaired > 0, "{repaired} repaired, {refused} refused of {tried:?}");
         load.finish().await?;
         cluster.wait_replicas("KINDS").await?;
-        // Each node answers from its own copy; the other ways take more large messages at once than a client can.
+        // Each node answers from its own replica. The other read methods would send more large messages at once than
+        // the client can buffer.
         cluster.audit_with(Verifier::new().ways(&[Way::DirectBatch]), "KINDS", &ledger).await?;
         Ok(())
     });

@@ -1,4 +1,5 @@
-//! Disks that are full, and logs that are gone: a node that cannot vouch for its data steps aside.
+//! Full disks, lost WALs and stores restored from old copies. A node that cannot trust or write its data must not take
+//! part in Raft.
 
 use std::fs;
 use std::path::Path;
@@ -13,10 +14,9 @@ use crate::{RECOVERED, run, run_on, sleep};
 
 const DISK_BYTES: u64 = 420 << 20;
 
-/// B49: the disk of the leader fills under load. Its replica steps aside, another leads, and it comes back by itself
-/// when there is room.
+/// The leader's disk fills under load. Its replica fails and another leads. It recovers by itself once space is freed.
 #[test]
-fn b49_full_disk_at_the_leader() {
+fn a_leader_with_a_full_disk_steps_down_and_recovers_when_space_is_freed() {
     run_on(Cluster::on_small_disks(DISK_BYTES), async |cluster| {
         cluster.create_stream(Cluster::stream_config("FULL", 3)).await?;
         let ledger = Ledger::new();
@@ -33,15 +33,15 @@ fn b49_full_disk_at_the_leader() {
             .await?;
         let before = ledger.confirmed();
         cluster
-            .until(Duration::from_secs(5), "writes go on", async |_: &mut Cluster| {
-                ensure!(ledger.confirmed() > before + 200, "{} confirmed since", ledger.confirmed() - before);
+            .until(Duration::from_secs(5), "writes continue", async |_: &mut Cluster| {
+                ensure!(ledger.confirmed() > before + 200, "{} acknowledged since", ledger.confirmed() - before);
                 Ok(())
             })
             .await?;
-        watch.within(Duration::from_secs(20), "stepping aside")?;
-        // It may have handed over for want of room, and still have some: then it is full a little later.
+        watch.within(Duration::from_secs(20), "the failover")?;
+        // The leader may have transferred leadership while space was only low. Its replica then fails a little later.
         cluster
-            .until(Duration::from_secs(10), "the replica there steps aside", async |cluster: &mut Cluster| {
+            .until(Duration::from_secs(10), "the replica on the full disk fails", async |cluster: &mut Cluster| {
                 let recovery = cluster.recovery(leader).await?;
                 let phase = recovery.stream("FULL").map(|group| group.phase.clone());
                 ensure!(phase.as_deref() == Some("Failed"), "it is {phase:?}");
@@ -57,10 +57,10 @@ fn b49_full_disk_at_the_leader() {
     });
 }
 
-/// B34, B49, B53: two disks of three fill, and then all; a node dies there and is started again. Nothing is confirmed that
-/// a majority cannot keep, nothing confirmed is lost, and all is well again by itself once there is room.
+/// Two of three disks fill, and then all three, and a node is killed and restarted each time. Nothing is acknowledged
+/// that a majority cannot store, nothing acknowledged is lost, and the cluster recovers by itself once space is freed.
 #[test]
-fn b49_two_full_disks_and_three() {
+fn a_majority_of_full_disks_stops_writes_until_space_is_freed() {
     run_on(Cluster::on_small_disks(DISK_BYTES), async |cluster| {
         cluster.create_stream(Cluster::stream_config("FULL", 3)).await?;
         let ledger = Ledger::new();
@@ -76,21 +76,22 @@ fn b49_two_full_disks_and_three() {
             let before = ledger.confirmed();
             sleep(2000).await;
             let since = ledger.confirmed() - before;
-            // A replica opens itself anew every five seconds, and may confirm what was on its way: its log has room for that.
-            ensure!(since < 100, "{since} of some 1600 messages were confirmed with {} full disks", full.len());
+            // A failed replica reopens every five seconds, and may then acknowledge messages in flight, for which its
+            // WAL still has space.
+            ensure!(since < 100, "{since} of some 1600 messages were acknowledged with {} full disks", full.len());
             cluster.kill9(one)?;
             cluster.restart(one)?;
             sleep(1500).await;
             for node in &full {
                 cluster.disk(*node).free()?;
             }
-            // One that cannot even note its start waits for room.
+            // A node that cannot even record its boot waits for free space instead of exiting.
             cluster.check_alive()?;
             cluster.wait_all_recovered(Duration::from_secs(30)).await?;
             let before = ledger.confirmed();
             cluster
-                .until(Duration::from_secs(10), "writes go on", async |_: &mut Cluster| {
-                    ensure!(ledger.confirmed() > before + 200, "{} confirmed since", ledger.confirmed() - before);
+                .until(Duration::from_secs(10), "writes continue", async |_: &mut Cluster| {
+                    ensure!(ledger.confirmed() > before + 200, "{} acknowledged since", ledger.confirmed() - before);
                     Ok(())
                 })
                 .await?;
@@ -102,10 +103,10 @@ fn b49_two_full_disks_and_three() {
     });
 }
 
-/// B12: a node whose log is gone, or cut, but whose other files are there would vote for a peer that lacks what it has
-/// confirmed itself. It does not start; emptied, it joins anew.
+/// A node whose WAL is missing or truncated, but whose other files exist, could vote for a peer that lacks entries it
+/// has acknowledged. It refuses to start. Once wiped, it joins as a new member.
 #[test]
-fn b12_lost_log_is_not_taken_part_with() {
+fn a_node_with_a_missing_or_truncated_wal_refuses_to_start() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("LOG", 3)).await?;
         let ledger = Ledger::new();
@@ -125,20 +126,20 @@ fn b12_lost_log_is_not_taken_part_with() {
         fs::OpenOptions::new().write(true).open(&first)?.set_len(300_000)?;
         cluster.restart(node)?;
         let said = cluster.ended(node, RECOVERED).await?;
-        ensure!(said.contains("expected a file of"), "a cut log: {said}");
+        ensure!(said.contains("expected a file of"), "a truncated WAL: {said}");
 
         fs::copy(&whole, &first)?;
         cluster.restart(node)?;
         cluster.wait_recovered(node, RECOVERED).await?;
         cluster.kill9(node)?;
         fs::remove_dir_all(&log)?;
-        // Whoever runs the node starts it again and again: no start may make the next one pass.
+        // A supervisor restarts the node repeatedly, so a refused start must not let the next one succeed.
         for _ in 0..2 {
             cluster.restart(node)?;
             let said = cluster.ended(node, RECOVERED).await?;
-            ensure!(said.contains("the WAL is gone"), "no log: {said}");
+            ensure!(said.contains("the WAL is gone"), "no WAL: {said}");
         }
-        ensure!(!log.exists(), "a refused start made a new log");
+        ensure!(!log.exists(), "a refused start created a new WAL");
 
         cluster.wipe(node)?;
         cluster.restart(node)?;
@@ -156,9 +157,9 @@ fn copy_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// B49: a node that runs out of file descriptors under load loses nothing, and is well again by itself once it has some.
+/// A node that runs out of file descriptors under load loses nothing, and recovers by itself once the limit is raised.
 #[test]
-fn b49_out_of_file_descriptors() {
+fn a_node_recovers_from_running_out_of_file_descriptors() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -181,8 +182,8 @@ fn b49_out_of_file_descriptors() {
         cluster.wait_recovered(node, Duration::from_secs(20)).await?;
         let before = ledger.confirmed();
         cluster
-            .until(Duration::from_secs(5), "writes go on", async |_: &mut Cluster| {
-                ensure!(ledger.confirmed() > before + 200, "{} confirmed since", ledger.confirmed() - before);
+            .until(Duration::from_secs(5), "writes continue", async |_: &mut Cluster| {
+                ensure!(ledger.confirmed() > before + 200, "{} acknowledged since", ledger.confirmed() - before);
                 Ok(())
             })
             .await?;
@@ -193,10 +194,10 @@ fn b49_out_of_file_descriptors() {
     });
 }
 
-/// B39: a copy taken while the node ran, put back before any other start. The catalogue has seen no newer boot, but the
-/// peers have heard how far its log was synced.
+/// A copy of a running node's store is restored before any other boot. The catalog has seen no newer boot, but the
+/// peers know how far the node's WAL was synced.
 #[test]
-fn b39_copy_of_a_running_store_is_refused() {
+fn a_store_copied_while_its_node_ran_is_refused() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("LIVE", 3)).await?;
         let ledger = Ledger::new();
@@ -209,7 +210,7 @@ fn b39_copy_of_a_running_store_is_refused() {
         copy_tree(&store, &copy)?;
         cluster.cont(node)?;
         sleep(1000).await;
-        put_back_and_refused(cluster, node, &copy, "or has lost records").await?;
+        restore_and_expect_refusal(cluster, node, &copy, "or has lost records").await?;
         load.finish().await?;
         cluster.wait_replicas("LIVE").await?;
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "LIVE", &ledger).await?;
@@ -217,9 +218,9 @@ fn b39_copy_of_a_running_store_is_refused() {
     });
 }
 
-/// Puts `copy` in the place of a node's store: it is quarantined, does not start again and says `why`, and emptied it
-/// joins anew.
-async fn put_back_and_refused(cluster: &mut Cluster, node: usize, copy: &Path, why: &str) -> anyhow::Result<()> {
+/// Replaces a node's store with `copy`. Checks that the node is quarantined, that its next start fails with `why`, and
+/// that it joins as a new member once it is wiped.
+async fn restore_and_expect_refusal(cluster: &mut Cluster, node: usize, copy: &Path, why: &str) -> anyhow::Result<()> {
     cluster.kill9(node)?;
     cluster.wipe(node)?;
     copy_tree(copy, &cluster.nodes()[node].store())?;
@@ -243,10 +244,10 @@ async fn put_back_and_refused(cluster: &mut Cluster, node: usize, copy: &Path, w
     Ok(())
 }
 
-/// B39: a store that was put back from an older copy has forgotten what it voted and confirmed. The cluster remembers a
-/// newer boot of it and refuses it, for good; emptied, the node joins anew.
+/// A store restored from an older copy has forgotten its votes and acknowledged entries. The cluster remembers a newer
+/// boot of it, and refuses it permanently. Once wiped, the node joins as a new member.
 #[test]
-fn b39_older_copy_is_refused_for_good() {
+fn a_store_restored_from_an_older_boot_is_refused_permanently() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("COPY", 3)).await?;
         let node = (cluster.leader_of("COPY").await? + 1) % 3;
@@ -259,7 +260,7 @@ fn b39_older_copy_is_refused_for_good() {
         let load = Load::start(cluster, "COPY", &ledger, LoadOptions::on("COPY")).await?;
         sleep(1000).await;
         load.finish().await?;
-        put_back_and_refused(cluster, node, &copy, "restored from an older copy").await?;
+        restore_and_expect_refusal(cluster, node, &copy, "restored from an older copy").await?;
         cluster.wait_replicas("COPY").await?;
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "COPY", &ledger).await?;
         Ok(())

@@ -9,13 +9,13 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions,
 
 use crate::{RECOVERED, is_long, one_node, run, run_on, sleep};
 
-/// B01: sampled every 50 ms under load and kills: purged ≤ persisted ≤ stored ≤ applied ≤
-/// committed, and the log behind an asynchronous snapshot is still there.
+/// Samples the watermarks every 50 ms under load and kills: purged ≤ persisted ≤ stored ≤ applied ≤ committed, and the
+/// log entries that an async snapshot depends on are not purged.
 #[test]
-fn b01_watermarks_hold_under_load() {
+fn watermarks_hold_under_load_and_kills() {
     run(async |cluster| {
         if !cluster.is_headwater() {
-            return Ok(()); // the reference has no watermarks
+            return Ok(()); // nats-server has no watermarks
         }
         let mut config = Cluster::stream_config("MARKS", 3);
         config.metadata.insert("headwater.allow_async_flush".into(), "true".into());
@@ -60,13 +60,13 @@ fn b01_watermarks_hold_under_load() {
     });
 }
 
-/// B01: a snapshot is ahead of the store after a hand-over, an orderly stop, a catch-up and an emptied disk as well; each
-/// time the log behind it stays until the store has caught up with it.
+/// Snapshots are also ahead of the store after a leadership transfer, a clean stop, a catch-up and a wipe. Each time,
+/// the log entries are kept until the store has caught up with the snapshot.
 #[test]
-fn b01_snapshots_however_they_come_about() {
+fn watermarks_hold_through_transfers_stops_and_wipes() {
     run(async |cluster| {
         if !cluster.is_headwater() {
-            return Ok(()); // the reference has no watermarks
+            return Ok(()); // nats-server has no watermarks
         }
         let mut config = Cluster::stream_config("AHEAD", 3);
         config.metadata.insert("headwater.allow_async_flush".into(), "true".into());
@@ -105,15 +105,15 @@ fn b01_snapshots_however_they_come_about() {
     });
 }
 
-/// Nodes change one after the other, and so do streams.
+/// The timeout for a durability change, which is applied to one node and one stream at a time.
 const CHANGED: Duration = Duration::from_secs(60);
-/// A replica that may have forgotten something fetches everything.
+/// A replica that may have lost acknowledged entries refetches the whole stream.
 const REJOINED: Duration = Duration::from_secs(30);
 
-/// What a stream can be told: a mode, and whether its stores may lag behind the log.
+/// A sync mode, and whether async flush is allowed.
 pub(crate) type Setting = (Mode, bool);
 
-/// Every setting that acts differently: in `noWait` a store is always flushed behind.
+/// Every setting that behaves differently. `noWait` always flushes asynchronously.
 const SETTINGS: [Setting; 5] = [
     (Mode::Always, true),
     (Mode::Always, false),
@@ -122,15 +122,14 @@ const SETTINGS: [Setting; 5] = [
     (Mode::NoWait, false),
 ];
 
-/// Every change from one of [`SETTINGS`] to another once, each from where the last one led; the first and the last are the
-/// same.
+/// A cycle through [`SETTINGS`] that contains each change from one setting to another exactly once.
 fn every_change() -> Vec<Setting> {
     let pairs = (0..SETTINGS.len()).flat_map(|from| (from + 1..SETTINGS.len()).flat_map(move |to| [from, to]));
     pairs.chain([0]).map(|nth| SETTINGS[nth]).collect()
 }
 
 #[test]
-fn every_change_is_there_once() {
+fn the_cycle_of_settings_contains_each_change_once() {
     let changes = every_change();
     let pairs: HashSet<_> = changes.windows(2).map(|pair| (pair[0], pair[1])).collect();
     assert_eq!(pairs.len(), SETTINGS.len() * (SETTINGS.len() - 1));
@@ -150,7 +149,7 @@ pub(crate) async fn change(cluster: &mut Cluster, stream: &str, (mode, async_flu
         .await
 }
 
-/// Waits until every replica does what the stream was told.
+/// Waits until the setting is in effect on every replica.
 pub(crate) async fn in_force(cluster: &mut Cluster, stream: &str, (mode, flush): Setting) -> anyhow::Result<()> {
     let flushes = mode == Mode::NoWait || flush;
     cluster
@@ -158,9 +157,9 @@ pub(crate) async fn in_force(cluster: &mut Cluster, stream: &str, (mode, flush):
             for node in 0..3 {
                 let recovery = cluster.recovery(node).await?;
                 let group = recovery.stream(stream).context("no replica")?;
-                for acts in [&group.effective, &group.promise] {
-                    let is_so = acts.sync_mode == mode.name() && acts.allow_async_flush == flushes;
-                    ensure!(is_so, "n{}: {group:?}", node + 1);
+                for reported in [&group.effective, &group.promise] {
+                    let matches = reported.sync_mode == mode.name() && reported.allow_async_flush == flushes;
+                    ensure!(matches, "n{}: {group:?}", node + 1);
                 }
             }
             Ok(())
@@ -168,13 +167,13 @@ pub(crate) async fn in_force(cluster: &mut Cluster, stream: &str, (mode, flush):
         .await
 }
 
-/// B87: four streams change their durability under load, and a leader is killed meanwhile. Nothing is lost, and every
-/// change comes into force on every replica. The long form and the simulator make every change, each with a kill.
+/// Four streams change their durability under load, while a leader is killed. Nothing is lost, and every change takes
+/// effect on every replica. The long form and the simulator make every change, each with a kill.
 #[test]
-fn b87_durability_flipped_under_load() {
+fn durability_changes_under_load_take_effect_and_lose_nothing() {
     run(async |cluster| {
         if !cluster.is_headwater() {
-            return Ok(()); // the reference has one mode
+            return Ok(()); // nats-server has one mode
         }
         let changes = every_change();
         for round in 0..if is_long() { 3 } else { 1 } {
@@ -221,9 +220,9 @@ fn b87_durability_flipped_under_load() {
     });
 }
 
-/// B87: once a client has its answer, a stricter mode holds for all that is confirmed from then on, and for what was before.
+/// Once an update to a stricter mode is answered, that mode covers all acknowledged messages, earlier and later.
 #[test]
-fn b87_stricter_mode_holds_when_it_is_answered() {
+fn a_stricter_mode_holds_as_soon_as_the_update_is_answered() {
     run(async |cluster| {
         for (round, replicas) in [1, 3, 1, 3].into_iter().enumerate() {
             let name = format!("STRICT{round}");
@@ -245,21 +244,22 @@ fn b87_stricter_mode_holds_when_it_is_answered() {
     });
 }
 
-/// B08: while a node may confirm by a weaker mode than `always`, its hard state says so, or a power cut would look like damage to
-/// its log; also in a boot that finds the mode in the replica's file, as the one before ended on its way.
+/// While a node may acknowledge in a weaker mode than `always`, its hard state must record that. Otherwise a power cut
+/// would look like WAL corruption. This includes a boot that finds the mode in the replica file after the previous boot
+/// was killed during startup.
 #[test]
-fn b08_weaker_promises_are_noted_in_every_boot() {
+fn the_hard_state_records_a_weak_sync_mode_in_every_boot() {
     run_on(one_node(), async |cluster| {
         let mut config = Cluster::stream_config("WEAK", 1);
         config.metadata.insert("headwater.sync_mode".into(), "noWait".into());
         cluster.create_stream(config).await?;
         let hard_state = cluster.nodes()[0].store().join("hard-state");
-        #[expect(clippy::disallowed_methods, reason = "replaced as a whole, and only looked at")]
-        let is_noted = || anyhow::Ok(!std::fs::read_to_string(&hard_state)?.contains("\"weak_since\": null"));
+        #[expect(clippy::disallowed_methods, reason = "the file is replaced atomically, and only read here")]
+        let is_recorded = || anyhow::Ok(!std::fs::read_to_string(&hard_state)?.contains("\"weak_since\": null"));
         cluster.jetstream().await?.publish("WEAK.x", "x".into()).await?.await?;
-        ensure!(is_noted()?, "not noted before the first message");
+        ensure!(is_recorded()?, "not recorded before the first message");
         cluster.stop(0)?;
-        ensure!(!is_noted()?, "still noted when everything was synced");
+        ensure!(!is_recorded()?, "still recorded when everything was synced");
         cluster.set_faults(0, "any replicas/ kill 1\n")?;
         cluster.restart(0)?;
         cluster.ended(0, RECOVERED).await?;
@@ -267,7 +267,7 @@ fn b08_weaker_promises_are_noted_in_every_boot() {
         cluster.restart(0)?;
         cluster.wait_recovered(0, RECOVERED).await?;
         cluster.jetstream().await?.publish("WEAK.x", "x".into()).await?.await?;
-        ensure!(is_noted()?, "not noted after a start that had ended on its way");
+        ensure!(is_recorded()?, "not recorded after an interrupted boot");
         Ok(())
     });
 }

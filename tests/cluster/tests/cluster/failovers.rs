@@ -16,9 +16,9 @@ use tokio::task::JoinHandle;
 
 use crate::{RECOVERED, run, sleep};
 
-/// A full stream of [`b18_b28_b68_limits_conditions_and_purges_through_failovers`] has so many messages.
+/// The `max_msgs` of the stream that fills up.
 const FULL: i64 = 600;
-/// A purge leaves so many of those confirmed when it is asked for.
+/// How many of the messages acknowledged so far each purge keeps.
 const LEFT: u64 = 30;
 
 /// Kills the leader, and waits until it is back.
@@ -31,11 +31,11 @@ async fn kill_leader(cluster: &mut Cluster, stream: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Writes under the condition that nobody has written since its last look, again and again, and says in each message
-/// after which sequence it was to come. Returns that, by the sequence confirmed.
-fn write_in_turn(client: Client, stop: Arc<AtomicBool>) -> JoinHandle<BTreeMap<u64, u64>> {
+/// Runs a compare-and-swap loop: reads the last sequence, and publishes it as the payload on the condition that it is
+/// still the last. Returns the expected sequence of each successful write, by its acknowledged sequence.
+fn compare_and_swap(client: Client, stop: Arc<AtomicBool>) -> JoinHandle<BTreeMap<u64, u64>> {
     tokio::spawn(async move {
-        let mut confirmed = BTreeMap::new();
+        let mut acknowledged = BTreeMap::new();
         while !stop.load(Ordering::Relaxed) {
             let Ok(last) = api(&client, "STREAM.MSG.GET.TURN", &json!({ "last_by_subj": "TURN.k" })).await else {
                 continue;
@@ -53,18 +53,18 @@ fn write_in_turn(client: Client, stop: Arc<AtomicBool>) -> JoinHandle<BTreeMap<u
             };
             let answer: Value = serde_json::from_slice(&answer.payload).unwrap_or_default();
             if let Some(seq) = answer["seq"].as_u64().filter(|_| answer["error"].is_null()) {
-                confirmed.insert(seq, after);
+                acknowledged.insert(seq, after);
             }
         }
-        confirmed
+        acknowledged
     })
 }
 
-/// B18, B28, B68: three streams whose leaders die by turns. One that is full never takes one message more, nor does it
-/// give up one that was confirmed; of writers with a condition each one wins on what the others have written, in one
-/// order; and what a purge leaves, and what it takes, follows from its boundary only.
+/// The leaders of three streams are killed in turn. A full stream accepts no extra message and drops no acknowledged
+/// one. Each successful conditional write directly follows the sequence it expected. A purge removes exactly the
+/// messages below its boundary.
 #[test]
-fn b18_b28_b68_limits_conditions_and_purges_through_failovers() {
+fn limits_conditional_writes_and_purges_hold_through_failovers() {
     run(async |cluster| {
         let mut full = Cluster::stream_config("FULL", 3);
         (full.max_messages, full.discard) = (FULL, DiscardPolicy::New);
@@ -76,7 +76,7 @@ fn b18_b28_b68_limits_conditions_and_purges_through_failovers() {
         let load = Load::start(cluster, "PURGED", &purged, LoadOptions::on("PURGED").rate(100.0)).await?;
         let (stop, mut writers) = (Arc::new(AtomicBool::new(false)), Vec::new());
         for i in 0..3 {
-            writers.push(write_in_turn(cluster.client(i).await?, Arc::clone(&stop)));
+            writers.push(compare_and_swap(cluster.client(i).await?, Arc::clone(&stop)));
         }
 
         let (client, mut first) = (cluster.any_client().await?, 1);
@@ -85,8 +85,8 @@ fn b18_b28_b68_limits_conditions_and_purges_through_failovers() {
             kill_leader(cluster, stream).await?;
             first = purged.highest_confirmed().saturating_sub(LEFT).max(1);
             let to = json!({ "seq": first });
-            // An answer may be lost with a leader: then once more, which changes nothing.
-            let done = cluster.until(RECOVERED, "the purge is confirmed", async |_: &mut Cluster| {
+            // The answer may be lost with a leader. The purge is idempotent, so it is retried.
+            let done = cluster.until(RECOVERED, "the purge is acknowledged", async |_: &mut Cluster| {
                 let answer = api(&client, "STREAM.PURGE.PURGED", &to).await?;
                 ensure!(answer["success"] == true, "{answer}");
                 Ok(())
@@ -94,7 +94,7 @@ fn b18_b28_b68_limits_conditions_and_purges_through_failovers() {
             done.await?;
         }
         stop.store(true, Ordering::Relaxed);
-        let confirmed: Vec<_> = join_all(writers).await.into_iter().collect::<Result<_, _>>()?;
+        let acknowledged: Vec<_> = join_all(writers).await.into_iter().collect::<Result<_, _>>()?;
         let filled_by = fill.finish().await?;
         load.finish().await?;
         for stream in ["FULL", "TURN", "PURGED"] {
@@ -109,14 +109,14 @@ fn b18_b28_b68_limits_conditions_and_purges_through_failovers() {
         let turns = cluster.jetstream().await?.get_stream("TURN").await?;
         let last = cluster.stream_info("TURN").await?.state.last_sequence;
         for seq in 1..=last {
-            let said = String::from_utf8(turns.get_raw_message(seq).await?.payload.to_vec())?;
-            ensure!(said == (seq - 1).to_string(), "message {seq} was to come after {said}");
+            let expected = String::from_utf8(turns.get_raw_message(seq).await?.payload.to_vec())?;
+            ensure!(expected == (seq - 1).to_string(), "message {seq} expected to follow {expected}");
         }
-        let won: usize = confirmed.iter().map(BTreeMap::len).sum();
-        for (seq, after) in confirmed.iter().flatten() {
-            ensure!(*seq <= last && *after == seq - 1, "confirmed at {seq} of {last}, after {after}");
+        let won: usize = acknowledged.iter().map(BTreeMap::len).sum();
+        for (seq, after) in acknowledged.iter().flatten() {
+            ensure!(*seq <= last && *after == seq - 1, "acknowledged at {seq} of {last}, after {after}");
         }
-        ensure!(won > 100 && won as u64 <= last, "{won} of {last} writes were confirmed");
+        ensure!(won > 100 && won as u64 <= last, "{won} of {last} writes were acknowledged");
 
         let state = cluster.stream_info("PURGED").await?.state;
         ensure!(state.first_sequence == first, "purged to {first}: {state:?}");

@@ -6,7 +6,8 @@ use headwater_cluster_tests::{Build, Cluster, Durable, Mode};
 use crate::durability::{change, in_force};
 use crate::{RECOVERED, run_on};
 
-/// `before` changes a stream from `noWait` to `always`, and is killed. Two nodes of the tested build must then serve it.
+/// Nodes of the build `before` change a stream from `noWait` to `always`, and are killed. Two nodes of the tested build
+/// must then serve it.
 pub(crate) fn change_and_lose_a_node(before: &Build) {
     run_on(async { Cluster::prepare(3) }, async |cluster| {
         cluster.set_build(&[0, 1, 2], before);

@@ -1,4 +1,4 @@
-//! What a node says of itself while it recovers for long.
+//! Health probes and progress reports during a long recovery.
 
 use std::time::{Duration, Instant};
 
@@ -8,22 +8,22 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
 use crate::{run, sleep};
 
-/// A sync of a stream's files takes so long, and a recovery waits for at least one.
+/// The delay of each fsync of a stream's files. A recovery waits for at least one.
 const SLOW: Duration = Duration::from_secs(4);
 /// A third of what the charts' probes allow: six failures in a row, ten seconds apart.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PROBES_FAILING_MAX: Duration = Duration::from_secs(20);
 const RECOVERED: Duration = Duration::from_secs(60);
 
 /// Whether `path` answers with 200, within the second that a probe waits.
-async fn is_well(client: &reqwest::Client, http: &str, path: &str) -> bool {
+async fn probe_passes(client: &reqwest::Client, http: &str, path: &str) -> bool {
     let answer = client.get(format!("{http}{path}")).timeout(Duration::from_secs(1)).send().await;
     answer.is_ok_and(|answer| answer.status().is_success())
 }
 
-/// B48: a node that has much to replay, on a slow disk. All the while it answers its probes, so that nobody starts it again;
-/// the admin API, the metrics and `headwater recovery` say the same of where it is; and it gets there.
+/// A node has much to replay, on a slow disk. It answers its probes throughout, so Kubernetes would not restart it. The
+/// admin API, the metrics and `headwater recovery` agree on its progress, and it finishes.
 #[test]
-fn b48_probes_and_views_in_a_long_recovery() {
+fn probes_pass_and_progress_reports_agree_during_a_long_recovery() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -39,33 +39,35 @@ fn b48_probes_and_views_in_a_long_recovery() {
         cluster.set_faults(slow, &format!("sync streams/ delay {}", SLOW.as_millis()))?;
         cluster.restart(slow)?;
         let (client, http) = (reqwest::Client::new(), cluster.nodes()[slow].http());
-        let (began, mut last_well, mut on_its_way, mut well_on_its_way) = (Instant::now(), Instant::now(), 0, 0);
+        let (began, mut last_healthy, mut polls_recovering, mut polls_healthy_and_recovering) =
+            (Instant::now(), Instant::now(), 0, 0);
         let mut boot = None;
         loop {
-            let well = is_well(&client, &http, "/healthz").await && is_well(&client, &http, "/readyz").await;
-            if well {
-                last_well = Instant::now();
+            let is_healthy =
+                probe_passes(&client, &http, "/healthz").await && probe_passes(&client, &http, "/readyz").await;
+            if is_healthy {
+                last_healthy = Instant::now();
             }
-            ensure!(last_well.elapsed() < PATIENCE, "a prober would have started it again");
+            ensure!(last_healthy.elapsed() < PROBES_FAILING_MAX, "failing probes would have restarted it");
             cluster.check_alive()?;
-            // Until it listens nobody knows anything.
+            // Requests fail until the node listens.
             if let Err(error) = cluster.recovery(slow).await {
-                ensure!(boot.is_none(), "it answers no more: {error:#}");
+                ensure!(boot.is_none(), "it stopped answering: {error:#}");
                 continue;
             }
             let recovery = cluster.agreed_recovery(slow).await?;
-            ensure!(*boot.get_or_insert(recovery.boot_id.clone()) == recovery.boot_id, "it was started again");
+            ensure!(*boot.get_or_insert(recovery.boot_id.clone()) == recovery.boot_id, "it restarted");
             let group = recovery.stream("LONG").context("not there")?;
             if recovery.is_recovered() {
                 break;
             }
-            on_its_way += u32::from(group.phase != "Recovered");
-            well_on_its_way += u32::from(well && group.phase != "Recovered");
+            polls_recovering += u32::from(group.phase != "Recovered");
+            polls_healthy_and_recovering += u32::from(is_healthy && group.phase != "Recovered");
             ensure!(began.elapsed() < RECOVERED, "it stays {}", group.phase);
             sleep(100).await;
         }
-        ensure!(on_its_way >= 3, "seen on its way {on_its_way} times only: that was no long recovery");
-        ensure!(well_on_its_way > 0, "it was not well before it had recovered: health must not wait for that");
+        ensure!(polls_recovering >= 3, "the recovery was too short: only {polls_recovering} polls saw it");
+        ensure!(polls_healthy_and_recovering > 0, "the probes must pass before recovery ends");
         ensure!(began.elapsed() >= SLOW, "recovered after {:.1?}, before anything was synced", began.elapsed());
         cluster.no_faults(slow)?;
         cluster.wait_replicas("LONG").await?;

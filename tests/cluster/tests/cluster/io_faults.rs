@@ -1,5 +1,5 @@
-//! Disks that are slow or fail, and processes that end at one operation of the disk or another, under rules that debug
-//! builds of the server follow (`node/storage/src/disk/faulty.rs`).
+//! Slow and failing disks, and processes that die at a chosen disk operation. Debug builds of the server inject these
+//! faults (`node/storage/src/disk/faulty.rs`).
 
 use std::time::{Duration, Instant};
 
@@ -13,13 +13,12 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
 use crate::{RECOVERED, one_node, run, run_on, sleep};
 
-/// A replica that fetches everything from its peers, on slow disks.
-const HEALED: Duration = Duration::from_secs(40);
+/// Time for a replica to refetch the stream from its peers, on slow disks.
+const REJOINED: Duration = Duration::from_secs(40);
 
-/// B05, B31: a node ends at some operation of its disk under load, the leader and a follower in turn. The simulator
-/// tries more operations.
+/// The leader, and then a follower, dies at a disk operation under load. The simulator tries more operations.
 #[test]
-fn b31_kill_at_an_operation_of_the_disk_under_load() {
+fn a_kill_at_a_disk_operation_under_load_loses_nothing() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("OPS", 3)).await?;
         let ledger = Ledger::new();
@@ -41,10 +40,10 @@ fn b31_kill_at_an_operation_of_the_disk_under_load() {
     });
 }
 
-/// The disks of two of three nodes take longer for a sync than a leader may lead without an answer: publishers wait, and
+/// On both followers, an fsync takes longer than a leader may go without hearing from a quorum. Publishers wait, and
 /// none gets an error.
 #[test]
-fn publishers_wait_for_disks_that_stand_still() {
+fn publishers_wait_for_stalled_disks() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("STILL", 3)).await?;
         cluster.wait_replicas("STILL").await?;
@@ -66,16 +65,16 @@ fn publishers_wait_for_disks_that_stand_still() {
     });
 }
 
-/// B05: the leader is gone, and one of the two that are left cannot sync its log for a while. A vote of its own, or for the
-/// other, would be forgotten if its power failed now: so nobody leads before it is on disk.
+/// The leader is dead, and one of the two remaining nodes cannot sync its WAL for a while. A power cut would erase that
+/// node's vote, for itself or the other, so neither may lead before the vote is on disk.
 #[test]
-fn b05_vote_counts_once_it_is_on_disk() {
+fn a_vote_counts_only_once_it_is_on_disk() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("VOTE", 3)).await?;
         cluster.wait_replicas("VOTE").await?;
         let leader = cluster.leader_of("VOTE").await?;
         let left = [(leader + 1) % 3, (leader + 2) % 3];
-        // Longer than it is looked at below, and than an election takes.
+        // Longer than the polling below, and than an election.
         cluster.set_faults(left[0], "sync wal/ delay 9000\n")?;
         cluster.kill9(leader)?;
         let killed = Instant::now();
@@ -91,7 +90,7 @@ fn b05_vote_counts_once_it_is_on_disk() {
         cluster.no_faults(left[0])?;
         let context = cluster.jetstream().await?;
         cluster
-            .until(Duration::from_secs(30), "a publish is confirmed", async |_: &mut Cluster| {
+            .until(Duration::from_secs(30), "a publish is acknowledged", async |_: &mut Cluster| {
                 Ok(context.publish("VOTE.x", "x".into()).await?.await?)
             })
             .await?;
@@ -99,12 +98,12 @@ fn b05_vote_counts_once_it_is_on_disk() {
     });
 }
 
-/// B03: the log fails at the leader, which acknowledges nothing more and exits; what was confirmed is there, also
-/// after it has started again on the same page cache. After a failed sync that may lack what was written, and after a
-/// failed write what was in memory only: who has confirmed such comes back as a new member, and who has not as it was.
-/// The simulator tries the other modes, and followers.
+/// The leader's WAL fails, so it acknowledges nothing more and exits. No acknowledged message is lost, even though it
+/// restarts on the same page cache. A failed fsync may lose written entries, and a failed write loses entries that were
+/// only in memory. A replica that has acknowledged such entries rejoins as a new member, and any other resumes. The
+/// simulator tries the other modes, and followers.
 #[test]
-fn b03_failed_log_ends_the_node() {
+fn a_node_exits_when_its_wal_fails_and_nothing_is_lost() {
     run(async |cluster| {
         let cases = [
             ("interval", "sync wal/ fail EIO", "Input/output error", true),
@@ -128,10 +127,10 @@ fn b03_failed_log_ends_the_node() {
             let before = rejoined(cluster);
             cluster.set_faults(victim, fault)?;
             let log = cluster.ended(victim, Duration::from_secs(10)).await.context(what.clone())?;
-            ensure!(log.contains(reason), "{what}: the reason is not said:\n{log}");
+            ensure!(log.contains(reason), "{what}: the cause is not logged:\n{log}");
             cluster.no_faults(victim)?;
             cluster.restart(victim)?;
-            cluster.wait_recovered(victim, HEALED).await.context(what.clone())?;
+            cluster.wait_recovered(victim, REJOINED).await.context(what.clone())?;
             let has_rejoined = rejoined(cluster) > before;
             ensure!(has_rejoined == rejoins, "{what}: came back as a new member: {has_rejoined}");
             load.finish().await?;
@@ -143,11 +142,11 @@ fn b03_failed_log_ends_the_node() {
     });
 }
 
-/// B46: of an only copy nobody sees a message before it is as safe as its stream promises, however it is asked for: a sequence
-/// that was seen and lost would come again with other content.
+/// No read of an R1 stream reveals a message before it is as durable as the sync mode promises. Otherwise a client
+/// could see a sequence that is then lost and reused for different content.
 #[test]
-fn b46_nobody_sees_what_can_be_lost() {
-    /// A sync takes so long.
+fn no_read_of_an_r1_stream_reveals_an_unsynced_message() {
+    /// The delay of each fsync, in milliseconds.
     const SLOW: u64 = 1500;
     run_on(one_node(), async |cluster| {
         let mut config = Cluster::stream_config("SEEN", 1);
@@ -162,7 +161,7 @@ fn b46_nobody_sees_what_can_be_lost() {
         for (seq, how) in (1..).zip(["info", "get", "direct get", "consumer"]) {
             cluster.set_faults(0, &format!("sync / delay {SLOW}"))?;
             let sent = Instant::now();
-            let confirmed = context.publish("SEEN.x", how.into()).await?;
+            let ack_future = context.publish("SEEN.x", how.into()).await?;
             client.flush().await?;
             sleep(100).await;
             let seen = match how {
@@ -182,7 +181,7 @@ fn b46_nobody_sees_what_can_be_lost() {
             let after = sent.elapsed();
             ensure!(seen, "{how}: it is not there");
             ensure!(after >= Duration::from_millis(SLOW), "{how}: seen after {after:.0?}, and a sync takes {SLOW} ms");
-            confirmed.await?;
+            ack_future.await?;
             cluster.no_faults(0)?;
             sleep(50).await;
         }
@@ -190,10 +189,10 @@ fn b46_nobody_sees_what_can_be_lost() {
     });
 }
 
-/// B34, B49, B53: the stores of a leader become read-only, and then all of its disk. Its peers go on, the reason is said, it
-/// does not start on such a disk, and all is well again by itself once it can be written.
+/// A leader's stream files become read-only, and later its whole disk. Its peers continue, and it reports the cause. It
+/// does not start on a read-only disk, and recovers once the disk is writable.
 #[test]
-fn b49_read_only_disk() {
+fn a_node_reports_a_read_only_disk_and_recovers_when_it_is_writable() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("READ", 3)).await?;
         let ledger = Ledger::new();
@@ -202,7 +201,7 @@ fn b49_read_only_disk() {
         let victim = cluster.leader_of("READ").await?;
         cluster.set_faults(victim, "any streams/ fail EROFS")?;
         cluster
-            .until(RECOVERED, "the replica steps aside", async |cluster: &mut Cluster| {
+            .until(RECOVERED, "the replica fails", async |cluster: &mut Cluster| {
                 let recovery = cluster.recovery(victim).await?;
                 let group = recovery.stream("READ").context("no replica")?;
                 let why = group.phase_why.as_deref().unwrap_or_default();
@@ -214,13 +213,13 @@ fn b49_read_only_disk() {
             .await?;
         let before = ledger.confirmed();
         sleep(1000).await;
-        ensure!(ledger.confirmed() > before + 200, "its peers do not go on");
+        ensure!(ledger.confirmed() > before + 200, "its peers do not continue");
         cluster.no_faults(victim)?;
         cluster.wait_recovered(victim, RECOVERED).await?;
         cluster.set_faults(victim, "any / fail EROFS")?;
         for _start in 0..2 {
             let log = cluster.ended(victim, Duration::from_secs(10)).await?;
-            ensure!(log.contains("Read-only file system"), "the reason is not said:\n{log}");
+            ensure!(log.contains("Read-only file system"), "the cause is not logged:\n{log}");
             cluster.restart(victim)?;
         }
         cluster.ended(victim, Duration::from_secs(10)).await?;

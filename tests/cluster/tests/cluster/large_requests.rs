@@ -1,4 +1,4 @@
-//! Requests that take many slices.
+//! Requests so large that a replica runs them in many slices, yielding to other work in between.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

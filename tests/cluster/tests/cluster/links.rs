@@ -114,13 +114,13 @@ fn a_node_that_serves_a_stream_stays_ready_without_a_catalog_quorum() {
 
 #[test]
 fn a_node_joins_through_a_current_member_when_the_first_nodes_are_gone() {
-    run_on(async { Cluster::founded_by(1, 3) }, async |cluster| {
+    run_on(async { Cluster::bootstrapped_by(1, 3) }, async |cluster| {
         for node in [0, 1] {
             cluster.restart(node)?;
             cluster.wait_recovered(node, RECOVERED).await?;
         }
         let id = cluster.recovery(0).await?.cluster_id;
-        cluster.until(RECOVERED, "n1 leaves", async |c: &mut Cluster| c.tell(1, 0, "leave").await).await?;
+        cluster.until(RECOVERED, "n1 leaves", async |c: &mut Cluster| c.change_membership(1, 0, "leave").await).await?;
         let has_left = async |c: &mut Cluster| {
             ensure!(c.known_nodes(1).await?.iter().any(|member| member.has_left()));
             Ok(())

@@ -1,4 +1,4 @@
-//! A disk that fills up, and is not full yet: writes stop while the node still can write.
+//! A disk that is low on space but not full. Publishes are rejected while the node can still write.
 
 use std::fs::File;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::answers::{json_of, next};
 use crate::{RECOVERED, run_on, sleep};
 
 const DISK_BYTES: u64 = 420 << 20;
-/// What is left free: less than the default floor, a fourth of the file system, and enough for the log's next segment.
+/// The space left free: below the default minimum, a quarter of the file system, but enough for the next WAL segment.
 const LEFT_BYTES: u64 = 80 << 20;
 
 /// Fills the disk of node `i` up to [`LEFT_BYTES`].
@@ -20,7 +20,7 @@ fn fill_up(cluster: &Cluster, i: usize) -> anyhow::Result<()> {
     let store = cluster.nodes()[i].store();
     let seen = rustix::fs::statvfs(&store)?;
     let free = seen.f_bavail * seen.f_frsize;
-    // The name by which the disk frees it again.
+    // `SmallDisk::free` removes the file of this name.
     let file = File::create(store.join("filler"))?;
     let bytes = free.checked_sub(LEFT_BYTES).context("the disk is too small for this test")?;
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes)?;
@@ -38,50 +38,50 @@ async fn health(cluster: &Cluster, i: usize) -> anyhow::Result<(u16, String)> {
     Ok((answer.status().as_u16(), answer.text().await?))
 }
 
-/// B49: the leader's disk has little room left. It hands over, and writes go on where there is room. With two such disks
-/// there is no majority with room: messages and streams are refused, by the numbers that clients know, while deletes and
-/// reads work and nothing fails. With room again all goes on by itself.
+/// The leader's disk is low on space, so it transfers leadership and writes continue. With two such disks, no majority
+/// has space: publishes and new streams are rejected with JetStream's error codes, while deletes and reads work and no
+/// replica fails. Writes resume by themselves once space is freed.
 #[test]
-fn b49_writes_stop_before_the_disk_is_full() {
+fn writes_stop_before_the_disk_is_full() {
     run_on(Cluster::on_small_disks(DISK_BYTES), async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
         }
-        cluster.create_stream(Cluster::stream_config("ROOM", 3)).await?;
+        cluster.create_stream(Cluster::stream_config("SPACE", 3)).await?;
         cluster.create_stream(Cluster::stream_config("DROP", 3)).await?;
         let ledger = Ledger::new();
-        let load = Load::start(cluster, "ROOM", &ledger, LoadOptions::on("ROOM")).await?;
+        let load = Load::start(cluster, "SPACE", &ledger, LoadOptions::on("SPACE")).await?;
         let watcher = cluster.any_client().await?;
         let mut advisories = watcher.subscribe("$JS.EVENT.ADVISORY.SERVER.OUT_OF_STORAGE").await?;
         sleep(1000).await;
-        let first = cluster.leader_of("ROOM").await?;
+        let first = cluster.leader_of("SPACE").await?;
         fill_up(cluster, first)?;
         let advisory = json_of(&next(&mut advisories).await?);
         ensure!(advisory["server"] == cluster.nodes()[first].name(), "{advisory}");
         cluster
             .until(Duration::from_secs(10), "another node leads", async |cluster: &mut Cluster| {
-                ensure!(cluster.leader_of("ROOM").await? != first, "n{} still leads", first + 1);
+                ensure!(cluster.leader_of("SPACE").await? != first, "n{} still leads", first + 1);
                 Ok(())
             })
             .await?;
         let before = ledger.confirmed();
         cluster
-            .until(RECOVERED, "writes go on", async |_: &mut Cluster| {
-                ensure!(ledger.confirmed() > before + 200, "{} confirmed since", ledger.confirmed() - before);
+            .until(RECOVERED, "writes continue", async |_: &mut Cluster| {
+                ensure!(ledger.confirmed() > before + 200, "{} acknowledged since", ledger.confirmed() - before);
                 Ok(())
             })
             .await?;
-        ensure!(metric(cluster, first, "store_low").await? == 1, "n{} does not say so", first + 1);
+        ensure!(metric(cluster, first, "store_low").await? == 1, "n{} does not report low space", first + 1);
         let (status, said) = health(cluster, first).await?;
         ensure!(status == 503 && said.contains("bytes free"), "{status} {said}");
 
-        // The catalogue is led where there is room too, so that new streams go there.
-        let second = cluster.leader_of("ROOM").await?;
+        // Leadership of the catalog also moves to a node with free space.
+        let second = cluster.leader_of("SPACE").await?;
         fill_up(cluster, second)?;
         let third = 3 - first - second;
         let client = cluster.client(third).await?;
         let publish = async || -> anyhow::Result<serde_json::Value> {
-            let answer = client.request("ROOM.x", "x".into()).await?;
+            let answer = client.request("SPACE.x", "x".into()).await?;
             Ok(serde_json::from_slice(&answer.payload)?)
         };
         cluster
@@ -91,12 +91,12 @@ fn b49_writes_stop_before_the_disk_is_full() {
                 Ok(())
             })
             .await?;
-        // What was taken in before is still confirmed.
+        // Messages that were already admitted are still acknowledged.
         let stopped = cluster
-            .until(RECOVERED, "nothing more is confirmed", async |_: &mut Cluster| {
+            .until(RECOVERED, "nothing more is acknowledged", async |_: &mut Cluster| {
                 let before = ledger.confirmed();
                 sleep(1000).await;
-                ensure!(ledger.confirmed() == before, "{} confirmed in a second", ledger.confirmed() - before);
+                ensure!(ledger.confirmed() == before, "{} acknowledged in a second", ledger.confirmed() - before);
                 Ok(before)
             })
             .await?;
@@ -105,10 +105,10 @@ fn b49_writes_stop_before_the_disk_is_full() {
         ensure!(answer["error"]["err_code"] == 10047, "{answer}");
         let answer = api(&client, "STREAM.DELETE.DROP", &json!({})).await?;
         ensure!(answer["success"] == true, "{answer}");
-        let answer = api(&client, "STREAM.INFO.ROOM", &json!({})).await?;
+        let answer = api(&client, "STREAM.INFO.SPACE", &json!({})).await?;
         ensure!(answer["state"]["messages"].as_u64() >= Some(stopped), "{answer}");
         sleep(2000).await;
-        ensure!(ledger.confirmed() == stopped, "confirmed without room");
+        ensure!(ledger.confirmed() == stopped, "acknowledged without free space");
         for i in 0..3 {
             let recovery = cluster.recovery(i).await?;
             ensure!(recovery.is_recovered(), "n{}: {:?}", i + 1, recovery.groups);
@@ -117,13 +117,13 @@ fn b49_writes_stop_before_the_disk_is_full() {
         cluster.disk(first).free()?;
         cluster.disk(second).free()?;
         cluster
-            .until(RECOVERED, "writes go on", async |_: &mut Cluster| {
-                ensure!(ledger.confirmed() > stopped + 200, "{} confirmed since", ledger.confirmed() - stopped);
+            .until(RECOVERED, "writes continue", async |_: &mut Cluster| {
+                ensure!(ledger.confirmed() > stopped + 200, "{} acknowledged since", ledger.confirmed() - stopped);
                 Ok(())
             })
             .await?;
         cluster
-            .until(RECOVERED, "all nodes say that all is well", async |cluster: &mut Cluster| {
+            .until(RECOVERED, "all nodes are healthy", async |cluster: &mut Cluster| {
                 for i in 0..3 {
                     let (status, said) = health(cluster, i).await?;
                     ensure!(status == 200, "n{}: {status} {said}", i + 1);
@@ -132,7 +132,7 @@ fn b49_writes_stop_before_the_disk_is_full() {
             })
             .await?;
         load.finish().await?;
-        cluster.wait_replicas("ROOM").await?;
-        cluster.audit_each_leader("ROOM", &ledger).await
+        cluster.wait_replicas("SPACE").await?;
+        cluster.audit_each_leader("SPACE", &ledger).await
     });
 }

@@ -67,10 +67,10 @@ async fn one_node() -> anyhow::Result<headwater_cluster_tests::Cluster> {
     Ok(cluster)
 }
 
-/// No test takes half of this, for each round it is told to do: one that does has stopped, and its logs say where.
-const HANGS: Duration = Duration::from_secs(300);
+/// The timeout for each round of a test, over twice what any needs. A test that exceeds it has hung.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// As [`run`], on another cluster than the usual one.
+/// As [`run`], on the cluster that `start` creates.
 fn run_on(
     start: impl Future<Output = anyhow::Result<headwater_cluster_tests::Cluster>>,
     test: impl AsyncFnOnce(&mut headwater_cluster_tests::Cluster) -> anyhow::Result<()>,
@@ -78,9 +78,9 @@ fn run_on(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let mut cluster = start.await.unwrap_or_else(|error| panic!("{error:#}"));
-        let hangs = HANGS * (power::rounds() + soak::rounds() + if is_long() { 24 } else { 0 });
-        let ended = tokio::time::timeout(hangs, test(&mut cluster)).await;
-        let ended = ended.unwrap_or_else(|_| Err(anyhow::anyhow!("still under way after {hangs:?}")));
+        let limit = ROUND_TIMEOUT * (power::rounds() + soak::rounds() + if is_long() { 24 } else { 0 });
+        let ended = tokio::time::timeout(limit, test(&mut cluster)).await;
+        let ended = ended.unwrap_or_else(|_| Err(anyhow::anyhow!("still running after {limit:?}")));
         if let Err(error) = ended.and_then(|()| nobody_panicked(&cluster)) {
             let logs: Vec<_> = cluster
                 .nodes()
@@ -102,7 +102,7 @@ fn nobody_panicked(cluster: &headwater_cluster_tests::Cluster) -> anyhow::Result
     Ok(())
 }
 
-/// Whether the tests that have a long form are to take it, which `make soak` asks for.
+/// Whether tests run their long form, as `make soak` and `make sweep` request.
 fn is_long() -> bool {
     std::env::var_os("HEADWATER_LONG").is_some()
 }
@@ -113,7 +113,7 @@ async fn sleep(ms: u64) {
 
 /// A killed node must be recovered within this time of its restart.
 const RECOVERED: Duration = Duration::from_secs(10);
-/// Writes must go on within this time of the leader's death. The reference elects in its own time.
+/// Writes must resume within this time of the leader's death. nats-server's elections take longer.
 fn resumed(cluster: &headwater_cluster_tests::Cluster) -> Duration {
     Duration::from_secs(if cluster.is_headwater() { 5 } else { 20 })
 }

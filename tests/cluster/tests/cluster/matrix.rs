@@ -1,5 +1,5 @@
-//! Every kind of stream under a fault: {always, interval, noWait} × {async on, off} × {R1, R3, R5}, all of them at
-//! once on five nodes, against what `promise` says, which is the table of `docs/durability.md`.
+//! Every kind of stream under a fault: {always, interval, noWait} × {async flush on, off} × {R1, R3, R5}, all at once
+//! on five nodes. Losses are checked against `promise`, which is the table of `docs/durability.md`.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -13,11 +13,11 @@ use crate::{is_long, run_on, sleep};
 
 const NODES: usize = 5;
 const DISK_BYTES: u64 = 1 << 30;
-/// Eighteen streams on five nodes that share two cores come back, some as new members.
+/// Time for eighteen streams to recover on five nodes that share two cores. Some replicas rejoin as new members.
 const RECOVERED: Duration = Duration::from_secs(45);
-/// More than an interval and the slack of the check before the fault, so that there is something that must not be lost.
+/// Longer than the sync interval plus the check's slack, so that some messages are too old to be lost.
 const UNDER_LOAD_MS: u64 = 4000;
-/// Publishers of a stream that may lose something end before its nodes come back: whoever is not answered by then.
+/// Publishers of a stream that may lose messages stop retrying after this long, before its nodes restart.
 const GIVE_UP: Duration = Duration::from_millis(1500);
 
 /// One column of the matrix.
@@ -26,12 +26,13 @@ struct Fault {
     name: &'static str,
     cause: Cause,
     victims: &'static [usize],
-    /// Paused from half of the load on, and the first to come back. From then on nobody publishes to what is synced for
-    /// each message: all streams of a node share a log, and that would keep what the others wrote.
+    /// A node that is paused halfway through the load, and restarts first. Publishing to `always` streams stops at that
+    /// point, because their fsyncs of the shared WAL would protect the other streams.
     laggard: Option<usize>,
 }
 
-/// How many replicas of a stream of so many a fault of so many of all nodes hits at least, to be the same fault to it.
+/// How many of a stream's `replicas` must be among the `victims` for the fault to mean the same to the stream as to the
+/// cluster: a majority if a majority of the nodes fails, and otherwise one.
 fn hits(replicas: usize, victims: usize) -> usize {
     if 2 * victims > NODES { replicas / 2 + 1 } else { 1 }
 }
@@ -52,8 +53,8 @@ fn cells() -> impl Iterator<Item = Durable> {
     })
 }
 
-/// Creates the stream so that the fault hits it as it should, and says how many of its replicas are hit. Who gets a
-/// replica is the server's choice, which evens out: what lies elsewhere stays in `elsewhere` until all are placed.
+/// Creates a stream whose replicas the fault hits, and returns its name and how many it hits. The server places
+/// replicas on the least loaded nodes, so wrongly placed streams are kept, in `elsewhere`, until all are created.
 async fn create(
     cluster: &mut Cluster,
     name: &str,
@@ -67,9 +68,9 @@ async fn create(
         cluster.create_stream(Cluster::durable_config(&name, durable)).await?;
         let info = cluster.stream_info(&name).await?;
         let members = cluster.members(&info);
-        ensure!(members.len() == durable.replicas, "{name} lies on {members:?}");
+        ensure!(members.len() == durable.replicas, "{name} is on {members:?}");
         let hit = members.iter().filter(|node| fault.victims.contains(node)).count();
-        // Nobody confirms anything on a node that is paused but those it is a minority of.
+        // An R1 stream on the paused node could acknowledge nothing. A replicated stream must have a replica there.
         let asleep = durable.replicas == 1 && fault.laggard.is_some_and(|laggard| members.contains(&laggard));
         let behind = fault.laggard.is_none_or(|laggard| members.contains(&laggard)) || durable.replicas == 1;
         if hit >= wanted && !asleep && behind {
@@ -80,8 +81,8 @@ async fn create(
     anyhow::bail!("{name}: never placed on {wanted} of {:?}", fault.victims)
 }
 
-/// One fault under all streams: each may lose what it is promised to lose at most, and goes on.
-async fn strike(cluster: &mut Cluster, fault: Fault) -> anyhow::Result<String> {
+/// Injects one fault under all streams. Each must lose no more than its settings allow, and then take new messages.
+async fn inject(cluster: &mut Cluster, fault: Fault) -> anyhow::Result<String> {
     let began = Instant::now();
     let (mut all, mut elsewhere) = (Vec::new(), Vec::new());
     for durable in cells() {
@@ -111,7 +112,7 @@ async fn strike(cluster: &mut Cluster, fault: Fault) -> anyhow::Result<String> {
         cluster.pause(laggard)?;
     }
     sleep(UNDER_LOAD_MS / 2).await;
-    let (cut, struck) = (Moment::now(), Instant::now());
+    let (cut, injected) = (Moment::now(), Instant::now());
     match fault.cause {
         Cause::Kill => fault.victims.iter().try_for_each(|node| cluster.kill9(*node))?,
         Cause::Power => cluster.cut_power(fault.victims)?,
@@ -119,31 +120,32 @@ async fn strike(cluster: &mut Cluster, fault: Fault) -> anyhow::Result<String> {
     for cell in all.iter_mut().filter(|cell| cell.promised != Loss::Nothing) {
         finish(cell).await?;
     }
-    // Whoever was behind is there first.
+    // The lagging node restarts first.
     if let Some(laggard) = fault.laggard {
         cluster.restart(laggard)?;
         sleep(500).await;
     }
     cluster.start_all().await?;
     cluster.wait_all_recovered(RECOVERED).await?;
-    let recovered = struck.elapsed();
+    let recovered = injected.elapsed();
     for cell in &mut all {
         finish(cell).await?;
     }
-    let (mut confirmed, mut lost) = (0, 0);
+    let (mut acknowledged, mut lost) = (0, 0);
     let (judged, ways) = (Instant::now(), [Way::DirectBatch]);
     for cell in &all {
         let Cell { name, durable, promised, ledger, .. } = cell;
-        // A leader that is paused, or elected anew, takes a part of the load.
-        ensure!(ledger.confirmed() > UNDER_LOAD_MS / 200, "{name}: only {} confirmed", ledger.confirmed());
-        confirmed += ledger.confirmed();
+        // The threshold is low, because a paused leader or an election stalls part of the load.
+        ensure!(ledger.confirmed() > UNDER_LOAD_MS / 200, "{name}: only {} acknowledged", ledger.confirmed());
+        acknowledged += ledger.confirmed();
         let verdict = cluster.judge(Verifier::new().ways(&ways), name, ledger, *promised, cut).await;
         lost += verdict.with_context(|| format!("{}, {durable:?}", fault.name))?;
-        goes_on(cluster, &context, name).await?;
+        check_next_sequence(cluster, &context, name).await?;
         context.delete_stream(name).await?;
     }
     Ok(format!(
-        "{}: 18 streams, {confirmed} confirmed, {lost} lost as promised; created in {:.1} s, recovered {:.1} s after the fault, read in {:.1} s",
+        "{}: 18 streams, {acknowledged} acknowledged, {lost} lost as promised; created in {:.1} s, \
+         recovered {:.1} s after the fault, read in {:.1} s",
         fault.name,
         created.as_secs_f64(),
         recovered.as_secs_f64(),
@@ -158,8 +160,8 @@ async fn finish(cell: &mut Cell) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A message more gets the next sequence.
-async fn goes_on(cluster: &mut Cluster, context: &jetstream::Context, name: &str) -> anyhow::Result<()> {
+/// Checks that one more message gets the next sequence.
+async fn check_next_sequence(cluster: &mut Cluster, context: &jetstream::Context, name: &str) -> anyhow::Result<()> {
     let last = cluster.stream_info(name).await?.state.last_sequence;
     let ack = context.publish(format!("{name}.again"), "x".into()).await?.await?;
     ensure!(ack.sequence == last + 1, "{name}: sequence {} after {last}", ack.sequence);
@@ -176,13 +178,12 @@ const FAULTS: [Fault; 6] = [
     Fault { name: "kill all", cause: Cause::Kill, victims: &[0, 1, 2, 3, 4], laggard: None },
 ];
 
-/// B01, B08, B12, B20.
 #[test]
-fn b08_every_mode_loses_at_most_what_it_may() {
+fn every_mode_loses_no_more_than_its_promise_allows() {
     for fault in FAULTS.into_iter().take(if is_long() { FAULTS.len() } else { 1 }) {
         run_on(Cluster::on_power_disks(NODES, DISK_BYTES), async |cluster| {
-            let said = strike(cluster, fault).await.context(fault.name)?;
-            let _shown_or_not = writeln!(std::io::stderr(), "{said}");
+            let summary = inject(cluster, fault).await.context(fault.name)?;
+            let _shown_or_not = writeln!(std::io::stderr(), "{summary}");
             Ok(())
         });
     }

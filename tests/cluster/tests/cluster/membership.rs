@@ -1,4 +1,4 @@
-//! Wiped nodes, and nodes alone.
+//! Wiped nodes, and nodes without their peers.
 
 use std::time::Duration;
 
@@ -9,10 +9,9 @@ use serde_json::json;
 
 use crate::{RECOVERED, run, sleep};
 
-/// B12, B93: a wiped node comes back under a new incarnation, is filled by its peers, and belongs
-/// to the same cluster as before.
+/// A wiped node returns to the same cluster under a new incarnation, and catches up from its peers.
 #[test]
-fn b12_wiped_node_rejoins() {
+fn a_wiped_node_rejoins_under_a_new_incarnation() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("WIPE", 3)).await?;
         let ledger = Ledger::new();
@@ -47,9 +46,9 @@ fn b12_wiped_node_rejoins() {
     });
 }
 
-/// B94: after every node has lost its disk twice, the groups have three voters each, and nobody else is counted.
+/// After every node has been wiped twice, each group has exactly three voters and no learners.
 #[test]
-fn b94_members_after_several_wipes() {
+fn repeated_wipes_leave_no_stale_members() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("COUNT", 3)).await?;
         let ledger = Ledger::new();
@@ -81,13 +80,13 @@ fn b94_members_after_several_wipes() {
     });
 }
 
-/// B12: one replica is behind, the other is wiped, and the only one with all data is down: the two
-/// must not go on without it. With it back, nothing is lost.
+/// One replica lags, another is wiped, and the only one with all the data is down. The first two must not elect a
+/// leader. Once the third is back, nothing is lost.
 #[test]
-fn b12_wiped_node_does_not_vote_for_a_lagging_one() {
+fn a_wiped_node_does_not_vote_for_a_lagging_one() {
     run(async |cluster| {
         if !cluster.is_headwater() {
-            return Ok(()); // the reference's own fault, in the report this test is named for
+            return Ok(()); // nats-server does not guarantee this
         }
         cluster.create_stream(Cluster::stream_config("BEHIND", 3)).await?;
         let ledger = Ledger::new();
@@ -97,14 +96,14 @@ fn b12_wiped_node_does_not_vote_for_a_lagging_one() {
         let load = Load::start(cluster, "BEHIND", &ledger, LoadOptions::on("BEHIND")).await?;
         sleep(2000).await;
         load.finish().await?;
-        let confirmed = ledger.confirmed();
-        ensure!(confirmed > 500, "only {confirmed} confirmed with one of three paused");
+        let acknowledged = ledger.confirmed();
+        ensure!(acknowledged > 500, "only {acknowledged} acknowledged with one of three paused");
         cluster.kill9(wiped)?;
         cluster.wipe(wiped)?;
         cluster.kill9(leader)?;
         cluster.cont(behind)?;
         cluster.restart(wiped)?;
-        // Twice the time in which a sound majority elects.
+        // Twice the time that a healthy majority needs for an election.
         for _ in 0..20 {
             sleep(500).await;
             for i in [behind, wiped] {
@@ -122,9 +121,9 @@ fn b12_wiped_node_does_not_vote_for_a_lagging_one() {
     });
 }
 
-/// B93: a wiped node that starts before its peers waits for them; it never begins a cluster of its own.
+/// A wiped node that starts before its peers waits for them, and never bootstraps a cluster of its own.
 #[test]
-fn b93_wiped_node_alone_starts_nothing() {
+fn a_wiped_node_does_not_bootstrap_a_second_cluster() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("LONE", 3)).await?;
         let ledger = Ledger::new();
@@ -156,9 +155,9 @@ fn b93_wiped_node_alone_starts_nothing() {
     });
 }
 
-/// B46, B88: after a node's restart nothing it answers ever goes back, from its first answer on.
+/// From a restarted node's first answer on, the last sequence that it reports never moves backwards.
 #[test]
-fn b46_no_answer_goes_back_after_a_restart() {
+fn the_last_sequence_never_moves_backwards_after_a_restart() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("SHRINK", 3)).await?;
         let ledger = Ledger::new();
@@ -189,9 +188,9 @@ fn b46_no_answer_goes_back_after_a_restart() {
     });
 }
 
-/// A node that is left alone has no majority, whoever led before: it does not say that it is ready.
+/// A node without a majority does not report that it is ready, even if it led the catalog.
 #[test]
-fn b93_node_left_alone_is_not_ready() {
+fn a_node_without_a_majority_is_not_ready() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());

@@ -119,7 +119,7 @@ fn replicated_streams_are_admitted_while_there_is_memory_to_wake_them() {
             ensure!(count < 512, "64 MiB cannot wake {count} streams");
         }
         ensure!(count >= 64, "only {count} streams fit");
-        // Memory that is freed meanwhile makes room for a few more.
+        // Memory that is freed meanwhile may admit a few more.
         for name in (0..64).map(|number| format!("GROWN{number}")) {
             expect(0, create_stream(&client, &name, 1).await?)?;
             let config = serde_json::to_value(Cluster::stream_config(&name, 3))?;

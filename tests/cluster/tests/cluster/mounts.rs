@@ -62,7 +62,8 @@ fn reattached_volume_loses_nothing(file_system: &str) {
     });
 }
 
-/// A replica that doubted its files would need both peers to rejoin, and an R1 stream would report a possible loss.
+/// If the restart counted as an unclean boot that may have lost written data, the R3 replica would need both peers to
+/// rejoin, and the R1 stream would report a possible loss.
 fn container_restart_keeps_the_replicas(file_system: &str) {
     run_on(Cluster::in_containers(file_system, DISK_BYTES), async |cluster| {
         let streams = [("R1", 1, Ledger::new()), ("R3", 3, Ledger::new())];

@@ -1,4 +1,4 @@
-//! A replicated stream, while a node ends at one operation of its disk or another: whatever was asked for happens once.
+//! A node of a replicated stream dies at each disk operation in turn. Every request must take effect exactly once.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use serde_json::{Value, json};
 
 use crate::{is_long, run};
 
-/// The requests, and an orderly stop behind them, take fewer operations than this.
+/// The requests and the clean stop after them take fewer disk operations than this.
 const OPERATIONS_MAX: u64 = 300;
-/// Operations from one that is tried to the next, where not each one is.
+/// The short form tries one operation in this many.
 const SAMPLE: usize = 15;
-/// Then whoever asked asks again.
-const PATIENCE: Duration = Duration::from_millis(700);
-/// Every request comes through within this, whoever has died, and who has is back.
+/// A client retries a request after this long.
+const RETRY_AFTER: Duration = Duration::from_millis(700);
+/// Within this time every request must succeed, whichever node died, and a restarted node must recover.
 const ANSWERED: Duration = Duration::from_secs(30);
-/// What is acknowledged; the consumer goes on behind it.
+/// The last sequence that the consumer acknowledges before the removals.
 const ACKNOWLEDGED: u64 = 3;
-/// What is there in the end: of ten messages two were purged, and one deleted.
+/// The sequences that remain at the end: of ten messages, two are purged and one is deleted.
 const LEFT: [u64; 7] = [3, 4, 6, 7, 8, 9, 10];
 
-/// Asks until somebody answers, as applications do.
+/// Retries a request until it is answered, as applications do.
 async fn ask(cluster: &mut Cluster, client: &Client, subject: &str, body: &str, id: &str) -> anyhow::Result<Value> {
     cluster
         .until(ANSWERED, &format!("{subject} is answered"), async |_: &mut Cluster| {
@@ -36,8 +36,8 @@ async fn ask(cluster: &mut Cluster, client: &Client, subject: &str, body: &str, 
                 headers.insert("Nats-Msg-Id", id);
                 request = request.headers(headers);
             }
-            let answer = tokio::time::timeout(PATIENCE, client.send_request(subject.to_owned(), request)).await??;
-            // An acknowledgement is answered with nothing.
+            let answer = tokio::time::timeout(RETRY_AFTER, client.send_request(subject.to_owned(), request)).await??;
+            // The confirmation of an ack is empty.
             if answer.payload.is_empty() {
                 return Ok(Value::Null);
             }
@@ -56,7 +56,7 @@ async fn publish(cluster: &mut Cluster, client: &Client, stream: &str, seqs: [u6
     Ok(())
 }
 
-/// The next messages of the consumer, which are acknowledged, up to `last`.
+/// Pulls and acknowledges messages up to sequence `last`, and returns their sequences.
 async fn consume(
     cluster: &mut Cluster,
     client: &Client,
@@ -65,21 +65,25 @@ async fn consume(
 ) -> anyhow::Result<Vec<u64>> {
     let mut got = Vec::new();
     while got.last().is_none_or(|seq| *seq < last) {
-        let batch = consumer.fetch().max_messages(1).expires(PATIENCE).messages().await;
+        let batch = consumer.fetch().max_messages(1).expires(RETRY_AFTER).messages().await;
         let Ok(mut batch) = batch else { continue };
         while let Some(Ok(message)) = batch.next().await {
             let seq = message.info().map_err(|error| anyhow!(error))?.stream_sequence;
-            let reply = message.reply.clone().context("no place for an acknowledgement")?;
+            let reply = message.reply.clone().context("no ack subject")?;
             ask(cluster, client, &reply, "+ACK", "").await?;
-            ensure!(!got.contains(&seq), "{seq} came again after its acknowledgement was confirmed, after {got:?}");
+            ensure!(
+                !got.contains(&seq),
+                "{seq} was redelivered after its acknowledgement was confirmed, after {got:?}"
+            );
             got.push(seq);
         }
     }
     Ok(got)
 }
 
-/// One stream under every kind of request, whose victim ends at the `nth` operation. True if there were fewer.
-async fn strike(cluster: &mut Cluster, nth: u64, leads: bool) -> anyhow::Result<bool> {
+/// Sends every kind of request to a new stream, while the victim dies at its `nth` disk operation. Returns true if the
+/// victim stopped cleanly, having done fewer operations than that.
+async fn kill_at(cluster: &mut Cluster, nth: u64, leads: bool) -> anyhow::Result<bool> {
     let name = format!("OP{nth}");
     let mut config = Cluster::stream_config(&name, 3);
     cluster.create_stream(config.clone()).await?;
@@ -94,9 +98,9 @@ async fn strike(cluster: &mut Cluster, nth: u64, leads: bool) -> anyhow::Result<
 
     publish(cluster, &client, &name, [1, 8]).await?;
     let first = consume(cluster, &client, &consumer, ACKNOWLEDGED).await?;
-    ensure!(first == [1, 2, 3], "delivered were {first:?}");
+    ensure!(first == [1, 2, 3], "{first:?} were delivered");
     let stream = |request: &str| format!("$JS.API.STREAM.{request}.{name}");
-    // A second time there is nothing to delete.
+    // The answer is not checked, because a retry finds nothing to delete.
     ask(cluster, &client, &stream("MSG.DELETE"), &json!({"seq": 5}).to_string(), "").await?;
     config.description = Some("changed".into());
     ask(cluster, &client, &stream("UPDATE"), &json!(config).to_string(), "").await?;
@@ -108,18 +112,18 @@ async fn strike(cluster: &mut Cluster, nth: u64, leads: bool) -> anyhow::Result<
     cluster.restart(victim)?;
     cluster.wait_recovered(victim, ANSWERED).await?;
     cluster.wait_replicas(&name).await?;
-    // It answers by what it has.
+    // Makes the victim the leader, so that the checks read its state.
     cluster.lead(&name, victim).await?;
     let info = cluster.stream_info(&name).await?;
     let counts = (info.state.messages, info.state.first_sequence, info.state.last_sequence);
     ensure!(counts == (LEFT.len() as u64, LEFT[0], 10), "{:?}", info.state);
-    ensure!(matches!(info.config, Config { description: Some(said), .. } if said == "changed"), "not changed");
+    ensure!(matches!(info.config, Config { description: Some(text), .. } if text == "changed"), "not changed");
     for seq in LEFT {
         let found = context.get_stream(&name).await?.get_raw_message(seq).await?;
         ensure!(found.payload == seq.to_string(), "message {seq} is {:?}", found.payload);
     }
     let rest = consume(cluster, &client, &consumer, 10).await?;
-    ensure!(rest == LEFT[1..], "delivered were {rest:?} after {ACKNOWLEDGED}");
+    ensure!(rest == LEFT[1..], "{rest:?} were delivered after {ACKNOWLEDGED}");
     let info = api(&client, &format!("CONSUMER.INFO.{name}.C"), &json!({})).await?;
     ensure!(
         info["num_pending"] == 0 && info["num_ack_pending"] == 0 && info["ack_floor"]["stream_seq"] == 10,
@@ -129,25 +133,25 @@ async fn strike(cluster: &mut Cluster, nth: u64, leads: bool) -> anyhow::Result<
     Ok(stopped)
 }
 
-/// B04, B05, B31: messages, acknowledgements, a delete, a change of settings and a purge, while the leader or a follower ends
-/// at an operation of its disk, and an orderly stop behind them. Everything confirmed has happened, and once.
+/// Sends publishes, acks, a delete, an update and a purge, and then stops a node cleanly, while the leader or a
+/// follower dies at a disk operation. Every acknowledged request takes effect exactly once.
 ///
-/// One operation in fifteen is tried; in the long form each, at the leader and at a follower.
+/// The short form tries one operation in fifteen. The long form tries each, at the leader and at a follower.
 #[test]
-fn b31_requests_happen_once_whichever_operation_is_the_last() {
+fn requests_take_effect_once_at_whichever_disk_operation_a_node_dies() {
     run(async |cluster| {
         let (first, step) = if is_long() { (1, 1) } else { (5, SAMPLE) };
         for leads in [true, false] {
-            // A sample takes turns.
+            // In the short form, the leader and the follower die at different operations.
             let start = if is_long() || leads { first } else { first + SAMPLE as u64 / 2 };
             for nth in (start..).step_by(step) {
                 let who = if leads { "the leader" } else { "a follower" };
-                if strike(cluster, nth, leads).await.with_context(|| format!("operation {nth} of {who}"))? {
+                if kill_at(cluster, nth, leads).await.with_context(|| format!("operation {nth} of {who}"))? {
                     ensure!(nth > 20, "only {nth} operations were tried");
                     let _shown_or_not = writeln!(std::io::stderr(), "{who} takes fewer than {nth} operations");
                     break;
                 }
-                ensure!(nth < OPERATIONS_MAX, "no end");
+                ensure!(nth < OPERATIONS_MAX, "the node still dies after {nth} operations");
             }
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! Partitions between nodes that clients still reach, and nodes that move. The simulator tries more shapes of partition.
+//! Partitions between nodes that clients still reach, and nodes whose address changes. The simulator tries more shapes
+//! of partition.
 
 use std::time::Duration;
 
@@ -10,32 +11,38 @@ use serde_json::json;
 use crate::{RECOVERED, resumed, run_on, sleep};
 
 const STREAM: &str = "CUT";
-/// A leader answers for this long without its followers, and messages that were on their way arrive.
+/// Milliseconds for an isolated leader's lease to expire, and for messages in flight to arrive.
 const STILL_LEADS: u64 = 1500;
 
-/// How many messages of the publisher that stays with node `node` are confirmed.
-fn confirmed_by(ledger: &Ledger, node: usize) -> usize {
+/// How many messages of the publisher that is pinned to `node` have been acknowledged.
+fn acknowledged_by(ledger: &Ledger, node: usize) -> usize {
     let own = |publisher: u32| publisher as usize == node + 1;
     let entries = ledger.entries();
     entries.iter().filter(|e| own(e.id.publisher) && matches!(e.outcome, Outcome::Acked { .. })).count()
 }
 
-/// Waits until the publisher of each of these nodes has gone on by more than what can be on its way.
-async fn go_on(cluster: &mut Cluster, ledger: &Ledger, nodes: &[usize], limit: Duration) -> anyhow::Result<()> {
-    let before: Vec<_> = nodes.iter().map(|node| (*node, confirmed_by(ledger, *node))).collect();
+/// Waits until the publisher on each of these nodes gets more new acks than can have been in flight.
+async fn wait_for_progress(
+    cluster: &mut Cluster,
+    ledger: &Ledger,
+    nodes: &[usize],
+    limit: Duration,
+) -> anyhow::Result<()> {
+    let before: Vec<_> = nodes.iter().map(|node| (*node, acknowledged_by(ledger, *node))).collect();
     cluster
-        .until(limit, "writes go on", async |cluster: &mut Cluster| {
+        .until(limit, "writes continue", async |cluster: &mut Cluster| {
             cluster.check_alive()?;
             for (node, before) in &before {
-                let since = confirmed_by(ledger, *node) - before;
-                ensure!(since > 100, "{since} confirmed at n{} since", node + 1);
+                let since = acknowledged_by(ledger, *node) - before;
+                ensure!(since > 100, "{since} acknowledged at n{} since", node + 1);
             }
             Ok(())
         })
         .await
 }
 
-/// Cuts, from whom to whom, for a while: clients of `served` go on, after `limit` and to the end. Then all do.
+/// Cuts the directed links `cuts` for a while. Clients of the nodes `served` must make progress within `limit`, and
+/// keep doing so. After the partition heals, all clients must.
 async fn cut(
     cluster: &mut Cluster,
     ledger: &Ledger,
@@ -46,15 +53,15 @@ async fn cut(
     for (from, to) in cuts {
         cluster.cut(*from, *to)?;
     }
-    go_on(cluster, ledger, served, limit).await?;
+    wait_for_progress(cluster, ledger, served, limit).await?;
     sleep(3000).await;
-    go_on(cluster, ledger, served, resumed(cluster)).await.context("some seconds later")?;
+    wait_for_progress(cluster, ledger, served, resumed(cluster)).await.context("some seconds later")?;
     heal(cluster, ledger).await
 }
 
 async fn heal(cluster: &mut Cluster, ledger: &Ledger) -> anyhow::Result<()> {
     cluster.heal()?;
-    go_on(cluster, ledger, &[0, 1, 2], RECOVERED).await.context("healed")?;
+    wait_for_progress(cluster, ledger, &[0, 1, 2], RECOVERED).await.context("healed")?;
     cluster.wait_all_recovered(RECOVERED).await?;
     cluster.wait_replicas_under_load(STREAM).await
 }
@@ -63,32 +70,32 @@ fn both_ways(one: usize, other: usize) -> [(usize, usize); 2] {
     [(one, other), (other, one)]
 }
 
-/// B11, B12, B23, B46: whoever is cut off from whom, the nodes that can serve do, the one that cannot confirms and answers
-/// nothing, and in the end everything confirmed is there, once, on every node.
+/// In each partition, the nodes with a quorum keep serving, and an isolated leader acknowledges and answers nothing. In
+/// the end, every node has every acknowledged message exactly once.
 #[test]
-fn b11_cuts_between_nodes_that_run() {
+fn a_majority_serves_through_a_partition_and_an_isolated_leader_does_not() {
     run_on(Cluster::on_networks(), async |cluster| {
         cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         let ledger = Ledger::new();
         let mut options = LoadOptions::on(STREAM).publishers(3).rate(150.0);
         options.each_with_one_node = true;
         let load = Load::start(cluster, STREAM, &ledger, options).await?;
-        go_on(cluster, &ledger, &[0, 1, 2], RECOVERED).await?;
+        wait_for_progress(cluster, &ledger, &[0, 1, 2], RECOVERED).await?;
 
         let leader = cluster.leader_of(STREAM).await?;
         let others = [(leader + 1) % 3, (leader + 2) % 3];
         for (from, to) in others.into_iter().flat_map(|other| both_ways(leader, other)) {
             cluster.cut(from, to)?;
         }
-        go_on(cluster, &ledger, &others, resumed(cluster)).await.context("the leader is alone")?;
+        wait_for_progress(cluster, &ledger, &others, resumed(cluster)).await.context("the leader is alone")?;
         sleep(STILL_LEADS).await;
-        let alone = confirmed_by(&ledger, leader);
+        let alone = acknowledged_by(&ledger, leader);
         let get = json!({ "seq": 1 });
         let answer = api(&cluster.client(leader).await?, &format!("STREAM.MSG.GET.{STREAM}"), &get).await;
         ensure!(answer.as_ref().is_err() || answer.as_ref().is_ok_and(|a| !a["error"].is_null()), "{answer:?}");
         sleep(2000).await;
-        let since = confirmed_by(&ledger, leader) - alone;
-        ensure!(since == 0, "a leader that is alone confirmed {since}");
+        let since = acknowledged_by(&ledger, leader) - alone;
+        ensure!(since == 0, "an isolated leader acknowledged {since}");
         heal(cluster, &ledger).await?;
 
         let leader = cluster.leader_of(STREAM).await?;
@@ -120,22 +127,22 @@ fn a_moved_node_serves_while_dns_still_has_its_old_address() {
     });
 }
 
-/// A pod that comes back has another address, which its name leads to a little later. A name that leads nowhere for a while
-/// is looked up again and again: both ways stand a second or two after that, on a busy machine in three.
+/// A recreated pod has a new address, which DNS returns a little later. Peers keep resolving the name, so links in both
+/// directions are up a second or two after that, or three on a busy machine.
 #[test]
-fn b94_a_node_that_moves_is_found_by_its_name() {
+fn a_node_with_a_new_address_is_found_by_its_name() {
     run_on(Cluster::on_named_networks(), async |cluster| {
         cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         cluster.wait_replicas(STREAM).await?;
         for names_while_away in [&[0, 1, 2][..], &[0, 1]] {
             cluster.kill9(2)?;
-            // The old address is one that answers nothing, or no longer there.
-            cluster.tell_names(names_while_away)?;
+            // The node's name either resolves to its dead old address, or does not resolve.
+            cluster.set_dns(names_while_away)?;
             cluster.move_away(2)?;
             sleep(4000).await;
             cluster.restart(2)?;
             sleep(1000).await;
-            cluster.tell_names(&[0, 1, 2])?;
+            cluster.set_dns(&[0, 1, 2])?;
             let watch = Stopwatch::start();
             cluster
                 .until(RECOVERED, "all are linked", async |cluster: &mut Cluster| {

@@ -71,7 +71,8 @@ fn tags_select_nodes_on_create_and_move_the_data_on_update() {
             let error = send(cluster, verb, name, replicas, placement).await?;
             ensure!(error["err_code"] == code && error.to_string().contains(text), "{text}: {error}");
         }
-        let refused = cluster.tell(0, 0, "leave").await.err().context("a node that TWO needs may leave")?;
+        let refused =
+            cluster.change_membership(0, 0, "leave").await.err().context("a node that TWO needs may leave")?;
         ensure!(refused.to_string().contains("TWO (2 tagged SSD)"), "{refused}");
 
         cluster.lead("TWO", 1).await?;

@@ -1,5 +1,5 @@
-//! Power cuts, for real: every node's store is an ext4 image, which is copied as it is while the node is stopped in
-//! mid-load. The node goes on with the copy, which has what was synced and nothing else.
+//! Power cuts on real file systems. Every node's store is an ext4 image, which is copied while the node is paused under
+//! load. The node restarts on the copy, which holds only what was synced.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -14,12 +14,13 @@ use headwater_cluster_tests::{Cause, Cluster, DIRECT_VIEWS, Durable, Load, LoadO
 use crate::{run_on, sleep};
 
 const DISK_BYTES: u64 = 1 << 30;
-/// All nodes start, replay, and may have to hear of each other first.
+/// Time for all nodes to start and replay. They may have to wait for each other first.
 const RECOVERED: Duration = Duration::from_secs(30);
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The log keeps its last 256 entries, and a busy machine makes few of many messages.
+/// The timeout for the first log purge. The Raft log retains its last 256 entries, and a busy machine batches many
+/// messages into each.
 const PURGED: Duration = Duration::from_secs(90);
-/// Publishers of a stream that may lose something end before its nodes come back: whoever is not answered by then.
+/// Publishers of a stream that may lose messages stop retrying after this long, before its nodes restart.
 const GIVE_UP: Duration = Duration::from_millis(1500);
 
 fn config(name: &str, replicas: usize, mode: &str) -> async_nats::jetstream::stream::Config {
@@ -31,16 +32,16 @@ fn config(name: &str, replicas: usize, mode: &str) -> async_nats::jetstream::str
     config
 }
 
-/// Cuts: `HEADWATER_POWER_CUTS`, or 1.
+/// The number of rounds of power cuts: `HEADWATER_POWER_CUTS`, or 1.
 pub(crate) fn rounds() -> u32 {
     std::env::var("HEADWATER_POWER_CUTS").ok().and_then(|rounds| rounds.parse().ok()).unwrap_or(1)
 }
 
-/// B01, B08, B36: power of all three nodes cut at one moment, with what was acknowledged no longer in the log: each mode
-/// loses what it is promised to lose at most, and `always` nothing. Not at once: all streams share a log, and one that is
-/// synced for each message keeps what the others wrote.
+/// All three nodes lose power at once, after acknowledged entries have been purged from the Raft log. Each mode loses
+/// no more than it allows, and `always` loses nothing. `always` runs separately, because its fsyncs of the shared WAL
+/// would protect the other streams.
 #[test]
-fn b08_power_of_all_cut_behind_a_purged_log() {
+fn a_power_cut_after_a_log_purge_loses_no_more_than_each_mode_allows() {
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         let turns: [&[Mode]; 2] = [&[Mode::Always], &[Mode::Interval, Mode::NoWait]];
         for (round, modes) in (1..=rounds()).flat_map(|round| turns.map(|modes| (round, modes))) {
@@ -73,7 +74,7 @@ fn b08_power_of_all_cut_behind_a_purged_log() {
             sleep(700).await;
             let cut = Moment::now();
             cluster.cut_power(&[0, 1, 2])?;
-            // Whoever may lose something is not to send it again.
+            // Stops the publishers of streams that may lose messages, so that they publish nothing after the restart.
             for (.., load) in streams.iter_mut().filter(|(_, _, allowed, _)| *allowed != Loss::Nothing) {
                 load.take().context("under load")?.finish().await?;
             }
@@ -86,7 +87,7 @@ fn b08_power_of_all_cut_behind_a_purged_log() {
                 let verifier = Verifier::new().ways(&[Way::DirectBatch]);
                 let lost = cluster.judge(verifier, &name, &ledger, allowed, cut).await?;
                 let _shown_or_not =
-                    writeln!(std::io::stderr(), "{name}: {} confirmed, {lost} lost", ledger.confirmed());
+                    writeln!(std::io::stderr(), "{name}: {} acknowledged, {lost} lost", ledger.confirmed());
                 cluster.jetstream().await?.delete_stream(&name).await?;
             }
         }
@@ -94,10 +95,9 @@ fn b08_power_of_all_cut_behind_a_purged_log() {
     });
 }
 
-/// B03: power of all three nodes cut while each sync of their logs takes a third of a second: what was confirmed had been
-/// synced before.
+/// All three nodes lose power while each WAL fsync takes 300 ms. Every acknowledged message must have been synced.
 #[test]
-fn b03_power_of_all_cut_while_logs_sync_slowly() {
+fn a_power_cut_during_slow_fsyncs_loses_nothing_in_always() {
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         cluster.create_stream(config("SLOW", 3, "always")).await?;
         let ledger = Ledger::new();
@@ -108,8 +108,8 @@ fn b03_power_of_all_cut_while_logs_sync_slowly() {
         }
         let before = ledger.confirmed();
         cluster
-            .until(RECOVERED, "messages are confirmed", async |_: &mut Cluster| {
-                ensure!(ledger.confirmed() > before + 10, "{} confirmed since", ledger.confirmed() - before);
+            .until(RECOVERED, "messages are acknowledged", async |_: &mut Cluster| {
+                ensure!(ledger.confirmed() > before + 10, "{} acknowledged since", ledger.confirmed() - before);
                 Ok(())
             })
             .await?;
@@ -126,9 +126,9 @@ fn b03_power_of_all_cut_while_logs_sync_slowly() {
     });
 }
 
-/// B12: the leader's power is cut in `interval`. It rejoins as a new member, and nothing is lost.
+/// The leader loses power in `interval`. It rejoins as a new member, and nothing is lost.
 #[test]
-fn b12_power_of_one_cut_in_interval() {
+fn a_power_cut_of_the_leader_loses_nothing_in_interval() {
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         cluster.create_stream(config("MINOR", 3, "interval")).await?;
         let ledger = Ledger::new();
@@ -145,16 +145,16 @@ fn b12_power_of_one_cut_in_interval() {
     });
 }
 
-/// B14: with one replica a purge is synced before it succeeds, in every mode: after a power cut right behind it the next
-/// sequence is what it would have been.
+/// In an R1 stream, a purge is synced before it succeeds, in every mode. After a power cut right after it, the messages
+/// stay purged and no sequence is reused.
 #[test]
-fn b14_power_cut_after_a_purge_of_the_only_copy() {
+fn a_purge_of_an_r1_stream_survives_a_power_cut() {
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         for mode in ["always", "interval", "noWait"] {
             let name = format!("ONE-{mode}");
             cluster.create_stream(config(&name, 1, mode)).await?;
             let context = cluster.jetstream().await?;
-            // The node asked may hear of the stream a moment later.
+            // The node that the client uses may learn of the stream a moment later.
             cluster
                 .until(RECOVERED, "the first publish is acknowledged", async |_: &mut Cluster| {
                     Ok(context.publish(format!("{name}.0"), "x".into()).await?.await?)

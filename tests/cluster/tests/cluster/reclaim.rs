@@ -1,4 +1,4 @@
-//! Room of removed messages, wherever they lie in a stream.
+//! The disk space of removed messages is reclaimed, wherever they are in a stream.
 
 use anyhow::{Context as _, anyhow, ensure};
 use async_nats::jetstream::consumer::pull;
@@ -13,10 +13,10 @@ use crate::{RECOVERED, run};
 const SIZE: usize = 128 << 10;
 /// Subjects that are written once.
 const OLD: usize = 24;
-/// Messages to other subjects behind each: 300 MiB in all, in blocks of 64 MiB.
+/// Messages to other subjects after each of those: 300 MiB in all, in blocks of 64 MiB.
 const BETWEEN: usize = 100;
-/// What is live is a hundredth of that. There is the newest block, one that is full, and the old file of one that was
-/// written anew.
+/// Only a hundredth of the data is live. This allows for the newest block, one full block, and the old file of a
+/// compacted block.
 const BLOCKS_BYTES_MAX: u64 = 200 << 20;
 
 /// The lengths of a node's blocks and their indexes.
@@ -24,15 +24,15 @@ fn block_files(cluster: &Cluster, node: usize) -> anyhow::Result<Vec<u64>> {
     let mut lens = Vec::new();
     for stream in std::fs::read_dir(cluster.nodes()[node].store().join("streams"))? {
         let Ok(blocks) = std::fs::read_dir(stream?.path().join("blocks")) else { continue };
-        // One that is removed meanwhile has no length.
+        // Skips a file that is removed during the listing.
         lens.extend(blocks.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())));
     }
     Ok(lens)
 }
 
-/// One old value among many that are overwritten keeps itself, and not the block that it lies in.
+/// A live value among many overwritten ones must not keep its whole block on disk.
 #[test]
-fn overwritten_values_give_their_room_back() {
+fn the_space_of_overwritten_values_is_reclaimed() {
     run(async |cluster| {
         let mut config = Cluster::stream_config("KV", 3);
         config.max_messages_per_subject = 1;
@@ -47,7 +47,7 @@ fn overwritten_values_give_their_room_back() {
             }
         }
         cluster
-            .until(RECOVERED, "room is given back", async |cluster: &mut Cluster| {
+            .until(RECOVERED, "space is reclaimed", async |cluster: &mut Cluster| {
                 for node in 0..3 {
                     let bytes: u64 = block_files(cluster, node)?.iter().sum();
                     ensure!(bytes <= BLOCKS_BYTES_MAX, "n{} has {} MiB of blocks", node + 1, bytes >> 20);
@@ -64,7 +64,7 @@ fn overwritten_values_give_their_room_back() {
             for old in 0..OLD {
                 let message = stream.get_last_raw_message_by_subject(&format!("KV.old.{old}")).await;
                 let message = message.with_context(|| format!("value {old} at n{}", node + 1))?;
-                ensure!(message.payload == noise(old as u64, SIZE), "another value {old}");
+                ensure!(message.payload == noise(old as u64, SIZE), "value {old} differs");
             }
             let state = cluster.stream_info("KV").await?.state;
             ensure!(state.messages == OLD as u64 + 10, "{state:?}");

@@ -1,5 +1,6 @@
-//! Most replicas are gone for good, and a person orders to go on from what is left: nothing that the rest has is lost,
-//! and those that were given up change nothing, however they come back.
+//! Forced recovery: a majority of the replicas is permanently lost, and an administrator runs `headwater recover` to
+//! continue from the survivors. Nothing that the survivors hold may be lost, and nodes that were declared lost must
+//! have no effect if they return.
 
 use std::fs;
 use std::path::Path;
@@ -12,10 +13,10 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Server, 
 
 use crate::{RECOVERED, run, run_on, sleep};
 
-/// New members fetch everything, and the catalogue and the stream change their members one after the other.
+/// Time for new members to fetch everything. The catalog and the stream change their membership one after the other.
 const REFILLED: Duration = Duration::from_secs(40);
 
-/// `headwater recover` at node `at`; whether it ended well, and what it said.
+/// Runs `headwater recover` against node `at`. Returns whether it succeeded, and its output.
 async fn recover(cluster: &Cluster, at: usize, args: &[&str]) -> anyhow::Result<(bool, String)> {
     let Server::Headwater(binary) = Server::find()? else { anyhow::bail!("only Headwater has this command") };
     let mut command = Command::new(binary);
@@ -25,34 +26,34 @@ async fn recover(cluster: &Cluster, at: usize, args: &[&str]) -> anyhow::Result<
     Ok((output.status.success(), said))
 }
 
-/// As [`recover`], and it must end well.
+/// As [`recover`], but the command must succeed.
 async fn recovered(cluster: &Cluster, at: usize, args: &[&str]) -> anyhow::Result<String> {
     let (done, said) = recover(cluster, at, args).await?;
     ensure!(done, "headwater recover {args:?}: {said}");
     Ok(said)
 }
 
-/// As [`recover`], and it must be refused with `why`.
+/// As [`recover`], but the command must fail with `why`.
 async fn refused(cluster: &Cluster, at: usize, args: &[&str], why: &str) -> anyhow::Result<()> {
     let (done, said) = recover(cluster, at, args).await?;
     ensure!(!done && said.contains(why), "headwater recover {args:?}, done {done}: {said}");
     Ok(())
 }
 
-async fn writes_go_on(cluster: &mut Cluster, ledger: &Ledger, limit: Duration) -> anyhow::Result<()> {
+async fn writes_continue(cluster: &mut Cluster, ledger: &Ledger, limit: Duration) -> anyhow::Result<()> {
     let before = ledger.confirmed();
     cluster
-        .until(limit, "writes go on", async |_: &mut Cluster| {
-            ensure!(ledger.confirmed() > before + 100, "{} confirmed since", ledger.confirmed() - before);
+        .until(limit, "writes continue", async |_: &mut Cluster| {
+            ensure!(ledger.confirmed() > before + 100, "{} acknowledged since", ledger.confirmed() - before);
             Ok(())
         })
         .await
 }
 
-/// B12: two of three nodes are gone for good, under load, in `always`. The one that is left led: everything confirmed is
-/// there, and empty nodes under the old names make three replicas of it again.
+/// Two of three nodes are permanently lost under load, in `always`. The survivor was the leader, so it has every
+/// acknowledged message. Empty nodes under the old names restore three replicas.
 #[test]
-fn b12_two_of_three_nodes_lost_for_good() {
+fn forced_recovery_from_the_leader_loses_nothing() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -78,18 +79,19 @@ fn b12_two_of_three_nodes_lost_for_good() {
         let lost = cluster.nodes()[gone[0]].name().to_owned();
         refused(cluster, left, &["LEFT", "--voters", &lost, "--accept-loss"], "does not answer").await?;
         refused(cluster, left, &["LEFT", "--voters", "n9", "--accept-loss"], "n9 has no replica").await?;
-        // Nor is it done later, when the catalogue has a majority again: see the group's number below.
+        // The rejected request must not take effect once the catalog has a quorum again. The group number below checks
+        // that.
         refused(cluster, left, &["LEFT", "--voters", &name, "--accept-loss"], "the catalog has no quorum").await?;
-        // Without a word about the loss it only says what it would do.
+        // Without `--accept-loss`, the command only prints what it would do.
         refused(cluster, left, &all, "may be lost: what others acknowledged in the last").await?;
         let before = ledger.confirmed();
         sleep(500).await;
-        ensure!(ledger.confirmed() == before, "confirmed without a majority");
+        ensure!(ledger.confirmed() == before, "acknowledged without a majority");
         let watch = Stopwatch::start();
         let said = recovered(cluster, left, &[all.as_slice(), &["--accept-loss"]].concat()).await?;
         ensure!(said.contains("the catalog has a leader") && said.contains("LEFT (group 1) continues as"), "{said}");
-        writes_go_on(cluster, &ledger, RECOVERED).await?;
-        watch.within(Duration::from_secs(20), "going on")?;
+        writes_continue(cluster, &ledger, RECOVERED).await?;
+        watch.within(Duration::from_secs(20), "the forced recovery")?;
         for i in &gone {
             cluster.restart(*i)?;
         }
@@ -100,7 +102,7 @@ fn b12_two_of_three_nodes_lost_for_good() {
         load.finish().await?;
         cluster.wait_replicas("LEFT").await?;
         cluster.audit_each_leader("LEFT", &ledger).await?;
-        // It stands on its own feet: any one may go.
+        // The recovered cluster survives a kill of all nodes.
         cluster.kill_all()?;
         cluster.start_all().await?;
         cluster.wait_all_recovered(REFILLED).await?;
@@ -109,9 +111,9 @@ fn b12_two_of_three_nodes_lost_for_good() {
     });
 }
 
-/// B12: the one that is left followed. What it may lack is the newest of what was confirmed, and nothing else.
+/// The survivor was a follower. It may lack the newest acknowledged messages, and nothing else.
 #[test]
-fn b12_going_on_from_a_follower_loses_a_suffix_at_most() {
+fn forced_recovery_from_a_follower_loses_at_most_a_suffix() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -127,21 +129,21 @@ fn b12_going_on_from_a_follower_loses_a_suffix_at_most() {
             cluster.kill9(i)?;
         }
         load.finish().await?;
-        // A restart in between: what the node remembers is on its disk.
+        // Restarts the survivor, so that the recovery uses only what is on its disk.
         cluster.kill9(left)?;
         cluster.restart(left)?;
-        let order = ["--all", "--voters", &name, "--accept-loss"];
+        let args = ["--all", "--voters", &name, "--accept-loss"];
         cluster
-            .until(RECOVERED, "the order is taken", async |cluster: &mut Cluster| {
-                recovered(cluster, left, &order).await.map(|_| ())
+            .until(RECOVERED, "the command succeeds", async |cluster: &mut Cluster| {
+                recovered(cluster, left, &args).await.map(|_| ())
             })
             .await?;
         let last = cluster.stream_info("TAIL").await?.state.last_sequence;
         let beyond =
             ledger.entries().iter().filter(|e| matches!(e.outcome, Outcome::Acked { seq, .. } if seq > last)).count();
-        ensure!(ledger.confirmed() > 1000, "only {} confirmed", ledger.confirmed());
+        ensure!(ledger.confirmed() > 1000, "only {} acknowledged", ledger.confirmed());
         let report = cluster.report(Verifier::new().ways(&DIRECT_VIEWS), "TAIL", &ledger).await?;
-        ensure!(report.lost == beyond as u64, "{beyond} confirmed beyond {last}: not a suffix\n{report}");
+        ensure!(report.lost == beyond as u64, "{beyond} acknowledged beyond {last}: not a suffix\n{report}");
         let allowed = [Invariant::Lost, Invariant::WentBack];
         ensure!(report.counts.keys().all(|found| allowed.contains(found)), "{report}");
         Ok(())
@@ -153,10 +155,10 @@ fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(fs::rename(from, to)?)
 }
 
-/// B12, B93: the two that were given up come back, with their disks and a majority of the old group between them. They
-/// are refused for good, and lead nothing.
+/// The two nodes that were declared lost return with their disks, and form a majority of the old group. They are
+/// refused permanently, and never lead.
 #[test]
-fn b12_lost_majority_that_comes_back_is_harmless() {
+fn nodes_declared_lost_are_refused_when_they_return() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -172,7 +174,7 @@ fn b12_lost_majority_that_comes_back_is_harmless() {
             cluster.kill9(*i)?;
         }
         recovered(cluster, left, &["--all", "--voters", &name, "--accept-loss"]).await?;
-        writes_go_on(cluster, &ledger, RECOVERED).await?;
+        writes_continue(cluster, &ledger, RECOVERED).await?;
         for i in &gone {
             cluster.restart(*i)?;
         }
@@ -181,11 +183,11 @@ fn b12_lost_majority_that_comes_back_is_harmless() {
             for i in &gone {
                 let Ok(recovery) = cluster.recovery(*i).await else { continue };
                 let leads = recovery.groups.iter().find(|group| group.role == "Leader");
-                ensure!(leads.is_none(), "n{} was given up, and leads {:?}", i + 1, leads.map(|g| &g.stream));
+                ensure!(leads.is_none(), "n{} was declared lost, and leads {:?}", i + 1, leads.map(|g| &g.stream));
             }
         }
         for i in &gone {
-            // It may have ended already, as whoever is refused for good does at its next start.
+            // The node is quarantined while it runs, and exits at its next start.
             let recovery = cluster.recovery(*i).await?;
             let phases: Vec<_> = recovery.groups.iter().map(|group| group.phase.clone()).collect();
             ensure!(phases.iter().all(|phase| phase == "Quarantined"), "n{}: {phases:?}", i + 1);
@@ -212,10 +214,10 @@ async fn five() -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// B12: a stream loses two of its three nodes while the catalogue has its majority. Both come back with their disks, at
-/// once: they are new members of the stream, and their old log counts for nothing.
+/// A stream loses two of its three nodes while the catalog keeps its quorum. After the forced recovery, both return
+/// with their disks. They join the stream as new members, and their old logs are ignored.
 #[test]
-fn b12_stream_goes_on_without_nodes_that_do_come_back() {
+fn nodes_rejoin_as_new_members_after_a_forced_recovery_of_their_stream() {
     run_on(five(), async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -234,13 +236,13 @@ fn b12_stream_goes_on_without_nodes_that_do_come_back() {
         for i in &gone {
             cluster.kill9(*i)?;
         }
-        let order = ["SOME", "--voters", &name, "--accept-loss"];
+        let args = ["SOME", "--voters", &name, "--accept-loss"];
         cluster
-            .until(RECOVERED, "the order is taken", async |cluster: &mut Cluster| {
-                recovered(cluster, left, &order).await.map(|_| ())
+            .until(RECOVERED, "the command succeeds", async |cluster: &mut Cluster| {
+                recovered(cluster, left, &args).await.map(|_| ())
             })
             .await?;
-        writes_go_on(cluster, &ledger, RECOVERED).await?;
+        writes_continue(cluster, &ledger, RECOVERED).await?;
         for i in &gone {
             cluster.restart(*i)?;
         }

@@ -1,5 +1,5 @@
-//! Replicas that may have lost what they confirmed, or whose files are damaged: they do not vote with what is left, and
-//! come back by themselves where their peers can help.
+//! Replicas that may have lost acknowledged entries, or whose files are corrupt. They must not vote under their old
+//! Raft ids. If their peers have the data, they rejoin by themselves as new members.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -12,7 +12,7 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
 use crate::{RECOVERED, run, sleep};
 
-/// A replica that fetches everything from its peers, and a group in which all must be heard first.
+/// Time for a replica to refetch the stream, or for a group to hear from all its members before it resumes.
 const REJOINED: Duration = Duration::from_secs(30);
 
 fn relaxed(name: &str, mode: &str) -> async_nats::jetstream::stream::Config {
@@ -41,15 +41,15 @@ fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(fs::rename(from, to)?)
 }
 
-/// The only folder of a stream in a node's store.
+/// The directory of the only stream in a node's store.
 fn stream_dir(store: &Path) -> anyhow::Result<PathBuf> {
     newest(&store.join("streams"), "")
 }
 
-/// B12, B20: in `noWait` a killed node may have forgotten what it confirmed. It must not elect a leader that lacks it:
-/// it comes back as a new member, and nothing is lost.
+/// In `noWait`, a killed node may have lost acknowledged entries, and must not help elect a leader that lacks them. It
+/// rejoins as a new member, and nothing is lost.
 #[test]
-fn b12_forgetful_replica_rejoins_as_a_new_member() {
+fn a_replica_that_may_have_lost_entries_rejoins_as_a_new_member() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -71,9 +71,9 @@ fn b12_forgetful_replica_rejoins_as_a_new_member() {
     });
 }
 
-/// B12: a replica that waits for its peers is no sounder after an orderly stop.
+/// A quarantined replica still may lack acknowledged entries after a clean stop, so it must keep waiting for its peers.
 #[test]
-fn b12_orderly_stop_does_not_let_a_forgetful_replica_in() {
+fn a_clean_stop_does_not_end_a_quarantine() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -81,26 +81,26 @@ fn b12_orderly_stop_does_not_let_a_forgetful_replica_in() {
         cluster.create_stream(relaxed("WAIT", "noWait")).await?;
         cluster.wait_replicas("WAIT").await?;
         cluster.kill_all()?;
-        let is_kept_out = async |cluster: &mut Cluster| {
+        let is_quarantined = async |cluster: &mut Cluster| {
             let recovery = cluster.recovery(0).await?;
             let phase = recovery.stream("WAIT").map(|group| group.phase.clone());
             ensure!(phase.as_deref() == Some("Quarantined"), "it is {phase:?}");
             Ok(())
         };
         cluster.restart(0)?;
-        cluster.until(REJOINED, "it is kept out", is_kept_out).await?;
+        cluster.until(REJOINED, "it is quarantined", is_quarantined).await?;
         cluster.stop(0)?;
         cluster.restart(0)?;
-        cluster.until(REJOINED, "it is kept out again", is_kept_out).await?;
+        cluster.until(REJOINED, "it is quarantined again", is_quarantined).await?;
         cluster.start_all().await?;
         cluster.wait_all_recovered(REJOINED).await
     });
 }
 
-/// B09: damage to the files of one replica. It leads nothing and serves nothing wrong; its peers give it their data.
-/// The simulator tries every file and kind of damage.
+/// One replica's checkpoint is corrupt. The replica serves no wrong data, and is repaired from its peers. The simulator
+/// tries every file and kind of damage.
 #[test]
-fn b09_damaged_replica_is_healed_by_its_peers() {
+fn a_replica_with_a_corrupt_checkpoint_is_repaired_from_its_peers() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -121,10 +121,10 @@ fn b09_damaged_replica_is_healed_by_its_peers() {
     });
 }
 
-/// B12: a replica is recovered when it votes, not before: as soon as one that was wiped is, another may go. Damage and
-/// a wipe, in turn, with no pause.
+/// A replica reports `Recovered` only once it votes, so another may fail as soon as it does. Wipes and corruption
+/// alternate without a pause.
 #[test]
-fn b12_next_replica_may_go_as_soon_as_the_last_is_recovered() {
+fn another_replica_may_fail_as_soon_as_the_previous_one_has_recovered() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -150,10 +150,10 @@ fn b12_next_replica_may_go_as_soon_as_the_last_is_recovered() {
     });
 }
 
-/// B34: a node came back with an empty disk in place of the one that held a stream's only copy. It is said, in health
-/// too; nobody waits for an answer.
+/// The node of an R1 stream returns with an empty disk. The recovery report and `/healthz` show the loss, and requests
+/// for the stream fail instead of hanging.
 #[test]
-fn b34_only_copy_on_a_wiped_node_is_said_to_be_gone() {
+fn an_r1_stream_on_a_wiped_node_is_reported_as_lost() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -164,7 +164,7 @@ fn b34_only_copy_on_a_wiped_node_is_said_to_be_gone() {
         cluster.wipe(node)?;
         cluster.restart(node)?;
         cluster
-            .until(REJOINED, "the loss is said", async |cluster: &mut Cluster| {
+            .until(REJOINED, "the loss is reported", async |cluster: &mut Cluster| {
                 let recovery = cluster.recovery(node).await?;
                 let group = recovery.stream("ALONE").context("no such stream")?;
                 ensure!(group.phase == "Failed", "it is {}", group.phase);
@@ -184,9 +184,9 @@ fn b34_only_copy_on_a_wiped_node_is_said_to_be_gone() {
     });
 }
 
-/// B34: the folder of a stream without other copies is gone. It is said; the stream does not start again at sequence 1.
+/// The directory of an R1 stream is missing. The node reports that, and does not restart the stream at sequence 1.
 #[test]
-fn b34_only_copy_that_is_gone_is_not_an_empty_stream() {
+fn an_r1_stream_with_a_missing_directory_fails_instead_of_starting_empty() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -203,7 +203,7 @@ fn b34_only_copy_that_is_gone_is_not_an_empty_stream() {
         rename(&dir, &away)?;
         cluster.restart(node)?;
         cluster
-            .until(RECOVERED, "the loss is said", async |cluster: &mut Cluster| {
+            .until(RECOVERED, "the loss is reported", async |cluster: &mut Cluster| {
                 let recovery = cluster.recovery(node).await?;
                 let group = recovery.stream("ONE").context("no such stream")?;
                 ensure!(group.phase == "Failed", "it is {}", group.phase);
@@ -216,7 +216,7 @@ fn b34_only_copy_that_is_gone_is_not_an_empty_stream() {
         cluster.wait_recovered(node, REJOINED).await?;
         cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), "ONE", &ledger).await?;
 
-        // With its identity gone too the node must not take over what is left for a new cluster.
+        // If its identity is missing too, the node must not adopt the remaining stream files into a new cluster.
         cluster.kill9(node)?;
         for gone in ["hard-state", "wal", "meta", "replicas"] {
             let path = cluster.nodes()[node].store().join(gone);

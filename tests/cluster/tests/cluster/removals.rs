@@ -1,4 +1,4 @@
-//! The only copy of a stream, whose process ends at each operation of the disk in turn while something is removed.
+//! The node of an R1 stream dies at each disk operation of a removal in turn.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use serde_json::{Value, json};
 
 use crate::{RECOVERED, is_long, one_node, run_on};
 
-/// Messages there are before the removal, of three subjects by turns.
+/// Messages stored before the removal, on three subjects in turn.
 const STORED: u64 = 12;
-/// No removal, and no orderly stop behind it, takes so many operations.
+/// Every removal, with the clean stop after it, takes fewer disk operations than this.
 const OPERATIONS_MAX: u64 = 60;
 
-/// How messages go.
+/// The ways to remove messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Removal {
     All,
     Keep,
     UpTo,
     Subject,
-    /// Of the last message, which is what the next sequence is known by.
+    /// Deletes the last message, which carries the last sequence.
     Delete,
     Limit,
     Age,
@@ -44,7 +44,7 @@ impl Removal {
         }
     }
 
-    /// The request, or the stream's next settings.
+    /// The API verb and body of the request that causes the removal.
     fn ask(self, stream: &Config) -> (&'static str, Value) {
         let settings = |next: Config| ("UPDATE", json!(next));
         match self {
@@ -62,32 +62,33 @@ impl Removal {
     }
 }
 
-/// What a stream looks like to whoever counts: messages, first and last sequence.
-fn looks(state: &State) -> (u64, u64, u64) {
+/// A stream's message count, first sequence and last sequence.
+fn counts(state: &State) -> (u64, u64, u64) {
     (state.messages, state.first_sequence, state.last_sequence)
 }
 
-/// Whether this may be there instead of what the removal leaves: if it was not confirmed, what there was, all of it or, in
-/// `noWait`, what came first; a limit that is set acts on that as well. Confirming a limit says nothing of the messages
-/// themselves, so in `noWait` they may be lost behind it.
-fn is_kept(removal: Removal, mode: Mode, confirmed: bool, after: (u64, u64, u64)) -> bool {
-    if confirmed && (removal, mode) != (Removal::Limit, Mode::NoWait) {
+/// Whether `after` is allowed although it is not the removal's full result. If the removal was not acknowledged, all
+/// messages may remain or, in `noWait`, a prefix of them, and a new limit may have been applied to those. Acknowledging
+/// a limit does not make the messages durable, so `noWait` may lose a suffix even then.
+fn is_allowed(removal: Removal, mode: Mode, acknowledged: bool, after: (u64, u64, u64)) -> bool {
+    if acknowledged && (removal, mode) != (Removal::Limit, Mode::NoWait) {
         return false;
     }
-    let came = if mode == Mode::NoWait { 0..=STORED } else { STORED..=STORED };
-    came.into_iter().any(|last| {
+    let last_seqs = if mode == Mode::NoWait { 0..=STORED } else { STORED..=STORED };
+    last_seqs.into_iter().any(|last| {
         let most = match removal {
             Removal::Limit => removal.leaves().0,
             Removal::Age => 0,
             _ => last,
         };
-        let left = if confirmed { last.min(most) } else { last };
+        let left = if acknowledged { last.min(most) } else { last };
         [left, last.min(most)].into_iter().any(|left| after == (left, last.min(1) + last - left, last))
     })
 }
 
-/// One stream, one removal, and the end of the process at the `nth` operation. True if there were fewer.
-async fn strike(cluster: &mut Cluster, removal: Removal, mode: Mode, nth: u64) -> anyhow::Result<bool> {
+/// Runs one removal on a new stream, and kills the node at its `nth` disk operation. Returns true if the node stopped
+/// cleanly, having done fewer operations than that.
+async fn kill_at(cluster: &mut Cluster, removal: Removal, mode: Mode, nth: u64) -> anyhow::Result<bool> {
     let name = format!("{removal:?}{nth}");
     cluster.create_stream(Cluster::durable_config(&name, Durable { mode, async_flush: true, replicas: 1 })).await?;
     let context = cluster.jetstream().await?;
@@ -99,16 +100,16 @@ async fn strike(cluster: &mut Cluster, removal: Removal, mode: Mode, nth: u64) -
     let (request, body) = removal.ask(&config);
     let subject = format!("STREAM.{request}.{name}");
     let answer = cluster.unless_ended(0, api(&client, &subject, &body)).await;
-    let mut confirmed = answer.is_some_and(|answer| answer.is_ok_and(|answer| answer["error"].is_null()));
-    if removal == Removal::Age && confirmed {
-        // It is confirmed by being seen.
+    let mut acknowledged = answer.is_some_and(|answer| answer.is_ok_and(|answer| answer["error"].is_null()));
+    if removal == Removal::Age && acknowledged {
+        // Expiry counts as acknowledged once a client has seen it.
         let expired = async {
             let info = format!("STREAM.INFO.{name}");
             while !api(&client, &info, &json!({})).await.is_ok_and(|info| info["state"]["messages"] == 0) {
                 crate::sleep(20).await;
             }
         };
-        confirmed = cluster.unless_ended(0, expired).await.is_some();
+        acknowledged = cluster.unless_ended(0, expired).await.is_some();
     }
     let stopped = cluster.stop(0).is_ok();
     cluster.no_faults(0)?;
@@ -116,14 +117,14 @@ async fn strike(cluster: &mut Cluster, removal: Removal, mode: Mode, nth: u64) -
     cluster.wait_recovered(0, RECOVERED).await?;
     let (left, first) = removal.leaves();
     let removed = (left, first, STORED);
-    let what = format!("{removal:?}, operation {nth}, {}, confirmed {confirmed}", mode.name());
+    let what = format!("{removal:?}, operation {nth}, {}, acknowledged {acknowledged}", mode.name());
     let after = cluster
         .until(RECOVERED, &format!("{what}: it is {removed:?}, or as it was"), async |cluster: &mut Cluster| {
             let info = cluster.stream_info(&name).await?;
-            let after = looks(&info.state);
-            // Messages that are too old go a moment after the start.
+            let after = counts(&info.state);
+            // Expired messages are removed a moment after the restart.
             let ages = !info.config.max_age.is_zero() && after.0 > 0;
-            let holds = after == removed || (!ages && is_kept(removal, mode, confirmed, after));
+            let holds = after == removed || (!ages && is_allowed(removal, mode, acknowledged, after));
             ensure!(holds, "it is {after:?}");
             Ok(after)
         })
@@ -135,15 +136,15 @@ async fn strike(cluster: &mut Cluster, removal: Removal, mode: Mode, nth: u64) -
     Ok(stopped)
 }
 
-/// B14: what was confirmed is removed and stays so, what was not is removed or not, and the last sequence never goes back,
-/// at whichever operation from the removal to the end of an orderly stop behind it the process ends. In `noWait` the kill
-/// may take what came last before a removal that it kept from being confirmed: no process had written that yet.
+/// The node dies at each disk operation from a removal to the end of a clean stop. An acknowledged removal stays in
+/// effect, any other happens entirely or not at all, and the last sequence never moves backwards. In `noWait`, a kill
+/// before the removal is acknowledged may also lose the newest messages, which were not yet written.
 ///
 /// The short form tries each operation of a full purge in some mode. The long form and the simulator try every
 /// combination.
 #[test]
-fn b14_kill_at_each_operation_of_a_removal() {
-    // A node for each mode, side by side: most of this is waiting for starts.
+fn a_removal_is_atomic_at_whichever_disk_operation_the_node_dies() {
+    // One node for each mode, run concurrently, because most of the time is spent waiting for restarts.
     run_on(one_node(), async |first| {
         let (mut second, mut third) = (one_node().await?, one_node().await?);
         let step = if is_long() { 1 } else { Mode::ALL.len() };
@@ -152,8 +153,8 @@ fn b14_kill_at_each_operation_of_a_removal() {
             for removal in Removal::EVERY.into_iter().filter(|removal| is_long() || *removal == Removal::All) {
                 let mut operations = (1 + turn as u64 % step as u64..OPERATIONS_MAX).step_by(step);
                 loop {
-                    let nth = operations.next().with_context(|| format!("{removal:?}: no end"))?;
-                    let done = strike(cluster, removal, mode, nth).await;
+                    let nth = operations.next().with_context(|| format!("{removal:?}: too many operations"))?;
+                    let done = kill_at(cluster, removal, mode, nth).await;
                     if done.with_context(|| format!("the log ends:\n{}", cluster.nodes()[0].log_tail()))? {
                         ensure!(nth > 3, "{removal:?}: only {nth} operations were tried");
                         break;

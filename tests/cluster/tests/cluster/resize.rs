@@ -1,4 +1,4 @@
-//! Streams that get more replicas, and fewer, under load, while nodes die. The simulator tries more permutations.
+//! Changes of a stream's replica count under load, while nodes die. The simulator tries more permutations.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::{RECOVERED, run, run_on, sleep};
 
 const STREAM: &str = "SIZE";
 
-/// New replicas have fetched everything, or old ones are gone, on slow disks too.
+/// Time for new replicas to catch up, or for old ones to be removed, even on slow disks.
 const RESIZED: Duration = Duration::from_secs(30);
 
 async fn resize(cluster: &mut Cluster, replicas: usize) -> anyhow::Result<()> {
     let context = cluster.jetstream().await?;
     let config = Config { num_replicas: replicas, ..Cluster::stream_config(STREAM, 1) };
     cluster
-        .until(RECOVERED, "the number of replicas is taken", async |_: &mut Cluster| {
+        .until(RECOVERED, "the replica count is accepted", async |_: &mut Cluster| {
             let info = context.update_stream(&config).await?;
             ensure!(info.config.num_replicas == replicas, "{} replicas", info.config.num_replicas);
             Ok(())
@@ -27,27 +27,30 @@ async fn resize(cluster: &mut Cluster, replicas: usize) -> anyhow::Result<()> {
         .await
 }
 
-/// Waits until exactly so many nodes have the stream, in their groups and on their disks.
+/// Waits until exactly `replicas` nodes have the stream, both in the Raft group and on disk.
 async fn settled(cluster: &mut Cluster, replicas: usize) -> anyhow::Result<()> {
     let context = cluster.jetstream().await?;
     cluster
         .until(RESIZED, "all replicas are current", async |_: &mut Cluster| {
             let info = context.get_stream(STREAM).await?.get_info().await?;
             let others = info.cluster.map(|cluster| cluster.replicas).unwrap_or_default();
-            // Under load there is always a little that one has and the other has not.
+            // Followers always lag a little under load, so only `current` is checked.
             ensure!(others.len() + 1 == replicas && others.iter().all(|other| other.current), "{others:?}");
             Ok(())
         })
         .await?;
     cluster
-        .until(RESIZED, "the others have let go", async |cluster: &mut Cluster| {
+        .until(RESIZED, "the other replicas are removed", async |cluster: &mut Cluster| {
             let mut have = Vec::new();
             for node in 0..cluster.nodes().len() {
                 let recovery = cluster.recovery(node).await?;
                 let is_there = recovery.groups.iter().any(|group| group.stream == STREAM);
-                let folders =
-                    std::fs::read_dir(cluster.nodes()[node].store().join("streams")).map_or(0, Iterator::count);
-                ensure!(folders == usize::from(is_there), "n{} has {folders} folders of {is_there}", node + 1);
+                let dirs = std::fs::read_dir(cluster.nodes()[node].store().join("streams")).map_or(0, Iterator::count);
+                ensure!(
+                    dirs == usize::from(is_there),
+                    "n{} has {dirs} directories, has a replica: {is_there}",
+                    node + 1
+                );
                 have.extend(is_there.then_some(node));
                 let leads = recovery.groups.iter().find(|group| group.stream == STREAM && group.role == "Leader");
                 if let Some(group) = leads.filter(|_| replicas > 1) {
@@ -86,7 +89,7 @@ fn publishers_do_not_notice_a_change_to_or_from_one_replica() {
             ensure!(reopened(cluster) > before, "it has not reopened");
             Ok(())
         };
-        cluster.until(RESIZED, "the replica founds a group", has_group).await?;
+        cluster.until(RESIZED, "the replica bootstraps a group", has_group).await?;
         sleep(500).await;
         let sent = publishers.finish().await?;
         let stored = async |cluster: &mut Cluster| {
@@ -98,10 +101,10 @@ fn publishers_do_not_notice_a_change_to_or_from_one_replica() {
     });
 }
 
-/// B11, B17, B94: 1, 3, 5 and 3 replicas under load, with a node killed in the middle of each change: the leader, or
-/// one that comes or goes. Nothing confirmed is lost, and who is to have no replica has none.
+/// A stream goes from 1 to 3, 5 and 3 replicas under load. During each change, the leader or another node is killed. No
+/// acknowledged message is lost, and removed replicas leave no files.
 #[test]
-fn b11_b17_more_and_fewer_replicas_while_nodes_die() {
+fn resizing_loses_nothing_while_nodes_die() {
     let five = async {
         let mut cluster = Cluster::prepare(5)?;
         cluster.start_all().await?;
@@ -125,7 +128,7 @@ fn b11_b17_more_and_fewer_replicas_while_nodes_die() {
                 settled(cluster, replicas).await?;
                 let before = ledger.confirmed();
                 cluster
-                    .until(RECOVERED, "writes go on", async |_: &mut Cluster| {
+                    .until(RECOVERED, "writes continue", async |_: &mut Cluster| {
                         ensure!(ledger.confirmed() > before + 50);
                         Ok(())
                     })
@@ -140,10 +143,10 @@ fn b11_b17_more_and_fewer_replicas_while_nodes_die() {
     });
 }
 
-/// B20: all are killed when the new replicas of a stream have everything and no vote yet. The one with the vote goes on by
-/// itself as soon as it hears them, and they come back beside it.
+/// All nodes are killed when the stream's new replicas have caught up but are still learners. The only voter resumes by
+/// itself once it hears from them, and they recover too.
 #[test]
-fn b20_kill_of_replicas_that_do_not_vote_yet() {
+fn a_stream_recovers_from_a_kill_of_all_nodes_before_its_learners_are_promoted() {
     run(async |cluster| {
         let mut config = Cluster::stream_config(STREAM, 1);
         config.metadata.insert("headwater.sync_mode".into(), "noWait".into());
@@ -177,9 +180,9 @@ fn b20_kill_of_replicas_that_do_not_vote_yet() {
     });
 }
 
-/// B17: three replicas become one, whose disk is slow. Its power is cut as soon as it is alone, and nothing is lost.
+/// Three replicas shrink to one, whose disk is slow. Its power is cut as soon as it is alone, and nothing is lost.
 #[test]
-fn b17_the_last_replica_has_everything() {
+fn the_last_replica_has_everything_on_disk_after_a_shrink() {
     run_on(Cluster::on_power_disks(3, 1 << 30), async |cluster| {
         cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         let ledger = Ledger::new();
@@ -196,14 +199,14 @@ fn b17_the_last_replica_has_everything() {
         cluster.wait_recovered(holder, RESIZED).await?;
         let before = ledger.confirmed();
         cluster
-            .until(RECOVERED, "writes go on", async |_: &mut Cluster| {
+            .until(RECOVERED, "writes continue", async |_: &mut Cluster| {
                 ensure!(ledger.confirmed() > before + 50);
                 Ok(())
             })
             .await?;
         load.finish().await?;
-        // The cut may have come before its replica had left the group. As it does, consumers without acknowledgements
-        // begin anew behind what was noted of them, as after a change of leaders.
+        // The power cut may have come before the replica left its Raft group. Leaving restarts consumers without acks
+        // from their last recorded position, as a leader change does, so the audit waits for it.
         let holder = cluster.leader_of(STREAM).await?;
         cluster
             .until(RESIZED, "it has left its group", async |cluster: &mut Cluster| {

@@ -1,4 +1,4 @@
-//! Many streams while nodes restart, one after the other and again and again.
+//! Many streams through a rolling restart and a crash loop.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 use crate::{RECOVERED, run, sleep};
 
 const STREAMS: usize = 40;
-/// Those that are written to.
+/// How many of the streams are under load.
 const BUSY: usize = 4;
 
-/// B37, B40, B94: after a rolling restart, and a node that comes and goes faster than it recovers, every one of many
-/// streams has a leader and all its replicas, idle or not.
+/// After a rolling restart, and a node that restarts faster than it recovers, every stream has a leader and all its
+/// replicas, whether it is idle or busy.
 #[test]
-fn b37_many_streams_through_restarts() {
+fn many_streams_survive_a_rolling_restart_and_a_crash_loop() {
     run(async |cluster| {
         let names: Vec<_> = (0..STREAMS).map(|n| format!("MANY{n}")).collect();
         for name in &names {

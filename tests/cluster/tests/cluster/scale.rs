@@ -1,4 +1,4 @@
-//! Nodes that come to a cluster that runs, and leave it, under load.
+//! Nodes that join and leave a running cluster under load.
 
 use std::time::Duration;
 
@@ -8,33 +8,33 @@ use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
 use crate::{RECOVERED, run_on, sleep};
 
-/// Five nodes, three of which found the cluster; none runs.
+/// Five nodes, of which three bootstrap the cluster. None is started.
 async fn scalable() -> anyhow::Result<Cluster> {
-    Cluster::founded_by(3, 5)
+    Cluster::bootstrapped_by(3, 5)
 }
 
 async fn cluster_id(cluster: &Cluster, node: usize) -> anyhow::Result<String> {
     Ok(cluster.recovery(node).await?.cluster_id)
 }
 
-/// B93: a node that is not among the founders begins no cluster, whoever is up; it joins theirs once there is one, also
-/// with a new disk.
+/// A node that is not in its own `--peers` never bootstraps a cluster, whichever nodes are up. It joins once the
+/// cluster exists, and again after a wipe.
 #[test]
-fn b93_who_is_not_listed_only_joins() {
+fn a_node_outside_the_peer_list_joins_but_never_bootstraps() {
     run_on(scalable(), async |cluster| {
         cluster.restart(3)?;
         cluster.restart(0)?;
         sleep(1500).await;
         for node in [0, 3] {
             let id = cluster_id(cluster, node).await?;
-            ensure!(id.is_empty(), "n{} is part of {id:?} while two founders are away", node + 1);
+            ensure!(id.is_empty(), "n{} is part of {id:?} while two initial members are down", node + 1);
         }
         cluster.restart(1)?;
         cluster.restart(2)?;
         cluster.wait_jetstream().await?;
         cluster.wait_recovered(3, RECOVERED).await?;
-        let founded = cluster_id(cluster, 0).await?;
-        ensure!(!founded.is_empty() && cluster_id(cluster, 3).await? == founded, "another cluster than {founded}");
+        let first_id = cluster_id(cluster, 0).await?;
+        ensure!(!first_id.is_empty() && cluster_id(cluster, 3).await? == first_id, "another cluster than {first_id}");
 
         cluster.create_stream(Cluster::stream_config("COME", 3)).await?;
         let ledger = Ledger::new();
@@ -46,7 +46,7 @@ fn b93_who_is_not_listed_only_joins() {
         cluster.restart(3)?;
         cluster.wait_recovered(3, RECOVERED).await?;
         for node in [3, 4] {
-            ensure!(cluster_id(cluster, node).await? == founded, "n{} is part of another cluster", node + 1);
+            ensure!(cluster_id(cluster, node).await? == first_id, "n{} is part of another cluster", node + 1);
         }
         load.finish().await?;
         cluster.wait_replicas("COME").await?;
@@ -55,7 +55,7 @@ fn b93_who_is_not_listed_only_joins() {
     });
 }
 
-/// Everything of a node is somewhere else, on a busy machine too.
+/// Time to move all of a node's replicas elsewhere, even on a busy machine.
 const MOVED: Duration = Duration::from_secs(60);
 
 /// Waits until nothing needs these nodes any more, as node `via` sees it.
@@ -72,19 +72,19 @@ async fn have_left(cluster: &mut Cluster, via: usize, nodes: &[usize]) -> anyhow
         .await
 }
 
-/// Where a stream's replicas are.
-async fn places(cluster: &Cluster, stream: &str) -> anyhow::Result<Vec<usize>> {
-    let mut places = Vec::new();
+/// The running nodes that have a replica of the stream.
+async fn hosts_of(cluster: &Cluster, stream: &str) -> anyhow::Result<Vec<usize>> {
+    let mut hosts = Vec::new();
     for node in (0..cluster.nodes().len()).filter(|node| cluster.nodes()[*node].is_up()) {
-        places.extend(cluster.recovery(node).await?.stream(stream).map(|_| node));
+        hosts.extend(cluster.recovery(node).await?.stream(stream).map(|_| node));
     }
-    Ok(places)
+    Ok(hosts)
 }
 
-/// B94: from three nodes to five and back to three, under load on streams that are on the new nodes only in part, or
-/// altogether. A stream that needs them keeps them. A node that was forgotten comes back empty, whatever its disk holds.
+/// The cluster grows from three nodes to five and shrinks again, under load on streams that are partly or entirely on
+/// the new nodes. A node cannot leave while a stream needs it. A forgotten node returns empty, whatever its disk holds.
 #[test]
-fn b94_three_nodes_become_five_and_three_again() {
+fn a_cluster_grows_to_five_nodes_and_shrinks_to_three_under_load() {
     run_on(scalable(), async |cluster| {
         for node in 0..3 {
             cluster.restart(node)?;
@@ -102,20 +102,24 @@ fn b94_three_nodes_become_five_and_three_again() {
             let load = Load::start(cluster, stream, &ledger, LoadOptions::on(stream).rate(100.0)).await?;
             loads.push((stream, ledger, load));
         }
-        let only = places(cluster, "ONLY").await?;
+        let only = hosts_of(cluster, "ONLY").await?;
         ensure!(only.iter().all(|node| [3, 4].contains(node)), "the nodes with fewest replicas got none: {only:?}");
         sleep(1000).await;
 
-        let refused = cluster.tell(0, 4, "leave").await.err().context("a node that a stream needs was let go")?;
+        let refused = cluster
+            .change_membership(0, 4, "leave")
+            .await
+            .err()
+            .context("a node that a stream needs was allowed to leave")?;
         ensure!(format!("{refused}").contains("streams need more: WIDE (5)"), "{refused}");
         let context = cluster.jetstream().await?;
         context.update_stream(Cluster::stream_config("WIDE", 3)).await?;
-        // A change of mind on the way.
-        cluster.tell(0, 3, "leave").await?;
+        // Cancels a leave that is in progress.
+        cluster.change_membership(0, 3, "leave").await?;
         sleep(500).await;
-        cluster.tell(1, 3, "stay").await?;
-        cluster.tell(2, 4, "leave").await?;
-        cluster.tell(3, 3, "leave").await?;
+        cluster.change_membership(1, 3, "stay").await?;
+        cluster.change_membership(2, 4, "leave").await?;
+        cluster.change_membership(3, 3, "leave").await?;
         have_left(cluster, 0, &[3, 4]).await?;
         cluster.stop(3)?;
         cluster.kill9(4)?;
@@ -143,11 +147,11 @@ fn b94_three_nodes_become_five_and_three_again() {
     });
 }
 
-/// B94: a node dies for good. It is told to leave, and its replicas are made anew on another one from those that are left;
-/// after that any node may die, and nothing is lost.
+/// A node dies permanently and is asked to leave. Its replicas are rebuilt on another node from the survivors. After
+/// that, another node may die and nothing is lost.
 #[test]
-fn b94_a_dead_node_is_replaced() {
-    run_on(async { Cluster::founded_by(3, 4) }, async |cluster| {
+fn a_dead_node_is_replaced() {
+    run_on(async { Cluster::bootstrapped_by(3, 4) }, async |cluster| {
         cluster.start_all().await?;
         cluster.wait_all_recovered(RECOVERED).await?;
         cluster.create_stream(Cluster::stream_config("GOES", 3)).await?;
@@ -158,18 +162,18 @@ fn b94_a_dead_node_is_replaced() {
         let rest: Vec<usize> = (0..4).filter(|node| *node != dead).collect();
         cluster.kill9(dead)?;
         cluster
-            .until(RECOVERED, "it is told to leave", async |cluster: &mut Cluster| {
-                cluster.tell(rest[0], dead, "leave").await
+            .until(RECOVERED, "the leave is accepted", async |cluster: &mut Cluster| {
+                cluster.change_membership(rest[0], dead, "leave").await
             })
             .await?;
         have_left(cluster, rest[0], &[dead]).await?;
         cluster.forget(rest[0], dead).await?;
-        let now = places(cluster, "GOES").await?;
+        let now = hosts_of(cluster, "GOES").await?;
         ensure!(now == rest, "it is on {now:?}, and {rest:?} are left");
         cluster.kill9(rest[1])?;
         let before = ledger.confirmed();
         cluster
-            .until(RECOVERED, "writes go on", async |_: &mut Cluster| {
+            .until(RECOVERED, "writes continue", async |_: &mut Cluster| {
                 ensure!(ledger.confirmed() > before + 50);
                 Ok(())
             })

@@ -158,7 +158,7 @@ fn two_corrupt_nodes_of_three_both_keep_their_stores() {
 
 /// An R1 memory stream ended with the process, so it holds up neither the repair nor the cleanup.
 #[test]
-fn a_corrupt_store_gives_way_on_a_full_disk() {
+fn a_corrupt_store_is_deleted_to_free_space_on_a_full_disk() {
     run_on(Cluster::on_small_disks(420 << 20), async |cluster| {
         let ledger = Ledger::new();
         start_load(cluster, &ledger).await?.finish().await?;
@@ -171,7 +171,7 @@ fn a_corrupt_store_gives_way_on_a_full_disk() {
         cluster.disk(node).fill()?;
         fs::remove_file(spare)?;
         restart_and_recover(cluster, node).await?;
-        ensure!(cluster.nodes()[node].log_text().contains("cannot hold two copies"), "nothing made way");
+        ensure!(cluster.nodes()[node].log_text().contains("cannot hold two copies"), "nothing was deleted");
         cluster
             .until(LIMIT, "the rest is deleted too", async |cluster: &mut Cluster| {
                 ensure!(set_aside(cluster, node, "meta")? == 0, "still there");

@@ -1,4 +1,4 @@
-//! Sequences never go back: purges, deletes and retries around kills.
+//! Sequences never move backwards or repeat: purges, deletes and retries around kills.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use crate::{RECOVERED, run, sleep};
 
 const PURGED: u64 = 400;
 
-/// What a purge leaves: messages, first sequence.
+/// Each kind of purge: its name, its request, and the message count and first sequence that it leaves.
 fn purges() -> [(&'static str, Value, u64, u64); 4] {
     [
         ("ALL", json!({}), 0, PURGED + 1),
         ("SEQ", json!({ "seq": 301 }), 100, 301),
         ("KEEP", json!({ "keep": 7 }), 7, PURGED - 6),
-        // Sixteen subjects by turns: one of them is every sixteenth message, from the first on.
+        // Messages cycle through sixteen subjects, so this one has every sixteenth message, starting with the first.
         ("SUBJ", json!({ "filter": "SUBJ-R.0" }), PURGED - PURGED / 16, 2),
     ]
 }
 
-/// B14, B24, B55, B68: streams with 1 and 3 replicas, purged in every way, everything killed right
-/// after the answer. The purge stays done, and the next message takes the next sequence.
+/// R1 and R3 streams are purged in every way, and all nodes are killed right after the answers. The purges stay in
+/// effect, and the next message gets the next sequence.
 #[test]
-fn b14_purge_then_kill() {
+fn purges_survive_a_kill_of_all_nodes() {
     run(async |cluster| {
         let (client, mut ledgers) = (cluster.any_client().await?, BTreeMap::new());
         for replicas in [1, 3] {
@@ -85,10 +85,10 @@ fn b14_purge_then_kill() {
     });
 }
 
-/// B24: deleted messages, the first and the last among them, stay deleted through a kill of
-/// everything; first and last sequence stay.
+/// Deleted messages, including the first and the last, stay deleted through a kill of all nodes. The first and last
+/// sequence do not change.
 #[test]
-fn b24_deletes_stay_deleted() {
+fn deletes_survive_a_kill_of_all_nodes() {
     run(async |cluster| {
         let (client, mut ledgers) = (cluster.any_client().await?, Vec::new());
         let deleted = [1, 2, 50, 77, 99, 100];
@@ -124,10 +124,10 @@ fn b24_deletes_stay_deleted() {
     });
 }
 
-/// B66: impatient publishers that retry while the leader is killed twice; then every id once more,
-/// to the new leader, which must know each and name the sequence it is really at.
+/// Publishers with a short ack timeout retry while the leader is killed twice. A sample of the ids is then sent again
+/// to the new leader, which must answer each as a duplicate with its original sequence.
 #[test]
-fn b66_retries_are_stored_once_over_leader_changes() {
+fn retries_are_stored_once_across_leader_changes() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("DEDUPE", 3)).await?;
         let ledger = Ledger::new();
@@ -157,7 +157,7 @@ fn b66_retries_are_stored_once_over_leader_changes() {
             let answer: Value = serde_json::from_slice(&answer.payload)?;
             ensure!(
                 answer["duplicate"] == true && answer["seq"] == seq,
-                "{} was confirmed at {seq}, sent again: {answer}",
+                "{} was acknowledged at {seq}, sent again: {answer}",
                 entry.id
             );
         }

@@ -1,4 +1,4 @@
-//! Random kills and power cuts, one after the other, under load: a few in every run, as many as wanted by `make soak`.
+//! Random kills and power cuts under load. Every run does a few, and `make soak` does as many as requested.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
@@ -10,14 +10,14 @@ use headwater_cluster_tests::{Cause, Cluster, DIRECT_VIEWS, Durable, Load, LoadO
 use crate::{run_on, sleep};
 
 const DISK_BYTES: u64 = 1 << 30;
-/// After each of them all nodes have recovered within this, from the last start on.
+/// After each fault, all nodes must recover within this time of the last restart.
 const RECOVERED: Duration = Duration::from_secs(30);
-/// Until who has no answer from a stream that may lose something sends no more.
+/// Publishers of a stream that may lose messages stop retrying after this long.
 const GIVE_UP: Duration = Duration::from_millis(1500);
-/// Faults between two audits, each with a stream and a ledger of its own.
+/// Faults between two audits. Each audit has its own stream and ledger.
 const CYCLES_PER_AUDIT: u32 = 10;
 
-/// SplitMix64: a seed gives the same faults again, though not the same moments.
+/// SplitMix64. A seed reproduces the faults, but not their exact timing.
 struct Rng(u64);
 
 impl Rng {
@@ -28,7 +28,7 @@ impl Rng {
         (z ^ (z >> 31)) % bound
     }
 
-    /// So many different nodes, in any order.
+    /// `count` distinct nodes, in random order.
     fn nodes(&mut self, count: u64) -> Vec<usize> {
         let mut all = vec![0, 1, 2];
         let mut taken = Vec::new();
@@ -47,20 +47,20 @@ fn cycles() -> u64 {
     number("HEADWATER_SOAK_CYCLES", 4)
 }
 
-/// Of [`CYCLES_PER_AUDIT`].
+/// The number of rounds of [`CYCLES_PER_AUDIT`] cycles.
 pub(crate) fn rounds() -> u32 {
     u32::try_from(cycles()).unwrap_or(u32::MAX) / CYCLES_PER_AUDIT
 }
 
-/// What happened so far.
+/// Running totals.
 #[derive(Default)]
-struct Done {
+struct Totals {
     cycles: u64,
     kills: u64,
     power_cuts: u64,
-    confirmed: u64,
-    /// By streams in `interval` and `noWait`.
-    weak_confirmed: u64,
+    acknowledged: u64,
+    /// Acknowledged by streams in `interval` and `noWait`.
+    weak_acknowledged: u64,
     weak_lost: u64,
 }
 
@@ -72,7 +72,7 @@ struct Fault {
     at: Moment,
 }
 
-async fn strike(cluster: &mut Cluster, rng: &mut Rng, done: &mut Done) -> anyhow::Result<Fault> {
+async fn inject(cluster: &mut Cluster, rng: &mut Rng, totals: &mut Totals) -> anyhow::Result<Fault> {
     let count = 1 + rng.below(3);
     let nodes = rng.nodes(count);
     let (mut at, mut cause) = (Moment::now(), Cause::Kill);
@@ -80,14 +80,14 @@ async fn strike(cluster: &mut Cluster, rng: &mut Rng, done: &mut Done) -> anyhow
         0 => {
             cluster.cut_power(&nodes)?;
             cause = Cause::Power;
-            done.power_cuts += count;
+            totals.power_cuts += count;
             "power of"
         }
         1 => {
             for node in &nodes {
                 cluster.kill9(*node)?;
             }
-            done.kills += count;
+            totals.kills += count;
             "kill -9"
         }
         _ => {
@@ -100,7 +100,7 @@ async fn strike(cluster: &mut Cluster, rng: &mut Rng, done: &mut Done) -> anyhow
             for node in &nodes {
                 cluster.kill9(*node)?;
             }
-            done.kills += count;
+            totals.kills += count;
             "pause and kill -9"
         }
     };
@@ -117,7 +117,8 @@ async fn start_again(cluster: &mut Cluster, rng: &mut Rng, nodes: &[usize]) -> a
     Ok(())
 }
 
-/// A stream that may lose something, through one fault: what is lost is known only while nobody goes on.
+/// A stream that may lose messages, used for a single fault. Its loss can be measured only if publishing stops at the
+/// fault.
 struct Weak {
     name: String,
     durable: Durable,
@@ -126,7 +127,7 @@ struct Weak {
 }
 
 impl Weak {
-    /// The settings take turns with the cycles.
+    /// The settings rotate with the cycle number.
     async fn start(cluster: &mut Cluster, cycle: u64) -> anyhow::Result<Weak> {
         let mode = if cycle.is_multiple_of(2) { Mode::Interval } else { Mode::NoWait };
         let durable = Durable { mode, async_flush: (cycle / 2).is_multiple_of(2), replicas: 3 };
@@ -145,79 +146,80 @@ impl Weak {
         }
     }
 
-    async fn judge(self, cluster: &mut Cluster, fault: &Fault, done: &mut Done) -> anyhow::Result<()> {
+    async fn judge(self, cluster: &mut Cluster, fault: &Fault, totals: &mut Totals) -> anyhow::Result<()> {
         let Weak { name, durable, ledger, .. } = self;
         let allowed = promise(durable, fault.cause, fault.nodes.len());
         let verifier = Verifier::new().ways(&[Way::DirectBatch]);
         let lost = cluster.judge(verifier, &name, &ledger, allowed, fault.at).await;
-        done.weak_lost += lost.with_context(|| format!("{}, {durable:?}", fault.what))?;
-        done.weak_confirmed += ledger.confirmed();
+        totals.weak_lost += lost.with_context(|| format!("{}, {durable:?}", fault.what))?;
+        totals.weak_acknowledged += ledger.confirmed();
         Ok(cluster.jetstream().await?.delete_stream(&name).await.map(drop)?)
     }
 }
 
-/// One fault under load, after which every node recovers: what it was.
+/// Injects one fault under load, waits until every node has recovered, and returns the fault.
 async fn cycle(
     cluster: &mut Cluster,
     rng: &mut Rng,
-    done: &mut Done,
+    totals: &mut Totals,
     weak: Option<&mut Weak>,
 ) -> anyhow::Result<Fault> {
-    done.cycles += 1;
-    // Time for a checkpoint or two in each.
+    totals.cycles += 1;
+    // Time for a checkpoint or two between faults.
     sleep(if weak.is_some() { 2000 } else { 500 } + rng.below(1500)).await;
-    let fault = strike(cluster, rng, done).await?;
+    let fault = inject(cluster, rng, totals).await?;
     if let Some(weak) = weak {
         weak.end_load().await?;
     }
     start_again(cluster, rng, &fault.nodes).await?;
     let again = Instant::now();
-    let (nth, what) = (done.cycles, &fault.what);
+    let (nth, what) = (totals.cycles, &fault.what);
     cluster.wait_all_recovered(RECOVERED).await.with_context(|| format!("cycle {nth}: {what}"))?;
     let seconds = again.elapsed().as_secs_f64();
     let _shown_or_not = writeln!(std::io::stderr(), "cycle {nth}: {what}; recovered {seconds:.1} s later");
     Ok(fault)
 }
 
-/// B01, B08, B12, B20, B36: with the log purged again and again, nothing confirmed in `always` is lost, whatever is killed or
-/// loses power, in whatever order it comes back. By turns with that, streams in `interval` and `noWait` lose at most what they
-/// are promised to lose, a new one at each fault; by turns, as all streams share a log.
+/// While the Raft log is purged repeatedly, `always` loses no acknowledged message, whichever nodes are killed or lose
+/// power and in whatever order they return. Streams in `interval` and `noWait`, a new one for each fault, lose no more
+/// than their mode allows. The two kinds alternate, because fsyncs of the shared WAL for `always` would protect the
+/// others.
 #[test]
 fn soak() {
     let (cycles, seed) = (cycles(), number("HEADWATER_SOAK_SEED", 1));
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
-        let (mut rng, mut done, started) = (Rng(seed), Done::default(), Instant::now());
+        let (mut rng, mut totals, started) = (Rng(seed), Totals::default(), Instant::now());
         let turn = u64::from(CYCLES_PER_AUDIT).min(cycles.div_ceil(2));
-        while done.cycles < cycles {
-            let name = format!("SOAK{}", done.cycles);
+        while totals.cycles < cycles {
+            let name = format!("SOAK{}", totals.cycles);
             cluster.create_stream(Cluster::stream_config(&name, 3)).await?;
             let ledger = Ledger::named(&name);
             // 4 MiB a second and replica: a checkpoint every two seconds.
             let options = LoadOptions::on(&name).rate(250.0).size(8192);
             let load = Load::start(cluster, &name, &ledger, options).await?;
-            for _ in 0..turn.min(cycles - done.cycles) {
-                cycle(cluster, &mut rng, &mut done, None).await?;
+            for _ in 0..turn.min(cycles - totals.cycles) {
+                cycle(cluster, &mut rng, &mut totals, None).await?;
             }
             load.finish().await?;
             cluster.wait_replicas(&name).await?;
             cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), &name, &ledger).await.context("the audit")?;
-            done.confirmed += ledger.confirmed();
+            totals.acknowledged += ledger.confirmed();
             cluster.jetstream().await?.delete_stream(&name).await?;
-            for _ in 0..turn.min(cycles - done.cycles) {
-                let mut weak = Weak::start(cluster, done.cycles).await?;
-                let fault = cycle(cluster, &mut rng, &mut done, Some(&mut weak)).await?;
-                weak.judge(cluster, &fault, &mut done).await?;
+            for _ in 0..turn.min(cycles - totals.cycles) {
+                let mut weak = Weak::start(cluster, totals.cycles).await?;
+                let fault = cycle(cluster, &mut rng, &mut totals, Some(&mut weak)).await?;
+                weak.judge(cluster, &fault, &mut totals).await?;
             }
         }
         let _shown_or_not = writeln!(
             std::io::stderr(),
-            "soak: seed {seed}, {cycles} cycles, {} kill -9, {} power cuts, {} confirmed in always, 0 lost; \
+            "soak: seed {seed}, {cycles} cycles, {} kill -9, {} power cuts, {} acknowledged in always, 0 lost; \
              {} in interval and noWait, {} lost as promised; {:.0} s",
-            done.kills,
-            done.power_cuts,
-            done.confirmed,
-            done.weak_confirmed,
-            done.weak_lost,
+            totals.kills,
+            totals.power_cuts,
+            totals.acknowledged,
+            totals.weak_acknowledged,
+            totals.weak_lost,
             started.elapsed().as_secs_f64()
         );
         Ok(())

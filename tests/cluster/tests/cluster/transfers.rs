@@ -65,7 +65,7 @@ impl Publishers {
 
 #[test]
 fn planned_changes_cause_no_error_loss_duplicate_or_reordering() {
-    run_on(async { Cluster::founded_by(3, 4) }, async |cluster| {
+    run_on(async { Cluster::bootstrapped_by(3, 4) }, async |cluster| {
         for node in 0..3 {
             cluster.restart(node)?;
         }

@@ -21,7 +21,8 @@ fn released() -> PathBuf {
     released.into()
 }
 
-/// Waits until a cluster of the release uses its newest format level, and returns that. Two releases have the same version.
+/// Waits until a cluster of the release uses its newest format level, and returns that level. The version number does
+/// not tell, because two releases share one.
 async fn released_level(cluster: &mut Cluster) -> anyhow::Result<u16> {
     cluster
         .until(RECOVERED, "the release is at its newest format level", async |cluster: &mut Cluster| {
@@ -101,8 +102,8 @@ fn a_loaded_release_rolls_to_this_build_without_loss() {
     });
 }
 
-/// Each build reads the mount identity that the other left at a crash. That of release 0.1.0 (level 2) proves nothing, so
-/// neither trusts it.
+/// Each build reads the mount identity that the other left at a crash. The one that release 0.1.0 (level 2) writes
+/// proves nothing, so neither build trusts it.
 #[test]
 fn a_crashed_node_comes_back_as_the_other_build() {
     let (old, new) = (&Build { binary: Some(released()), format_level: None }, &Build::default());

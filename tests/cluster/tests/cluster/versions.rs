@@ -15,7 +15,7 @@ use crate::{RECOVERED, run_on, sleep};
 
 /// The newest format level of the build under test.
 pub(crate) const NEWEST: u16 = 4;
-/// The leader looks once a second, and asks everybody twice.
+/// Time for the format level to rise. The catalog's leader first makes two requests to every node.
 const RISEN: Duration = Duration::from_secs(15);
 
 pub(crate) async fn change_build(cluster: &mut Cluster, node: usize, build: &Build) -> anyhow::Result<()> {
@@ -31,8 +31,8 @@ fn text(number: usize) -> String {
     format!("this is text {number}, ").repeat(256)
 }
 
-/// Publishes such a text, and looks whether any node has it as it was sent.
-async fn is_kept_as_sent(cluster: &Cluster, number: usize) -> anyhow::Result<bool> {
+/// Publishes a compressible text, and returns whether any node stores it uncompressed.
+async fn is_stored_uncompressed(cluster: &Cluster, number: usize) -> anyhow::Result<bool> {
     cluster.jetstream().await?.publish("TEXT.x", text(number).into()).await?.await?;
     let piece: String = text(number).chars().take(100).collect();
     for node in cluster.nodes() {
@@ -44,10 +44,10 @@ async fn is_kept_as_sent(cluster: &Cluster, number: usize) -> anyhow::Result<boo
     Ok(false)
 }
 
-/// Long enough for a level to rise that may not.
+/// Waits long enough for the level to rise, and checks that it has not.
 async fn stays_at_one(cluster: &Cluster, number: usize, when: &str) -> anyhow::Result<()> {
     sleep(3000).await;
-    ensure!(is_kept_as_sent(cluster, number).await?, "a text is kept compressed {when}");
+    ensure!(is_stored_uncompressed(cluster, number).await?, "a text is stored compressed {when}");
     for node in 0..3 {
         let level = cluster.format_level(node).await?;
         ensure!(level == 1, "n{} is at {level} {when}", node + 1);
@@ -60,8 +60,9 @@ fn newer_formats_wait_for_the_last_node() {
     roll_from_level_one(None);
 }
 
-/// Newer formats wait for the last node, and until then each can go back; afterwards the former build is refused by name,
-/// with its disk and with an empty one. Under load, and nothing is lost.
+/// Upgrades a cluster under load, without loss. Newer formats are used only once the last node supports them, and until
+/// then each node can roll back. Afterwards the former build is refused with an error that names the level, both with
+/// its disk and with an empty one.
 pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
     let (old, new) = (&Build { binary: old_binary, format_level: Some(1) }, &Build::default());
     run_on(async { Cluster::prepare(3) }, async |cluster| {
@@ -89,10 +90,10 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
                 Ok(())
             })
             .await?;
-        ensure!(!is_kept_as_sent(cluster, 4).await?, "newer formats are not used");
+        ensure!(!is_stored_uncompressed(cluster, 4).await?, "newer formats are not used");
         let before = ledger.confirmed();
         cluster
-            .until(RECOVERED, "writes go on", async |_: &mut Cluster| {
+            .until(RECOVERED, "writes continue", async |_: &mut Cluster| {
                 ensure!(ledger.confirmed() > before + 500);
                 Ok(())
             })
@@ -102,7 +103,7 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
         cluster.set_build(&[1], old);
         cluster.restart(1)?;
         let said = cluster.ended(1, RECOVERED).await?;
-        let last = said.lines().last().context("it says nothing")?;
+        let last = said.lines().last().context("its log is empty")?;
         ensure!(last.contains(&format!("format level {NEWEST}")) || last.contains("`format_level`"), "{said}");
         cluster.wipe(1)?;
         cluster.restart(1)?;
@@ -110,7 +111,7 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
             .until(RECOVERED, "it is refused", async |cluster: &mut Cluster| {
                 let members = cluster.known_nodes(0).await?;
                 let refused = members.into_iter().find(|member| member.name == "n2").and_then(|member| member.refused);
-                ensure!(refused.as_ref().is_some_and(|why| why.contains("node n2 none above 1")), "{refused:?}");
+                ensure!(refused.as_ref().is_some_and(|why| why.contains("n2 supports at most level 1")), "{refused:?}");
                 Ok(())
             })
             .await?;
@@ -127,7 +128,7 @@ pub(crate) fn roll_from_level_one(old_binary: Option<PathBuf>) {
             let stream = jetstream::new(cluster.client(node).await?).get_stream("TEXT").await?;
             for number in 1..=4 {
                 let message = stream.direct_get(number as u64).await?;
-                ensure!(message.payload == text(number), "n{} gives another text {number}", node + 1);
+                ensure!(message.payload == text(number), "n{} returns a different text {number}", node + 1);
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use crate::{RECOVERED, run, sleep};
 const MESSAGE: &[u8] = b"acknowledged by two";
 
 /// Corrupts the record with [`MESSAGE`] and makes it the last, as if the node had been killed right after its fsync.
-/// With its group gone, the record may have belonged to any, also to the catalog.
+/// The record's group id is overwritten, so it could have belonged to any group, including the catalog's.
 fn garble(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
     let path = cluster.nodes()[node].store().join("wal/0000000001.wal");
     let (file, mut bytes) = (std::fs::File::options().read(true).write(true).open(path)?, vec![0; 1 << 20]);

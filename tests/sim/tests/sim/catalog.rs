@@ -1,5 +1,5 @@
-//! The production catalog over an idealized meta group: one log, which a node can use while it reaches a majority.
-//! Each node applies the log to its own copy, late.
+//! The production catalog state machine over an idealized Raft group: one log, which a node can use while it reaches a
+//! majority. Each node applies the log to its own copy, with a delay.
 
 use std::collections::BTreeMap;
 

@@ -112,7 +112,7 @@ impl Nemesis {
     /// Sometimes cuts the power of a node that has just voted. It must not vote again in that term.
     fn strike_voter(&mut self, world: &World, host: usize) {
         let Some(raft) = self.stream.replica(host).and_then(|replica| replica.raft()) else { return };
-        let term = raft.standing().term;
+        let term = raft.role_state().term;
         if self.terms.insert(host, term).is_some_and(|before| before < term) && random::one_in(4) {
             world.crash(host, Crash::Power);
             world.journal.event("voter-struck", name_of(host));

@@ -73,7 +73,7 @@ impl Audit {
         Ok(())
     }
 
-    /// I-5: a message that a client was told of is at that sequence, and is as durable as the sync mode promises.
+    /// I-5: a message that a client has seen is at that sequence, and is as durable as the sync mode promises.
     pub(crate) fn revealed(&mut self, seq: u64, payload: &[u8]) -> Result<()> {
         let message = self.ledger.message(seq)?;
         ensure!(

@@ -1,5 +1,6 @@
-//! A cluster on one thread. Replicas, Raft, the transport, the WAL, the stores and the catalog are production code.
-//! The clock, network, disks, clients and the meta group's log are simulated, and a seed determines all of them.
+//! A cluster on one thread. Replicas, Raft, the transport, the WAL, the stores and the catalog's state machine are
+//! production code. The clock, network, disks, clients and the catalog's Raft group are simulated, and a seed
+//! determines all of them.
 //!
 //! `seeds` injects random faults, and `scenarios` scripted ones. Both run under the same `invariants`.
 //! `HEADWATER_SIM_LOG=info` prints the nodes' logs.

@@ -45,7 +45,7 @@ pub(crate) struct Node {
     pub(crate) catalog: Mutex<CatalogCopy>,
     pub(crate) catalog_changed: Notify,
     wal: Wal,
-    told_to_stop: CancellationToken,
+    shutdown_requested: CancellationToken,
     stopping: CancellationToken,
     parts: OnceLock<(Transport, Replicas)>,
 }
@@ -72,7 +72,7 @@ impl Node {
             catalog: Mutex::default(),
             catalog_changed: Notify::new(),
             wal,
-            told_to_stop: CancellationToken::new(),
+            shutdown_requested: CancellationToken::new(),
             stopping: CancellationToken::new(),
             parts: OnceLock::new(),
         });
@@ -105,7 +105,7 @@ impl Node {
             peers: this(),
             catalog: this(),
             routing: this(),
-            told_to_stop: self.told_to_stop.clone(),
+            told_to_stop: self.shutdown_requested.clone(),
             stopping: self.stopping.clone(),
         });
         self.parts.get_or_init(|| (transport, replicas));
@@ -129,7 +129,7 @@ impl Node {
         self.world.host(self.host).sync_ms + random::below(6)
     }
 
-    /// Writes promptly, and fsyncs a while later: what somebody waits for, or everything once per interval.
+    /// Writes promptly and fsyncs after a delay: as soon as an append needs it, and otherwise once per interval.
     async fn run_wal(self: Arc<Self>) {
         let queued = Arc::new(Notify::new());
         let (wal, wake) = (self.wal.clone(), Arc::clone(&queued));
@@ -269,12 +269,12 @@ impl Node {
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
-        self.told_to_stop.is_cancelled()
+        self.shutdown_requested.is_cancelled()
     }
 
     /// Persists everything and exits.
     pub(crate) async fn shut_down(self: Arc<Self>) {
-        self.told_to_stop.cancel();
+        self.shutdown_requested.cancel();
         let replicas = self.replicas().all();
         replicas.iter().for_each(Replica::close_intake);
         let persisted =
@@ -294,20 +294,20 @@ impl Node {
 }
 
 fn next_boot(world: &World, host: usize) -> ports::Node {
-    let mut machine = world.host(host);
-    let last_stop = machine.stop;
-    machine.boot_epoch += 1;
-    machine.doubts = machine.doubts.started(last_stop, machine.boot_epoch);
-    machine.stop.clean = false;
+    let mut state = world.host(host);
+    let last_stop = state.stop;
+    state.boot_epoch += 1;
+    state.unclean_boots = state.unclean_boots.started(last_stop, state.boot_epoch);
+    state.stop.clean = false;
     ports::Node {
-        id: machine.id,
+        id: state.id,
         name: name_of(host),
         store_dir: store_path(""),
-        boot_epoch: machine.boot_epoch,
-        started: Start::new(world.clock(machine.clock_ahead_ms)),
-        has_run_before: machine.boot_epoch > 1,
+        boot_epoch: state.boot_epoch,
+        started: Start::new(world.clock(state.clock_ahead_ms)),
+        has_run_before: state.boot_epoch > 1,
         last_stop,
-        last_run_was_weak: machine.has_weak_promise,
+        last_run_was_weak: state.has_weak_promise,
     }
 }
 

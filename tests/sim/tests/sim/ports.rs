@@ -74,7 +74,7 @@ impl Host for Node {
     }
 
     fn doubts(&self) -> Doubts {
-        self.world.host(self.host).doubts
+        self.world.host(self.host).unclean_boots
     }
 
     fn record_weak_promise(&self) {
@@ -201,7 +201,7 @@ impl CatalogAccess for Node {
     fn propose(&self, command: CatalogCommand) -> BoxFuture<'_, Result<CatalogResponse, PortError>> {
         let hop = async || {
             sleep_ms(1 + random::below(30)).await;
-            self.world.reaches_majority(self.host).then_some(()).ok_or("the meta group is unreachable")
+            self.world.reaches_majority(self.host).then_some(()).ok_or("the catalog is unreachable")
         };
         Box::pin(async move {
             hop().await?;

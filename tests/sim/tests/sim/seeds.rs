@@ -75,7 +75,7 @@ fn cluster(seed: u64) -> Result<Report> {
         world.heal();
         world.net.restore();
         world.synchronize_clocks();
-        // A node that was told to stop while it was paused begins only now.
+        // A node that got a stop request while it was paused begins its shutdown here.
         world.run_for(10).await?;
         // Without a final crash, a replica that is stuck cannot hide behind a restart.
         let crashes_all = random::one_in(2);
@@ -100,7 +100,7 @@ fn cluster(seed: u64) -> Result<Report> {
     })
 }
 
-/// An R1 stream whose node crashes often, including right after an answer (I-5, B14).
+/// An R1 stream whose node crashes often, including right after an answer (I-5).
 fn r1(seed: u64) -> Result<Report> {
     run(seed, 1, async |world| {
         loaded_stream(world).await?;

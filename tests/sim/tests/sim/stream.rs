@@ -147,7 +147,7 @@ impl Stream {
     /// The host of the leader with the highest term.
     pub(crate) fn leader(&self) -> Result<usize> {
         let leaders = self.replicas().filter(|(_, replica)| replica.leads());
-        Ok(leaders.max_by_key(|(_, replica)| replica.raft().map(|raft| raft.standing().term)).context("no leader")?.0)
+        Ok(leaders.max_by_key(|(_, replica)| replica.raft().map(|raft| raft.role_state().term)).context("no leader")?.0)
     }
 
     /// Runs one of the audit's checks. A violation ends the run at the next poll.
@@ -204,9 +204,9 @@ impl Stream {
         } else {
             replica.read(|view| audit.history.check_state(view.state))?;
         }
-        if let Some(standing) = replica.raft().map(|raft| raft.standing()) {
-            if standing.role == Role::Leader {
-                audit.leads(spec, standing.term)?;
+        if let Some(raft_state) = replica.raft().map(|raft| raft.role_state()) {
+            if raft_state.role == Role::Leader {
+                audit.leads(spec, raft_state.term)?;
             }
             if self.with_entry(|entry| entry.votes(spec.raft_id)) {
                 let synced = audit.history.synced.entry(spec.raft_id).or_default();
@@ -221,7 +221,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Whether it has a leader, exactly the wanted replicas vote and act as configured, and no other host has its files.
+    /// Whether the stream has a leader, exactly the wanted replicas vote and act as configured, and no other host has
+    /// its files.
     pub(crate) fn is_healthy(&self) -> bool {
         self.with_entry(|entry| {
             let wanted = entry.wanted_replicas();

@@ -33,12 +33,12 @@ pub(crate) enum Crash {
     Power,
 }
 
-/// A machine. It also remembers what a real node keeps in its hard state.
+/// A simulated host. It also remembers what a real node keeps in its hard state.
 pub(crate) struct Host {
     pub(crate) id: RaftNodeId,
     pub(crate) disk: SimDisk,
     pub(crate) boot_epoch: u64,
-    pub(crate) doubts: Doubts,
+    pub(crate) unclean_boots: Doubts,
     pub(crate) stop: Stop,
     pub(crate) has_weak_promise: bool,
     /// How many catalog entries its next boot starts with.
@@ -46,7 +46,7 @@ pub(crate) struct Host {
     pub(crate) clock_ahead_ms: u64,
     /// The least time that an fsync takes.
     pub(crate) sync_ms: u64,
-    /// Its disk was told to fail in this boot.
+    /// Whether a disk fault was injected in this boot.
     pub(crate) is_faulty: bool,
     node: Option<Arc<Node>>,
 }
@@ -57,7 +57,7 @@ impl Host {
             id: random_id(),
             disk: SimDisk::new(),
             boot_epoch: 0,
-            doubts: Doubts::default(),
+            unclean_boots: Doubts::default(),
             stop: Stop { clean: true, same_boot_and_mount: false, log_failed: false },
             has_weak_promise: false,
             catalog_count: 0,
@@ -202,19 +202,19 @@ impl World {
     /// Ends the host's node at once, and its disk faults with it.
     pub(crate) fn crash(&self, host: usize, how: Crash) {
         self.journal.event("down", format_args!("n{host}, {how:?}"));
-        let mut machine = self.host(host);
-        if let Some(node) = machine.node.take() {
+        let mut state = self.host(host);
+        if let Some(node) = state.node.take() {
             node.process.kill();
         }
-        machine.disk.set_full(false);
-        machine.is_faulty = false;
+        state.disk.set_full(false);
+        state.is_faulty = false;
         match how {
-            Crash::Kill => machine.disk.kill(),
-            Crash::Power => machine.disk.crash(random::next()),
+            Crash::Kill => state.disk.kill(),
+            Crash::Power => state.disk.crash(random::next()),
         }
-        machine.stop.same_boot_and_mount &= how == Crash::Kill;
-        let stop = machine.stop;
-        drop(machine);
+        state.stop.same_boot_and_mount &= how == Crash::Kill;
+        let stop = state.stop;
+        drop(state);
         if !stop.clean {
             self.expose(host, if stop.kept_written() { SyncMode::NoWait } else { SyncMode::Interval });
         }

@@ -36,7 +36,7 @@ fn a_failed_no_ack_stream_leaves_the_reply_to_the_service() {
 
 #[test]
 fn a_forwarded_publish_is_stored_without_a_link_for_its_ack() {
-    run_on(async { Cluster::founded_by(1, 2) }, async |cluster| {
+    run_on(async { Cluster::bootstrapped_by(1, 2) }, async |cluster| {
         cluster.restart(0)?;
         cluster.create_stream(Cluster::stream_config("S", 1)).await?;
         cluster.restart(1)?;
@@ -93,7 +93,7 @@ fn while_a_stream_opens_pulls_expire_and_publishers_get_backpressure() {
         cluster.set_faults(0, "read streams/ delay 1000")?;
         cluster.restart(0)?;
         let client = cluster.client(0).await?;
-        let mut patient =
+        let mut long_pull =
             send(&client, PULL, r#"{"batch":1,"expires":20000000000,"idle_heartbeat":10000000000}"#).await?;
         let expired = ask(&client, PULL, r#"{"batch":1,"expires":100000000}"#).await?;
         ensure!(expired.status == Some(StatusCode::TIMEOUT), "{expired:?}");
@@ -106,7 +106,7 @@ fn while_a_stream_opens_pulls_expire_and_publishers_get_backpressure() {
         cluster.no_faults(0)?;
         let last = ask(&client, "S.key", "last").await?;
         ensure!(json_of(&last)["seq"] == 50, "{last:?}");
-        ensure!(next(&mut patient).await?.payload == "first");
+        ensure!(next(&mut long_pull).await?.payload == "first");
         Ok(())
     });
 }

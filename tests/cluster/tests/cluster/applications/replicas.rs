@@ -32,7 +32,7 @@ pub(super) async fn take_async_snapshots(cluster: &mut Cluster, workloads: &[Wor
 pub(super) fn not_yet_replayed(cluster: &Cluster, workloads: &[Workload]) -> Option<String> {
     cluster.nodes().iter().find_map(|node| {
         let log = node.log_text();
-        let verified: String = log.lines().filter(|line| line.contains("replay proved the snapshot")).collect();
+        let verified: String = log.lines().filter(|line| line.contains("replay verified the snapshot")).collect();
         let workload = workloads.iter().find(|workload| !verified.contains(&workload.stream))?;
         Some(format!("{} on {}", workload.stream, node.name()))
     })

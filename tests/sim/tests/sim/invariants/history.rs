@@ -99,7 +99,7 @@ impl History {
         Ok(())
     }
 
-    /// The entry must be as durable as its own mode, or a weaker one that has come since, promises.
+    /// Requires the entry to be as durable as the weakest mode from that entry on promises.
     pub(super) fn promise(&mut self, index: u64) {
         if let Some(mode) = self.entries.range(index..).map(|(_, entry)| entry.mode).max() {
             self.promise_as(index, mode);

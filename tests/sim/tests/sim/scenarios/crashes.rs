@@ -9,10 +9,10 @@ use crate::disk::{Effect, Op, Rule, store_path};
 use crate::node::SYNC_INTERVAL_MS;
 use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
 
-/// B01, B08, B12, B20: the promise table of `docs/durability.md`. The streams of one sync mode run together, because
-/// a stricter one would fsync the shared WAL for them.
+/// Checks the promise table of `docs/durability.md`. Each case runs the streams of only one sync mode, because a
+/// stricter stream would fsync the shared WAL for them.
 #[test]
-fn b08_every_mode_under_every_fault() {
+fn every_mode_keeps_its_promise_under_every_fault() {
     // How the first hosts fail, how many do, and whether one of them lags and returns first.
     let faults = [
         (Crash::Kill, 1, false),
@@ -62,9 +62,9 @@ fn b08_every_mode_under_every_fault() {
     );
 }
 
-/// B20, B36: whichever node starts first, `always` loses nothing, and `noWait` at most a suffix, which it reports.
+/// Whichever node starts first, `always` loses nothing, and `noWait` at most a suffix, which it reports.
 #[test]
-fn b20_kill_all_and_restart_in_every_order() {
+fn killed_nodes_recover_in_every_restart_order() {
     each(3, [[0, 1, 2], [2, 1, 0], [1, 0, 2], [0, 2, 1], [2, 0, 1], [1, 2, 0]], async |world, order| {
         let (strict, weak) = (loaded(world, ALWAYS, 3).await?, loaded(world, NO_WAIT, 3).await?);
         world.crash_all(Crash::Kill);
@@ -79,9 +79,9 @@ fn b20_kill_all_and_restart_in_every_order() {
     });
 }
 
-/// B01, B12: the leader or a follower fails in each mode. It rejoins only if it may have lost acknowledged entries.
+/// The leader or a follower fails in each mode.
 #[test]
-fn b12_one_node_fails() {
+fn a_failed_replica_rejoins_only_if_it_may_have_lost_acknowledged_entries() {
     each(
         3,
         pairs(pairs([ALWAYS, INTERVAL, NO_WAIT], [Crash::Kill, Crash::Power]), [0, 1]),
@@ -100,9 +100,9 @@ fn b12_one_node_fails() {
     );
 }
 
-/// B05, B31: the leader or a follower dies inside a disk operation.
+/// The leader or a follower dies inside a disk operation.
 #[test]
-fn b31_kill_at_a_disk_operation() {
+fn a_kill_inside_a_disk_operation_loses_nothing() {
     let operations = [
         (Op::Any, "", 39),
         (Op::Name, "streams", 1),
@@ -121,9 +121,9 @@ fn b31_kill_at_a_disk_operation() {
     });
 }
 
-/// B03: after its WAL failed, a replica rejoins exactly if the failure may have cost what it acknowledged.
+/// After its WAL failed, a replica rejoins exactly if the failure may have lost entries that it acknowledged.
 #[test]
-fn b03_failed_wal() {
+fn a_wal_failure_causes_a_rejoin_only_if_entries_may_be_lost() {
     let (sync, write) = ((Op::Sync, Fault::Eio), (Op::Write, Fault::Enospc));
     let cases = [
         (ALWAYS, sync, false),
@@ -146,9 +146,9 @@ fn b03_failed_wal() {
     });
 }
 
-/// B05, I-2: nobody is elected by a vote that is not on disk yet.
+/// I-2: no leader is elected by a vote that is not on disk yet.
 #[test]
-fn b05_a_vote_counts_once_it_is_synced() {
+fn a_vote_counts_once_it_is_synced() {
     each(3, [1, 2], async |world, offset| {
         let stream = loaded(world, ALWAYS, 3).await?;
         let (leader, slow) = (stream.leader()?, (stream.leader()? + offset) % 3);
@@ -160,7 +160,7 @@ fn b05_a_vote_counts_once_it_is_synced() {
             world.run_for(50).await?;
             let mut groups = stream.replicas().filter_map(|(_, replica)| replica.raft());
             ensure!(
-                groups.all(|raft| raft.standing().role != headwater_raft::Role::Leader),
+                groups.all(|raft| raft.role_state().role != headwater_raft::Role::Leader),
                 "a leader was elected by an unsynced vote"
             );
         }
@@ -169,9 +169,9 @@ fn b05_a_vote_counts_once_it_is_synced() {
     });
 }
 
-/// B37, B40, B94: busy and idle streams survive two rolling restarts, and a node that restarts faster than it recovers.
+/// Busy and idle streams survive two rolling restarts, and a node that restarts faster than it recovers.
 #[test]
-fn b37_many_streams_through_restarts() {
+fn many_streams_survive_rolling_restarts_and_a_crash_loop() {
     each(3, [40], async |world, count| {
         let streams: Vec<_> =
             (0..count).map(|n| Stream::create(world, config(ALWAYS), (n..n + 3).map(|host| host % 3))).collect();
@@ -191,9 +191,9 @@ fn b37_many_streams_through_restarts() {
     });
 }
 
-/// B12: quarantined replicas stop waiting for a peer once an empty disk has taken its place.
+/// Quarantined replicas stop waiting for a peer once an empty disk has taken its place.
 #[test]
-fn b12_a_quarantine_follows_changes_of_the_members() {
+fn quarantined_replicas_stop_waiting_for_a_wiped_peer() {
     each(3, 0..3, async |world, wiped| {
         loaded(world, NO_WAIT, 3).await?;
         world.crash_all(Crash::Kill);

@@ -100,9 +100,9 @@ fn a_snapshot_does_not_reuse_a_corrupt_block() {
     });
 }
 
-/// B09, B32: the replica serves nothing wrong, and ends with every message. An index is derived, so it needs no rejoin.
+/// The replica serves no wrong data, and ends with every message. An index can be rebuilt, so it needs no rejoin.
 #[test]
-fn b09_a_damaged_replica_is_repaired() {
+fn a_damaged_replica_is_repaired() {
     let files = [
         ("replicas", ".replica"),
         ("streams/ID", "checkpoint"),

@@ -17,10 +17,10 @@ async fn until_in_force(stream: &Stream, mode: Mode) -> Result<()> {
     Ok(())
 }
 
-/// B87: every change comes into force on every replica, although the leader is killed during it. Its promise then
+/// Every change takes effect on every replica, although the leader is killed during it. The new mode's promise then
 /// holds through a power cut of all nodes.
 #[test]
-fn b87_every_change_with_a_kill() {
+fn every_change_takes_effect_although_the_leader_is_killed() {
     each(3, pairs(MODES, MODES).filter(|(from, to)| from != to), async |world, (from, to)| {
         let stream = loaded(world, from, 3).await?;
         stream.update(|config| set_mode(config, to));
@@ -32,9 +32,9 @@ fn b87_every_change_with_a_kill() {
     });
 }
 
-/// B03, B87: acknowledgements wait for a slow fsync only in `always`, and a store that fails during a change is repaired.
+/// Acknowledgements wait for a slow fsync only in `always`, and a store that fails during a change is repaired.
 #[test]
-fn b87_changes_on_slow_and_failing_disks() {
+fn changes_take_effect_on_slow_and_failing_disks() {
     const SYNC_MS: u64 = 150;
     let strictest = (SyncMode::Always, FlushMode::Sync);
     each(

@@ -5,9 +5,9 @@ use anyhow::ensure;
 use super::*;
 use crate::stream::ALWAYS;
 
-/// B11, B12, B23, B46: the nodes that can serve do. A leader that hears nobody acknowledges nothing and loses its lease.
+/// Nodes with a quorum keep serving. A leader that hears no follower acknowledges nothing and loses its lease.
 #[test]
-fn b11_every_shape_of_partition() {
+fn a_majority_serves_in_every_shape_of_partition() {
     // Directed cuts, with hosts counted from the leader, and whether they depose it.
     let shapes: [(&[(usize, usize)], bool); 6] = [
         (&[(0, 1), (1, 0), (0, 2), (2, 0)], true),
@@ -44,7 +44,7 @@ fn b11_every_shape_of_partition() {
 }
 
 #[test]
-fn b11_partitions_that_come_and_go() {
+fn writes_resume_after_flapping_partitions() {
     each(3, [600, 2000], async |world, cut_ms| {
         let stream = loaded(world, ALWAYS, 3).await?;
         for round in 0..10 {

@@ -84,8 +84,8 @@ fn a_replica_does_not_answer_for_another_member() {
         for (numbers, answers) in [(vec![id], true), (vec![id, own], true), (vec![id, own + 1], false)] {
             let body: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
             let json = node.replicas().serve(PeerRequest::Standing, body.into()).await?;
-            let standing: Option<Standing> = serde_json::from_slice(&json)?;
-            anyhow::ensure!(standing.is_some() == answers, "asked for {numbers:?}: {standing:?}");
+            let answer: Option<Standing> = serde_json::from_slice(&json)?;
+            anyhow::ensure!(answer.is_some() == answers, "asked for {numbers:?}: {answer:?}");
         }
         Ok(())
     });

@@ -17,7 +17,7 @@ enum Removal {
     Keep,
     UpTo,
     Subject,
-    /// Of the last message, which carries the last sequence.
+    /// Deletes the last message, which carries the last sequence.
     Delete,
     Limit,
     SubjectLimit,
@@ -85,10 +85,10 @@ fn content(stream: &Stream) -> (Vec<u64>, u64) {
     (ledger.live().iter().copied().collect(), ledger.last_seq())
 }
 
-/// B14: an R1 node dies at each disk operation from a removal to the end of a clean stop. An acknowledged removal
-/// stays in effect and keeps the last sequence. Any other one happens entirely or not at all.
+/// An R1 node dies at each disk operation from a removal to the end of a clean stop. An acknowledged removal stays in
+/// effect and keeps the last sequence. Any other one happens entirely or not at all.
 #[test]
-fn b14_crash_at_each_operation_of_a_removal() {
+fn a_removal_is_atomic_at_whichever_disk_operation_the_node_dies() {
     use Removal::*;
     const LAST: u64 = 12;
     let removals = [All, Keep, UpTo, Subject, Delete, Limit, SubjectLimit, Age];

@@ -15,9 +15,9 @@ async fn resized(stream: &Stream, replicas: usize) -> Result<()> {
     stream.until_progress(RECOVERED_MS).await
 }
 
-/// B11, B17, B94: the leader or another node is killed during each change.
+/// The leader or another node is killed during each change.
 #[test]
-fn b17_a_node_dies_during_each_change() {
+fn a_resize_completes_although_a_node_dies() {
     each(5, pairs([0, 1], [300, 1200]), async |world, (offset, after_ms)| {
         let stream = loaded(world, ALWAYS, 1).await?;
         for replicas in [3, 5, 3, 1, 3] {
@@ -31,9 +31,9 @@ fn b17_a_node_dies_during_each_change() {
     });
 }
 
-/// B17: without a crash, a stream that acknowledges from memory loses nothing, even if the count changes in mid-change.
+/// Without a crash, a stream that acknowledges from memory loses nothing, even if the count changes during a resize.
 #[test]
-fn b17_messages_in_memory_are_not_left_behind() {
+fn a_resize_loses_no_message_that_is_only_in_memory() {
     each(3, [250, 1100], async |world, pause_ms| {
         let stream = loaded(world, NO_WAIT, 1).await?;
         for replicas in [3, 1, 3, 1] {
@@ -47,9 +47,9 @@ fn b17_messages_in_memory_are_not_left_behind() {
     });
 }
 
-/// B20: all nodes are killed at some moment while a `noWait` stream grows from one replica. It keeps a prefix.
+/// All nodes are killed at some moment while a `noWait` stream grows from one replica. It keeps a prefix.
 #[test]
-fn b20_kill_all_while_replicas_are_added() {
+fn a_growing_stream_recovers_from_a_kill_of_all_nodes() {
     each(3, (400..=4000).step_by(400), async |world, after_ms| {
         loaded(world, NO_WAIT, 1).await?.resize(3);
         world.run_for(after_ms).await?;
@@ -83,7 +83,7 @@ fn a_learner_that_holds_lost_entries_rejoins() {
     assert!(diverged.get() > 0, "no case lost an entry that a learner had applied");
 }
 
-/// The new members need not vote for it, because their logs are longer than what it has kept.
+/// The new members need not vote for the restarted voter, because their logs are longer than what it has kept.
 #[test]
 fn the_only_voter_is_killed_during_a_promotion() {
     each(3, pairs([2, 3], 12..15), async |world, (replicas, after_ms)| {
@@ -106,9 +106,9 @@ fn the_only_voter_is_killed_during_a_promotion() {
     });
 }
 
-/// B17: the last replica has everything on disk once it is alone. One whose disk fails does not become the last.
+/// The last replica has everything on disk once it is alone. One whose disk fails does not become the last.
 #[test]
-fn b17_the_last_replica_has_everything() {
+fn the_last_replica_has_everything_on_disk_after_a_shrink() {
     each(3, pairs([false, true], [Crash::Power, Crash::Kill]), async |world, (disk_fails, how)| {
         let stream = loaded(world, ALWAYS, 3).await?;
         let leader = stream.leader()?;
@@ -132,7 +132,8 @@ fn b17_the_last_replica_has_everything() {
     });
 }
 
-/// The catalog rejects a placement without a voter, so a new leader must report its own vote before it shrinks the group.
+/// The catalog rejects a placement without a voter, so a new leader must report its own vote before it shrinks the
+/// group.
 #[test]
 fn a_leader_whose_vote_the_catalog_has_missed_can_shrink_its_stream() {
     each(3, [1, 2], async |world, offset| {
@@ -154,7 +155,7 @@ fn a_leader_whose_vote_the_catalog_has_missed_can_shrink_its_stream() {
     });
 }
 
-/// It must not give up its Raft id if the smaller group already depends on it.
+/// The killed replica must not give up its Raft id if the smaller group already depends on it.
 #[test]
 fn a_replica_that_stays_is_killed_while_another_leaves() {
     each(3, pairs((0..2000).step_by(250), [500, 6000]), async |world, (after_ms, down_ms)| {
@@ -173,7 +174,7 @@ fn a_replica_that_stays_is_killed_while_another_leaves() {
     });
 }
 
-/// Its log must count when the replicas resume, although the catalog lists it without a vote.
+/// The leader's log must count when the replicas resume, although the catalog lists it without a vote.
 #[test]
 fn a_leader_whose_vote_the_catalog_has_missed_resumes_during_a_promotion() {
     each(3, 0..3, async |world, _timing| {

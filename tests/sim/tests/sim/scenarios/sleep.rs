@@ -1,4 +1,4 @@
-//! Faults that meet a group while it sleeps.
+//! Faults in a sleeping Raft group: one that is idle and has stopped its own heartbeats.
 
 use anyhow::ensure;
 use headwater_sim::random;

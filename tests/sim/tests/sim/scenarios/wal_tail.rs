@@ -55,7 +55,8 @@ async fn healthy_without_loss(stream: &Stream) -> Result<()> {
     Ok(())
 }
 
-/// One of the two replicas that acknowledged a message loses it, and meets the third first, also after another restart.
+/// One of the two replicas that acknowledged a message loses it, and then reaches only the third, which never had it.
+/// They must not elect a leader, even after another restart.
 #[test]
 fn a_replica_that_cut_a_corrupt_record_elects_no_leader_without_it() {
     let harms = [Harm::Flip(1), Harm::Flip(9), Harm::Flip(140), Harm::Garble];
@@ -74,7 +75,7 @@ fn a_replica_that_cut_a_corrupt_record_elects_no_leader_without_it() {
         }
         world.start(intact)?;
         healthy_without_loss(&stream).await?;
-        // It has made up for the loss, so it counts again.
+        // The replica has refetched the lost entry, so its vote counts again.
         world.run_for(1000).await?;
         world.crash(intact, Crash::Kill);
         crash_and_restart(world, hit, Crash::Kill).await?;
