@@ -25,7 +25,7 @@ shard("reports")
 
 
 @case
-def b69_every_subject_answers(world):
+def every_subject_answers_after_each_change(world):
     """subjects that come, go and come again, with the number of replicas changing meanwhile, all take messages"""
     apply(stream("fields", name="FIELDS", subjects=["fields.a", "fields.b"], replicas=3))
     settled("fields")
@@ -42,7 +42,7 @@ def b69_every_subject_answers(world):
 
 
 @case
-def b17_the_last_copy_has_everything(world):
+def the_last_replica_has_everything_after_a_shrink(world):
     """kill -9 of the node that keeps the only copy, as soon as status says that the others are gone, costs nothing"""
     apply(stream("last-copy", name="LAST_COPY", subjects=["last-copy"], replicas=3))
     settled("last-copy")
@@ -59,7 +59,7 @@ def b17_the_last_copy_has_everything(world):
 
 
 @case
-def b70_absence_is_no_order_to_delete(world):
+def a_vanished_object_does_not_delete_its_stream(world):
     """an object that vanished while no operator ran, or is deleted and made anew at once, costs no message, even with policy Delete"""
     spec = {"name": "ABSENT", "subjects": ["absent"], "deletionPolicy": "Delete"}
     apply(stream("absent", **spec))
@@ -86,7 +86,7 @@ def b70_absence_is_no_order_to_delete(world):
 
 
 @case
-def b72_a_new_operator_changes_nothing(world):
+def a_restarted_operator_changes_nothing(world):
     """an operator that starts anew sends no change to streams that are as their objects say"""
     create(world, "BY_HAND", num_replicas=3, max_age=3_600_000_000_000, metadata={"team": "blue"})
     apply(stream("by-hand", name="BY_HAND"))
@@ -114,7 +114,7 @@ def reconciled(world):
 
 
 @case
-def b77_a_stream_that_somebody_deleted_is_a_loss(world):
+def a_stream_deleted_outside_the_operator_is_reported_as_lost(world):
     """a stream deleted behind the operator's back is made anew, and the loss stays in status"""
     apply(stream("gone", name="GONE", subjects=["gone"]))
     settled("gone")
@@ -129,7 +129,7 @@ def b77_a_stream_that_somebody_deleted_is_a_loss(world):
 
 
 @case
-def b79_dead_nodes_delay_nobody_else(world):
+def an_unreachable_cluster_delays_no_other_cluster(world):
     """with 40 Streams on their way out of a cluster that does not answer, those of another one still come and go"""
     kubectl("create", "namespace", "dead")
     dead = cluster("headwater", clientURL=f"nats://127.0.0.1:{world.ports.refusing}", adminURLs=[f"http://127.0.0.1:{world.ports.refusing}"])
@@ -154,7 +154,7 @@ def b79_dead_nodes_delay_nobody_else(world):
 
 
 @case
-def b75_crds_that_are_removed_take_no_message_along(world):
+def removing_the_crds_deletes_no_message(world):
     """both CRDs are deleted while the operator is at work, and every object with them: the messages of a stream stay"""
     apply(stream("kept", name="KEPT", subjects=["kept"]))
     settled("kept")

@@ -218,7 +218,7 @@ def install_from_the_charts(world):
 # ---------------------------------------------------------------- rolls
 
 @under_load
-def b83_a_newer_build_is_rolled_out_by_operators_that_die(world):
+def a_newer_build_is_rolled_out_by_operators_that_die(world):
     """helm upgrade of both charts; back again after the first node, as both builds work together; then for good, and the operator dies at each step"""
     install(world, config={"maxPayload": "2Mi"})
     wait_until(60, "a node runs the newer build", lambda: NEXT_IMAGE in images(world))
@@ -249,7 +249,7 @@ def b83_a_newer_build_is_rolled_out_by_operators_that_die(world):
 
 
 @under_load
-def b84_a_bad_image_is_repaired_by_the_next_good_one(world):
+def a_bad_image_is_repaired_by_the_next_good_one(world):
     """an image that does not exist, and a build that is too old by now, stop at the first pod and are rolled back; status says why"""
     good = world.cluster()["status"]["rollout"]["revision"]
     with one_at_a_time():
@@ -264,7 +264,7 @@ def b84_a_bad_image_is_repaired_by_the_next_good_one(world):
 # A second pod crashes while the first restarts, so there is no quorum until the kubelet has restarted one.
 @functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
 @on_our_own
-def b83_b88_a_roll_waits_and_goes_on(world):
+def an_interrupted_roll_waits_and_resumes(world):
     """a paused roll is resumed; it waits for a pod that crashes, goes on after 15 s without an API server, and past an operator that wakes up"""
     before = uids(world)
     kubectl("headwater", "roll", "--pause", "-n", SPACE)
@@ -323,7 +323,7 @@ shard("disks")
 
 
 @under_load
-def b87_async_flush_goes_off_and_on(world):
+def async_flush_is_turned_off_and_on(world):
     """allowAsyncFlush goes off and on again, replica by replica"""
     for wanted in (False, True):
         patch(STREAMS, "orders", {"allowAsyncFlush": wanted})
@@ -336,7 +336,7 @@ def b87_async_flush_goes_off_and_on(world):
 
 
 @under_load
-def b81_a_busy_cluster_is_written_seldom(world):
+def a_busy_cluster_causes_few_api_writes(world):
     """while publishers are at work and nothing else happens, the operator hardly writes to the API server"""
     operator = leading_operator(world)
     before, writes = versions(), status_writes(operator)
@@ -398,7 +398,7 @@ if os.environ.get("HEADWATER_LONG"):
 
 
 @under_load
-def b65_each_machine_is_drained(world):
+def each_kubernetes_node_is_drained(world):
     """kubectl cordon takes leadership away from a machine; then each is drained in turn, the next at once: it waits until the last pod is back"""
     leader = get(STREAMS, "orders", SPACE)["status"]["leader"]
     first = machine_of(world, leader)
@@ -414,7 +414,7 @@ def b65_each_machine_is_drained(world):
 
 
 @under_load
-def b93_a_deleted_claim_comes_back_empty_and_catches_up(world):
+def a_pod_whose_pvc_is_deleted_rejoins_and_catches_up(world):
     """the volume claim and the pod of the first node are deleted: it comes back as a new member, and its lost R1 stream blocks no maintenance"""
     name = "headwater-0"
     def incarnation():
@@ -430,7 +430,7 @@ def b93_a_deleted_claim_comes_back_empty_and_catches_up(world):
 
 
 @case
-def b12_who_lost_its_disk_waits_for_who_has_the_messages(world):
+def a_wiped_pod_waits_for_the_pod_with_the_messages(world):
     """a node that lost its disk and one that was away when the last messages came never agree to go on without the third"""
     newest, wiped, behind = "headwater-0", "headwater-1", "headwater-2"
     where = {name: machine_of(world, name) for name in (newest, wiped, behind)}
@@ -467,7 +467,7 @@ def b12_who_lost_its_disk_waits_for_who_has_the_messages(world):
 
 
 @functools.partial(under_load, longest_gap=20)
-def b90_all_pods_go_at_once(world):
+def all_pods_are_deleted_at_once_and_recover(world):
     """all pods are deleted at once: they start together, wait for nobody, and serve again"""
     before = uids(world)
     delete_pods(*before)
@@ -478,7 +478,7 @@ def b90_all_pods_go_at_once(world):
 # Publishers that are connected to that machine have to notice by themselves, again and again.
 @functools.partial(under_load, longest_gap=10)
 @on_our_own
-def b40_a_cable_with_a_loose_contact(world):
+def replicas_recover_from_a_flapping_link(world):
     """the machine that leads is cut off and back five times in a row: every group goes on, and every replica is whole again"""
     def leader_elsewhere():
         leader = groups().get("ORDERS")
@@ -504,7 +504,7 @@ shard("scale")
 
 @under_load
 @on_our_own
-def b94_five_nodes_and_three_again(world):
+def the_cluster_scales_to_five_nodes_and_back(world):
     """kubectl scale to 5 and back, twice: then the new nodes find their old volumes, and two die as others leave; 1 is too few, and status says why"""
     for wanted, dying in ((5, ()), (3, ()), (5, ()), (3, ("headwater-4",))):
         if dying:
@@ -775,7 +775,7 @@ def a_backup_outlives_the_namespace_and_its_volumes(world):
 
 
 @case
-def b70_uninstalled_and_installed_again(world):
+def a_reinstall_serves_the_same_data(world):
     """helm uninstall of both charts and a new install under the same name serve the same data"""
     cluster_id = world.cluster()["status"]["clusterId"]
     helm("uninstall", "headwater", "--namespace", SPACE, "--wait")
@@ -786,7 +786,7 @@ def b70_uninstalled_and_installed_again(world):
 
 
 @case
-def b79_a_deleted_namespace_ends_and_its_volumes_are_found_again(world):
+def a_deleted_namespace_terminates_and_its_volumes_are_reused(world):
     """with the operator gone, kubectl delete namespace ends; bound anew, the volumes serve the same data, also of streams without an object"""
     cluster_id = world.cluster()["status"]["clusterId"]
     claims = json.loads(kubectl("get", "pvc", "-n", SPACE, "-o", "json")[0])["items"]
