@@ -1,4 +1,4 @@
-# A cluster with a customized pod and Service; see docs/kubernetes-overrides.md.
+# A cluster with a customized pod and Service; see docs/kubernetes.md.
 # Replace the PriorityClass and both images with your own.
 apiVersion: headwater.dev/v1alpha1
 kind: StreamCluster

@@ -29,7 +29,8 @@ spec:
     limits:
       memory: 2Gi
 
-  # Scheduling, as in a pod spec. The default spread over hosts and zones is best effort and needs zone labels.
+  # Scheduling, as in a pod spec. By default, pods prefer different hosts, and different zones if hosts have zone
+  # labels. To require a spread, set affinity or topologySpreadConstraints.
   nodeSelector:
     kubernetes.io/os: linux
   tolerations:
@@ -61,11 +62,11 @@ spec:
   #   secretName: headwater-auth   # auth.toml: token = "…", or [[users]] with user and password
 
   rollout:
-    # true: nothing is restarted, whatever changes.
+    # With true, no pod is restarted, whatever changes.
     paused: false
-    # Manual: a pod that leads waits until you transfer its leaderships.
+    # With Manual, a pod that leads waits until you transfer its leaderships.
     strategy: HealthGated
-    # A node that takes longer makes the cluster Stalled; the next one is not touched.
+    # A step that takes longer makes the cluster Stalled, and the next pod is not restarted.
     recoveryTimeout: 15m
     leaderTransferTimeout: 30s
 
