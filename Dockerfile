@@ -1,4 +1,4 @@
-# One image with both programs: `docker build -t headwater .`, about 10 minutes on 4 cores.
+# One image with both programs: `docker build -t headwater .`.
 # It holds them with their libraries and a CA bundle, and no shell. It runs as 65532 or any other UID, and writes only
 # to /data and /tmp.
 #
@@ -15,8 +15,9 @@ COPY . .
 ARG TARGETPLATFORM
 RUN --mount=type=cache,id=headwater-registry-${TARGETPLATFORM},sharing=locked,target=/usr/local/cargo/registry \
     --mount=type=cache,id=headwater-target-${TARGETPLATFORM},sharing=locked,target=/src/target \
-    cargo build --release --locked -p headwater -p headwater-operator \
- && tests/tools/rootfs /rootfs target/release/headwater target/release/headwater-operator
+    cargo build --profile lto --locked -p headwater \
+ && cargo build --release --locked -p headwater-operator \
+ && tests/tools/rootfs /rootfs target/lto/headwater target/release/headwater-operator
 
 FROM scratch
 COPY --from=build /rootfs /

@@ -1,4 +1,4 @@
-# Headwater: build, run and check. `make help` lists the targets.
+# Headwater: build, run and check. `make help` lists the main targets, and `make help-all` the rest too.
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -6,24 +6,42 @@ SHELL := bash
 CARGO ?= cargo
 TARGET_DIR = $(abspath $(or $(CARGO_TARGET_DIR),target))
 TOOLS_PATH = $(shell tests/tools/install path)
+# The node that `make dist` ships, which is also the one that the benchmarks measure.
+SHIPPED = $(TARGET_DIR)/lto/headwater
+BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls scale micro restart fix generate tools
 
-help: ## list the targets
+help: ## list the main targets
+	@echo "  make demo       run three local nodes through two crashes and a durability change"
+	@echo "  make test       run every test, against real clients, nats-server and Kubernetes"
+	@echo "  make check      run the Rust lints and unit tests only"
+	@echo "  make fix        format the code and apply clippy's fixes"
+	@echo "  make generate   regenerate the CRDs and the reference pages"
+	@echo "  make sim        run the simulator with many seeds"
+	@echo "  make soak       run the long forms of the tests, for hours"
+	@echo "  make bench      compare speed with nats-server"
+	@echo "  make dist       build the release archive, image and charts"
+	@echo "  make help-all   list every target, with its options"
+
+help-all: ## list every target
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
 demo: ## three nodes, 100 000 messages, two kill -9, one durability change; counts what was lost
 	@tests/tools/rust-toolchain
 	@echo "building headwater; the first build takes about 12 minutes on 2 cores"
-	@$(CARGO) build --profile demo --locked -q -p headwater
-	@$${CARGO_TARGET_DIR:-target}/demo/headwater demo
+	@$(CARGO) build --release --locked -q -p headwater
+	@$(TARGET_DIR)/release/headwater demo
 
 dist: ## release archive, OCI image, charts and checksums in target/dist; needs Linux, Helm and Python
 	@tests/tools/rust-toolchain
-	@$(CARGO) build --release --locked -p headwater -p headwater-operator -p kubectl-headwater
-	@PATH="$$PATH:$(TOOLS_PATH)" packaging/package "$(TARGET_DIR)/release" "$(TARGET_DIR)/dist"
+	@$(CARGO) build --profile lto --locked -p headwater
+	@$(CARGO) build --release --locked -p headwater-operator -p kubectl-headwater
+	@mkdir -p "$(TARGET_DIR)/shipped"
+	@ln -f "$(SHIPPED)" "$(TARGET_DIR)"/release/{headwater-operator,kubectl-headwater} "$(TARGET_DIR)/shipped"
+	@PATH="$$PATH:$(TOOLS_PATH)" packaging/package "$(TARGET_DIR)/shipped" "$(TARGET_DIR)/dist"
 
 check-macos: ## type-check the platform crate for macOS; needs `rustup target add aarch64-apple-darwin`
 	@$(CARGO) clippy --locked --target aarch64-apple-darwin -p headwater-platform -- -D warnings
@@ -90,7 +108,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@tests/apiserver/cost
 
 # The tests that have a long form: see `is_long` in tests/cluster/tests/cluster/main.rs.
-SWEEPS = b08_every_mode b14_kill_at_each_operation b31_requests_happen_once b87_durability_flipped_under_load
+SWEEPS = matrix::every_mode removals::a_removal_is_atomic operations::requests_take_effect_once durability::durability_changes_under_load
 sweep: ## a node ends at each operation of its disk in turn, and at each change of durability; about 12 minutes
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
@@ -98,17 +116,17 @@ sweep: ## a node ends at each operation of its disk in turn, and at each change 
 
 powerloss: ## what a power cut of three nodes costs, nats-server beside Headwater; needs root, 3 minutes
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@PATH="$(TOOLS_PATH):$$PATH"; NATS_SERVER_BIN=$$(command -v nats-server) HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater \
+	@$(BUILD_SHIPPED)
+	@PATH="$(TOOLS_PATH):$$PATH"; NATS_SERVER_BIN=$$(command -v nats-server) HEADWATER_BIN=$(SHIPPED) \
 	  $(CARGO) run --locked -q -p headwater-cluster-tests --example powerloss
 
 DISK_MB ?=
 THREADS ?= 1
 burst: ## how long an acknowledgement takes while others send 20 MB a second, nats-server beside Headwater; 3 minutes; DISK_MB=150 slows the disk (root)
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@PATH="$(TOOLS_PATH):$$PATH"; NATS_SERVER_BIN=$$(command -v nats-server) HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater HEADWATER_THREADS=$(THREADS) DISK_MB=$(DISK_MB) \
-	  $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example burst
+	@$(BUILD_SHIPPED)
+	@PATH="$(TOOLS_PATH):$$PATH"; NATS_SERVER_BIN=$$(command -v nats-server) HEADWATER_BIN=$(SHIPPED) HEADWATER_THREADS=$(THREADS) DISK_MB=$(DISK_MB) \
+	  $(CARGO) run --release --locked -q -p headwater-cluster-tests --example burst
 
 SECONDS ?= 600
 TARGET ?=
@@ -116,66 +134,66 @@ fuzz: ## the decoders of disk and network bytes under libFuzzer, SECONDS=600 eac
 	@SECONDS_EACH=$(SECONDS) fuzz/run $(TARGET)
 
 bench: bench-apps ## `make bench-apps`, and the 128 B rows of `make bench-cli`
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --rows "async, 8 clients, 128 B" --csv $(TARGET_DIR)/bench --headwater $(TARGET_DIR)/release/headwater
+	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --rows "async, 8 clients, 128 B" --csv $(TARGET_DIR)/bench --headwater $(SHIPPED)
 
 bench-cli: ## `nats bench` against Headwater and nats-server, about 10 minutes after the build; a chart in target/bench
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --csv $${CARGO_TARGET_DIR:-target}/bench --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
+	@$(BUILD_SHIPPED)
+	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --csv $${CARGO_TARGET_DIR:-target}/bench --headwater $(SHIPPED)
 
 bench-apps: ## workloads like those of applications beside nats-server, about 80 minutes; needs Go and openssl
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/apps.py
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/apps.py
 
 bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk and a throttled one, about 20 minutes; needs Go and root
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/settings.py
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/settings.py
 
 bench-access: ## what permissions and TLS between nodes cost, about 5 minutes; needs Go and openssl
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/access.py
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/access.py
 
 bench-backup: ## backup and restore of 5 GB beside a plain copy; needs 17 GB of disk
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/backup.py
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/backup.py
 
 bench-mirrors: ## how fast mirrors and sources catch up, beside nats-server, about 6 minutes
-	@$(CARGO) build --release --locked -q -p headwater
+	@$(BUILD_SHIPPED)
 	@tests/tools/install nats
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/mirrors.py
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/remotes.py
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/mirrors.py
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/remotes.py
 
 bench-shards: ## one node with 1, 2, 4 and 8 threads, about 3 minutes; needs Go
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/shards.py
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/shards.py
 
 bench-features: ## filters, consumers, key-value and objects beside nats-server, about 5 minutes; needs Go
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/features.py
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/features.py
 
 SCALE ?= 1
 bench-stalls: ## how long one stream waits while another is purged, listed or flooded, beside nats-server; SCALE=10 for ten times the data; needs Go
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater tests/bench/stalls.py --scale $(SCALE)
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/stalls.py --scale $(SCALE)
 
 bench-quick: ## `make bench-cli` in under 3 minutes
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --quick --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
+	@$(BUILD_SHIPPED)
+	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/bench.py --quick --headwater $(SHIPPED)
 
 PARTS ?= streams,tail,consumers,connections,subjects,stored
 scale: ## what many streams, subjects, consumers, connections and 50 GB cost; about 15 minutes, PARTS=streams,tail,… for some
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$${CARGO_TARGET_DIR:-target}/release/headwater HEADWATER_THREADS=$(THREADS) ONLY=$(PARTS) \
-	  $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example scale
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) HEADWATER_THREADS=$(THREADS) ONLY=$(PARTS) \
+	  $(CARGO) run --release --locked -q -p headwater-cluster-tests --example scale
 
 floods: ## flood three nodes in memory cgroups until they reject; PARTS=subjects,ids,streams,consumers,readers,idle LIMIT_MIB=256; needs root
-	@$(CARGO) build --release --locked -q -p headwater
-	@HEADWATER_BIN=$(TARGET_DIR)/release/headwater $(if $(filter-out file,$(origin PARTS)),ONLY=$(PARTS)) \
-	  $(RUNNER) $(CARGO) run --profile demo --locked -q -p headwater-cluster-tests --example floods
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) $(if $(filter-out file,$(origin PARTS)),ONLY=$(PARTS)) \
+	  $(RUNNER) $(CARGO) run --release --locked -q -p headwater-cluster-tests --example floods
 
 micro: ## each stage of the publish path by itself (criterion, which compares with its last run)
 	@$(CARGO) bench --locked -q -p headwater-micro
@@ -184,8 +202,8 @@ GB ?= 1,4,10
 SIZE ?= 1024
 restart: ## how long three nodes take to serve again with GB=1,4,10 stored in messages of SIZE=1024; needs 3x that on disk
 	@tests/tools/install nats
-	@$(CARGO) build --release --locked -q -p headwater
-	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/restart.py --gigabytes $(GB) --size $(SIZE) --headwater $${CARGO_TARGET_DIR:-target}/release/headwater
+	@$(BUILD_SHIPPED)
+	@PATH="$(TOOLS_PATH):$$PATH" python3 tests/bench/restart.py --gigabytes $(GB) --size $(SIZE) --headwater $(SHIPPED)
 
 fix: ## format and apply what clippy can fix
 	@$(CARGO) fmt --all

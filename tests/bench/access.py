@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what permissions and TLS between nodes cost at 1 KiB. Prints a Markdown table.
 
-Headwater is HEADWATER_BIN or the release build. docs/benchmarks.md describes the method.
+Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares Headwater with nats-server on workloads like those of applications, and prints Markdown tables.
 
-Each workload runs on three fresh nodes, under the Go client in load/. Headwater is HEADWATER_BIN or the release build.
+Each workload runs on three fresh nodes, under the Go client in load/. Headwater is HEADWATER_BIN or the `lto` build.
 docs/benchmarks.md describes the method.
 """
 

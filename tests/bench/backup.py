@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares backup and restore with a plain copy of the stream's files to and from the same directory.
 
-Headwater is HEADWATER_BIN or the release build. Files are evicted from the page cache before each step, and the copies
+Headwater is HEADWATER_BIN or the `lto` build. Files are evicted from the page cache before each step, and the copies
 are fsynced as backups are. Prints a Markdown table.
 """
 
@@ -68,7 +68,7 @@ def command(cluster: Cluster, verb: str, storage: Path) -> tuple[float, float, d
 
 
 def measure(home: Path, target: Path, nodes: int, count: int, size: int) -> None:
-    binary, storage = find_headwater(("release",)), target / "backups"
+    binary, storage = find_headwater(("lto",)), target / "backups"
     with Cluster("headwater", binary, nodes, home / "old") as old:
         old.wait_ready()
         js_api(old.client_ports[0], "STREAM.CREATE.B", {"name": "B", "num_replicas": nodes})

@@ -346,7 +346,7 @@ def describe(binaries, nats, quick, rounds, directory=None):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--quick", action="store_true", help="one round of few messages, under 3 minutes")
-    parser.add_argument("--headwater", help="the binary; otherwise HEADWATER_BIN or target/release/headwater")
+    parser.add_argument("--headwater", help="the binary; otherwise HEADWATER_BIN or target/lto/headwater")
     parser.add_argument("--csv", type=Path, help="write results.md, runs.csv, environment.txt and chart.svg into this folder")
     parser.add_argument("--rounds", type=int, help="rounds; 3 unless --quick")
     parser.add_argument("--rows", default="", help="only rows whose name contains this")
@@ -361,7 +361,7 @@ def main():
     binaries = {"nats-server": find_nats_server} if "nats-server" in families else {}
     binaries = {kind: find() for kind, find in binaries.items()}
     if "headwater" in families:
-        binaries["headwater"] = args.headwater or find_headwater(("release",))
+        binaries["headwater"] = args.headwater or find_headwater(("lto",))
     rounds = args.rounds or (1 if args.quick else 3)
     rows = [row for row in ROWS if args.rows in row.name and (row.quick or not args.quick)]
     if not rows:

@@ -2,7 +2,7 @@
 """Measures the CPU that one viewer of the console adds to three nodes. Prints a Markdown table.
 
 Each idle R3 stream has one message and one consumer. The viewer polls n1 once a second, as the page does. Periods with
-and without it alternate. Headwater is HEADWATER_BIN or the release build.
+and without it alternate. Headwater is HEADWATER_BIN or the `lto` build.
 """
 
 import argparse

@@ -3,7 +3,8 @@
 
     counts.py [--rows SUBSTRING] --headwater BINARY
 
-The binary has to count: cargo build --release -p headwater --features count-allocations. Needs perf (Debian's linux-perf)
+The binary has to count: cargo build --profile lto -p headwater --features count-allocations.
+Needs perf (Debian's linux-perf)
 and the right to use it.
 """
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares filters, consumers, key-value and object stores with nats-server, and prints Markdown tables.
 
-Each scenario runs on fresh servers, under the Go client in load/. Headwater is HEADWATER_BIN or the release build.
+Each scenario runs on fresh servers, under the Go client in load/. Headwater is HEADWATER_BIN or the `lto` build.
 docs/benchmarks.md describes the method.
 """
 
@@ -157,7 +157,7 @@ def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: 
 
 def find_binaries(only: str | None) -> dict[str, str]:
     servers = [only] if only else bench.FAMILIES
-    return {s: bench.find_headwater(("release",)) if s == "headwater" else bench.find_nats_server() for s in servers}
+    return {s: bench.find_headwater(("lto",)) if s == "headwater" else bench.find_nats_server() for s in servers}
 
 
 def describe(binaries: dict[str, str]) -> list[str]:

@@ -140,7 +140,7 @@ def record(binary, row, directory):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", default="interval, async, 8 clients, 128", help="rows whose name contains this")
-    parser.add_argument("--headwater", help="the binary; otherwise HEADWATER_BIN or target/release/headwater")
+    parser.add_argument("--headwater", help="the binary; otherwise HEADWATER_BIN or target/lto/headwater")
     parser.add_argument("--out", type=Path, default=Path("target/flame"), help="folder for the files")
     args = parser.parse_args()
     rows = [row for row in bench.ROWS if args.rows in row.name and row.kind not in bench.READS]
@@ -148,7 +148,7 @@ def main():
         sys.exit(f"no row's name contains {args.rows!r}: {'; '.join(row.name for row in bench.ROWS)}")
     if not shutil.which("perf"):
         sys.exit("perf is missing: install linux-perf")
-    binary = args.headwater or find_headwater(("release",))
+    binary = args.headwater or find_headwater(("lto",))
     args.out.mkdir(parents=True, exist_ok=True)
     for row in rows:
         directory = Path(tempfile.mkdtemp(prefix="headwater-flame-"))

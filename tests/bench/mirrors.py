@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how fast a new mirror or source catches up, beside nats-server. Prints a Markdown table.
 
-Headwater is HEADWATER_BIN or the release build. docs/benchmarks.md describes the method.
+Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures copying a stream out of nats-server: its own mirror over a leaf node, a remote mirror, and `migrate`.
 
-Prints a Markdown table. Headwater is HEADWATER_BIN or the release build. docs/benchmarks.md describes the method.
+Prints a Markdown table. Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
 """
 
 import argparse

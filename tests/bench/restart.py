@@ -194,7 +194,7 @@ def main():
     parser.add_argument("--dir", type=Path)
     parser.add_argument("--no-catch-up", action="store_true")
     args = parser.parse_args()
-    binary, nats = args.headwater or find_headwater(("release",)), find_nats_cli()
+    binary, nats = args.headwater or find_headwater(("lto",)), find_nats_cli()
     directory = Path(tempfile.mkdtemp(prefix="headwater-restart-", dir=args.dir))
     print("\n".join(describe({"headwater": binary}, nats, False, 1, directory)[:-1]), flush=True)
     try:

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what `allowAsyncFlush` and `syncMode` gain, on this disk and a throttled one. Prints a Markdown table.
 
-Headwater is HEADWATER_BIN or the release build. docs/benchmarks.md describes the method.
+Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures one node with 1, 2, 4 and 8 data threads under a cheap client, and prints a Markdown table.
 
-Headwater is HEADWATER_BIN or the release build. docs/benchmarks.md describes the method.
+Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how long publishes to one stream wait while another stream serves an expensive request.
 
-Headwater is HEADWATER_BIN or the release build. docs/benchmarks.md describes the method.
+Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
 """
 
 import argparse
@@ -95,7 +95,7 @@ def main() -> int:
         for scenario in args.only or SCENARIOS:
             for server in [args.server] if args.server else bench.FAMILIES:
                 ours = server == "headwater"
-                binary = bench.find_headwater(("release",)) if ours else bench.find_nats_server()
+                binary = bench.find_headwater(("lto",)) if ours else bench.find_nats_server()
                 with scenario_servers(args, client, args.replicas, server, binary) as (cluster, command):
                     try:
                         for name, size, seconds, seen in run_scenario(command, scenario, cluster):
