@@ -1,4 +1,4 @@
-# A nightly backup of every stream. See docs/kubernetes-backups.md.
+# A nightly backup of every stream. See docs/backup.md#on-kubernetes.
 apiVersion: headwater.dev/v1alpha1
 kind: Backup
 metadata:

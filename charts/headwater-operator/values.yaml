@@ -7,7 +7,7 @@ crds:
   # Keep the CRDs, and with them every object, on uninstall and when Argo CD prunes.
   keep: true
 
-# One process acts, elected by a Lease; the others take over within 15 s.
+# One process acts, elected by a Lease; the others take over within 20 s.
 replicas: 2
 
 # One image holds the operator and the node. StreamClusters that name no image run this one, and follow its upgrades.
@@ -24,7 +24,7 @@ watch:
   # Namespace to watch; empty for all, which takes cluster-wide roles.
   namespace: ""
 
-# How often an object at rest is compared with its cluster, 5 to 3600.
+# How often an idle object is compared with its cluster, 5 to 3600.
 resyncSeconds: 20
 
 log:
@@ -47,8 +47,8 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# What happens when somebody deletes a Stream whose data goes with it, or a node's volume claim.
-# Needs cluster-wide rights: rendered only when all namespaces are watched.
+# What happens when somebody deletes a Stream whose data goes with it, or a node's PVC.
+# Needs cluster-wide RBAC permissions: rendered only when all namespaces are watched.
 deletionGuard:
   enabled: true
   # Warn, or Deny until the object carries the annotation headwater.dev/confirm-delete with its own name.

@@ -51,7 +51,7 @@ backups: {}
   #   storage: {s3: {bucket: backups, prefix: nightly, secretName: s3}}
   #   retention: {keepWithin: 30d}
 
-# The pod of `helm test`: it publishes to the cluster and reads back what was confirmed.
+# The pod of `helm test`: it publishes to the cluster and reads back what was acknowledged.
 test:
   # Default: the cluster's image, else headwater with the chart's appVersion.
   image: ""

@@ -1,4 +1,4 @@
-"""Follows docs/runbooks/roll-back.md from this tree's build to a release."""
+"""Follows docs/upgrade.md#roll-back from this tree's build to a release."""
 
 import subprocess
 from typing import Any

@@ -26,7 +26,7 @@ scrub-every = "12h"
 ```
 
 Sizes take binary units: `8MiB`, `8Mi` and `8MB` are the same. `peers` and `tags` may be lists, and a path may start
-with `~/`. A node also [starts with nats-server's flags and file](../nats-server-config.md).
+with `~/`. A node also [starts with nats-server's flags and file](../from-nats-server.md).
 
 On Kubernetes, configure nodes through the [StreamCluster](crds.md#streamcluster) instead."""
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use async_nats::ServerAddr;
 use percent_encoding::percent_decode_str;
 
-/// An endpoint as an administrator gives it. `docs/remotes.md` describes the fields.
+/// An endpoint as an administrator gives it. `docs/mirrors.md#other-clusters` describes the fields.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Settings {
     pub urls: Vec<String>,

@@ -21,7 +21,7 @@ pub(super) enum Stage {
     Promoted,
 }
 
-/// One stream. `docs/migration.md` describes the fields.
+/// One stream. `docs/from-nats-server.md#migrate-the-data` describes the fields.
 #[derive(Default, Serialize)]
 pub(super) struct Report {
     pub(super) name: String,
