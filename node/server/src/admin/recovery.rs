@@ -101,6 +101,11 @@ impl Reporter {
         ReplicaDetails { last_recovery: self.meta.replica().last_recovery(), ..Default::default() }
     }
 
+    /// How long ago this node last heard from the catalog's leader.
+    pub(super) fn meta_leader_heard(&self) -> Option<std::time::Duration> {
+        self.meta.raft()?.leader_heard()
+    }
+
     pub(super) fn replica_details(&self, replica: &Replica) -> ReplicaDetails {
         let origins = self.streams.copies().describe(replica);
         let sources = origins.sources.into_iter().map(origin_report).collect();

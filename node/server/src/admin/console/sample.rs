@@ -25,6 +25,11 @@ pub(super) struct Brief {
     pub(super) accepted: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_losses: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) heard_leader: bool,
+    /// The replica acts as leader, but no quorum has answered it for a long time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) leads_without_quorum: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) leader: Option<LeaderBrief>,
 }
@@ -73,13 +78,17 @@ pub(super) struct ReplicaSample {
     pub(super) report: GroupReport,
     pub(super) details: ReplicaDetails,
     pub(super) is_asleep: bool,
+    /// Whether the replica heard from a leader moments ago.
+    #[serde(default)]
+    pub(super) heard_leader: bool,
     pub(super) last_seq: Option<u64>,
     pub(super) lag: Option<Lag>,
 }
 
 impl From<GroupReport> for ReplicaSample {
     fn from(report: GroupReport) -> Self {
-        Self { report, details: ReplicaDetails::default(), is_asleep: false, last_seq: None, lag: None }
+        let details = ReplicaDetails::default();
+        Self { report, details, is_asleep: false, heard_leader: false, last_seq: None, lag: None }
     }
 }
 
@@ -96,6 +105,8 @@ impl ReplicaSample {
             phase: report.phase,
             accepted: report.watermarks.accepted,
             has_losses: !report.losses.is_empty(),
+            heard_leader: self.heard_leader,
+            leads_without_quorum: report.role == ReplicaRole::Leader && !has_quorum,
             leader: (report.role == ReplicaRole::Leader && has_quorum).then(|| LeaderBrief {
                 committed: report.watermarks.committed,
                 durability: is_uniform.then_some(report.effective),

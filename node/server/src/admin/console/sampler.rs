@@ -1,6 +1,7 @@
 //! Reads this node's replicas. It sends no Raft message, so sleeping groups stay asleep.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use headwater_broker::Broker;
 use headwater_core::ids::StreamId;
@@ -17,6 +18,13 @@ use crate::runtime::{TimeSlice, blocking};
 use crate::shard::LocalStreams;
 use crate::store::memory::Memory;
 use crate::store::space::Space;
+
+/// Covers a heartbeat interval and a leadership transfer. A group that has had no leader for longer is unavailable.
+const LEADER_SILENCE_MAX: Duration = Duration::from_secs(2);
+
+fn is_recent(leader_heard: Option<Duration>) -> bool {
+    leader_heard.is_some_and(|ago| ago < LEADER_SILENCE_MAX)
+}
 
 pub(crate) struct Sampler {
     space: Arc<Space>,
@@ -73,7 +81,8 @@ impl Sampler {
 
     /// Samples the catalog and those of the streams that have a replica here.
     async fn visit(&self, streams: &[StreamId], mut visit: impl FnMut(ReplicaSample)) {
-        visit(ReplicaSample { details: self.reporter.meta_details(), ..self.reporter.meta_report().into() });
+        let (details, heard_leader) = (self.reporter.meta_details(), is_recent(self.reporter.meta_leader_heard()));
+        visit(ReplicaSample { details, heard_leader, ..self.reporter.meta_report().into() });
         let (unopened, mut slice) = (self.streams.replicas().unopened(), TimeSlice::start());
         for id in streams {
             if let Some(replica) = self.streams.replicas().get(*id) {
@@ -92,6 +101,7 @@ impl Sampler {
             report: replica.report(),
             details: self.reporter.replica_details(replica),
             is_asleep: replica.is_asleep(),
+            heard_leader: is_recent(replica.raft().and_then(|raft| raft.leader_heard())),
             last_seq: Some(replica.read(|view| view.state.last_seq().get())),
             lag: self.lag.get(replica.spec().stream).filter(|_| replica.leads()),
         }

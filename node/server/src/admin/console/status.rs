@@ -84,14 +84,20 @@ impl Group {
             let brief = brief.filter(|brief| has_quorum && Some(brief.term) == term)?;
             Some((at, brief.leader?))
         });
+        // A sample taken during a leadership transfer finds no leader, although publishes are only delayed. It differs
+        // from an outage in that every replica is running and there was a working leader moments ago.
+        let is_between_leaders = briefs.iter().all(is_running)
+            && reported().any(|brief| brief.heard_leader)
+            && !reported().any(|brief| brief.leads_without_quorum);
         let status = match leader {
-            None => Status::Unavailable,
+            None if !is_between_leaders => Status::Unavailable,
             _ if reported().any(|brief| brief.has_losses) => Status::Damaged,
             Some((_, leader)) if leader.cannot_copy || !briefs.iter().all(is_running) => Status::Degraded,
             _ if reported().any(|brief| !brief.phase.serves()) => Status::Recovering,
             _ if reported().any(|brief| self.is_lagging(brief)) => Status::Degraded,
             Some((_, leader)) if self.is_moving || self.changes_durability(&leader) => Status::Changing,
-            _ => Status::Healthy,
+            None => Status::Changing,
+            Some(_) => Status::Healthy,
         };
         (status, leader)
     }
@@ -102,5 +108,50 @@ impl Group {
 
     pub(super) fn changes_durability(&self, leader: &LeaderBrief) -> bool {
         self.target.is_some_and(|(target, acting)| leader.durability.is_none_or(|now| !acting.same(now, target)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_admin::ReplicaPhase;
+
+    use super::*;
+
+    const FOLLOWER: Brief = Brief {
+        group: 1,
+        term: 2,
+        phase: ReplicaPhase::Recovered,
+        accepted: 5,
+        has_losses: false,
+        heard_leader: true,
+        leads_without_quorum: false,
+        leader: None,
+    };
+    const SILENT: Brief = Brief { heard_leader: false, ..FOLLOWER };
+
+    fn status(briefs: [Option<Brief>; 3]) -> Status {
+        let members = ["n1", "n2", "n3"].map(|node| Member { node: node.to_owned(), votes: true }).to_vec();
+        Group { members, ..Group::of_catalog(std::iter::empty()) }.assess(&briefs).0
+    }
+
+    #[test]
+    fn a_group_between_two_leaders_is_changing() {
+        assert!(status([Some(SILENT), Some(FOLLOWER), Some(FOLLOWER)]) == Status::Changing);
+    }
+
+    #[test]
+    fn a_group_whose_leader_has_crashed_is_unavailable_at_once() {
+        assert!(status([None, Some(FOLLOWER), Some(FOLLOWER)]) == Status::Unavailable);
+    }
+
+    #[test]
+    fn a_group_that_cannot_elect_a_leader_is_unavailable() {
+        assert!(status([Some(SILENT); 3]) == Status::Unavailable);
+    }
+
+    #[test]
+    fn a_group_whose_leader_gets_no_answers_is_unavailable() {
+        let leader = Brief { leads_without_quorum: true, ..SILENT };
+        assert!(status([Some(leader), Some(FOLLOWER), Some(FOLLOWER)]) == Status::Unavailable);
     }
 }
