@@ -113,6 +113,17 @@ pub enum RejoinReason {
     UnwrittenConfirmed,
 }
 
+impl std::fmt::Display for RejoinReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Wiped => "its directory was wiped",
+            Self::InMemory => "its messages were in memory",
+            Self::UnsyncedConfirmed => "they were not fsynced",
+            Self::UnwrittenConfirmed => "they were not written to the WAL",
+        })
+    }
+}
+
 /// Why a replica needs its peers' data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairReason {
@@ -147,6 +158,15 @@ pub enum RefuseReason {
     RolledBack,
     /// An R1 stream is damaged: there is no peer to repair it from, and no entry may be skipped.
     OnlyCopyDamaged(RepairReason),
+}
+
+impl std::fmt::Display for RefuseReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::RolledBack => f.write_str("its disk is older than what its peers know of it"),
+            Self::OnlyCopyDamaged(why) => write!(f, "the R1 stream is damaged: {why}"),
+        }
+    }
 }
 
 /// How to recover a replica.
@@ -346,12 +366,8 @@ impl PhaseLatch {
             RecoveryPlan::Replay { .. } | RecoveryPlan::TruncateTail { .. } => Phase::LoadingSnapshot,
             RecoveryPlan::RejoinAsLearner { .. } => Phase::CatchingUp,
             RecoveryPlan::Repair { .. } => Phase::Repairing,
-            RecoveryPlan::Refuse { why: RefuseReason::RolledBack } => {
-                Phase::Quarantined { why: "its disk is older than what its peers know of it".to_owned() }
-            }
-            RecoveryPlan::Refuse { why: RefuseReason::OnlyCopyDamaged(why) } => {
-                Phase::Failed { why: format!("the R1 stream is damaged: {why:?}") }
-            }
+            RecoveryPlan::Refuse { why: why @ RefuseReason::RolledBack } => Phase::Quarantined { why: why.to_string() },
+            RecoveryPlan::Refuse { why } => Phase::Failed { why: why.to_string() },
         };
         Self { phase, log_last, target: None, barrier: None }
     }

@@ -71,12 +71,12 @@ pub(super) fn open(
 
     let mut phase = PhaseLatch::new(&verdict.plan, log_last);
     if let Some(why) = verdict.quarantine {
-        phase.quarantined(format!("it may have lost acknowledged entries ({why:?}); asking the other replicas"));
+        phase.quarantined(format!("it may have lost acknowledged entries ({why}); asking the other replicas"));
     }
     let fault = match (log_check::check_stream(disk, &dir, |_| log_last), verdict.plan) {
         (Err(short_log), _) => Some(short_log.to_string()),
         (_, RecoveryPlan::Repair { why }) => Some(format!("needs its peers' data: {why}")),
-        (_, RecoveryPlan::Refuse { why }) => Some(format!("refused: {why:?}")),
+        (_, RecoveryPlan::Refuse { why }) => Some(why.to_string()),
         _ => None,
     };
     let losses = loss_file::load(disk, &env.node.store_dir, spec.stream).unwrap_or_else(|error| {
