@@ -71,8 +71,8 @@ fn link_frame(flags: u8, kind: u8, id: u64, body: &[u8]) -> Vec<u8> {
 
 pub(crate) fn transport_seeds() -> Vec<Vec<u8>> {
     let hello = br#"{"cluster_id":"c-1","node_name":"n1","node_id":77,"boot_epoch":3,"last_boot_epoch":2,"log_end":[4,4096],"client_addr":"10.0.0.1:4222","cluster_addr":"10.0.0.1:6222","http_addr":"10.0.0.1:8222","empty":false,"version":"0.1.0"}"#;
-    let part = |code: u8, body: &[u8]| joined(&[b"HWP1", &[code, 0, 0, 0], &(body.len() as u32).to_le_bytes(), body]);
-    let mut seeds = vec![part(0, hello), part(1, hello), part(1, b"another cluster"), part(3, b"kept out for good")];
+    let part = |code: u8, body: &[u8]| joined(&[b"HWP2", &[code, 0, 0, 0], &(body.len() as u32).to_le_bytes(), body]);
+    let mut seeds = vec![part(0, hello), part(1, hello), part(1, b"another cluster"), part(3, b"banned permanently")];
     let mut frames = Vec::new();
     for (flags, id) in [(0, 0), (1, 5), (2, 5), (3, 6), (4, 0), (5, 0)] {
         frames.extend(link_frame(flags, 0x20 + flags, id, b"body"));

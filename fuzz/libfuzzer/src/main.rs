@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use headwater_fuzz::{TARGETS, Target};
 use libfuzzer_sys::fuzz_target;
 
-/// Memory that decoding one input may hold at a time, in bytes. Inputs are a few kB, so whoever asks for more has
+/// Memory that decoding one input may hold at a time, in bytes. Inputs are a few kB, so a decoder that asks for more has
 /// believed a length that nothing backs.
 const LIVE_BYTES_MAX: usize = 128 << 20;
 
