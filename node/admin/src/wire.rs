@@ -560,7 +560,8 @@ pub struct StreamWait {
 /// `POST /v1/nodes/{name}/leave`: its replicas and its vote in the catalog move to other nodes; refused
 /// (`too_few_nodes`) if those would be too few for a stream. `POST /v1/nodes/{name}/stay` cancels that.
 /// `DELETE /v1/nodes/{name}` forgets a node that [has left](NodeReport::has_left) and is stopped. If it is started
-/// again, it erases its store and joins as a new node. All three requests are idempotent.
+/// again, it exits; at the start after that one, it erases its store and joins as a new node. All three requests are
+/// idempotent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeChange {
     /// Fencing number.

@@ -26,8 +26,21 @@ use super::recovery::{self, Seen};
 use crate::cli::planner::{AdminClient, Member};
 use headwater_server::boot::stop_signal;
 
-const MANIFEST: &str = include_str!("../../../examples/orders.yaml");
-const MANIFEST_NAME: &str = "examples/orders.yaml";
+/// Not `examples/orders.yaml`, which the quickstart has its readers edit.
+const MANIFEST: &str = "\
+apiVersion: headwater.dev/v1alpha1
+kind: Stream
+metadata:
+  name: orders
+spec:
+  name: ORDERS
+  subjects: [orders.>]
+  replicas: 3
+  allowDirect: true
+  allowAsyncFlush: true
+  syncMode: always
+";
+const MANIFEST_NAME: &str = "a manifest for the stream ORDERS";
 /// The line of the manifest that the demo edits, before and after.
 const FLIP: (&str, &str) = ("allowAsyncFlush: true", "allowAsyncFlush: false");
 const STREAM: &str = "ORDERS";
@@ -165,7 +178,6 @@ async fn run_scenario(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) ->
 
     live.say(&format!("\nediting the manifest: {} (replica by replica, the leader last)", FLIP.1));
     let flipped = MANIFEST.replacen(FLIP.0, FLIP.1, 1);
-    ensure!(flipped != MANIFEST, "{MANIFEST_NAME} no longer says {:?}", FLIP.0);
     apply(&mut keeper, &flipped, live).await?;
     let seen = settled(&client, &members(cluster)).await?;
     live.say(&format!("\n{}{}", recovery::render(&seen, Some(STREAM)), recovery::LEGEND.trim_end()));

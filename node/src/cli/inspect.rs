@@ -30,7 +30,10 @@ pub(crate) fn run(args: &InspectArgs) -> ExitCode {
     let (dump, sections) = match headwater_storage::dump::inspect_sections(&headwater_storage::disk::RealDisk, &path) {
         Ok(found) => found,
         Err(error) => {
-            eprintln!("headwater: {:#}; name a node's --store-dir, or a file in it", anyhow::Error::new(error));
+            // An error about a directory has that advice already.
+            let is_advised = matches!(error, headwater_storage::dump::DumpError::UnknownFolder { .. });
+            let advice = if is_advised { "" } else { "; name a node's --store-dir, or a file in it" };
+            eprintln!("headwater: {:#}{advice}", anyhow::Error::new(error));
             return ExitCode::from(super::USAGE);
         }
     };

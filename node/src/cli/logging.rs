@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use headwater_admin::table::printable;
 use tracing::level_filters::{LevelFilter, STATIC_MAX_LEVEL};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriter};
 
 use super::log_filter;
 
@@ -23,10 +23,12 @@ pub(super) fn start(default: &str, Output { file, omits_time }: Output) {
     let fallback = || EnvFilter::new(format!("{default},async_nats=off,{}", headwater_raft::LOG_FILTER));
     let filter = given.flatten().unwrap_or_else(fallback);
     let is_compiled_out = filter.max_level_hint().is_some_and(|level| level > STATIC_MAX_LEVEL);
+    let has_colors = file.is_none() && io::stderr().is_terminal();
+    let to = file.unwrap_or_else(|| BoxMakeWriter::new(io::stderr));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(file.is_none() && io::stderr().is_terminal())
-        .with_writer(file.unwrap_or_else(|| BoxMakeWriter::new(|| Escaping(io::stderr()))))
+        .with_ansi(has_colors)
+        .with_writer(Escaping(to))
         // The library would report a failed write on stderr, and panic if that fails too. A full log disk must not stop
         // the node.
         .log_internal_errors(false)
@@ -52,6 +54,14 @@ pub(super) fn start(default: &str, Output { file, omits_time }: Output) {
 
 /// Escapes the invisible characters of names in log lines. The library writes each line in one call.
 struct Escaping<W>(W);
+
+impl<'a, W: MakeWriter<'a>> MakeWriter<'a> for Escaping<W> {
+    type Writer = Escaping<W::Writer>;
+
+    fn make_writer(&'a self) -> Self::Writer {
+        Escaping(self.0.make_writer())
+    }
+}
 
 impl<W: io::Write> io::Write for Escaping<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {

@@ -24,8 +24,8 @@ const FENCE_TTL_MS: u64 = 10_000;
 #[command(
     after_help = "A leaving node moves its replicas and its catalog vote to other nodes while clients continue. A \
 dead node can leave too: its replicas are rebuilt from the others. Once it shows `left`, stop it and forget it. If \
-it is started again after that, it erases its data and joins as a new node. A node that was down while it left \
-keeps its data and does not start: move its store aside."
+it is started again after that, it exits with status 70; at the start after that one, it erases its data and joins \
+as a new node. A node that was down while it left keeps its data and serves nothing: move its store aside."
 )]
 pub(crate) struct NodesArgs {
     #[command(subcommand)]

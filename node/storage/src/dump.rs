@@ -159,7 +159,7 @@ impl Kind {
 
     /// Identifies a file by its first bytes, for when it was renamed.
     fn of_bytes(bytes: &[u8]) -> Option<Self> {
-        let kinds: [(&[u8], Self); 10] = [
+        let kinds: [(&[u8], Self); 12] = [
             (b"HWWALSEG", Self::Segment),
             (b"HWSBLOCK", Self::Block),
             (b"HWBI", Self::BlockIndex),
@@ -169,6 +169,8 @@ impl Kind {
             (b"headwater-replica ", Self::Replica),
             (b"headwater-losses ", Self::Losses),
             (b"headwater-arrived ", Self::Arrivals),
+            (b"headwater-doubts ", Self::Doubts),
+            (b"headwater-erased ", Self::Erased),
             (b"HWSM", Self::Mark),
         ];
         kinds.iter().find(|(magic, _)| bytes.starts_with(magic)).map(|(_, kind)| *kind)
