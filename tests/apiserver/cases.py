@@ -485,7 +485,7 @@ def follow_flip(world, change, wanted):
                 expect(leader not in done - moved[-1], f"{leader} was moved while it led")
             moved.append(done)
         # Between the log's word that a replica has moved and that replica's own, the two differ for a moment.
-        if len(in_force(now)) == 3 and " settles" not in condition(now, "DurabilityInSync")[2]:
+        if len(in_force(now)) == 3 and " has not reported the change yet" not in condition(now, "DurabilityInSync")[2]:
             promise = now["status"]["promise"]
             expect(all(no_stronger(promise, durability) for durability in in_force(now).values()), f"promises {promise} with {in_force(now)}")
     expect(len(moved[0]) == 0 and len(moved[-1]) == 3, f"the watch did not see all of it: {[sorted(m) for m in moved]}")
@@ -510,7 +510,7 @@ def a_flip_goes_replica_by_replica(world):
     wanted = not current("orders")["spec"].get("allowAsyncFlush", True)
     first = follow_flip(world, {"allowAsyncFlush": wanted}, {"allowAsyncFlush": wanted})
     second = follow_flip(world, {"allowAsyncFlush": not wanted}, {"allowAsyncFlush": not wanted})
-    told("orders", "DurabilityStep", contains=("generation",))
+    told("orders", "DurabilityStep", contains=("now uses async flush",))
     told("orders", "FlushDraining")
     told("orders", "FlushDrained")
     told("orders", "LeaderTransferred", contains=(" from ", " to "))
@@ -620,7 +620,7 @@ def describe_reads_well(world):
     expect(rows[0].split() == ["Type", "Reason", "Age", "From", "Message"], f"the heading of events: {rows[:1]}")
     shown = {line.split()[1]: line for line in rows[2:]}
     for reason, type_, text in (
-            ("DriftCorrected", "Normal", "description"), ("DurabilityStep", "Normal", "generation"), ("NodeUnreachable", "Warning", "node-")):
+            ("DriftCorrected", "Normal", "description"), ("DurabilityStep", "Normal", "sync"), ("NodeUnreachable", "Warning", "node-")):
         line = shown.get(reason, "")
         expect(line.split()[:1] == [type_] and "headwater-operator" in line and text in line, f"event {reason}: {rows}")
 
@@ -917,7 +917,7 @@ def a_cluster_that_cannot_run_says_why(world):
     pods_say("ill", conditions=[], containerStatuses=container_says({"reason": "ImagePullBackOff", "message": "no such image"}))
     took.append(says_why("ill", "ImagePullFailed", "no such image", "spec.image"))
     pods_say("ill", containerStatuses=container_says({"reason": "CrashLoopBackOff", "message": "back-off"}, "starting\nno such setting: x\n"))
-    took.append(says_why("ill", "PodFailed", "it last said: no such setting: x"))
+    took.append(says_why("ill", "PodFailed", "last log line: no such setting: x"))
     told("ill", "Stalled", "Warning", ("no such setting",))
     blocked = kubectl("headwater", "why-blocked")[0]
     expect("StreamCluster ill" in blocked and "no such setting" in blocked, blocked)
@@ -1028,7 +1028,7 @@ def two_operators_share_nothing(world):
     wait_until(TIMEOUT, "its pods", image)
     before = image()
     rival = world.start_operator("--node-image", "headwater:rival", lease_namespace="rival")
-    told("prize", "LeftToAnother", contains=("default/headwater-operator runs this cluster",))
+    told("prize", "LeftToAnother", contains=("default/headwater-operator manages this cluster",))
     time.sleep(3)
     expect(image() == before, f"the rival has set {image()}")
     expect(get(CLUSTERS, "prize")["status"]["operator"] == "default/headwater-operator", "it is the rival's")

@@ -148,7 +148,7 @@ def buckets_work_with_sdks_and_roll(world: World) -> None:
         effective = [replica["effective"] for replica in converged(kind, name)["replicas"]]
         expect(effective == [wanted] * 3, f"{name}: {effective}")
         for node in world.nodes:
-            told(name, "DurabilityStep", contains=[f"to {node.name}"])
+            told(name, "DurabilityStep", contains=[f"{node.name} ", " of 3)"])
     expect(nats(world, "kv", "get", "sessions", "ann", "--raw") == "two", "the key changed")
     expect("bucket is immutable" in apply_all(manifest("KeyValue", "sessions", bucket="b"), ok=False), "renamed")
 

@@ -26,9 +26,7 @@ pub fn plan(plan: &Plan) -> String {
 pub fn step(step: &Step) -> String {
     match step {
         Step::CreateStream { .. } => "create the stream".to_owned(),
-        Step::UpdateStream { changes, generation, .. } => {
-            format!("update at generation {generation}: {}", list(changes))
-        }
+        Step::UpdateStream { changes, .. } => format!("update the stream: {}", list(changes)),
         Step::Adopt { changes, previous, .. } => {
             let from = match previous {
                 Some(owner) => format!(" from {owner}"),
@@ -37,11 +35,9 @@ pub fn step(step: &Step) -> String {
             format!("adopt the stream{from}: {}", list(changes))
         }
         Step::ProposeDurability { generation, durability } => {
-            format!("propose durability {durability} as generation {generation}")
+            format!("start changing durability to {durability} (generation {generation})")
         }
-        Step::GrantDurability { node, generation } => {
-            format!("grant generation {generation} to {node}")
-        }
+        Step::GrantDurability { node, .. } => format!("switch {node} to the new durability"),
         Step::TransferLeadership { from, to } => format!("transfer leadership from {from} to {to}"),
         Step::DeleteStream { .. } => "delete the stream and its messages".to_owned(),
     }

@@ -10,6 +10,8 @@ mod server_identity;
 
 pub use client::{AdminClient, AdminToken, Member};
 pub use error::{ClientError, FailureClass, without_login};
+#[doc(hidden)]
+pub use headwater_credentials::toml_errors;
 pub use headwater_credentials::{auth_file, credential_file, tls_files};
 pub use headwater_plan::loaded_config;
 #[cfg(feature = "tls")]

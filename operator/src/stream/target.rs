@@ -187,9 +187,9 @@ spec: {subjects: [ad.>, ae.>], maxMsgs: 1000, maxAge: 1h, discard: new, replicas
         do adopt the stream: max_msgs 1000 → 5
         do adopt the stream: nothing changes
         wait: storage is file and cannot become memory; correct the manifest, or delete the stream to recreate it
-        wait: the stream was there before; set adoptionPolicy: IfUnowned to take it over, or use another name
-        do update at generation 1: subjects ["ad.>","ae.>"] → ["nat"], max_msgs 1000 → -1
-        do update at generation 1: subjects ["ad.>","ae.>"] → ["nat"], max_msgs 1000 → -1
+        wait: the stream already exists; set adoptionPolicy: IfUnowned to adopt it, or use another name
+        do update the stream: subjects ["ad.>","ae.>"] → ["nat"], max_msgs 1000 → -1
+        do update the stream: subjects ["ad.>","ae.>"] → ["nat"], max_msgs 1000 → -1
         wait: the stream belongs to default/nat; delete that object, use another name, or set adoptionPolicy: Always
         do adopt the stream: nothing changes
         "#);

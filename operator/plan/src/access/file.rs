@@ -155,8 +155,11 @@ const OWN_FILE: &str = "the file of the StreamCluster's auth.secretName";
 impl<'a> File<'a> {
     /// Starts with the cluster's own file, reformatted so that tables can be appended even if it has them inline.
     fn new(sources: &'a Sources<'a>) -> Result<Self, String> {
-        // The parser's message would quote the line.
-        let mut base: Table = sources.base.parse().map_err(|_| format!("{OWN_FILE} is not TOML"))?;
+        let mut base: Table = sources.base.parse().map_err(|_| {
+            // The TOML parser's message would quote the line, which may hold a secret. The node's does not.
+            let why = sources.credentials.validate(sources.base).err().unwrap_or_default();
+            format!("{OWN_FILE} is not TOML: {why}")
+        })?;
         base.remove("revision");
         let mut users = base.get("users").and_then(Value::as_array).cloned().unwrap_or_default();
         let values = |key: &str| -> BTreeSet<String> {

@@ -46,13 +46,13 @@ fn async_to_sync_drains_followers_in_order_of_lag_and_the_leader_after_a_transfe
         }
     });
     insta::assert_snapshot!(text, @r"
-    do update at generation 1: metadata.headwater.allow_async_flush true → false
-    do propose durability always+sync as generation 2
-    do grant generation 2 to n3
-    do grant generation 2 to n2
-    wait: n2 drains: persisted 900, barrier 1011
+    do update the stream: metadata.headwater.allow_async_flush true → false
+    do start changing durability to always+sync (generation 2)
+    do switch n3 to the new durability
+    do switch n2 to the new durability
+    wait: n2 is flushing earlier messages: persisted 900, barrier 1011
     do transfer leadership from n1 to n3
-    do grant generation 2 to n1
+    do switch n1 to the new durability
     done
     ");
 }
@@ -60,12 +60,12 @@ fn async_to_sync_drains_followers_in_order_of_lag_and_the_leader_after_a_transfe
 #[test]
 fn sync_to_async_takes_effect_at_each_grant() {
     insta::assert_snapshot!(change(SYNC, ASYNC, 0, |_| {}), @r"
-    do update at generation 1: metadata.headwater.allow_async_flush false → true
-    do propose durability always+async as generation 2
-    do grant generation 2 to n2
-    do grant generation 2 to n3
+    do update the stream: metadata.headwater.allow_async_flush false → true
+    do start changing durability to always+async (generation 2)
+    do switch n2 to the new durability
+    do switch n3 to the new durability
     do transfer leadership from n1 to n2
-    do grant generation 2 to n1
+    do switch n1 to the new durability
     done
     ");
 }
@@ -88,16 +88,16 @@ fn an_unreachable_voter_blocks_every_grant_and_returns_to_the_change() {
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     -- n3 is down
-    do update at generation 1: metadata.headwater.allow_async_flush true → false
-    do propose durability always+sync as generation 2
+    do update the stream: metadata.headwater.allow_async_flush true → false
+    do start changing durability to always+sync (generation 2)
     wait: voter n3 does not answer: connection refused
     -- n3 returns, catching up
     wait: n3 is CatchingUp
     -- n3 has recovered
-    do grant generation 2 to n2
-    do grant generation 2 to n3
+    do switch n2 to the new durability
+    do switch n3 to the new durability
     do transfer leadership from n1 to n2
-    do grant generation 2 to n1
+    do switch n1 to the new durability
     done
     ");
 }
@@ -111,13 +111,13 @@ fn a_leader_that_changes_in_the_middle_is_still_last() {
     script.world.elect("n3");
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
-    do update at generation 1: metadata.headwater.allow_async_flush true → false
-    do propose durability always+sync as generation 2
-    do grant generation 2 to n2
+    do update the stream: metadata.headwater.allow_async_flush true → false
+    do start changing durability to always+sync (generation 2)
+    do switch n2 to the new durability
     -- n3 is elected
-    do grant generation 2 to n1
+    do switch n1 to the new durability
     do transfer leadership from n3 to n1
-    do grant generation 2 to n3
+    do switch n3 to the new durability
     done
     ");
 }
@@ -131,14 +131,14 @@ fn a_reversal_in_the_middle_is_a_new_generation() {
     script.desired_state = desired_state(ASYNC);
     script.finish(1_000);
     insta::assert_snapshot!(script.text, @r"
-    do update at generation 1: metadata.headwater.allow_async_flush true → false
-    do propose durability always+sync as generation 2
-    do grant generation 2 to n2
-    wait: n2 drains: persisted 1, barrier 501
+    do update the stream: metadata.headwater.allow_async_flush true → false
+    do start changing durability to always+sync (generation 2)
+    do switch n2 to the new durability
+    wait: n2 is flushing earlier messages: persisted 1, barrier 501
     -- the manifest goes back to async
-    do update at generation 2: metadata.headwater.allow_async_flush false → true
-    do propose durability always+async as generation 3
-    do grant generation 3 to n2
+    do update the stream: metadata.headwater.allow_async_flush false → true
+    do start changing durability to always+async (generation 3)
+    do switch n2 to the new durability
     done
     ");
 }
@@ -165,12 +165,12 @@ fn an_r1_stream_switches_without_a_leadership_transfer() {
     script.desired_state = desired_state("replicas: 1, syncMode: noWait, allowAsyncFlush: false");
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
-    do update at generation 1: metadata.headwater.sync_mode always → noWait
-    do propose durability noWait+async as generation 2
-    do grant generation 2 to n1
+    do update the stream: metadata.headwater.sync_mode always → noWait
+    do start changing durability to noWait+async (generation 2)
+    do switch n1 to the new durability
     done
     -- allowAsyncFlush has no effect on one replica
-    do update at generation 2: metadata.headwater.allow_async_flush true → false
+    do update the stream: metadata.headwater.allow_async_flush true → false
     done
     ");
 }
@@ -183,11 +183,11 @@ fn a_change_by_a_plain_client_is_carried_out_without_a_manifest() {
     let mut script = Script::new(world, Desired::unmanaged("$G", "ORDERS"));
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
-    do propose durability noWait+async as generation 2
-    do grant generation 2 to n2
-    do grant generation 2 to n3
+    do start changing durability to noWait+async (generation 2)
+    do switch n2 to the new durability
+    do switch n3 to the new durability
     do transfer leadership from n1 to n2
-    do grant generation 2 to n1
+    do switch n1 to the new durability
     done
     ");
 }
@@ -229,11 +229,11 @@ fn a_recreated_object_adopts_its_predecessors_stream() {
     script.desired_state = applied_again("");
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
-    wait: the stream was there before; set adoptionPolicy: IfUnowned to take it over, or use another name
+    wait: the stream already exists; set adoptionPolicy: IfUnowned to adopt it, or use another name
     do adopt the stream: nothing changes
     done
     -- a field that it sets, and then leaves out again
-    do update at generation 2: max_msgs 1000 → 10
+    do update the stream: max_msgs 1000 → 10
     done
     done
     ");
@@ -248,10 +248,10 @@ fn an_object_that_manages_its_stream_goes_back_to_defaults() {
     script.desired_state.applied_to = Some(script.world.stream.as_ref().unwrap().created.clone());
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
-    do update at generation 1: max_msgs 1000 → -1
+    do update the stream: max_msgs 1000 → -1
     done
     -- the record has an older UID, and status says that the stream is this object's
-    do update at generation 2: max_msgs -1 → 7
+    do update the stream: max_msgs -1 → 7
     done
     ");
 }
@@ -328,18 +328,18 @@ fn a_change_of_size_waits_for_the_durability_change_and_other_fields_do_not() {
     script.desired_state = desired_state("replicas: 1, maxAge: 1h, allowAsyncFlush: false");
     script.finish(1);
     insta::assert_snapshot!(script.text, @r"
-    do update at generation 1: metadata.headwater.allow_async_flush true → false
-    do propose durability always+sync as generation 2
-    do grant generation 2 to n2
+    do update the stream: metadata.headwater.allow_async_flush true → false
+    do start changing durability to always+sync (generation 2)
+    do switch n2 to the new durability
     -- the manifest asks for one replica and an age limit
-    do update at generation 2: max_age 0 → 3600000000000
-    do grant generation 2 to n3
+    do update the stream: max_age 0 → 3600000000000
+    do switch n3 to the new durability
     wait: the number of replicas changes once every voter answers and the durability change is complete
     do transfer leadership from n1 to n2
     wait: the number of replicas changes once every voter answers and the durability change is complete
-    do grant generation 2 to n1
+    do switch n1 to the new durability
     wait: the number of replicas changes once every voter answers and the durability change is complete
-    do update at generation 3: num_replicas 3 → 1
+    do update the stream: num_replicas 3 → 1
     done
     ");
 }
@@ -357,14 +357,14 @@ fn a_size_that_cannot_be_reached_can_be_corrected() {
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
     -- five replicas were asked for, and there are three nodes
-    do propose durability always+sync as generation 2
-    wait: the number of replicas is changing: 5 are to vote, 3 do, 0 catch up
+    do start changing durability to always+sync (generation 2)
+    wait: the number of replicas is changing: 3 voting, 0 catching up, 5 wanted
     -- three again
-    do update at generation 2: num_replicas 5 → 3
-    do grant generation 2 to n2
-    do grant generation 2 to n3
+    do update the stream: num_replicas 5 → 3
+    do switch n2 to the new durability
+    do switch n3 to the new durability
     do transfer leadership from n1 to n2
-    do grant generation 2 to n1
+    do switch n1 to the new durability
     done
     ");
 }
@@ -377,10 +377,10 @@ fn more_replicas_than_nodes_wait_while_other_fields_are_applied() {
     script.desired_state = desired_state("replicas: 2, maxAge: 1h");
     script.finish(100);
     insta::assert_snapshot!(script.text, @r"
-    do update at generation 1: max_age 0 → 3600000000000
+    do update the stream: max_age 0 → 3600000000000
     wait: 5 replicas need 5 nodes, and the cluster has 3
     -- fewer are possible
-    do update at generation 2: num_replicas 3 → 2
+    do update the stream: num_replicas 3 → 2
     done
     ");
 }
@@ -447,17 +447,17 @@ fn nothing_moves_while_a_pod_is_being_restarted() {
         }
     }
     insta::assert_snapshot!(text, @r"
-    do update at generation 1: metadata.headwater.allow_async_flush true → false
-    do propose durability always+sync as generation 2
+    do update the stream: metadata.headwater.allow_async_flush true → false
+    do start changing durability to always+sync (generation 2)
     wait: headwater-1 is being restarted; this continues once it has recovered
-    do grant generation 2 to n2
-    wait: n2 drains: persisted 1, barrier 2
-    wait: n2 drains: persisted 1, barrier 2
-    do update at generation 2: metadata.headwater.allow_async_flush false → true
-    do propose durability always+async as generation 3
+    do switch n2 to the new durability
+    wait: n2 is flushing earlier messages: persisted 1, barrier 2
+    wait: n2 is flushing earlier messages: persisted 1, barrier 2
+    do update the stream: metadata.headwater.allow_async_flush false → true
+    do start changing durability to always+async (generation 3)
     wait: the number of replicas changes once every voter answers and the durability change is complete
     wait: the number of replicas changes once every voter answers and the durability change is complete
-    do update at generation 3: num_replicas 3 → 2
+    do update the stream: num_replicas 3 → 2
     done
     done
     ");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::ByteString;
 
-use headwater_admin_client::{auth_file, credential_file, tls_files};
+use headwater_admin_client::{auth_file, credential_file, tls_files, toml_errors};
 
 /// Checks the Secret that `field` of the spec names. `keys` are in the order that the parser takes them.
 ///
@@ -19,7 +19,11 @@ pub(crate) fn validate(field: &str, keys: &[&str], data: &BTreeMap<String, ByteS
     }
     let parsed = match field {
         "tls" => tls_files::server_config(&texts).map(|_| ()),
-        "remotes" => texts.concat().parse::<toml::Table>().map(drop).map_err(|_| (0, "is not TOML".to_owned())),
+        "remotes" => {
+            let text = texts.concat();
+            let describe = |error| (0, format!("is not TOML: {}", toml_errors::describe(&error, &text)));
+            text.parse::<toml::Table>().map(drop).map_err(describe)
+        }
         _ => auth_file::parse(&texts.concat()).map(|_| ()).map_err(|why| (0, why.to_string())),
     };
     parsed.map_err(|(file, why)| format!("{}: {why}", keys.get(file).copied().unwrap_or(field)))
