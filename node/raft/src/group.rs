@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::Wal;
@@ -238,6 +239,15 @@ pub struct RaftGroup {
 impl RaftGroup {
     /// Opens the member. Replays `(persisted, committed]` before it returns, if the committed index was saved.
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
+        // An `async fn` is compiled in each crate that awaits it. Behind this box, openraft is compiled once, here.
+        #[inline(never)]
+        fn boxed(params: GroupParams) -> BoxFuture<'static, Result<RaftGroup, StartError>> {
+            Box::pin(RaftGroup::open(params))
+        }
+        boxed(params).await
+    }
+
+    async fn open(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
         let shared = Arc::<MemberState>::default();
         let raised = shared.floor.raise(&wal, kind, group, raft_id).await;

@@ -267,6 +267,6 @@ mod tests {
             assert_eq!(receiver.recv().await, Some(n));
         }
         assert!(other.now_or_never().is_some());
-        assert_eq!(receiver.0.lock().queue.capacity(), 0);
+        assert_eq!(receiver.shared.state.lock().queue.capacity(), 0);
     }
 }

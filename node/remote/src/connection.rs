@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_nats::connection::State;
 use async_nats::{AuthError, Client, ConnectErrorKind, ConnectOptions, Event, Request, RequestErrorKind, ServerInfo};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use headwater_protocol::api::error::ApiError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -124,13 +125,20 @@ impl Connection {
     }
 
     /// A further connection to the server that is in use.
-    pub(crate) async fn socket(&self) -> std::io::Result<Socket> {
-        let settings = self.endpoint.settings();
-        let url = &settings.urls[self.link.lock().await.url];
-        tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(Socket::open(url, settings, &self.name))).await?
+    pub(crate) fn socket(&self) -> BoxFuture<'_, std::io::Result<Socket>> {
+        Box::pin(async move {
+            let settings = self.endpoint.settings();
+            let url = &settings.urls[self.link.lock().await.url];
+            tokio::time::timeout(CONNECT_TIMEOUT, Socket::open(url, settings, &self.name)).await?
+        })
     }
 
-    async fn client(&self) -> Result<Client, Error> {
+    /// Boxed, so that the client library's connection code is compiled here and not in each crate that calls this.
+    fn client(&self) -> BoxFuture<'_, Result<Client, Error>> {
+        Box::pin(self.connected_client())
+    }
+
+    async fn connected_client(&self) -> Result<Client, Error> {
         let mut link = self.link.lock().await;
         if let Some(client) = link.client.as_ref().filter(|client| client.connection_state() == State::Connected) {
             return Ok(client.clone());

@@ -17,7 +17,7 @@ use super::fence::Fences;
 use crate::cluster::balance::holds::Holds;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
-use crate::runtime::Shutdown;
+use crate::runtime::{Shutdown, spawn};
 use crate::shard::LocalStreams;
 
 /// The longest maintenance window (ms).
@@ -139,7 +139,7 @@ impl MaintenanceMode {
     fn begin(self: &Arc<Self>, ttl: Duration) {
         self.holds.set_maintenance(ttl);
         if self.window.set(ttl) {
-            tokio::spawn(Arc::clone(self).run());
+            spawn(Arc::clone(self).run());
         }
     }
 }

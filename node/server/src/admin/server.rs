@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use crate::config::NodeConfig;
+use crate::runtime::spawn;
 
 /// A connection that has not sent a whole request head for this long is closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,7 +51,7 @@ pub(crate) async fn serve(listener: std::net::TcpListener, config: Arc<NodeConfi
         };
         let routes = router.clone().layer(Extension(ConnectInfo::<SocketAddr>(from)));
         let tls = config.admin_port.tls.as_ref().map(|tls| tls.now().acceptor());
-        tokio::spawn(async move {
+        spawn(async move {
             let _permit = permit;
             let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, secure(stream, tls)).await {
                 Ok(Ok(stream)) => stream,

@@ -9,7 +9,7 @@ use headwater_transport::NodeId;
 
 use crate::admin::health::Probes;
 use crate::config::NodeConfig;
-use crate::runtime::Shutdown;
+use crate::runtime::{Shutdown, spawn};
 use crate::shard::catch_up::CatchUp;
 
 /// Where a node listens.
@@ -74,7 +74,7 @@ pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
     let broker = Broker::new(info);
     if let Some(credentials) = config.credentials.clone() {
         let broker = broker.clone();
-        tokio::spawn(async move { broker.follow_credentials(&credentials).await });
+        spawn(async move { broker.follow_credentials(&credentials).await });
     }
     broker
 }

@@ -21,7 +21,7 @@ use headwater_storage::resources::{ReadPool, Resources};
 use self::listeners::Listeners;
 use crate::config::{NodeConfig, revocations};
 use crate::meta::replica::MetaReplica;
-use crate::runtime::Shutdown;
+use crate::runtime::{Shutdown, spawn};
 use crate::store::repair::StoreOrigin;
 use crate::store::{Store, corruption, repair};
 
@@ -74,12 +74,12 @@ async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
         pressure,
         &threads,
     );
-    let http = tokio::spawn(node.http);
-    let clients = tokio::spawn(node.clients);
+    let http = spawn(node.http);
+    let clients = spawn(node.clients);
     match node.joiner.start(&shutdown.requested).await {
         Ok(()) => {
             for task in node.member_tasks {
-                tokio::spawn(task);
+                spawn(task);
             }
             crate::runtime::watchdog::start(&threads, &shutdown.stopped).await.context("no thread for the watchdog")?;
             tracing::info!(clients = %config.listen, http = %config.http, threads = config.threads, "serving");
@@ -139,25 +139,25 @@ fn is_disk_full(error: &anyhow::Error) -> bool {
 
 /// Starts the tasks that reload secrets and certificates when their files change.
 fn follow_files(config: &NodeConfig) {
-    tokio::spawn(crate::config::secrets_backup::keep(config.clone()));
+    spawn(crate::config::secrets_backup::keep(config.clone()));
     if let Some(tokens) = config.admin_tokens.clone() {
-        tokio::spawn(tokens.follow_with(revocations::tokens));
+        spawn(tokens.follow_with(revocations::tokens));
     }
     if let Some(secret) = config.cluster_secret.clone() {
-        tokio::spawn(secret.follow_with(revocations::secrets));
+        spawn(secret.follow_with(revocations::secrets));
     }
     if let Some(credentials) = config.credentials.clone() {
-        tokio::spawn(credentials.follow_with(revocations::logins));
+        spawn(credentials.follow_with(revocations::logins));
     }
     if let Some(remotes) = config.remotes.clone() {
-        tokio::spawn(remotes.follow());
+        spawn(remotes.follow());
     }
     for tls in config.tls.iter().chain(&config.admin_port.tls) {
-        tokio::spawn(tls.clone().follow_with(revocations::authorities));
+        spawn(tls.clone().follow_with(revocations::authorities));
     }
     if let Some(tls) = &config.peer_tls {
-        tokio::spawn(tls.files.clone().follow_with(revocations::authorities));
+        spawn(tls.files.clone().follow_with(revocations::authorities));
     }
     crate::config::warnings::follow_credentials(config);
-    tokio::spawn(crate::config::warnings::log(config.clone()));
+    spawn(crate::config::warnings::log(config.clone()));
 }

@@ -13,7 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::admin::health::{Probes, readyz};
 use crate::config::NodeConfig;
 use crate::meta::Meta;
-use crate::runtime::{Shutdown, blocking};
+use crate::runtime::{Shutdown, blocking, spawn};
 
 const READY_POLL: Duration = Duration::from_millis(10);
 
@@ -24,7 +24,7 @@ pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow
     let catch = |kind| signal(kind).context("cannot catch signals");
     let mut reload = catch(SignalKind::hangup())?;
     let Some(launch) = config.nats.launch.clone() else {
-        tokio::spawn(async move {
+        spawn(async move {
             while reload.recv().await.is_some() {
                 tracing::info!("SIGHUP is ignored: credential files reload when they change; settings need a restart");
             }
@@ -34,13 +34,13 @@ pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow
     let mut lame_duck = catch(SignalKind::user_defined2())?;
     let _stays_caught = catch(SignalKind::user_defined1())?;
     let (config, stop) = (Arc::new(config.clone()), shutdown.requested.clone());
-    tokio::spawn(async move {
+    spawn(async move {
         while reload.recv().await.is_some() {
             let (launch, config) = (Arc::clone(&launch), Arc::clone(&config));
             blocking(move || launch.reload(&config)).await;
         }
     });
-    tokio::spawn(async move {
+    spawn(async move {
         lame_duck.recv().await;
         stop.cancel();
     });

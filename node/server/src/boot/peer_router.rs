@@ -38,6 +38,7 @@ use crate::peer::copy::CopyReply;
 use crate::peer::messages::{LeaderAnnouncement, Leads, Leaving, TransferStep};
 use crate::peer::requests::{ApiCall, AppliedQuery, ClockQuery, InfoQuery, MemberQuery, RoutesQuery, UsageQuery};
 use crate::peer::{receive, serve};
+use crate::runtime::spawn;
 use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
 use crate::shard::held::Lane;
@@ -130,7 +131,7 @@ impl PeerHandler for PeerRouter {
     fn on_banned(&self, ban: &Ban) {
         if let Some(to) = self.recipients.get().filter(|to| to.meta.replica().failure().is_none()) {
             let (quarantine, ban) = (Arc::clone(&to.quarantine), ban.clone());
-            tokio::spawn(async move { quarantine.on_ban(ban).await });
+            spawn(async move { quarantine.on_ban(ban).await });
         }
     }
 
@@ -148,9 +149,7 @@ impl PeerHandler for PeerRouter {
         to.broker.peer_up(node);
         to.account_watch.on_peer_up();
         to.nodes.clear_leaving(node);
-        tokio::spawn(async move {
-            streams.for_each_replica(|replica| streams.leadership().announce_to(node, replica)).await
-        });
+        spawn(async move { streams.for_each_replica(|replica| streams.leadership().announce_to(node, replica)).await });
         to.meta.replica().notify_changed();
     }
 
@@ -221,7 +220,7 @@ impl PeerHandler for PeerRouter {
 
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
         let Some(to) = self.unless_lost(from).cloned() else { return };
-        tokio::spawn(async move {
+        spawn(async move {
             if bulk.header.starts_with(crate::store::repair::REQUEST) {
                 to.repairs.serve(from, bulk).await;
             } else if let Err(error) = to.receiver.on_bulk(bulk.header, bulk.stream).await {
@@ -291,7 +290,7 @@ fn ask_replicas(to: &Arc<Recipients>, from: NodeId, request: PeerRequest, body: 
             );
         let start = move || {
             if futures::FutureExt::now_or_never(&mut answer).is_none() {
-                tokio::spawn(answer);
+                spawn(answer);
             }
         };
         // A read index must cover the publishes that the follower forwarded earlier, so it waits behind those that are

@@ -6,6 +6,8 @@ use anyhow::Context as _;
 use headwater_replica::recorder::Start;
 use tokio_util::sync::CancellationToken;
 
+use crate::runtime::spawn;
+
 /// Installs the signal handlers, and returns a token that SIGTERM or Ctrl-C cancels.
 pub fn stop_signal() -> anyhow::Result<CancellationToken> {
     use tokio::signal::unix::{SignalKind, signal};
@@ -15,7 +17,7 @@ pub fn stop_signal() -> anyhow::Result<CancellationToken> {
     );
     let token = CancellationToken::new();
     let stop = token.clone();
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! {
             _ = term.recv() => {}
             _ = int.recv() => {}

@@ -10,7 +10,7 @@ use headwater_transport::Transport;
 
 use crate::cluster::members::MemberKeeper;
 use crate::meta::Meta;
-use crate::runtime::{Shutdown, TimeSlice};
+use crate::runtime::{Shutdown, TimeSlice, spawn};
 use crate::shard::LocalStreams;
 use crate::store::Store;
 use crate::{meta, peer};
@@ -78,7 +78,7 @@ impl Ticker {
                 self.store.wal().release_idle();
                 self.streams.forwards().tick();
                 self.release_wal().await;
-                tokio::spawn(Arc::clone(&self.member_keeper).run_pass());
+                spawn(Arc::clone(&self.member_keeper).run_pass());
             }
             if count.is_multiple_of(TICKS_PER_CHECKPOINT) {
                 self.meta.replica().checkpoint();

@@ -74,7 +74,7 @@ use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::replica::MetaReplica;
-use crate::runtime::Shutdown;
+use crate::runtime::{Shutdown, spawn};
 use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
@@ -303,7 +303,7 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
-    tokio::spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&probes)));
+    spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&probes)));
     let assembled = Assembled {
         http: Box::pin(admin::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
         clients: Box::pin(serve_clients(
@@ -321,8 +321,8 @@ pub(super) fn assemble(
 
     broker.set_jetstream(Service::new(&wal, &streams, &client_api, &ingress, &snapshot_api));
     broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
-    tokio::spawn(broker.clone().store_emitted());
-    tokio::spawn(Arc::clone(&clock_watch).run(shutdown));
+    spawn(broker.clone().store_emitted());
+    spawn(Arc::clone(&clock_watch).run(shutdown));
     broker.set_transport(transport.clone());
     let targets = dial_targets(&config, &meta, &transport);
     peer_router.connect(Recipients {

@@ -28,6 +28,7 @@ use crate::meta::{Meta, MetaError};
 use crate::peer;
 use crate::peer::CallError;
 use crate::peer::requests::{Invitation, JoinRequest};
+use crate::runtime::spawn;
 use crate::store::Store;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -222,9 +223,9 @@ impl Joiner {
             }
         }
         // Campaign again, because the first vote requests went out before the other nodes could answer them.
-        tokio::spawn(raft.stand_early(|| true));
+        spawn(raft.campaign_at_start(|| true));
         let (meta, level_raiser) = (Arc::clone(&self.meta), Arc::clone(&self.level_raiser));
-        tokio::spawn(async move {
+        spawn(async move {
             let command = CatalogCommand::InitCluster { cluster_id };
             while !matches!(meta.write(None, command.clone()).await, Ok(CatalogResponse::Cluster { .. })) {
                 tokio::time::sleep(RETRY).await;

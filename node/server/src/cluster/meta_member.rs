@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::meta;
 use crate::meta::Meta;
-use crate::runtime::Shutdown;
+use crate::runtime::{Shutdown, spawn};
 use crate::shard::advisories::Advisories;
 use crate::store::Store;
 
@@ -64,9 +64,9 @@ impl MetaMember {
             )
         })?;
         self.meta.replica().loaded();
-        tokio::spawn(raft.clone().stand_early(|| true));
+        spawn(raft.clone().campaign_at_start(|| true));
         let closed = self.meta.started(raft.clone());
-        tokio::spawn(Arc::clone(self).supervise(raft.clone(), closed));
+        spawn(Arc::clone(self).supervise(raft.clone(), closed));
         Ok(raft)
     }
 
@@ -76,7 +76,7 @@ impl MetaMember {
         let mut watch = raft.watch();
         let mut announced = None;
         loop {
-            let now = raft.standing();
+            let now = raft.role_state();
             if now.role == Role::Leader && announced.replace(now.term) != Some(now.term) {
                 self.advisories.catalog_leader_elected(&raft);
             }

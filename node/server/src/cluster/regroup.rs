@@ -23,7 +23,7 @@ use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, N
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, RaftNodeId};
 use headwater_core::regroup::{Known, Member, Order, RegroupRefusal, decide};
 use headwater_core::rejoin::Standing;
-use headwater_raft::{GroupState, RaftGroup, Role, refound};
+use headwater_raft::{GroupState, RaftGroup, Role, force_recovery};
 use headwater_storage::identity::IdentityError;
 use headwater_transport::{NodeId, Transport};
 
@@ -208,7 +208,7 @@ impl ForcedRecovery {
         let (wal, own_id) = (self.store.wal().clone(), self.nodes.own_id());
         let changed = tokio::task::spawn_blocking(move || {
             let vote = wal.group(meta::GROUP).and_then(|log| log.vote);
-            refound::go_on_alone(&wal, meta::GROUP, own_id, &survivors, vote)
+            force_recovery::force_single_voter(&wal, meta::GROUP, own_id, &survivors, vote)
         })
         .await;
         if let Err(error) = self.meta_member.open().await {

@@ -13,7 +13,7 @@ use headwater_transport::{NodeId, Transport};
 use crate::meta::Meta;
 use crate::peer;
 use crate::peer::messages::LowSpace;
-use crate::runtime::{Shutdown, TimeSlice};
+use crate::runtime::{Shutdown, TimeSlice, spawn};
 use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::TransferError;
@@ -97,7 +97,7 @@ impl SpaceWatch {
                     replica.refresh_capacity();
                 }
             };
-            tokio::spawn(async move { streams.for_each_replica(refresh).await });
+            spawn(async move { streams.for_each_replica(refresh).await });
         }
     }
 

@@ -8,7 +8,7 @@ use headwater_host::watched_files::Watched;
 use headwater_protocol::rfc3339::ApiTime;
 
 use super::{NodeArgs, NodeConfig};
-use crate::runtime::blocking;
+use crate::runtime::{blocking, spawn};
 
 const EXPIRY_POLL: Duration = Duration::from_secs(60);
 /// An expired certificate is logged again after this many polls.
@@ -45,7 +45,7 @@ pub(crate) fn follow_credentials(config: &NodeConfig) {
 fn follow<T: Send + Sync + 'static>(file: Option<Watched<T>>, find: fn(&str) -> Vec<String>) {
     let Some(file) = file else { return };
     let mut changes = file.subscribe();
-    tokio::spawn(async move {
+    spawn(async move {
         loop {
             let file = file.clone();
             for warning in blocking(move || of_file(Some(&file), find)).await {

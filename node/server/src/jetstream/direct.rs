@@ -16,6 +16,7 @@ use headwater_protocol::status::Status;
 use headwater_replica::{Replica, View};
 
 use self::get::{Get, Stop};
+use crate::runtime::spawn;
 
 const UNREADABLE: Status = Status::new(500, "Message Cannot Be Read");
 const TOO_MANY_REQUESTS: Status = Status::new(429, "Too Many Requests");
@@ -53,7 +54,7 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
         return out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
     };
     let (router, replica, reply) = (router.clone(), replica.clone(), Bytes::copy_from_slice(reply));
-    tokio::spawn(async move {
+    spawn(async move {
         let _until_answered = charge;
         let (mut out, mut is_complete) =
             (Outbox { router: &router, replica: &replica, reply: &reply, held, is_crowded: false }, is_complete);

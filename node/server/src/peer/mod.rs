@@ -15,6 +15,8 @@ use headwater_core::ids::Account;
 use headwater_transport::{Kind, NodeId, RequestError, Respond, Transport};
 use serde::Serialize;
 
+use crate::runtime::spawn;
+
 /// The body of a frame. Its encoding is a wire format that older builds read.
 pub(crate) trait Payload: Sized {
     fn encode(&self) -> Bytes;
@@ -106,7 +108,7 @@ where
 {
     match R::decode(body).map(handle) {
         Ok(reply) => {
-            tokio::spawn(async move { respond.send(reply.await.map(|reply| parts(&reply))) });
+            spawn(async move { respond.send(reply.await.map(|reply| parts(&reply))) });
         }
         Err(error) => respond.send(Err(headwater_transport::Rejection::failed(error))),
     }

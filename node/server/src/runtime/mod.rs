@@ -4,10 +4,17 @@ mod shutdown;
 mod time_slice;
 pub(crate) mod watchdog;
 
+use futures::FutureExt as _;
 use headwater_core::ids::RaftNodeId;
+use tokio::task::JoinHandle;
 
 pub(crate) use self::shutdown::Shutdown;
 pub(crate) use self::time_slice::{TimeSlice, join_sliced};
+
+/// As [`tokio::spawn`], which is compiled four times for each type of future. Here all futures have one type.
+pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(task.boxed())
+}
 
 /// Runs disk IO or a long computation off the data thread.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -13,6 +13,8 @@ use headwater_host::shard_threads::ShardThreads;
 use headwater_platform::{ThreadProbe, ThreadState, platform};
 use tokio_util::sync::CancellationToken;
 
+use super::spawn;
+
 /// How often the heartbeat counter is incremented, and how often it is polled.
 const POLL: Duration = Duration::from_secs(1);
 /// A thread counts as stalled after this many polls without a heartbeat. This counts polls and not seconds, so that
@@ -32,7 +34,7 @@ fn watch_this_thread(shard: usize, stopping: CancellationToken) -> io::Result<()
     let heartbeats = Arc::new(AtomicU64::new(0));
     let (seen, probe) = (Arc::downgrade(&heartbeats), platform().probe_this_thread());
     thread::Builder::new().name("watchdog".into()).spawn(move || watch(&seen, shard, &probe))?;
-    tokio::spawn(stopping.run_until_cancelled_owned(async move {
+    spawn(stopping.run_until_cancelled_owned(async move {
         loop {
             heartbeats.fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(POLL).await;

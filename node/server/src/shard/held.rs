@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::LocalStreams;
+use crate::runtime::spawn;
 
 /// Backpressure: a connection that adds to a queue is not read while the queue, or the node, holds this many bytes.
 const QUEUE_BYTES_HIGH: usize = 4 << 20;
@@ -221,7 +222,7 @@ impl LocalStreams {
         let held = &self.held;
         let mut queues = held.queues.lock();
         let queue = queues.entry((stream, lane)).or_insert_with(|| {
-            tokio::spawn(Arc::clone(self).drain((stream, lane)));
+            spawn(Arc::clone(self).drain((stream, lane)));
             Queue::default()
         });
         if queue.bytes >= QUEUE_BYTES_MAX || !held.bytes.admit(NODE_BYTES_MAX) {

@@ -102,7 +102,7 @@ impl Leadership {
 
     /// Repeats the announcement for a peer whose link has come up, if the replica leads.
     pub(crate) fn announce_to(&self, to: NodeId, replica: &Replica) {
-        let state = replica.raft().map(|raft| raft.standing());
+        let state = replica.raft().map(|raft| raft.role_state());
         if replica.leads() && state.as_ref().is_none_or(|state| state.role == Role::Leader) {
             let term = state.map_or(Term::new(1), |state| state.term);
             peer::send(&self.transport, to, &Leads { stream: replica.spec().stream, term });
@@ -227,7 +227,7 @@ impl Leadership {
         if !replica.leads() {
             return self.move_to(raft, to).await;
         }
-        let term = raft.standing().term;
+        let term = raft.role_state().term;
         let _parked = replica.park_consumers();
         let pause = self.quiesce(replica).await;
         let batches = replica.export_batches();

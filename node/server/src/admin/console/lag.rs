@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::runtime::TimeSlice;
+use crate::runtime::{TimeSlice, spawn};
 use crate::shard::LocalStreams;
 
 const CONSUMERS_SHOWN: usize = 10;
@@ -68,7 +68,7 @@ impl LagCache {
     pub(super) async fn refresh(self: &Arc<Self>, leaders: Vec<Replica>) {
         let Ok(permit) = Arc::clone(&self.counting).try_acquire_owned() else { return };
         let cache = Arc::clone(self);
-        let pass = tokio::spawn(async move {
+        let pass = spawn(async move {
             let (_permit, mut slice) = (permit, TimeSlice::start());
             for replica in leaders {
                 cache.refresh_stream(&replica).await;

@@ -83,7 +83,9 @@ impl SystemRequests for SystemApi {
         let (this, account) = (&self.0, from.account().as_str());
         let (Ok(subject), Some(reply)) = (str::from_utf8(msg.subject), msg.reply) else { return false };
         if subject == "$SYS.REQ.USER.INFO" {
-            let answer = json!({"server": this.broker.describe_server(), "data": user_info(from)});
+            let mut answer = json!({"server": this.broker.describe_server(), "data": user_info(from)});
+            // `ver` is the nats-server version that SDKs need. `headwater check` shows this one.
+            answer["server"]["metadata"] = json!({"headwater.version": env!("CARGO_PKG_VERSION")});
             this.reply(from, reply, answer.to_string().as_bytes());
             return true;
         }

@@ -16,6 +16,7 @@ use headwater_replica::Export;
 use super::transfers::Work;
 use super::{Backups, Caller};
 use crate::jetstream::streams::leader_of;
+use crate::runtime::spawn;
 
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_READ_BYTES: usize = 1 << 20;
@@ -69,7 +70,7 @@ impl Backups {
         let frames = self.transfers.with(id, move |work| export_of(work)?.read(from, through).map_err(failed)).await?;
         // Prefetch the next messages while the response is being sent.
         let (this, id) = (Arc::clone(self), id.to_owned());
-        tokio::spawn(async move { this.transfers.with(&id, |work| export_of(work).map(Export::prefetch)).await });
+        spawn(async move { this.transfers.with(&id, |work| export_of(work).map(Export::prefetch)).await });
         Ok(frames)
     }
 }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{Backups, Operation, Step, json, node_of};
 use crate::peer;
 use crate::peer::backup::BackupMessage;
+use crate::runtime::spawn;
 use crate::shard::routes::LeaderLocation;
 
 /// Long enough for an election.
@@ -73,7 +74,7 @@ impl Backups {
 
     /// Runs an operation in a task of its own, so that it finishes even if its caller disconnects.
     fn spawn(self: &Arc<Self>, operation: Operation, data: Bytes) -> BoxFuture<'static, Result<Bytes, ApiError>> {
-        let task = tokio::spawn(Arc::clone(self).execute(operation, data));
+        let task = spawn(Arc::clone(self).execute(operation, data));
         Box::pin(async { task.await.map_err(unavailable)? })
     }
 

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Inbox, Session, SnapshotApi, client};
 use crate::jetstream::api::{Answer, ok};
 use crate::jetstream::backup::{Operation, Step};
+use crate::runtime::spawn;
 use crate::shard::held::OwnedMessage;
 
 /// Clients wait for each chunk's reply. One that runs further ahead gets "no responders".
@@ -58,7 +59,7 @@ impl SnapshotApi {
         let response = RestoreResponse { deliver_subject: session.subject.clone() };
         let receiver =
             Receiver { session, stream: stream.to_owned(), transfer: id, decoder: s2::Decoder::default(), offset: 0 };
-        tokio::spawn(receiver.run(chunks));
+        spawn(receiver.run(chunks));
         ok(route, &response)
     }
 }

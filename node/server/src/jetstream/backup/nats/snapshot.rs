@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::{Inbox, Session, SnapshotApi, client};
 use crate::jetstream::api::{Answer, ok};
 use crate::jetstream::backup::{Operation, Step};
-use crate::runtime::blocking;
+use crate::runtime::{blocking, spawn};
 
 const CHUNK_BYTES_MIN: usize = 1 << 10;
 const CHUNK_BYTES_DEFAULT: usize = 128 << 10;
@@ -66,7 +66,7 @@ impl SnapshotApi {
         let window = Arc::new(Semaphore::new(chunks_max));
         let session = self.listen(account, "ACK", stream, Inbox::Acks { window: Arc::clone(&window), chunks_max });
         let answer = ok(route, &pinned.stream);
-        tokio::spawn(Sender { session, to: request.deliver_subject, window, chunk_bytes, chunks_sent: 0 }.run(pinned));
+        spawn(Sender { session, to: request.deliver_subject, window, chunk_bytes, chunks_sent: 0 }.run(pinned));
         answer
     }
 }
