@@ -17,7 +17,7 @@ fn tracked() -> Vec<(String, String)> {
 
 #[test]
 fn no_code_waits_to_be_written() {
-    // In two parts each, so that whoever searches the tree for these words finds what this test would find: nothing.
+    // In two parts each, so that a search of the tree for these words finds nothing.
     let banned = [
         concat!("to", "do!("),
         concat!("unimple", "mented!("),
@@ -32,6 +32,42 @@ fn no_code_waits_to_be_written() {
                 found.push(format!("{name}:{}: {}", i + 1, line.trim()));
             }
         }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+/// Words that the project does not use, each with the field's term for it.
+const PRIVATE_WORDS: [(&str, &str); 12] = [
+    ("a person", "an administrator"),
+    ("anew", "again, or recreated"),
+    ("catalogue", "catalog"),
+    ("folder", "directory"),
+    ("folders", "directories"),
+    ("for good", "permanently"),
+    ("goes on", "continues"),
+    ("kept out", "quarantined"),
+    ("mend", "fix"),
+    ("patience", "timeout"),
+    ("room", "capacity, free space or backpressure"),
+    ("stands still", "stalls"),
+];
+
+/// The first private word in a comment line. Code spans are exempt, because released names keep their spelling.
+fn private_word(line: &str) -> Option<(&'static str, &'static str)> {
+    let prose = line.trim_start().strip_prefix("//")?.split('`').step_by(2).collect::<Vec<_>>().join(" ");
+    let words = prose.split(|c: char| !c.is_alphanumeric() && !"_/".contains(c)).collect::<Vec<_>>();
+    let prose = format!(" {} ", words.join(" ").to_lowercase());
+    PRIVATE_WORDS.into_iter().find(|(word, _)| prose.contains(&format!(" {word} ")))
+}
+
+#[test]
+fn comments_use_the_standard_terms() {
+    assert_eq!(private_word("    /// Stands still, for now."), Some(("stands still", "stalls")));
+    assert_eq!(private_word("// `room` is in docs/formats/catalogue.md, as we recommend."), None);
+    let mut found = Vec::new();
+    for (name, text) in tracked().iter().filter(|(name, _)| name.ends_with(".rs")) {
+        let uses = text.lines().zip(1..).filter_map(|(line, number)| Some((private_word(line)?, number)));
+        found.extend(uses.map(|((word, term), number)| format!("{name}:{number}: write {term}, not {word}")));
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
