@@ -68,6 +68,8 @@ pub(super) fn put_log_id(out: &mut BytesMut, id: Option<&LogId>) {
     }
 }
 
+/// Writes `term u64 | candidate u64 | committed u8`. openraft calls a vote *committed* once a quorum has granted it,
+/// which makes the candidate that term's leader.
 pub(super) fn put_vote(out: &mut BytesMut, vote: &Vote) {
     out.put_u64_le(vote.leader_id().term);
     out.put_u64_le(vote.leader_id().voted_for);
@@ -106,7 +108,7 @@ pub(super) fn entry_from(term: u64, index: u64, kind: u8, payload: Bytes) -> Res
     Ok(Entry::new(to_log_id(position), payload))
 }
 
-/// Encodes a request as parts; payloads stay shared `Bytes`.
+/// Encodes a request as parts to be sent in order, after `head`. Large payloads are shared, not copied.
 pub(super) fn append_request(head: BytesMut, request: &AppendEntriesRequest<TypeConfig>) -> Vec<Bytes> {
     let mut out = head;
     put_vote(&mut out, &request.vote);
@@ -121,6 +123,7 @@ pub(super) fn append_request(head: BytesMut, request: &AppendEntriesRequest<Type
         out.put_u64_le(pos.term.get());
         out.put_u8(kind);
         out.put_u32_le(u32::try_from(payload.len()).expect("a frame is below 4 GiB"));
+        // A small payload is copied, to save a part of its own.
         if payload.len() >= 1024 {
             parts.push(out.split().freeze());
             parts.push(payload);

@@ -1,7 +1,9 @@
-//! Contains panics: a panic in one of a group's tasks ends only that group, which its supervisor reopens (ADR 4).
+//! Contains panics: a panic in one of a group's tasks ends only that group (ADR 4). A stream's group is then reopened
+//! on its storage. If the catalog's group ends, the node restarts.
 //!
-//! The tasks that openraft starts inherit the containment of the task that starts them. A call that changes state which
-//! outlives the group, such as the WAL, runs outside the containment, so a panic there still ends the process.
+//! The process's panic hook aborts unless [`is_in_group_task`] or another exemption applies. The tasks that openraft
+//! starts inherit the containment of the task that starts them. A call that changes state which outlives the group,
+//! such as the WAL, runs outside the containment, because a panic could leave that state half updated.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, resume_unwind};

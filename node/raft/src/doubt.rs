@@ -1,17 +1,25 @@
-//! Limits the votes of a member that may have lost acknowledged entries (ADR 46, I-8).
+//! Limits the votes of a member that may have lost acknowledged entries to a corrupt WAL tail (ADR 46, I-8).
 //!
-//! When a node starts and finds a corrupt record at the end of its WAL, it truncates the WAL there. The removed records
-//! may have been fsynced and acknowledged, and may have held entries or votes. The WAL records the affected groups as
-//! *in doubt*. A member in doubt that voted as usual could vote twice in one term, or help elect a leader that lacks
-//! committed entries. So it follows these rules:
+//! Only a later record proves that a WAL record was fsynced. If an invalid record has that proof, or no crash can
+//! explain it, the WAL refuses to open. The last records before a crash have no proof, so the WAL is truncated at the
+//! first invalid one. If that record was once complete, and not just an interrupted write, the removed entries and
+//! votes may have been acknowledged, and the WAL durably records their groups as *in doubt*. (Entries that a weak sync
+//! mode acknowledged without an fsync are handled elsewhere: see `headwater_core::recovery`.)
 //!
-//! - Before it starts, it skips ahead by 1000 terms, past any term in which it may have voted.
-//! - It grants and requests votes only for a log that reaches its *floor*: the last entry that it may have lost, or any
-//!   entry from the new term or a later one.
-//! - It polls the other voters for the ends of their logs. If all of them answer, the floor drops to the most
-//!   up-to-date log, because no voter has more.
+//! A member in doubt that voted as usual could vote twice in one term, or help elect a leader that lacks committed
+//! entries. So it follows these rules:
+//!
+//! - Before it starts, it skips 1000 terms, to get past the votes that it may have forgotten.
+//! - It grants and requests votes only for a log that reaches its *floor*. That is the last entry that it may have lost
+//!   or the start of the new term, whichever is lower. If only a vote was lost, the floor is zero.
+//! - It polls the other voters for the ends of their logs. Whenever all answer, the floor becomes the lower of its
+//!   first value and the most up-to-date of those logs.
 //!
 //! The doubt ends when the member's own log has reached the floor and is fsynced.
+//!
+//! The skip has one known gap. If the forgotten vote was for an election that followed a peer's own skip, its term is
+//! still ahead. The member can then vote twice in that term, which could give the term two leaders. That takes corrupt
+//! tails on two nodes within one election.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -36,8 +44,8 @@ use super::receiver::Member;
 use super::timing::Timing;
 use super::types::*;
 
-/// How many terms a member in doubt skips. A forgotten vote is never this far ahead of the last known term, unless a
-/// peer has just skipped terms too (ADR 46).
+/// How many terms a member in doubt skips. An election advances the term by one, so a forgotten vote is assumed to be
+/// less far ahead than this, unless a peer has just skipped terms too.
 const SKIPPED_TERMS: u64 = 1000;
 const POLL: Duration = Duration::from_millis(200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,8 +55,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Floor {
     /// `None` unless the member is in doubt.
     least: Mutex<Option<LogPos>>,
-    /// The member takes part in no election until then. Skipping terms makes openraft forget the last leader, whose
-    /// lease may still be running.
+    /// The member takes part in no election until then. It may have promised its last leader not to vote for an
+    /// election timeout, and that leader's lease relies on it. openraft forgets the promise when the member skips
+    /// terms.
     leased_until: OnceLock<Instant>,
 }
 
@@ -65,10 +74,11 @@ impl Floor {
         if self.admits(&request) { request } else { inquiry() }
     }
 
-    /// Sets the floor of a group that is in doubt, before its member starts.
+    /// If the group is in doubt, skips terms and sets the floor. Must be called before its member starts.
     ///
-    /// The member moves to a term beyond any vote that it has forgotten. That also deposes a leader which counts on
-    /// the entries that were cut.
+    /// openraft stores a term only as part of a vote, so the member fsyncs a vote for itself in the new term. The
+    /// higher term also deposes a leader that still counts the truncated entries as replicated here. After a crash the
+    /// group is still in doubt, and the next start skips again.
     pub(super) async fn raise(&self, wal: &Wal, kind: GroupKind, group: GroupId, own: RaftNodeId) -> io::Result<()> {
         let Some(doubt) = wal.doubt(group) else { return Ok(()) };
         self.leased_until.get_or_init(|| Instant::now() + Duration::from_millis(Timing::of(kind).election_max));
@@ -78,7 +88,10 @@ impl Floor {
         let voted = vote.map_err(io::Error::other)?.map_or(0, |vote| vote.leader_id().term);
         let term = voted.max(last_of(wal, group).term.get()) + SKIPPED_TERMS;
         synced(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, own.get())), done)).await?;
-        // An entry of that term comes from a leader that was elected under this rule.
+        // Apart from the gap that the header describes, a leader of `term` or later is elected after the truncation:
+        // either with this member's vote, which the floor guards, or by a quorum of other voters, as in ordinary Raft.
+        // So that leader has every entry that was committed in earlier terms, and so does any log that holds one of its
+        // entries. Index 0 makes all such logs pass.
         let elected = log_pos(term, 0);
         *self.least.lock() = Some(match doubt {
             Doubt::Upto(lost) => lost.min(elected),
@@ -110,7 +123,11 @@ async fn synced(start: impl FnOnce(Done)) -> io::Result<()> {
 
 /// Ends the doubt once the member's own log has reached its floor. Returns early if the member stops.
 ///
-/// Whenever all voters answer, the floor drops to the most up-to-date of their logs.
+/// The truncated entries may exist nowhere else, and then no candidate could reach the floor. So each poll that all
+/// other voters answer recomputes it, never above its first value. That is safe because a committed entry that survives
+/// on any voter is in one of those logs or in this member's own, which openraft compares as usual. A log that is at
+/// least as up to date as all of them holds that entry too. A silent voter might hold the only surviving copy, so a
+/// majority of answers is not enough.
 pub(super) async fn resolve(member: Member, wal: Wal, group: GroupId) {
     let floor = &member.shared.floor.least;
     let Some(raised) = *floor.lock() else { return };
@@ -133,6 +150,7 @@ pub(super) async fn resolve(member: Member, wal: Wal, group: GroupId) {
             logged = silent;
         }
     }
+    // The fsync comes first, so that no crash can lose the entries after the doubt is cleared.
     if synced(|done| wal.sync_all(done)).await.is_err() || member.shared.is_removed() {
         return;
     }
@@ -144,7 +162,7 @@ pub(super) async fn resolve(member: Member, wal: Wal, group: GroupId) {
     }
 }
 
-/// Where the log of `voter` ends, or its id if it does not answer.
+/// Where the log of `voter` ends, or its id if it does not answer or returns an error.
 async fn ask(member: &Member, group: GroupId, voter: RaftNodeId) -> Result<LogPos, RaftNodeId> {
     let node = member.net.directory.node_of(group, voter).ok_or(voter)?;
     let mut request = BytesMut::from(&[group.get(), voter.get()].map(u64::to_le_bytes).concat()[..]);

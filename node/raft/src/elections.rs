@@ -1,8 +1,9 @@
 //! Decides when a member's election timer runs, and slows elections down on a slow disk.
 //!
-//! An election takes three fsyncs in a row: the candidate's vote, a voter's, and the winner's. If they outlast the
-//! election timeout, each election is overtaken by the next and none ever finishes. A member whose vote was slow to
-//! sync therefore gives that election time to end: for a while it neither starts another nor grants a pre-vote.
+//! An election takes three fsyncs in a row: the candidate's vote, a voter's, and the winner's, which openraft saves
+//! again once a quorum has granted it. If they outlast the election timeout, each election is overtaken by the next and
+//! none ever finishes. A member whose vote was slow to sync therefore gives that election time to end. For two to four
+//! times as long as the fsync took, or until it hears a leader, it neither starts another nor grants a pre-vote.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +65,7 @@ impl Drop for Syncing {
 /// One member's election settings.
 #[derive(Default)]
 pub(super) struct Elections {
-    /// Whether the member must not campaign. The lock is held while the timer is switched on or off.
+    /// Keeps the election timer off: see `RaftGroup::stand_for_election`. The lock is held while the timer is switched.
     is_disabled: Mutex<bool>,
     pub(super) syncs: VoteSyncs,
 }
@@ -88,7 +89,7 @@ impl MemberState {
     /// Switches openraft's election timer on or off.
     ///
     /// A stream's timer is off while its leader is heard, to save resetting it on each append. It must be off while the
-    /// group sleeps, because openraft then sees no heartbeats and its lease runs out.
+    /// group sleeps (see `sleep`), because openraft then sees no heartbeats and would campaign against a live leader.
     pub(super) fn set_election_timer(&self, raft: &Raft, kind: GroupKind) {
         let is_disabled = self.elections.is_disabled.lock();
         let is_needed =

@@ -5,8 +5,10 @@
 //! which makes that member the only voter. The member is then opened on that log, elects itself and commits all of it.
 //! Entries that only the other voters had are lost, even if they were acknowledged.
 //!
-//! The catalog is recovered in its own group. A stream continues in a new group, to which [`copy_log`] first copies the
-//! member's log. An R1 stream that gains replicas bootstraps its first group the same way.
+//! The caller must keep the old voters from reaching the recovered group. The catalog keeps its group id, so the
+//! remaining nodes first record the lost nodes and reject their connections. A stream continues in a new group, to
+//! which [`copy_log`] first copies the member's log. An R1 stream (one replica, no Raft group) that gains replicas
+//! bootstraps its first group the same way.
 //!
 //! All of these functions block. The member must not be running while its log is written.
 
@@ -27,6 +29,8 @@ const COPY_BYTES: usize = 4 << 20;
 
 /// Replaces the log of group `to` with the entries of group `from` that follow `base`, the position of the replica's
 /// checkpoint. Without a checkpoint, the whole log is copied.
+///
+/// `from` is not changed, and `to` is emptied first, so a copy that a crash interrupted can be repeated.
 pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> io::Result<()> {
     wal.drop_group(to).map_err(io::Error::other)?;
     if let Some(base) = base {
@@ -54,7 +58,8 @@ pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> 
 /// entry's position once it is fsynced.
 ///
 /// The entry starts a new term, higher than those of the log and of `last_vote`, the member's last vote as the WAL
-/// stores it.
+/// stores it. A vote for that term is fsynced first. A crash between the two writes leaves only a higher term, and the
+/// call can be repeated.
 pub fn force_single_voter(
     wal: &Wal,
     group: GroupId,

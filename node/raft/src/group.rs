@@ -1,5 +1,9 @@
 //! [`RaftGroup`], this node's member of one Raft group: starts it, proposes entries, changes the membership, reports
 //! its state and stops it.
+//!
+//! `persisted` is the last entry that the replica's checkpoint covers. An idle group *sleeps*: keepalives between nodes
+//! replace its heartbeats (see `sleep`). A member's *supervisor* is the task that watches it. If openraft stops, a
+//! stream's supervisor reopens the member, and the catalog's restarts the node.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -64,13 +68,16 @@ fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft
     let timing = Timing::of(kind);
     openraft::Config {
         cluster_name: format!("group-{group}"),
-        // openraft uses this as the timeout too. `pace` sends heartbeats more often.
+        // openraft also uses this as a heartbeat's timeout. `pace` triggers heartbeats at least this often.
         heartbeat_interval: timing.heartbeat_timeout,
         heartbeat_min_interval: Some(timing.heartbeat_min_interval),
         election_timeout_min: timing.election_min,
         election_timeout_max: timing.election_max,
         enable_pre_vote: Some(true),
+        // A restarted leader must not campaign at once, which would bypass `stand_for_election`.
         enable_leader_restore: Some(false),
+        // A follower whose log has shrunk ends the leader's Raft task, which restarts without assumptions about its
+        // followers. openraft checks this in a debug assertion, which release builds keep for that reason (ADR 4).
         allow_log_reversion: Some(false),
         quorum_loss_probe_interval: None,
         // Only checkpoints trigger snapshots. The size of the log never does.
@@ -206,7 +213,8 @@ where
 /// Drops the log if its entry at the checkpoint's position `at` is from another term. Returns whether it did.
 ///
 /// Such a checkpoint came from a leader as a snapshot, so this member's entries from `at` on were never committed.
-/// openraft would have truncated them after the install, but the process ended first.
+/// openraft would have truncated them after the install, but the process ended first. A log that ends before `at`, as
+/// after a crash between the truncation and the purge here, is left to openraft.
 fn drop_conflicting_log(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<bool> {
     let Some(log) = wal.group(group) else { return Ok(false) };
     if log.purged.is_some_and(|purged| purged.index >= at.index) || log.last.is_none_or(|last| last.index < at.index) {
@@ -237,7 +245,8 @@ pub struct RaftGroup {
 }
 
 impl RaftGroup {
-    /// Opens the member. Replays `(persisted, committed]` before it returns, if the committed index was saved.
+    /// Opens the member. Before it returns, it applies the entries after [`Replica::recovered`] up to the commit index
+    /// that the WAL has saved, if any.
     pub async fn start(params: GroupParams) -> Result<Self, StartError> {
         // An `async fn` is compiled in each crate that awaits it. Behind this box, openraft is compiled once, here.
         #[inline(never)]
@@ -250,6 +259,7 @@ impl RaftGroup {
     async fn open(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
         let shared = Arc::<MemberState>::default();
+        // Does nothing unless a corrupt WAL tail may have cost this member acknowledged entries or votes.
         let raised = shared.floor.raise(&wal, kind, group, raft_id).await;
         raised.map_err(|error| StartError::Raft { group, why: error.to_string() })?;
         let wal_in_doubt = wal.doubt(group).map(|_| wal.clone());
@@ -336,14 +346,16 @@ impl RaftGroup {
         self.shared.sleep.is_asleep()
     }
 
-    /// Wakes the group if it sleeps. Must precede every request that a leader makes of openraft.
+    /// Wakes the group if it sleeps. A leader must be awake before it proposes, changes members or transfers
+    /// leadership, because openraft does not count keepalives towards its lease.
     async fn wake_leader(&self) {
         if let Some(member) = self.receiver.member(self.group, self.raft_id) {
             Box::pin(self.receiver.sleepers.wake_leader(self.group, &member)).await;
         }
     }
 
-    /// Sets whether this member may campaign. It grants votes and follows a leader either way.
+    /// Sets whether an election timeout makes this member campaign. Either way it grants votes, follows a leader and
+    /// accepts a leadership transfer, for which it needs the whole log of that leader.
     pub fn stand_for_election(&self, may: bool) {
         self.shared.allow_elections(&self.raft, self.kind, may);
     }
@@ -535,6 +547,7 @@ impl RaftGroup {
         let _stopped = self.raft.trigger().purge_log(upto.get()).await;
     }
 
+    /// Adds a learner. Does not wait for it to catch up.
     pub async fn add_learner(&self, id: RaftNodeId) -> Result<(), GroupError> {
         self.wake_leader().await;
         self.raft.add_learner(id.get(), openraft::EmptyNode::new(), false).await.map(|_| ()).map_err(GroupError::from)
@@ -544,6 +557,8 @@ impl RaftGroup {
     ///
     /// The change always passes through a joint membership, which openraft would skip when a single voter changes. A
     /// member that sees only the new voters then knows that the joint membership is committed: see [`Members::counts`].
+    ///
+    /// A failure or crash between the two entries leaves the joint membership, which a later call completes or reverts.
     pub async fn set_voters(&self, voters: BTreeSet<RaftNodeId>) -> Result<(), GroupError> {
         self.wake_leader().await;
         let unchanged_since = |last_membership_log_id| [Precondition::LastMembershipLogId { last_membership_log_id }];
@@ -574,7 +589,8 @@ impl RaftGroup {
             .map_err(GroupError::from)
     }
 
-    /// Asks `to` to take over; returns whether this member has stopped leading within `wait`.
+    /// Asks `to` to take over. Returns whether this member has learned of another leader, not necessarily `to`, within
+    /// `wait`.
     pub async fn transfer_leader(&self, to: RaftNodeId, wait: Duration) -> Result<bool, GroupError> {
         let deadline = tokio::time::Instant::now() + wait;
         if tokio::time::timeout(wait, self.wake_leader()).await.is_err() {
@@ -601,6 +617,7 @@ impl RaftGroup {
         });
     }
 
+    /// Stops the member. Its log and files stay, so it can be started again.
     pub async fn shutdown(&self) {
         self.receiver.remove(self.group);
         self.closed.store(true, Ordering::Release);

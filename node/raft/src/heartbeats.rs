@@ -61,6 +61,7 @@ impl Heartbeats {
                 let beats = this.0.lock().remove(&node).unwrap_or_default();
                 let answers = send_frame(encode_requests(beats.iter().map(|beat| &beat.request))).await;
                 let mut answers = answers.and_then(|body| read_answers(body).map_err(Rejection::failed));
+                // Answers are matched to heartbeats by position alone, here from the end.
                 for beat in beats.into_iter().rev() {
                     let answer = match &mut answers {
                         Ok(answers) => answers

@@ -18,7 +18,9 @@
 //! | `runtime`, `mpsc`, `watch`, `containment` | The tasks and channels that openraft runs on. |
 //!
 //! The comments use the watermarks that `docs/ARCHITECTURE.md` defines. The main one is `persisted`: the last entry
-//! that is in the replica's fsynced files and covered by a checkpoint.
+//! that is in the replica's fsynced files and covered by a checkpoint. A leader's *lease* is the time in which no other
+//! leader can be elected, because a follower that hears its leader promises not to vote for an election timeout. I-n
+//! names an invariant on the same page.
 
 mod codec;
 mod containment;

@@ -4,8 +4,13 @@
 //! the replica's *effective* sync mode requires, and only then does openraft count them towards a quorum. The effective
 //! mode is the one in force at this replica, which can differ from the desired one during a durability change.
 //!
-//! Votes and membership changes are fsynced in every mode. A vote reaches the disk after all earlier records of its
-//! group (I-2, I-3). The log is never purged past the replica's checkpoint (I-4).
+//! Raft assumes that an acknowledged entry survives a crash, which holds only if it was fsynced. This file does not
+//! make up for that. A replica that may have lost acknowledged entries in a weaker mode is detected at the next start,
+//! and normally rejoins under a new Raft id (I-9: see `headwater_core::recovery`).
+//!
+//! Votes and membership changes are fsynced in every mode. A group's records reach the disk in the order of the calls,
+//! so an fsync also covers every earlier truncation or purge, and those need not wait for one (I-2, I-3). The log is
+//! never purged past `persisted`, the last entry that the replica's checkpoint covers (I-4).
 
 use std::fmt::Debug;
 use std::io;
@@ -28,8 +33,8 @@ use super::containment::uncontained;
 use super::elections::VoteSyncs;
 use super::types::*;
 
-/// One read returns at most this many payload bytes, but at least one entry. This bounds the data in flight to a
-/// follower.
+/// A read for replication or apply returns at most this many payload bytes, but at least one entry. This bounds the
+/// size of one append to a follower.
 const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The sync mode that decides when an append is acknowledged. It can change while the group runs, because a replica
@@ -69,7 +74,7 @@ struct Shared {
     committed: Option<LogId>,
     purged: Option<LogId>,
     last: Option<LogId>,
-    /// The index of the newest membership change, until that is fsynced.
+    /// The index of the newest membership change, until an append finds it fsynced.
     members: Option<LogIndex>,
 }
 
@@ -151,9 +156,10 @@ impl LogStore {
 
     /// How durable these entries must be before they are acknowledged.
     ///
-    /// A membership change is fsynced in every mode, and so is each append that follows while that fsync is pending.
-    /// After a crash, the membership determines which replicas are asked for their logs, and a member that had
-    /// forgotten its promotion to voter could not be elected.
+    /// A membership change is fsynced in every mode. After a crash, the membership determines which replicas are asked
+    /// for their logs, and a member that had forgotten its promotion to voter could not be elected. Appends that follow
+    /// while that fsync is pending wait for one too, because openraft takes an append's callback to cover all earlier
+    /// entries.
     fn need(&self, entries: &[WalEntry]) -> Need {
         let mut shared = self.shared.lock();
         if let Some(change) = entries.iter().rfind(|entry| entry.kind == codec::ENTRY_MEMBERS) {
@@ -273,6 +279,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         rx.await.map_err(|_| io::Error::other("the WAL stopped"))?.map_err(io::Error::other)
     }
 
+    /// Not fsynced. If a crash loses the index, the member applies fewer entries at start and learns the rest from a
+    /// leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         if let Some(id) = committed {
             self.shared.lock().committed = Some(id);
@@ -325,7 +333,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
-        // I-4. This also protects an async snapshot, which needs the entries after `persisted`.
+        // A restart replays the entries after `persisted`, so they must stay (I-4).
         let persisted = (self.persisted)();
         if upto.index() > persisted.get() {
             let (group, index) = (self.group, upto.index());

@@ -1,8 +1,8 @@
 //! openraft's state machine, as a thin adapter over a [`Replica`].
 //!
 //! A replica applies entries in memory and writes its files later, so its checkpoint (`persisted`) lags behind what is
-//! applied. openraft only ever sees the checkpoint as a snapshot: it replays the log from there after a restart, purges
-//! the log no further, and sends those files to a follower that is too far behind.
+//! applied. The checkpoint is the only snapshot that openraft is given. So openraft replays the log from there after a
+//! crash, purges the log no further, and sends the checkpoint's files to a follower that is too far behind.
 
 use std::io;
 use std::sync::Arc;
@@ -51,10 +51,10 @@ pub struct SnapshotHead {
 
 /// The data of a snapshot.
 pub(crate) enum SnapshotBody {
-    /// No data, for a snapshot whose position is all that openraft needs. It asks for the current snapshot before a
-    /// transfer.
+    /// No data, for a snapshot whose position is all that openraft needs. Before a transfer, openraft calls
+    /// `get_current_snapshot`, which returns a pinned one.
     Unpinned,
-    /// At the sender: pinned files and the checkpoint that covers them.
+    /// At the sender: a checkpoint and its files, *pinned* so that they stay readable while the replica changes.
     Pinned(Box<dyn crate::transfer::Outgoing>),
     /// At the receiver: a complete, fsynced staging directory.
     Staged(crate::transfer::Staged),
@@ -65,7 +65,8 @@ pub(crate) enum SnapshotBody {
 /// An implementation must apply entries in order, report in `recovered` the state after which it would resume applying,
 /// and never report a snapshot beyond `persisted`.
 pub trait Replica: Send + Sync + 'static {
-    /// The position and membership of the files on disk (`persisted`), as found when they were opened.
+    /// The position and membership after which applying resumes. That is `persisted` if the files were just opened, and
+    /// the applied state if only the Raft task is restarted.
     fn recovered(&self) -> (Option<LogPos>, Members);
     /// Applies one entry. The result goes to the proposer, if that is on this node.
     fn apply(&self, at: LogPos, what: Committed<'_>) -> Bytes;
@@ -85,10 +86,11 @@ pub trait Replica: Send + Sync + 'static {
     fn fetched(&self, _bytes: u64) {}
     /// An incoming snapshot cannot be written because of a transient error, such as a full disk.
     fn cannot_stage(&self, error: &io::Error);
-    /// The leader's log conflicts with entries that this replica has committed: the voters lost those entries while
-    /// this replica was a learner. That can only happen in a weak sync mode (`interval` or `noWait`).
+    /// The leader's log conflicts with entries that this replica has committed, so the voters have lost them. A learner
+    /// can find this after the voters crashed in a weak sync mode (`interval` or `noWait`), which acknowledges entries
+    /// before they are fsynced.
     fn diverged(&self) {}
-    /// Called about ten times a second while the group does not sleep.
+    /// Called about ten times a second, except while the group sleeps because it is idle.
     fn note_awake(&self) {}
     /// Applies backpressure: resolves when the replica can take more entries. `None` if it can already.
     fn room(&self) -> Option<BoxFuture<'_, ()>>;

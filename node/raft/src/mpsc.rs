@@ -156,6 +156,7 @@ impl<T> Receiver<T> {
 impl<T: OptionalSend> mpsc::MpscReceiver<T> for Receiver<T> {
     fn recv(&mut self) -> impl Future<Output = Option<T>> + OptionalSend {
         poll_fn(|cx| {
+            // The waker is still registered, so nothing has been sent since the last poll. This needs no lock.
             if self.registered == Some(self.shared.wakes.registration(cx.waker())) {
                 return Poll::Pending;
             }

@@ -41,7 +41,8 @@ use super::types::*;
 use super::window::{InFlight, Windows};
 use headwater_transport::{Asked, Kind, NodeId, Rejection, RequestError, Transport};
 
-/// A replication stream with no answer for this long is dead.
+/// A replication stream fails after waiting this long for an answer, or for space in the window that it shares with
+/// other streams (see `window`).
 const STREAM_IDLE: Duration = Duration::from_secs(10);
 /// A vote is answered after an fsync, and counts for as long as its election lasts.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -96,7 +97,7 @@ impl RaftNet {
     }
 
     /// Lets these groups purge their logs up to the given indexes when the WAL has grown too long. Slow members that
-    /// still need those entries get a snapshot instead.
+    /// still need those entries get a snapshot instead. Each call replaces the groups of the last one.
     ///
     /// openraft does not purge entries that a replication stream has yet to send, and ends a stream only on an error.
     /// So the stream to such a member is made to fail. A stream to an unreachable member fails on every attempt anyway.
@@ -153,6 +154,7 @@ pub(super) struct Client {
     target: RaftNodeId,
     kind: GroupKind,
     shared: Arc<MemberState>,
+    /// Whether openraft uses this client only for heartbeats.
     heartbeat: bool,
 }
 
@@ -172,6 +174,7 @@ impl Client {
         out
     }
 
+    /// Encodes a vote or pre-vote request. Fails while `doubt` forbids this member to campaign.
     fn vote_request(&self, rpc: &VoteRequest<TypeConfig>) -> Result<BytesMut, Unreachable<TypeConfig>> {
         if !self.shared.floor.admits(rpc) {
             return Err(unreachable("this member may lack entries that it has acknowledged"));
@@ -182,7 +185,7 @@ impl Client {
     }
 
     /// Sends a heartbeat, which is an append without entries. It is batched with those of other groups to the same
-    /// peer, unless a waking leader is waiting for it.
+    /// peer, unless a leader that wakes from `sleep` needs the answer to regain its lease.
     async fn beat(
         &self,
         rpc: &AppendEntriesRequest<TypeConfig>,
@@ -334,6 +337,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             let _permit = permits.acquire().await;
             let mut socket = transport.open_bulk(node, header).await?;
             transfer::send(&mut socket, Arc::new(body)).await?;
+            // The receiver's vote, encoded.
             let mut answer = [0; 17];
             transfer::with_timeout(transfer::INSTALL_TIMEOUT, socket.read_exact(&mut answer)).await?;
             codec::read_vote(&mut SharedReader::new(Bytes::copy_from_slice(&answer))).map_err(io::Error::other)
@@ -435,7 +439,8 @@ where
         may_send
     }
 
-    /// Sends as many requests as flow control allows, and then the commit notice if one is due.
+    /// Sends as many requests as flow control allows. An append without entries only reports a commit, so unless it
+    /// opens the stream, it is held back as a *notice* until it is due (see `notices`).
     fn send_all(&mut self, cx: &mut Context<'_>) {
         let mut sent_bytes = 0;
         while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && self.may_send(cx) {

@@ -2,7 +2,10 @@
 //!
 //! A *notice* is an append without entries that only carries the commit index. Unless a stream's followers serve reads,
 //! no client can tell when they apply an entry. The leader therefore reports commits late, so that followers apply
-//! several small entries at once, and sends a notice only when the stream falls silent.
+//! several small entries at once, and sends a notice only when no further append follows in time.
+//!
+//! That is safe because only the commit index is delayed, never an entry, and Raft lets a follower learn of a commit at
+//! any later time. `RaftGroup::expect_follower_reads` suspends the delay.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -75,7 +78,7 @@ impl Notices {
         let now = Instant::now();
         let (since, bytes) = self.held.take().map_or((now, 0), |held| (held.since, held.bytes));
         let bytes = bytes + append.entries.iter().map(size).sum::<usize>();
-        // Recovery waits for the first commit of a term.
+        // The first commit of a term is never withheld, because a follower's recovery waits for it.
         let may_wait = !self.followers_serve_reads(now)
             && self.sent_commit.is_some_and(|sent| sent.committed_leader_id().term == append.vote.leader_id().term)
             && append.leader_commit > self.sent_commit

@@ -1,9 +1,10 @@
 //! One timer that drives all Raft groups of the node.
 //!
 //! openraft has timers in each member, and with a thousand quiet groups their wakeups would be most of the node's work.
-//! This module switches them off for streams and visits each waking member every 100 ms, which is one *turn*. It
-//! triggers a leader's heartbeat when that is due, so that heartbeats share frames. It also puts idle groups to sleep,
-//! and enables a stream member's election timer only while that member hears no leader.
+//! This module switches the heartbeat timer of streams off, and visits each member that is not asleep every 100 ms,
+//! which is one *turn*. It triggers a leader's heartbeat when that is due, so that heartbeats share transport frames.
+//! It also puts idle groups to sleep (see `sleep`), and enables a stream member's election timer only while that member
+//! hears no leader. The catalog's member keeps openraft's timers as well.
 
 use std::time::Duration;
 
@@ -18,11 +19,12 @@ use super::receiver::{Member, Receiver};
 use super::sleep::Sleepers;
 use super::timing::Timing;
 
-/// Heartbeats are spread over this many turns, so that a thousand groups do not all need the data thread at once.
+/// Heartbeats are spread by group id over up to this many turns, so that a thousand groups do not all need the data
+/// thread at once.
 const TURNS: u64 = 4;
 const TURN_MS: u64 = 100;
 /// A stream's member enables its election timer when it has heard no leader for this long. That is one and a half
-/// heartbeat intervals, so the timer is running well before an election may begin.
+/// default heartbeat intervals, so the timer is running well before an election may begin.
 pub(super) const ELECTION_TIMER_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
 
 /// Drives the groups of `receiver` until `stopping` is cancelled.

@@ -1,10 +1,15 @@
 //! The receiving side of Raft messages. It finds the member that a message is for, wakes that member if its group
-//! sleeps, and passes the message to openraft.
+//! sleeps (an idle group replaces heartbeats with *keepalives*: see `sleep`), and passes the message to openraft.
 //!
-//! The appends of one replication stream are answered in the order in which they arrived. A snapshot is staged
-//! completely before openraft sees it. Some requests are rejected here, because openraft lacks the facts or would
-//! panic: a vote request during a lease that keepalives have renewed, one for a log that may lack acknowledged entries,
-//! and an append that conflicts with committed entries.
+//! The appends of one *replication stream*, a leader's pipeline to one follower, are answered in the order in which
+//! they arrived. A snapshot is *staged*, written and fsynced in a separate directory, before openraft sees it.
+//!
+//! Some requests are rejected here, because openraft lacks the facts or would panic:
+//!
+//! - A vote request at a leader whose lease keepalives have renewed.
+//! - A vote request whose log may lack entries that this member acknowledged and then lost (see `doubt`).
+//! - A pre-vote while an election waits for a slow disk (see `elections`).
+//! - An append or snapshot that conflicts with committed entries.
 
 use std::collections::HashMap;
 use std::io;
@@ -89,12 +94,15 @@ pub(super) struct Member {
 }
 
 impl Member {
+    /// Decodes a vote request. One that `doubt` forbids is replaced by a request that openraft rejects.
     fn read_vote_request(&self, r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, codec::BadMessage> {
         let own = self.raft.metrics().borrow_watched().vote;
         Ok(self.shared.floor.screen(codec::read_vote_request(r, &own)?))
     }
 
-    /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of.
+    /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of. The leader's own
+    /// vote could otherwise elect a rival during that lease. A leadership transfer is exempt, because its sender has
+    /// given up the lease.
     fn check_lease(&self, request: &VoteRequest<TypeConfig>) -> Result<(), NotServed> {
         let (contact, promised) =
             (self.shared.sleep.contact(), Duration::from_millis(Timing::of(self.kind).election_max));
@@ -112,6 +120,8 @@ impl Member {
             (metrics.current_term, metrics.local_committed.max(metrics.last_applied))
         };
         let Some(committed) = committed.filter(|_| vote.leader_id().term >= term) else { return Ok(()) };
+        // Log ids order by term first. An id at or below the committed index is greater only if its term is later,
+        // which no committed entry at that index can have.
         if ids.into_iter().take_while(|id| id.index() <= committed.index()).any(|id| id > committed) {
             self.replica.diverged();
             return Err(NotServed::Diverged);
@@ -193,8 +203,8 @@ impl Incoming {
     }
 }
 
-/// The commit index that an append proves. A leader knows what its predecessors committed only after it has committed
-/// an entry of its own term.
+/// The commit index that an append proves to cover all earlier terms, or 0. A leader knows what its predecessors
+/// committed only after it has committed an entry of its own term.
 fn proven_commit(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
     match &request.leader_commit {
         Some(id) if id.committed_leader_id().term == request.vote.leader_id().term => id.index(),
@@ -303,6 +313,7 @@ impl Receiver {
         self.members.lock().insert(group, member);
     }
 
+    /// Stops routing messages to the group's member, and cancels its incoming snapshot.
     pub(super) fn remove(&self, group: GroupId) {
         let removed = self.members.lock().remove(&group);
         if let Some(member) = removed {
@@ -342,6 +353,7 @@ impl Receiver {
         self.sleepers.set_stalled(is_stalled);
     }
 
+    /// The link to `node` is lost. Ends its replication streams, and wakes the groups that sleep with it.
     pub fn on_down(&self, node: NodeId) {
         self.streams.lock().retain(|(from, _), _| *from != node);
         self.sleepers.on_down(node);
@@ -479,7 +491,11 @@ impl Receiver {
         Ok(out.freeze())
     }
 
-    /// Receives a snapshot over a bulk connection and installs it, unless the member's log already covers it.
+    /// Receives a snapshot over a *bulk* connection, one opened for this transfer alone, and installs it unless the
+    /// member's log already covers it. `transfer` describes the protocol.
+    ///
+    /// A failure or crash before the install leaves the replica's files as they were, and the leader sends a snapshot
+    /// again.
     pub async fn on_bulk(&self, header: Bytes, mut socket: Socket) -> io::Result<()> {
         let header = transfer::read_header(&header)?;
         let member = self.member(header.group, header.target).ok_or_else(|| {
@@ -507,7 +523,8 @@ impl Receiver {
             transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &mut reuse, &newest);
         let (staged, moved) = match received.await {
             Err(error) if passes(&error) => {
-                // The staged files may be what fills the disk. Abandoning them fails harmlessly if none has arrived.
+                // The error is transient, such as a full disk, and the staged files may be the cause. Abandoning them
+                // lets the replica delete them when it is reopened. That call fails harmlessly if none has arrived.
                 let _nothing = staging.run(transfer::Staging::abandon).await;
                 member.replica.cannot_stage(&error);
                 return Err(error);
@@ -526,6 +543,7 @@ impl Receiver {
             snapshot: super::machine::SnapshotBody::Staged(staged),
         };
         let installed = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
+        // openraft also returns `Ok` for a snapshot that it ignored, for example one from a deposed leader.
         if member.replica.snapshot().is_some_and(|now| now.at == head.at) {
             reuse.installed(&header.files);
         }

@@ -4,10 +4,14 @@
 //! ms for all the groups that sleep between them. The keepalives from one node to another form a *session*. A group
 //! wakes on any Raft message or proposal and when a link is lost. A follower also wakes when the keepalives stop.
 //!
-//! The leader's lease must stay safe although openraft knows nothing of keepalives. Like a heartbeat, a keepalive
-//! renews a follower's promise neither to vote nor to campaign. A follower that wakes keeps that promise by first
-//! replaying its last heartbeat to openraft, which restarts openraft's own lease. Its node reports the wakeup in the
-//! next answer, and the leader stops counting keepalives for that group.
+//! A leader's *lease* is the time in which no other leader can be elected. It rests on the promise of a follower that
+//! has heard its leader neither to vote nor to campaign for an election timeout. Like a heartbeat, a keepalive renews
+//! that promise, but openraft knows nothing of keepalives. So a sleeping follower's election timer is off, and a
+//! follower that wakes first replays its last heartbeat to openraft, which then keeps the promise for a full timeout.
+//! The follower's node reports the wakeup in its next answer, and the leader counts neither that answer nor later ones
+//! for the group.
+//!
+//! The catalog's Raft group never sleeps.
 
 mod follower;
 mod leader;
@@ -121,11 +125,13 @@ struct Sessions {
     following: BTreeMap<NodeId, follower::Session>,
     /// Peers whose session failed, and when to try again.
     retry_at: BTreeMap<NodeId, Instant>,
+    /// A data thread of this node hangs. No keepalives are sent, so that the sleeping groups that it leads fail over.
     is_stalled: bool,
 }
 
 impl Sleepers {
-    /// Wakes a member. Must be called before any message is passed to it.
+    /// Wakes a member. Must be called before a peer's message is passed to openraft, so that a follower's replayed
+    /// heartbeat is queued ahead of any vote request.
     pub(super) fn wake(&self, group: GroupId, member: &Member) {
         // A member that is still waking takes the lock too, because another thread may be about to replay its
         // heartbeat.

@@ -1,4 +1,7 @@
 //! Raft's timeouts and leases, which follow from `--max-round-trip`.
+//!
+//! A follower that hears its leader promises not to vote for `election_max`. The leader relies on that promise for a
+//! shorter time, its *lease*, during which it may act as the only leader without asking a quorum.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,9 +30,10 @@ pub struct Timing {
     pub(super) election_min: u64,
     /// Also how long a follower rejects candidates after it heard its leader.
     pub(super) election_max: u64,
-    /// Sleeping followers wake when they have heard no keepalive for this long.
+    /// The followers of a sleeping (idle) group wake when they have heard no keepalive for this long. See `sleep`.
     pub(super) keepalive_silence_max: u64,
-    /// The leader's lease. No other leader is elected within this time of a request that a quorum answered, whatever
+    /// The leader's lease, counted from the sending of a request that a quorum answered. No other leader is elected
+    /// within it, unless this one transfers leadership. It is below the default `election_max`, so it holds whatever
     /// `--max-round-trip` the other nodes use.
     pub lease: u64,
 }

@@ -1,8 +1,9 @@
 //! Transfers a snapshot to a follower that needs entries which the leader has purged.
 //!
-//! A snapshot is the set of a replica's files at `persisted`. It travels over a bulk connection of its own. The
-//! receiver *stages* it, which means that it writes and fsyncs every file in a separate directory, before openraft
-//! learns of it.
+//! A snapshot is a replica's last checkpoint, at the index `persisted`, and the files that it covers. It travels over a
+//! *bulk* connection, one opened for this transfer alone. The receiver *stages* it, which means that it writes and
+//! fsyncs every file in a separate directory, before openraft learns of it. A crash until then leaves the replica's own
+//! files as they were.
 //!
 //! ```text
 //! sender    header len u32 | header JSON
@@ -11,9 +12,10 @@
 //! receiver  one raft vote (17 bytes), once installed
 //! ```
 //!
-//! The receiver does not ask for a block that it already has, either in the replica's own directory or from an
-//! interrupted transfer, even one from before a restart. Such a block is reused only if its identity matches and it is
-//! intact.
+//! A stream's messages are in *block* files. A closed block never changes, and has an *identity*, a fingerprint of its
+//! content. The receiver does not ask for such a block if it already has it, either in the replica's own directory or
+//! from an interrupted transfer, even one from before a restart. The name, length and identity must match, and `reuse`
+//! verifies the content.
 
 mod reuse;
 mod staging;
@@ -80,6 +82,7 @@ pub struct Staged {
 pub(super) struct Header {
     pub(super) group: GroupId,
     pub(super) target: RaftNodeId,
+    /// The sender's vote: its term, its id, and whether a quorum has granted it.
     pub(super) vote: (u64, u64, bool),
     pub(super) head: (super::LogPos, super::Members),
     pub(super) files: Vec<FileEntry>,
@@ -201,8 +204,9 @@ pub(super) struct Moved {
     pub(super) reused: u64,
 }
 
-/// Receives those of `files` that are missing into `staging`, which then holds exactly `files`, all fsynced. `own` is
-/// the directory of the replica that they will replace. Fails early if the transfer is superseded.
+/// Receives those of `files` that are missing into `staging`, which then holds `files`, all fsynced, and indexes of
+/// their blocks. `own` is the directory of the replica that they will replace. Fails early if the transfer is
+/// superseded.
 pub(super) async fn receive(
     socket: &mut impl Duplex,
     files: &[FileEntry],
@@ -240,7 +244,8 @@ pub(super) async fn receive(
                 .await?;
         }
         moved.received += file.bytes;
-        // Only immutable files are recorded, because a later transfer could not recognize the others.
+        // Only immutable files are recorded, because a later transfer could not recognize the others. A file is
+        // recorded after its fsync, so a crash in between only makes it travel again.
         let arrived = file.identity.is_some().then(|| {
             kept.push(file.clone());
             kept.clone()

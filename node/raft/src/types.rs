@@ -109,7 +109,9 @@ pub(crate) fn log_pos(term: u64, index: u64) -> LogPos {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Members {
     pub at: Option<LogPos>,
+    /// The sets of voters.
     pub configs: Vec<BTreeSet<RaftNodeId>>,
+    /// All members: voters and learners.
     pub nodes: BTreeSet<RaftNodeId>,
 }
 
@@ -145,7 +147,7 @@ pub struct RoleState {
     pub role: Role,
     pub leader: Option<RaftNodeId>,
     pub term: Term,
-    /// Milliseconds since a quorum last answered the leader.
+    /// At the leader: milliseconds since it sent the last request that a quorum answered.
     pub quorum_ack_ms: Option<u64>,
 }
 
@@ -158,17 +160,19 @@ pub struct GroupState {
     /// The last log entry (`accepted`), committed and applied indexes; 0 when there is none.
     pub accepted: LogIndex,
     pub committed: LogIndex,
-    /// Whether `committed` comes from a leader in this boot, and not just from this member's disk.
+    /// Whether `committed` comes from a leader that has committed an entry of its own term, and not just from this
+    /// member's disk. Only such a leader knows all that its predecessors committed.
     pub commit_known: bool,
     pub applied: LogIndex,
     pub members: Members,
-    /// At the leader: the last log index each other member is known to hold.
+    /// At the leader: the last log index that each member, including the leader, is known to hold.
     pub matched: Vec<(RaftNodeId, LogIndex)>,
     /// At the leader: the members that hold an entry of its term, and therefore nothing that contradicts its log.
     pub in_term: BTreeSet<RaftNodeId>,
-    /// At the leader: milliseconds since each other member last answered. A member that never did is absent.
+    /// At the leader: for each member, milliseconds since the last request that it answered was sent. A follower that
+    /// never answered is absent, and the leader itself is listed too.
     pub heard_ms: Vec<(RaftNodeId, u64)>,
-    /// Milliseconds since a quorum last answered the leader.
+    /// At the leader: milliseconds since it sent the last request that a quorum answered.
     pub quorum_ack_ms: Option<u64>,
 }
 

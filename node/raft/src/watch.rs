@@ -117,6 +117,7 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
 impl<T: OptionalSend + OptionalSync> watch::WatchReceiver<Watch, T> for Receiver<T> {
     fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> {
         poll_fn(|cx| {
+            // The waker is still registered, so any change since the last poll has yet to wake it. This needs no lock.
             if self.registered == Some(self.shared.wakes.registration(cx.waker())) {
                 return Poll::Pending;
             }

@@ -1,7 +1,8 @@
 //! Flow control for the appends of all groups to one peer.
 //!
-//! All replication streams to a peer share one *window*, a limit on their unanswered bytes. Without it, many lagging
-//! groups together would overflow the peer's send queue.
+//! A *replication stream* carries one group's appends to one follower. All streams to a peer share one *window*, a
+//! limit on their unanswered bytes. Without it, many lagging groups together would overflow the peer's send queue. The
+//! limits are checked before an append's size is known, so the last append can exceed them.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

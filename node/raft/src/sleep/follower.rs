@@ -1,5 +1,7 @@
-//! The follower's side of sleep. A follower falls asleep when a keepalive brings its group's last heartbeat, and
-//! replays that heartbeat to openraft when it wakes.
+//! The follower's side of sleep, in which one *keepalive* between two nodes replaces the heartbeats of their idle
+//! groups (see the parent module). A follower falls asleep when a keepalive brings its group's last heartbeat. Each
+//! keepalive renews its promise not to vote, which openraft does not see. So a follower that wakes replays that
+//! heartbeat, and openraft then rejects candidates for a full election timeout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,6 +51,7 @@ impl Sessions {
             session.woken.push(group);
         }
         // openraft sees the replay as a delayed duplicate. The election timer stays off until openraft has handled it.
+        // The replay is no sign of a live leader, so `result` gets no state in which to record a contact.
         let (replay, shared) = (Append::submit(member, asleep.heartbeat), Arc::clone(&member.shared));
         spawn(async move {
             let _may_be_outdated = replay.result(None).await;
@@ -62,6 +65,7 @@ impl Sessions {
         }
     }
 
+    /// Wakes the followers whose leader's node has stopped sending keepalives, so that they can elect another leader.
     pub(super) fn wake_abandoned(&mut self) {
         let silence_max = Duration::from_millis(Timing::of(GroupKind::Stream).keepalive_silence_max);
         let is_silent = |session: &Session| session.pulse.lock().is_none_or(|(_, at)| at.elapsed() >= silence_max);
@@ -70,7 +74,8 @@ impl Sessions {
         silent.into_iter().for_each(|leader| self.stop_following(leader));
     }
 
-    /// Renews the session, and wakes the groups that the leader's node reports as woken.
+    /// Renews the session, and wakes the groups that the leader's node reports as woken. Keepalive 0 starts a new
+    /// session, and wakes all members of the old one.
     fn hear(&mut self, from: NodeId, keepalive: &Keepalive) -> Result<Pulse, NotServed> {
         if keepalive.number == 0 {
             self.stop_following(from);
@@ -91,7 +96,8 @@ impl Sessions {
 }
 
 impl Sleepers {
-    /// Answers a keepalive.
+    /// Answers a keepalive with the groups that have woken or did not fall asleep. For all other groups of the session,
+    /// the answer renews the promise not to vote.
     pub(crate) async fn answer(&self, receiver: &Receiver, from: NodeId, body: Bytes) -> Result<Bytes, NotServed> {
         let keepalive = Keepalive::decode(body)?;
         let pulse = self.0.lock().hear(from, &keepalive)?;

@@ -1,5 +1,6 @@
-//! The leader's side of sleep. A leader puts its idle group to sleep, keeps its lease through keepalives, and has
-//! openraft regain the lease when it wakes.
+//! The leader's side of sleep, in which one *keepalive* between two nodes replaces the heartbeats of their idle groups
+//! (see the parent module). A leader puts its idle group to sleep and keeps its lease through answered keepalives.
+//! openraft does not see those, so a leader that wakes has it regain the lease with a heartbeat.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -193,6 +194,8 @@ impl Sleepers {
 
     /// Wakes a leader and waits until openraft holds the lease again, without which it rejects every change. This also
     /// restarts the idle period, so the group cannot fall asleep again before the caller's change is in the log.
+    ///
+    /// Gives up silently `PROPOSAL_WAIT_MS` after a quorum was last heard, or at once if none ever was.
     pub(crate) async fn wake_leader(&self, group: GroupId, member: &Member) {
         let sleep = &member.shared.sleep;
         {
@@ -241,7 +244,9 @@ fn has_woken(metrics: &RaftMetrics<TypeConfig>) -> bool {
     metrics.state != ServerState::Leader || metrics.last_quorum_acked.is_some_and(|at| at.elapsed() < lease)
 }
 
-/// The heartbeat that puts a leader's followers to sleep, if the group is idle and all of them have answered lately.
+/// The heartbeat that puts a leader's followers to sleep, and their ids. `None` unless the group is idle, has applied
+/// its whole log and has no learner or joint membership, and every follower holds that log and has answered within the
+/// lease. Also tracks since when the group is idle.
 fn last_heartbeat(member: &Member) -> Option<(AppendEntriesRequest<TypeConfig>, Vec<RaftNodeId>)> {
     let (watch, now) = (member.raft.metrics(), Instant::now());
     let metrics = watch.borrow_watched().clone();

@@ -20,6 +20,7 @@ use super::{Staging, unless_superseded};
 /// them read the whole stream, a busy leader would have purged its log past the snapshot every time.
 const FOLLOW_UP: Duration = Duration::from_secs(10);
 
+/// The blocks that one member's recent transfers have verified, which the next transfer need not read again.
 pub(crate) struct Reuse {
     check: fn(&dyn Disk, &Path) -> io::Result<()>,
     /// Verifying can take longer than the sender waits. Its next attempt then continues from here.
@@ -79,8 +80,8 @@ impl Reuse {
         (self.verified, self.verified_at) = (files.iter().cloned().collect(), Some(Instant::now()));
     }
 
-    /// Forgets what was verified. The receiver calls this when data arrives, which shows that the sender has outwaited
-    /// the verification. If the transfer breaks after that, the next one verifies again.
+    /// Forgets what was verified. The receiver calls this when data arrives, which shows that the verification ended
+    /// before the sender timed out. If the transfer breaks after that, the next one verifies again.
     pub(super) fn expire(&mut self) {
         self.verified = HashSet::new();
     }

@@ -1,7 +1,8 @@
 //! The directory in which a receiver assembles a snapshot.
 //!
-//! An *arrivals* file in it lists the blocks that are complete and fsynced, so that an interrupted transfer can resume,
-//! even after a restart.
+//! An *arrivals* file in it lists the immutable block files that are complete and fsynced, so that an interrupted
+//! transfer can resume, even after a restart. A file that is not listed is never trusted, so a crash at any step costs
+//! at most a second transfer of it.
 
 use std::collections::HashSet;
 use std::io;
@@ -41,7 +42,8 @@ impl Staging {
         let paths = kept.iter().map(|file| self.dir.join(&file.name));
         let paths = paths.flat_map(|path| [path.with_extension(INDEX_EXTENSION), path]);
         self.clear(&self.dir, &paths.chain([self.dir.join(ARRIVALS_FILE)]).collect())?;
-        // The list must be updated before a different file arrives under a name that it had.
+        // Names that were dropped must leave the list before other files are linked or received under them. After a
+        // crash, the list would otherwise vouch for the wrong content.
         self.record(&kept)?;
         for file in wanted {
             let Some(own) = own.filter(|_| file.identity.is_some() && missing.contains(file)) else { continue };
@@ -85,7 +87,8 @@ impl Staging {
         self.disk.remove(&self.dir.join(ARRIVALS_FILE))
     }
 
-    /// Leaves only a replica's files in the directory, with durable names (I-7).
+    /// Removes the arrivals file, which is no part of a replica, and fsyncs the directories so that the names of the
+    /// files are durable (I-7). If a crash follows before the install, the transfer may have to start over.
     pub(super) fn finish(&self) -> io::Result<()> {
         self.disk.remove(&self.dir.join(ARRIVALS_FILE))?;
         self.sync_tree(&self.dir)
@@ -125,7 +128,8 @@ impl Staging {
             return Ok(false);
         }
         let target = self.path_for(&file.name)?;
-        // An index without its block would let the block that is sent instead pass unverified.
+        // The block is linked first. If the second link failed in the other order, an index without its block would let
+        // the block that is sent instead pass unverified.
         self.disk.hard_link(&source, &target)?;
         self.disk.hard_link(&index, &target.with_extension(INDEX_EXTENSION))?;
         Ok(true)
