@@ -106,7 +106,8 @@ fn start_memory_monitor(
         .context("no thread for the memory monitor")
 }
 
-/// Opens the store, waiting for free space or repairing it if needed. The ports are closed meanwhile.
+/// Opens the store, waiting for free space or repairing it if needed. The ports are closed meanwhile. A process repairs
+/// its store at most once.
 async fn open_or_repair(config: &NodeConfig) -> anyhow::Result<(Listeners, Store, StoreOrigin)> {
     let (mut listeners, mut last_run, mut origin) = (Some(Listeners::bind(config)?), None, StoreOrigin::AsFound);
     loop {

@@ -82,7 +82,7 @@ impl Recipients {
         self.streams.threads().post(shard, body.len(), move || handle(&this, body));
     }
 
-    /// Handles a frame that begins with a stream id on that stream's home thread.
+    /// Handles a frame that begins with a stream id on that stream's *home*, the data thread that serves it.
     fn at_home(self: &Arc<Self>, body: Bytes, handle: impl FnOnce(&Self, Bytes) + Send + 'static) {
         self.on_shard(self.streams.home_for_peer(StreamId::new(first_number(&body))), body, handle);
     }
@@ -102,6 +102,8 @@ impl PeerRouter {
         assert!(self.recipients.set(Arc::new(recipients)).is_ok(), "the node was started twice");
     }
 
+    /// `None` until the components exist, or if a forced recovery has declared `from` lost. The handshake rejects such
+    /// a node, but a link that was already up stays up.
     fn unless_lost(&self, from: NodeId) -> Option<&Arc<Recipients>> {
         self.recipients.get().filter(|_| !self.admission.is_lost(from))
     }
@@ -240,6 +242,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::ReadIndex => ask_replicas(&to, from, PeerRequest::ReadIndex, body, respond),
         Kind::OpenBatches => ask_replicas(&to, from, PeerRequest::OpenBatches, body, respond),
         Kind::CatalogWrite => serve(body, respond, |r| async move { to.meta.serve_write(r).await }),
+        // A clock query shares this kind, and differs in having a body.
         Kind::CatalogApplied if !body.is_empty() => {
             serve(body, respond, |ClockQuery| async move { Ok(to.clock_watch.reading()) })
         }
@@ -294,7 +297,7 @@ fn ask_replicas(to: &Arc<Recipients>, from: NodeId, request: PeerRequest, body: 
             }
         };
         // A read index must cover the publishes that the follower forwarded earlier, so it waits behind those that are
-        // held.
+        // held (queued until the stream can take them).
         if request == PeerRequest::ReadIndex {
             to.streams.after_held((stream, Lane::Forwarded(from)), start)
         } else {

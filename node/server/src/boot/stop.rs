@@ -1,4 +1,8 @@
 //! The order of a graceful stop.
+//!
+//! The last step records a *clean stop* in the node's identity file, which tells the next start that nothing
+//! acknowledged was lost, even in a sync mode that acknowledges before fsync. It is recorded only if every open replica
+//! was checkpointed and the WAL was fsynced. A stop that ends earlier is recovered like a crash.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +102,7 @@ impl Stopper {
         tokio::join!(streams, meta);
     }
 
-    /// Persists every replica. Returns false if one has failed, because that one cannot be persisted.
+    /// Checkpoints every open replica. Returns false if one has stopped, because that one cannot be checkpointed.
     async fn persist(&self) -> bool {
         let mut slice = TimeSlice::start();
         for replica in self.streams.replicas().all() {

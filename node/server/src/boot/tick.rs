@@ -59,7 +59,8 @@ impl Ticker {
         while self.shutdown.stopped.run_until_cancelled(timer.tick()).await.is_some() {
             count += 1;
             let is_full_second = count.is_multiple_of(TICKS_PER_SECOND);
-            // Repeated for peers that have connected since.
+            // Peers remember how far this WAL is fsynced, and ban a later boot whose WAL is shorter. An unchanged
+            // position is repeated every second, for peers that have connected since.
             if let Some(end) = self.store.wal().synced_end().filter(|end| reported != Some(*end) || is_full_second) {
                 let synced = WalSynced { boot_epoch: identity.boot_epoch(), segment: end.segment, offset: end.offset };
                 peer::broadcast(&self.transport, &synced);
@@ -87,8 +88,8 @@ impl Ticker {
     }
 
     /// Purges the Raft logs that keep old WAL segments from being freed. All groups share the WAL, so an idle group
-    /// must drop the entries that it keeps for lagging followers. Entries that are not persisted yet stay until a later
-    /// call.
+    /// must drop the entries that it keeps for lagging followers. Entries that no checkpoint covers yet stay until a
+    /// later call.
     async fn release_wal(&self) {
         let pinned_groups = self.store.wal().pinned_groups();
         self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));

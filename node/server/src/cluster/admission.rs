@@ -1,7 +1,12 @@
 //! The peer handshake: how this node describes itself, and which peers it admits.
 //!
-//! The handshake precedes any Raft traffic. It is where a node that has lost fsynced WAL records, or that runs on an
-//! old copy of its store, is stopped before it can vote.
+//! The handshake precedes any Raft traffic, so it can stop a peer that runs on an old copy of its store before that
+//! peer votes. [`admit`] makes two comparisons:
+//!
+//! - the peer's *boot epochs*, which number the starts on its store, with the last one in the local catalog;
+//! - the end of the peer's WAL with the position that it last reported as fsynced.
+//!
+//! An old copy can pass both, because the local catalog may lag and the positions are kept only in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,13 +99,14 @@ impl PeerAdmission {
         })
     }
 
-    /// Whether an administrator has declared the node lost. A link that was up at the time stays up, so the handshake
-    /// alone does not exclude the node.
+    /// Whether an administrator has declared the node lost in a forced recovery of the catalog. A link that was up at
+    /// the time stays up, so the caller must also check this for every frame.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
         self.store.identity().is_lost(node)
     }
 
-    /// Records how far the peer has fsynced its WAL. A later boot of the peer is rejected if its WAL is shorter.
+    /// Records how far the peer has fsynced its WAL. A later boot of the peer is banned if its WAL is shorter, unless
+    /// this node has restarted meanwhile.
     pub(crate) fn on_wal_synced(&self, peer: NodeId, synced: WalSynced) {
         self.wal_synced.lock().insert(peer, synced);
     }

@@ -1,4 +1,7 @@
 //! Compares the system clock with the peers' clocks, and steers the node's time (ADR 47).
+//!
+//! A wrong clock would expire messages and message ids, which cannot be undone. So the node's time is its monotonic
+//! uptime plus an offset, which [`Clocks`] chooses and *steering* puts into effect.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,8 @@
 //! Discovers the other nodes through nats-server's routes, by asking each peer which nodes it knows.
+//!
+//! A *route* is a configured peer address, and each node may have different ones. The *seeds* are the nodes that every
+//! node reaches by following routes. The seed whose name sorts first bootstraps the cluster, once every known node has
+//! answered and none belongs to a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -49,7 +53,8 @@ impl Discovery {
         })
     }
 
-    /// Answers a [`RoutesQuery`] with this node's cluster, routes and peers.
+    /// Answers a [`RoutesQuery`] with this node's cluster, routes and peers. The routes are withheld once this node has
+    /// a cluster, or if one resolves to several nodes, which keeps the asker from bootstrapping.
     pub(crate) async fn describe(&self) -> RoutesReply {
         let routes = match &self.config.nats.routes {
             Some(routes) if self.nodes.cluster_id().is_none() && shared_name(routes).await.is_none() => routes.names(),
@@ -76,7 +81,8 @@ impl Discovery {
         }
     }
 
-    /// Asks every peer, and dials the nodes that they name.
+    /// Asks every connected peer for its cluster, routes and peers, and dials the nodes that they name. Returns the
+    /// replies by node name.
     async fn survey(&self, routes: &Routes) -> BTreeMap<String, (NodeId, RoutesReply)> {
         let calls = self.transport.peers().into_iter().map(|peer| async move {
             let reply = match peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await {

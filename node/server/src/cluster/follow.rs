@@ -1,4 +1,4 @@
-//! Keeps the peer links, client URLs, format level, routes and replicas in line with the catalog.
+//! Keeps the peer links, client URLs, format level, stream routing table and replicas in line with the catalog.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,7 +85,8 @@ impl CatalogFollower {
     }
 }
 
-/// Records which node has answered at each route, and gives the transport the current dial targets.
+/// Records which node has answered at each of nats-server's configured routes, and gives the transport the current dial
+/// targets.
 pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) {
     if let Some(routes) = &config.nats.routes {
         routes.learn(transport);
@@ -93,9 +94,9 @@ pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &Trans
     transport.set_targets(dial_targets(config, meta, transport));
 }
 
-/// The nodes to dial. A seed's host name is resolved at every dial, so it survives address changes. The address of any
-/// other node comes from the catalog, from peers, or from the link that the node opened to this one. A joining node
-/// always connects first.
+/// The nodes to dial. The host name of a *seed* (a peer in the configuration) is resolved at every dial, so it survives
+/// address changes. The address of any other node comes from the catalog, from peers, or from the link that the node
+/// opened to this one. A joining node always connects first.
 pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) -> Vec<Target> {
     let mut targets = BTreeMap::new();
     let gossip = config.nats.routes.as_ref().map(|routes| routes.gossip.lock().clone()).unwrap_or_default();

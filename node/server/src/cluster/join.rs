@@ -2,7 +2,11 @@
 //!
 //! Either it bootstraps a new cluster, or it sends a [`JoinRequest`] to a member. That member registers the node in the
 //! catalog and sends it an [`Invitation`] with the cluster id. The node is a member once it has saved that id in its
-//! hard state.
+//! hard state (the node's identity file).
+//!
+//! A *seed* is a node that may bootstrap the cluster. One seed does so, and only if every seed reports an empty store,
+//! so that a wiped node does not start a second cluster. [`decide`] applies this rule to `--peers`, and [`Discovery`]
+//! to nats-server's routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -48,6 +52,7 @@ pub(crate) struct Joiner {
     nodes: Arc<Nodes>,
     level_raiser: Arc<LevelRaiser>,
     meta_member: Arc<MetaMember>,
+    /// What each peer reported in its last handshake, by name.
     heard: Mutex<BTreeMap<String, Heard>>,
     wake: Notify,
     pub(crate) discovery: Arc<Discovery>,
@@ -178,6 +183,7 @@ impl Joiner {
             incarnation: node_id,
             addresses: Addresses { client: hello.client_addr, cluster: hello.cluster_addr, http: hello.http_addr },
             boot_epoch: hello.boot_epoch,
+            // An empty store has no earlier boot to compare. The node registers its tags and zone once it has joined.
             last_boot_epoch: None,
             tags: BTreeSet::new(),
             zone: None,
@@ -188,6 +194,7 @@ impl Joiner {
         }
     }
 
+    /// Saves the cluster id of an invitation. Fails if this node already belongs to another cluster.
     pub(crate) async fn accept(&self, Invitation { cluster_id, name, .. }: Invitation) -> Result<(), IdentityError> {
         if self.nodes.cluster_id().as_ref() != Some(&cluster_id) {
             self.save_cluster_id(cluster_id.clone()).await?;
@@ -211,8 +218,8 @@ impl Joiner {
         tracing::info!(cluster_id, ?voters, "bootstrapping the cluster");
         let raft = self.meta_member.open().await?;
         // The order matters: first the membership in the Raft log, then the cluster id in the hard state, then the
-        // invitations. A crash in between leaves an empty node that bootstraps again, never a member of a cluster that
-        // does not exist.
+        // invitations. A crash before the id is saved leaves an empty node that bootstraps again, never a member of a
+        // cluster that does not exist. After a later crash, `repeat_invitations` invites the other voters.
         if let Err(why) = raft.initialize(voters.iter().map(|(_, id)| *id).collect()).await {
             bail!("the catalog's Raft group could not be bootstrapped: {why}");
         }

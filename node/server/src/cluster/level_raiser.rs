@@ -1,8 +1,9 @@
 //! Raises the cluster's format level once every node supports a newer one and has recovered.
 //!
 //! The format level says which disk and wire formats may be written. Raising it rules out a rollback, so the catalog's
-//! leader first asks every node whether it is ready. Each node then marks its store, so that no older build opens it.
-//! Only then does the catalog record the new level, and the nodes start to write the new formats.
+//! leader first asks every node whether it is ready. Each node then *marks* its store: it saves the level in its
+//! identity file, so that no older build opens the store. Only then does the catalog record the new level, and the
+//! nodes start to write the new formats.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -125,7 +126,7 @@ impl LevelRaiser {
     }
 
     /// Checks that every replica here has recovered with this build. Until then, an administrator may need to roll
-    /// back.
+    /// back. An R1 stream whose files are gone is exempt, because it cannot be opened.
     async fn check_recovered(&self) -> Result<(), NotReady> {
         if !self.meta.replica().is_recovered() {
             return Err(NotReady::CatalogRecovering);

@@ -1,4 +1,7 @@
 //! Changes the membership of the Raft groups that this node leads, one step at a time, until it matches the catalog.
+//!
+//! A *pass* visits the groups and derives each one's next step from its current state, so nothing has to be remembered
+//! across a crash or a change of leader. It also repeats invitations and raises the format level.
 
 use std::sync::Arc;
 
@@ -96,6 +99,7 @@ impl MemberKeeper {
         let step = self.meta.read(|c| next_meta_step(c, &state.members.voters(), &lost, |id| self.nodes.is_up(id)));
         let MetaMembers { voters, learners } = match step {
             MetaStep::Converge(members) => members,
+            // A forced recovery banned these nodes only on the survivors that were connected. The rest learn it here.
             MetaStep::RecordLost(incarnations) => {
                 let _retried = self.meta.write(None, CatalogCommand::LoseNodes { incarnations }).await;
                 return;
@@ -112,7 +116,8 @@ impl MemberKeeper {
         }
     }
 
-    /// Gives a node that came back with an empty store a new replica of every stream that had one on its old store.
+    /// Gives a node that came back with an empty store a new replica of every stream that had one on its old store. An
+    /// R1 stream has no replica to copy from, and is left alone.
     async fn adopt_new_stores(&self) {
         for id in self.meta.scan_streams(|c, stream| replicas_on_new_stores(c, stream).map(|_| stream.id)).await {
             if let Some(replicas) = self.meta.read(|c| replicas_on_new_stores(c, c.stream(id)?)) {

@@ -49,11 +49,13 @@ impl MetaMember {
             group: meta::GROUP,
             raft_id: self.store.identity().node_id(),
             wal: self.store.wal().clone(),
+            // Unlike a stream's replica, this member cannot rejoin under a new Raft id after it has lost entries.
             sync: EffectiveSync::new(SyncMode::Always),
             replica: Arc::new(meta::replica::Machine(Arc::clone(self.meta.replica()))),
             net: self.net.clone(),
             receiver: self.receiver.clone(),
             staging: layout::meta_staging_dir(self.store.dir()),
+            // A snapshot of the catalog is a single file, with no blocks to reuse.
             own_files: None,
         };
         let raft = RaftGroup::start(params).await.with_context(|| {
@@ -70,8 +72,8 @@ impl MetaMember {
         Ok(raft)
     }
 
-    /// Signals leader changes and reports checkpoints to Raft. Returns when `closed` is cancelled, which means that the
-    /// member is about to be reopened. If the Raft task dies, the node restarts.
+    /// Signals leader changes, and reports checkpoints to Raft so that it can purge its log. Returns when `closed` is
+    /// cancelled, which means that the member is about to be reopened. If the Raft task dies, the node restarts.
     async fn supervise(self: Arc<Self>, raft: RaftGroup, closed: CancellationToken) {
         let mut watch = raft.watch();
         let mut announced = None;

@@ -1,8 +1,10 @@
 //! Takes this node out of service when the cluster rejects its store.
 //!
-//! A store that is older than the cluster remembers, such as a restored copy, has lost votes and acknowledged entries,
-//! so the node must not vote or serve from it (I-9). A peer's handshake or the catalog reports this as a [`Ban`]. A
-//! node is also banned once it has left the cluster and been forgotten.
+//! A store that is older than the cluster remembers, such as a restored copy, may have lost votes and acknowledged
+//! entries, so the node must not vote or serve from it (I-9). A peer's handshake or the catalog reports this as a
+//! [`Ban`]. A store is also banned once it was replaced or declared lost, or its node has left the cluster and been
+//! *forgotten* (marked as removed in the catalog). Only a forgotten node erases its store. Any other ban leaves the
+//! store for an administrator.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -46,8 +48,8 @@ impl Quarantine {
         })
     }
 
-    /// Quarantines the node until the process ends. Does not yield between replicas, because none may vote in the
-    /// meantime.
+    /// Quarantines the node until the process ends. Its replicas and its member of the catalog's Raft group stop, and
+    /// clients are turned away. Saves nothing. Does not yield between replicas, because none may vote in the meantime.
     pub(crate) async fn enter(&self, why: &str) {
         self.shutdown.clients_rejected.cancel();
         // The catalog is marked first, so that a replica that another thread is opening sees the quarantine too.
@@ -61,7 +63,8 @@ impl Quarantine {
     }
 
     /// Acts on a ban of this node's store, whether a peer or the catalog reported it. The ban is saved in the hard
-    /// state, so it also applies to later starts.
+    /// state (the node's identity file), so it also applies to later starts. A forgotten node exits instead of
+    /// returning.
     pub(crate) async fn on_ban(&self, ban: Ban) {
         let why = match ban {
             Ban::Quarantined(why) => why,

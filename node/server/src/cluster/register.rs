@@ -1,4 +1,8 @@
 //! Records this boot of the node in the catalog.
+//!
+//! The *incarnation* identifies a store, and the *boot epoch* is a number that grows with each start on it. The catalog
+//! remembers the last epoch that was registered. It rejects a store whose previous boot is older than that, because
+//! such a store is a restored copy and may have forgotten votes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,16 +2,20 @@
 //!
 //! Such a group can neither elect a leader nor change its members. An administrator names the surviving nodes in an
 //! [`Order`]. This module asks each member for the end of its Raft log, lets [`headwater_core::regroup`] choose the
-//! *source*, which is the named member with the most recent log, and restarts the group from that log. Entries that
-//! only the lost members held are gone, even if they were acknowledged.
+//! *source*, which is the named member with the most recent log, and restarts the group from that log. Entries that the
+//! source lacks are gone, even if they were acknowledged.
 //!
-//! If a lost member does come back, it must not disturb the recovered group:
+//! A member that is not named may come back with its old log, and must not disturb the recovered group:
 //!
 //! - A stream gets a new group with new Raft ids, through a command in the catalog. No vote or entry of the old group
-//!   reaches the new one.
-//! - The catalog's Raft group must keep its group id. So the surviving nodes first record the lost nodes in their hard
-//!   state, and reject them permanently. Then the source appends a membership entry to its own log that makes it the
-//!   only voter.
+//!   reaches the new one. Every member's node gets a replica in the new group, named or not, and all but the source's
+//!   start as learners.
+//! - The catalog's Raft group must keep its group id, so the voters that are not named are *declared lost*: their node
+//!   ids are banned permanently. A node id is the *incarnation* of a store, a random number chosen when the store is
+//!   created, so such a node can return only with an empty store. The connected survivors record the ids in their *hard
+//!   state* (the node's identity file, not Raft's vote). The source then appends a membership entry to its own log that
+//!   makes it the only voter. Once it leads, [`super::members`] copies the ids to the catalog, for the survivors that
+//!   were not connected.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -37,10 +41,11 @@ use crate::store::Store;
 use crate::{meta, peer};
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Bounds the test for a catalog quorum in [`ForcedRecovery::recover_stream`], but not the write that follows it.
 /// Together with [`ASK_TIMEOUT`], this must be shorter than the timeout of the administrator's request.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Plans and runs forced recoveries. Only one recovery of the catalog runs at a time.
+/// Plans and runs forced recoveries. A node runs only one recovery of the catalog at a time.
 pub(crate) struct ForcedRecovery {
     store: Arc<Store>,
     transport: Transport,
@@ -83,7 +88,8 @@ pub(crate) struct Plan {
     pub(crate) source_id: RaftNodeId,
     /// Where the source's log ends, and what is known about the entries that it lacks.
     pub(crate) known: Known,
-    /// The nodes of the members that the order does not name.
+    /// The nodes of the members that the order does not name. A recovery of the catalog bans them. A recovery of a
+    /// stream gives up only their logs: they get replicas in the new group too.
     pub(crate) given_up: Vec<NodeName>,
 }
 
@@ -109,7 +115,8 @@ impl ForcedRecovery {
         })
     }
 
-    /// Describes this node's member of `group`, for the node that plans a recovery.
+    /// Describes this node's member of `group`, for the node that plans a recovery. Its [`Standing`] says whether the
+    /// member's log is usable and where it ends, and is `None` if there is no member to report on.
     pub(crate) fn report(&self, group: GroupId) -> MemberReport {
         let (standing, raft) =
             if group == meta::GROUP { self.meta_member_state() } else { self.stream_member_state(group) };
@@ -178,12 +185,19 @@ impl ForcedRecovery {
         let state = self.meta.state().ok_or(ForcedRecoveryError::NoSuchGroup(meta::GROUP))?;
 
         let voters = state.members.voters().into_iter();
+        // In the catalog's Raft group, a member's Raft id is also its node id.
         let members: Vec<_> = voters.map(|id| (NodeName::new(self.nodes.label(id)), id, id)).collect();
         self.plan(meta::GROUP, &members, order).await
     }
 
     /// Restarts the catalog's Raft group with this node, which must be the plan's source, as its only voter. Every
-    /// voter that `order` does not name is permanently declared lost.
+    /// voter that `order` does not name is permanently declared lost. The other named voters become learners, until
+    /// [`super::members`] promotes them again.
+    ///
+    /// The bans are saved before the log changes, so this node never leads the recovered group while it still accepts a
+    /// lost node. A crash or an error before the membership entry is fsynced leaves the old membership, any bans saved
+    /// so far and perhaps a higher term, and the administrator must repeat the request. Once the entry is fsynced, a
+    /// restart completes the recovery, because Raft reads its membership from the log.
     pub(crate) async fn recover_catalog(&self, plan: &Plan, order: &Order) -> Result<(), ForcedRecoveryError> {
         let _exclusive = self.running.try_lock().map_err(|_| ForcedRecoveryError::Busy)?;
         let state = self.meta.state().ok_or(ForcedRecoveryError::NoSuchGroup(meta::GROUP))?;
@@ -201,8 +215,9 @@ impl ForcedRecovery {
             missing = plan.known.missing(),
             lost = plan.known.may_be_lost(),
             given_up = ?plan.given_up,
-            "an administrator recovered the catalog from this node"
+            "an administrator is recovering the catalog from this node"
         );
+        // Raft must not run while its log is written directly. The member is reopened even if that write fails.
         self.meta.stop_member().await;
         self.meta.replica().reopen();
         let (wal, own_id) = (self.store.wal().clone(), self.nodes.own_id());
@@ -220,6 +235,8 @@ impl ForcedRecovery {
         changed.map(|_at| ()).map_err(|e| ForcedRecoveryError::Log(e.to_string()))
     }
 
+    /// Serves the source's request to ban the lost nodes: saves their ids in this node's hard state, after which this
+    /// node rejects their handshakes and ignores their frames. This cannot be undone.
     pub(crate) async fn record_lost(&self, DeclareLost(lost): DeclareLost) -> Result<(), RecordLostError> {
         if lost.contains(&self.nodes.own_id()) {
             return Err(RecordLostError::NamesThisNode);
@@ -234,6 +251,7 @@ impl ForcedRecovery {
         }
         let raft = self.meta.raft();
         let standing = raft.as_ref().map(|raft| match raft.state().members.voters().contains(&self.nodes.own_id()) {
+            // `decide` reads only `last`. The two flags serve the rejoin and repair of stream replicas.
             true => Standing::Sound { last: self.log_end(meta::GROUP), repairing: false, leads: false },
             false => Standing::Rejoining,
         });
@@ -299,7 +317,8 @@ impl ForcedRecovery {
         })
     }
 
-    /// Has every surviving node that is connected record the lost nodes in its hard state. This node does so last.
+    /// Has every surviving node that is connected record the lost nodes in its hard state, and fails if one does not.
+    /// This node does so last.
     async fn declare_lost(
         &self,
         survivors: &BTreeSet<RaftNodeId>,

@@ -1,7 +1,7 @@
 //! The format level in effect on this node, which says which disk and wire formats may be written.
 //!
-//! The catalog's level takes effect only after the hard state records it, so that an older build never opens a store
-//! with formats that it cannot read.
+//! The catalog's level takes effect only after the hard state (the node's identity file) records it, so that an older
+//! build never opens a store with formats that it cannot read.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -78,14 +78,15 @@ impl Formats {
         self.get() >= level
     }
 
-    /// Puts the catalog's level into effect. Called whenever the catalog changes, and before a replica is opened.
+    /// Puts the catalog's level into effect. Called whenever the catalog changes, and before a replica is opened. A
+    /// level that this node does not support stops its replica of the catalog.
     pub(crate) async fn follow(&self) -> Result<(), LevelError> {
         let level = self.meta.read(|c| c.format_level());
         if self.allows(level) {
             return Ok(());
         }
         self.check_supported(level).inspect_err(|why| self.meta.replica().fail(why.to_string()))?;
-        // The stores of existing members were marked before the level rose, but not that of a node that joined later.
+        // Existing members recorded the level in their hard state before it rose, but a node that joined later did not.
         self.mark_store(level).await?;
         if self.level.fetch_max(level.get(), Ordering::AcqRel) < level.get() {
             tracing::info!(%level, "this node now writes newer formats: older builds can no longer open its store");

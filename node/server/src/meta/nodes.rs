@@ -31,7 +31,8 @@ pub(crate) struct Nodes {
     identity: Arc<Identity>,
     meta: Arc<Meta>,
     transport: Transport,
-    /// The node of each group member that has rejoined. Any other member's Raft id is its node's incarnation.
+    /// The node of each stream replica that has *rejoined*: it got its Raft id after the stream was created, so that id
+    /// may differ from its node's. Any other member's Raft id is its node's incarnation.
     rejoined: RwLock<HashMap<RaftNodeId, NodeId>>,
     /// Peers that are about to stop.
     leaving: Mutex<BTreeSet<NodeId>>,

@@ -3,6 +3,9 @@
 //! The catalog is kept in memory, and written to a checkpoint file from time to time. At startup the checkpoint is
 //! loaded, and Raft replays the log entries after it. The checkpoint is also the Raft snapshot that lagging members
 //! receive.
+//!
+//! Every entry is fsynced before it is acknowledged, and the log is purged only up to the checkpoint, so a crash loses
+//! nothing that was acknowledged. *Persisted* is the position of the checkpoint on disk.
 
 mod machine;
 
@@ -48,7 +51,9 @@ struct Inner {
     writing: bool,
     /// Streams that changed since they were last reconciled. `None` stands for all.
     to_reconcile: Option<BTreeSet<StreamId>>,
+    /// How far this boot's recovery has come.
     phase: PhaseLatch,
+    /// Measures that recovery, for the admin API.
     recorder: Recorder,
     /// The node started with an empty store.
     is_new_store: bool,
@@ -130,7 +135,8 @@ impl MetaReplica {
         }))
     }
 
-    /// Starts to measure the catalog's recovery. Its checkpoint has a checksum but no digest.
+    /// Starts to measure the catalog's recovery. That is never reported as verified by a digest (a stream's hash of its
+    /// messages), because the catalog's checkpoint has only a checksum.
     pub(crate) fn begin_recovery(&self, last_run: LastRunFacts, start: Start) {
         let log_end = self.wal.group(super::GROUP).and_then(|group| group.last);
         let found = Found { persisted: self.persisted(), log_end, ..Found::default() };
@@ -171,7 +177,7 @@ impl MetaReplica {
         self.changed.notify_one();
     }
 
-    /// Resolves when a checkpoint has been written. Only one task may wait.
+    /// Resolves when a checkpoint write has ended, whether or not it succeeded. Only one task may wait.
     pub(crate) async fn checkpointed(&self) {
         self.persisted_moved.notified().await;
     }
@@ -235,7 +241,9 @@ impl MetaReplica {
         self.inner.lock().persisted.as_ref().map_or(LogIndex::new(0), |h| h.at.index)
     }
 
-    /// Advances the recovery phase, and starts a checkpoint if the phase is waiting for one.
+    /// Advances the recovery phase, and starts a checkpoint if the phase is waiting for one. The replica counts as
+    /// recovered only once a checkpoint covers the *barrier*, the first commit index that it learned from a leader in
+    /// this boot.
     pub(crate) fn observe_phase(self: &Arc<Self>, own: RaftNodeId, raft: &headwater_raft::GroupState) {
         let waits = {
             let mut inner = self.inner.lock();
@@ -262,7 +270,8 @@ impl MetaReplica {
         }
     }
 
-    /// Starts to write a checkpoint, if an entry was applied since the last one.
+    /// Starts to write a checkpoint, if an entry was applied since the last one. Does nothing while a write is in
+    /// progress, or after the replica has failed.
     pub(crate) fn checkpoint(self: &Arc<Self>) {
         let (head, image) = {
             let mut inner = self.inner.lock();
@@ -274,7 +283,8 @@ impl MetaReplica {
             (SnapshotHead { at, members: inner.members.clone() }, inner.catalog.deferred_image())
         };
         let this = Arc::clone(self);
-        // A checkpoint must never be ahead of the log on disk, so wait for the WAL's fsync first.
+        // A checkpoint must never be ahead of the log on disk, so wait for the WAL's fsync first. The next start would
+        // take a shorter log for one that has lost fsynced entries.
         self.wal.sync_barrier(
             super::GROUP,
             head.at.index,
@@ -297,6 +307,8 @@ impl MetaReplica {
         );
     }
 
+    /// Atomically replaces the checkpoint file, and returns its content. The log reaches this checkpoint, so the marker
+    /// file that exempts an installed snapshot from that check is removed.
     fn publish(&self, checkpoint: &MetaCheckpoint) -> io::Result<Bytes> {
         checkpoint.publish(&*self.disk, &self.dir)?;
         if let Err(error) = log_check::clear_installed(&*self.disk, &self.dir) {
@@ -310,7 +322,8 @@ impl MetaReplica {
         inner.writing = false;
         match result {
             Ok(file) => (inner.persisted, inner.file) = (Some(head), file),
-            // No data is at risk: the log is not purged until a checkpoint succeeds.
+            // The error is transient, such as a full disk. No data is at risk: the log is not purged until a checkpoint
+            // succeeds.
             Err(error) if passes(&error) => {
                 tracing::warn!(%error, "the catalog's checkpoint waits for free disk space; enlarge the volume");
             }

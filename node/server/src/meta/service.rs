@@ -1,4 +1,5 @@
-//! Access to the catalog. Reads use the local replica, and writes go to the leader, which may be another node.
+//! Access to the catalog. Reads use the local replica, and writes go to the leader, which may be another node. A read
+//! may therefore be stale, unless [`Meta::has_leader_lease`] holds.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -21,7 +22,8 @@ use crate::peer;
 use crate::peer::requests::{CatalogWrite, CatalogWritten};
 use crate::runtime::TimeSlice;
 
-/// How long a write waits for a leader, and for a remote leader's answer.
+/// How long a write waits for a leader, and for a remote leader's answer. A write that this node proposes as the leader
+/// has no timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
 
@@ -33,6 +35,7 @@ const SCAN_CHUNK: usize = 64;
 pub(crate) enum MetaError {
     #[error("the catalog has no leader")]
     NoLeader,
+    /// The command may have been applied, or may still be.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
 }
@@ -86,6 +89,7 @@ impl Meta {
             let state = raft.state();
             let has_quorum = state.members.voters().len() == 1
                 || state.quorum_ack_ms.is_some_and(|ms| ms < Timing::of(GroupKind::Meta).lease);
+            // An entry of the leader's own term follows everything that earlier leaders committed.
             let has_applied = self.replica.applied().is_some_and(|at| at.term == state.term);
             let leads = state.role == Role::Leader && !raft.has_given_up_lease(state.term);
             leads && state.commit_known && has_quorum && has_applied
@@ -135,7 +139,8 @@ impl Meta {
     }
 
     /// Proposes a command at the leader, and returns the result of applying it there. The local replica may not have
-    /// applied it yet.
+    /// applied it yet. With a `fence` (a fencing token), the catalog refuses the command unless that token is still
+    /// valid.
     pub(crate) async fn write(
         &self,
         fence: Option<FenceNumber>,

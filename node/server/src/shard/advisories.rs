@@ -1,4 +1,5 @@
-//! Advisories about streams, the cluster and API requests. One node announces each event.
+//! Advisories about streams, the cluster and API requests. One node announces each event, except that several may
+//! announce a lost quorum.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Waits until a catalog change is in effect in the routing table of this node, or of every node.
+//!
+//! A *barrier* is a request that a node answers once its routing table reflects a given catalog index. These waits let
+//! a client use a stream as soon as it is created. They are best effort, and no stored data depends on them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,6 +65,7 @@ impl CatchUp {
         if self.nodes.is_clustered() && self.nodes.cluster_id().is_none() {
             return;
         }
+        // Index 0 waits for the first reconciliation, whatever it covers.
         self.streams.routes().reconciled(LogIndex::new(0)).await;
         let current = async {
             while !self.meta.replica().is_current() {
@@ -114,6 +118,8 @@ impl CatchUp {
         Ok(index)
     }
 
+    /// The applied index of the catalog's leader, if that is another node and answers. Below format level 3 the leader
+    /// is not asked, and this only waits for the usual delay of a commit.
     async fn leader_index(&self) -> Option<LogIndex> {
         let leader = self.meta.leader().filter(|node| *node != self.nodes.own_id())?;
         if !self.formats.allows(FormatLevel::STREAM_FEATURES) {

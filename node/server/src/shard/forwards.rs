@@ -1,4 +1,10 @@
 //! Forwards publishes in batches to leaders on other nodes, and relays the acks back to the publishers.
+//!
+//! A batch is sent once and never repeated, so forwarding cannot duplicate a message. If its link goes down after it
+//! was sent, its publishers get no reply, because the messages may or may not be stored.
+//!
+//! Each *shard* (data thread) fills its own batches during a *turn*, such as the handling of one read from a
+//! connection.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -48,11 +54,13 @@ pub(crate) struct Forwards {
     relieved: Notify,
 }
 
+/// A publisher that awaits an ack.
 struct Waiting {
     conn: Option<ConnHandle>,
     reply: Bytes,
 }
 
+/// A batch that is being filled. `waiting` has an element for each message, which is `None` if it needs no ack.
 struct Open {
     stream: StreamId,
     number: u64,
@@ -60,6 +68,7 @@ struct Open {
     waiting: Vec<Option<Waiting>>,
 }
 
+/// A batch that was sent, and still lacks `left` acks.
 struct Sent {
     node: NodeId,
     stream: StreamId,

@@ -1,7 +1,9 @@
-//! Holds requests while their stream opens, elects a leader, renews its lease or applies backpressure.
+//! Holds requests while their stream opens, transfers leadership, renews its read lease or applies backpressure. The
+//! request's [`Request::attempt`] decides that. A publish that finds no leader after a leader's crash, for example, is
+//! rejected and not held.
 //!
-//! Held requests are retried in order until they are served or expire, so a short gap in leadership shows as a delay
-//! and not as an error.
+//! Held requests are retried in order until they are served or expire, so such a gap shows as a delay and not as an
+//! error. A request is held only if nothing was done for it, so a retry cannot cause a duplicate.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Debug;
@@ -47,7 +49,7 @@ pub(crate) enum Lane {
 }
 
 impl Lane {
-    /// Clients wait 5 s for a reply by default, and 30 s for a pull.
+    /// How long a request may be held. Clients wait 5 s for a reply by default, and 30 s for a pull.
     fn timeout(self) -> Duration {
         Duration::from_secs(if self == Self::Consumer { 30 } else { 4 })
     }
@@ -147,6 +149,7 @@ impl Held {
         if self.has_queue((stream, lane)) { Attempt::Later } else { attempt() }
     }
 
+    /// Takes no lock while nothing is held. Every entry counts for some bytes, even one without a message.
     pub(crate) fn has_queue(&self, key: Key) -> bool {
         self.bytes.get() > 0 && self.queues.lock().contains_key(&key)
     }
@@ -246,6 +249,7 @@ impl LocalStreams {
         }
     }
 
+    /// Retries the queue's oldest request until it is served or expires, and then the next, until the queue is empty.
     async fn drain(self: Arc<Self>, key: Key) {
         let (held, stream) = (&self.held, key.0);
         let finish = |entry: Entry, taken: bool| {

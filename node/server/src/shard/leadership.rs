@@ -4,10 +4,12 @@
 //!
 //! 1. Every node holds new requests for the stream (see [`super::pauses`]).
 //! 2. The leader answers the requests that are in flight.
-//! 3. Leadership moves, and the open batches are sent to the new leader.
+//! 3. Leadership moves, and the *open batches* (unfinished atomic and fast-ingest batch publishes) are sent to the new
+//!    leader.
 //! 4. The pause ends, and the held requests go to the new leader.
 //!
-//! No publish is sent twice, so a step that times out cannot cause a duplicate.
+//! No publish is sent twice, so a step that times out cannot cause a duplicate. The transfer is safe without the pause,
+//! which only avoids failed publishes. Below format level 3 there is no pause.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -36,7 +38,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
 /// How many transfers run at once when a node transfers all its streams.
 const CONCURRENT_TRANSFERS: usize = 32;
-/// After this long the transfer continues without the step: a leader with a stalled disk or peer must still step down.
+/// The limit for one step. A step that times out before the pause fails the transfer. After the pause has begun, the
+/// transfer continues without the step, because a leader with a stalled disk or peer must still step down.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for all steps between the start of the pause and the transfer. Held publishes expire after 4 s.
 const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -104,6 +107,7 @@ impl Leadership {
     pub(crate) fn announce_to(&self, to: NodeId, replica: &Replica) {
         let state = replica.raft().map(|raft| raft.role_state());
         if replica.leads() && state.as_ref().is_none_or(|state| state.role == Role::Leader) {
+            // An R1 stream has no Raft group, and so no term of its own.
             let term = state.map_or(Term::new(1), |state| state.term);
             peer::send(&self.transport, to, &Leads { stream: replica.spec().stream, term });
         }
@@ -190,6 +194,7 @@ impl Leadership {
             .ok_or(TransferError::NoSuccessor)
     }
 
+    /// The plain Raft transfer. It succeeds once another member leads, which need not be `to`.
     async fn move_to(&self, raft: &RaftGroup, to: RaftNodeId) -> Result<(), TransferError> {
         let gone = async {
             while self.can_lead(to) {
@@ -228,6 +233,7 @@ impl Leadership {
             return self.move_to(raft, to).await;
         }
         let term = raft.role_state().term;
+        // Deliveries stop and the consumers' positions are logged, so that the next leader continues there.
         let _parked = replica.park_consumers();
         let pause = self.quiesce(replica).await;
         let batches = replica.export_batches();

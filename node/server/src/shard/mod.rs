@@ -1,7 +1,8 @@
 //! The data threads and what they serve: replicas, routes, and the requests that are held or were forwarded.
 //!
-//! A *shard* is one data thread, identified by its index. The tables here are shared by all shards, but all work for a
-//! stream runs on one of them, the stream's *home*. Other threads may only read its replica.
+//! A *shard* is one data thread, identified by its index. The tables here are shared by all shards, but a stream's
+//! requests and tasks run on one of them, the stream's *home*. Other threads may still lock its replica, to read it or
+//! to report something such as corruption.
 
 pub(crate) mod advisories;
 pub(crate) mod catch_up;
@@ -82,7 +83,8 @@ impl LocalStreams {
     }
 
     /// The home of a stream that a peer names. The peer's catalog may be ahead of this node's, so a stream that is not
-    /// known yet is assigned a home.
+    /// known yet is assigned a home. Otherwise its first frames would go to another shard than its later ones, and
+    /// could be overtaken.
     pub(crate) fn home_for_peer(&self, stream: StreamId) -> usize {
         if self.threads.count() == 1 || self.routes.has_reconciled(stream) {
             self.threads.home(stream)
@@ -166,7 +168,7 @@ impl LocalStreams {
         futures::future::join_all(passes.collect::<Vec<_>>()).await;
     }
 
-    /// Reads every replica from the calling thread, and lets other tasks run in between.
+    /// Visits every replica on the calling thread, and lets other tasks run in between.
     pub(crate) async fn for_each_replica(&self, visit: impl FnMut(&Replica)) {
         in_slices(self.replicas.all(), visit).await;
     }

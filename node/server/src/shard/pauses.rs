@@ -64,12 +64,13 @@ impl Pauses {
         })
     }
 
-    /// Whether clients must wait for the stream's next leader.
+    /// Whether clients must wait for the stream's next leader. A pause does not count while the link to the leader that
+    /// began it is down.
     pub(crate) fn is_paused(&self, stream: StreamId) -> bool {
         self.has(stream, |record| !record.resumed && self.nodes.is_up(record.leader))
     }
 
-    /// Whether the stream is paused, or was a moment ago.
+    /// Whether the stream is paused, or was resumed within [`TIMEOUT`].
     pub(crate) fn is_recent(&self, stream: StreamId) -> bool {
         self.has(stream, |_| true)
     }

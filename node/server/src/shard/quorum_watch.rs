@@ -47,7 +47,8 @@ pub(crate) async fn watch_quorums(streams: Arc<LocalStreams>, advisories: Arc<Ad
             };
             outages.insert(id, outage);
         };
-        // Sleeping groups need no check, because a group wakes when one of its links goes down.
+        // Sleeping groups (idle ones that send no heartbeats) need no check, because a group wakes when one of its
+        // links goes down.
         in_slices(streams.replicas().busy_or(|id| before.contains_key(&id)), check).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Makes the routes and replicas match the catalog.
+//! Makes the routes and replicas match the catalog. A *route* says where this node sends a stream's requests, and a
+//! stream's *home* is the data thread that serves it.
 
 use std::sync::Arc;
 
@@ -40,6 +41,7 @@ impl LocalStreams {
             }
             slice.yield_if_spent().await;
         }
+        // The index may be published only after the home threads have added the routes.
         self.threads.finish_posted().await;
         self.routes.set_reconciled(index);
         self.replicas.remove_deleted().await;
@@ -63,8 +65,8 @@ impl LocalStreams {
         let r1 = r1.map(|only| entry.incarnation_of(only));
         let (routes, router, replicas) =
             (Arc::clone(&self.routes), broker.router(&account).into_owned(), self.replicas.clone());
-        // One job on the home thread does all three, so that no request sees the route before the replica's slot
-        // exists.
+        // One job on the home thread adds the route, the subjects and the replica, so that no request there finds the
+        // route before `replicas` knows that the stream is starting.
         self.threads.post(home, 0, move || {
             routes.upsert(entry.id, &account, &entry.key.name, r1);
             router.add_stream(entry.id, &entry.subjects);

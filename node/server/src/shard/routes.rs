@@ -1,4 +1,8 @@
 //! Where a node sends the requests for each stream of the cluster.
+//!
+//! These routes are unrelated to nats-server's cluster routes. A node learns a stream's leader from its own replica, or
+//! else from the *announcement* that a new leader sends to its peers. Either may be stale. That is safe, because a node
+//! that does not lead cannot commit a publish.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -32,7 +36,7 @@ pub(crate) enum LeaderLocation {
 pub(crate) struct Routes {
     own: NodeId,
     table: RwLock<Table>,
-    /// The catalog index up to which the routes are current.
+    /// The catalog index up to which the routes are current. `None` until the first reconciliation has ended.
     reconciled: tokio::sync::watch::Sender<Option<LogIndex>>,
     pub(super) copies: Copies,
 }
@@ -41,8 +45,8 @@ pub(crate) struct Routes {
 struct Table {
     by_id: HashMap<StreamId, Route>,
     by_name: BTreeMap<Account, HashMap<String, StreamId>>,
-    /// Announcements for streams that this node's catalog does not have yet. They are kept because a leader announces
-    /// itself only once.
+    /// Announcements for streams that this node's catalog does not have yet. They are kept because a leader repeats its
+    /// announcement only when a link comes up.
     early_announcements: HashMap<StreamId, LeaderAnnouncement>,
 }
 

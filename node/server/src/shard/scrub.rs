@@ -1,4 +1,6 @@
-//! Rereads every stored block at a low rate, so that corruption is found while peers can still repair it.
+//! Rereads the blocks that each replica's checkpoint lists, at a low rate, and verifies their checksums, so that
+//! corruption is found while peers can still repair it. The scrubber only reports it to the replica, which starts the
+//! repair or, in an R1 stream, records the loss.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,6 +1,7 @@
 //! Gets work to the thread that serves its stream (ADR 30).
 //!
-//! Each shard has one queue, so the jobs that one connection or link posts for a stream run in the order of posting.
+//! Each *shard* (data thread) has one queue, so the jobs that one connection or link posts for a stream run in the
+//! order of posting.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -117,7 +118,8 @@ impl Threads {
         if shard == self.current() { job() } else { self.enqueue(shard, bytes, Box::new(job)) }
     }
 
-    /// Wakes the shards that have jobs. Call it at the end of a turn, so that each shard wakes once for all of them.
+    /// Wakes the shards that have jobs. Call it at the end of a *turn* (the handling of one read from a connection or
+    /// link), so that each shard wakes once for all of them.
     pub(crate) fn wake(&self) {
         for queue in self.queues.iter().filter(|queue| queue.bytes.get() > 0) {
             queue.posted.notify_one();
@@ -133,7 +135,8 @@ impl Threads {
         self.queues[shard].posted.notify_one();
     }
 
-    /// Runs a future on a shard, behind the jobs that the caller has posted to it. Dropping the result cancels it.
+    /// Runs a future on a shard, behind the jobs that the caller has posted to it. Dropping the returned future cancels
+    /// it.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         shard: usize,
@@ -172,7 +175,8 @@ impl Threads {
         }
     }
 
-    /// Reports when another shard stops running tasks, and when it continues. Never returns.
+    /// Calls `report(true)` when another shard stops running tasks, and `report(false)` when it continues. Never
+    /// returns.
     pub(crate) async fn report_stalls(&self, report: impl Fn(bool)) {
         loop {
             tokio::time::sleep(STALL / 4).await;

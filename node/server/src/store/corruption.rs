@@ -1,7 +1,7 @@
 //! Decides which failures to open a store are corruption, and so start a self-repair.
 //!
-//! I/O errors, missing files and newer formats are not corruption. They point to a wrong mount or binary, and the data
-//! may be intact.
+//! I/O errors, newer formats, a missing hard state file and a WAL whose newest segments are missing are not corruption.
+//! They point to a wrong mount or binary, and the data may be intact.
 
 use std::fmt::Debug;
 use std::io;
@@ -30,7 +30,8 @@ pub(crate) enum Corruption {
     Interrupted,
 }
 
-/// Checks for an interrupted repair and a corrupt catalog checkpoint. Runs before the WAL is opened.
+/// Checks for an interrupted repair and a corrupt catalog checkpoint. Runs before the WAL is opened. `incarnation` is
+/// the store's node id, which a repair appends to the names of the parts that it sets aside.
 pub(crate) fn check_store(disk: &dyn Disk, store: &Path, incarnation: NodeId) -> anyhow::Result<()> {
     if is_interrupted(disk, store, incarnation.get())? {
         return Err(Corruption::Interrupted.into());

@@ -24,10 +24,10 @@ pub(crate) struct Store {
     disk: Arc<dyn Disk>,
     identity: Arc<Identity>,
     wal: Wal,
-    /// One for each shard.
+    /// One for each data thread.
     flushers: Vec<Flusher>,
     last_run: LastRunFacts,
-    /// Where the WAL's records ended at this start.
+    /// Where the WAL's records ended at this start. Peers compare it with what this node had reported as fsynced.
     log_end: Option<LogEnd>,
 }
 
@@ -40,7 +40,8 @@ impl Store {
         &self.disk
     }
 
-    /// The hard state. Changing it blocks, so on a data thread use [`Store::update_identity`].
+    /// The *hard state*: the file with this node's id, its cluster and how it last stopped. Raft's votes are not in it,
+    /// but in the WAL. Changing it blocks, so on a data thread use [`Store::update_identity`].
     pub(crate) fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }

@@ -3,10 +3,12 @@
 //! How the last run ended decides what can be trusted. A clean stop loses nothing. Any other start is an *unclean
 //! boot*: a killed process has lost only what it had not yet written, and after a reboot, a remount or a failed fsync,
 //! writes that were not fsynced may be gone too. The *hard state* file holds the facts that tell these cases apart,
-//! along with the node's identity.
+//! along with the node's identity. Raft's votes are not in it, but in the WAL.
 //!
-//! A store that has lost fsynced data is not opened, because the node would have forgotten votes that it cast and
-//! entries that it acknowledged (I-9).
+//! A store that is found to have lost fsynced WAL records is not opened, because the node may have forgotten votes that
+//! it cast and entries that it acknowledged (I-9). The evidence is a corrupt record, a missing segment, or a Raft log
+//! that ends before its checkpoint. An old copy of the whole store shows none of these, and only peers can detect it
+//! (see `cluster::admission`). What an unclean boot means for one stream is decided when its replica opens.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -39,10 +41,10 @@ use crate::runtime::random_id;
 pub(crate) struct LastRunFacts {
     /// False if the store is new.
     pub(crate) known: bool,
-    /// The boot epoch of the previous run.
+    /// The previous run's *boot epoch*, a number that grows with each start on this store. 0 if the store is new.
     pub(crate) boot_epoch: u64,
     pub(crate) stop: Stop,
-    /// Whether the previous run may have acknowledged entries that it had not fsynced.
+    /// Whether any run since the last clean stop may have acknowledged entries that it had not fsynced.
     pub(crate) weak_since: bool,
 }
 
@@ -62,7 +64,7 @@ fn next_epoch(last: u64) -> u64 {
 /// Locks the store, loads or creates its hard state, and opens its WAL.
 ///
 /// The first call in a process fills in `last`, and retries reuse it. A retry could not derive it again, because the
-/// first call clears the clean-stop marker.
+/// first call clears `clean_stop` in the hard state.
 pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -> anyhow::Result<Store> {
     let disk = real_disk();
     let store = config.store_dir.clone();
@@ -134,6 +136,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     let state = match found {
         Some(s) => {
             let boot_epoch = next_epoch(s.boot_epoch);
+            // `doubts` keeps the epoch of an unclean boot, so a replica that this run never gets to check is still
+            // checked by a later one, even after a clean stop.
             let doubts = s.doubts.started(last_run.stop, boot_epoch);
             // After a clean stop everything is on disk, so record the current OS boot and mount at once. If this start
             // is killed, the next one then does not mistake that for a power loss.
@@ -171,6 +175,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
         }
     };
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
+    // The failure note is a file that tells the next start that the page cache cannot be trusted, although the
+    // operating system has not rebooted.
     let note = Arc::new(note);
     let noted = Arc::clone(&note);
     let options = WalOptions {
@@ -214,15 +220,18 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the WAL cannot be opened"))?;
     tracing::info!(end = ?scan.end, groups = scan.groups.len(), "WAL scanned");
     let last = |group| wal.group(group).and_then(|g| g.last).map_or(LogIndex::new(0), |p| p.index);
+    // If entries may have been acknowledged before their fsync, a later leader may have truncated a stream's log below
+    // its checkpoint. Only the catalog and the streams that always fsynced are checked then.
     if let Err(lost) = log_check::check(&*disk, &store, !last_run.weak_since, last) {
         // The WAL's threads must end before a repair moves its files.
         wal.shutdown()?;
         return Err(anyhow::Error::new(Corruption::EntriesLost(lost)).context(format!("--store-dir {shown}")));
     }
     // After an unclean stop, the current OS boot and mount are recorded only once the WAL is recovered. If this start
-    // had ended earlier, the next one would also have had to assume a power loss.
+    // crashes before this point, the next one still sees the old ids, and assumes a power loss if this one had to.
     let state = HardState { os_boot_id: boot, mount_id: mount, log_segment: wal.newest_segment().get(), ..state };
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
+    // The note is cleared last, when the WAL is recovered and `doubts` on disk records the failure.
     if log_failure.is_some() {
         note.clear().with_context(|| format!("--store-dir {shown}: the WAL failure marker cannot be cleared"))?;
     }

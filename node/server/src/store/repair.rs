@@ -1,7 +1,12 @@
 //! Self-repair: a node with a corrupt WAL or catalog checkpoint sets its store aside and rejoins empty (ADR 20).
 //!
 //! That is safe only if everything in the store has a healthy quorum on other nodes, so the node first asks its peers
-//! for permission. `admin::repairs` answers for a running node.
+//! for permission. `admin::repairs` answers for a running node. One peer's permission is enough, because that peer
+//! checks every Raft group. The empty store gets a new node id, so the votes that are lost with the old one cannot be
+//! cast twice.
+//!
+//! Setting a store aside renames its parts, and the hard state (the node's identity file) last. After a crash in
+//! between, the next start finds the renamed parts, refuses to open the store, and asks again.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -33,6 +38,7 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(7);
 
 const RETRY: Duration = Duration::from_millis(500);
 
+/// A peer's answer. The node asks again after `NotYet`, until [`PERMISSION_TIMEOUT`], and gives up after `Denied`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Answer {
@@ -91,8 +97,8 @@ pub(crate) async fn run(config: &NodeConfig, corruption: &anyhow::Error) -> anyh
     Ok(())
 }
 
-/// Asks for permission to discard the store. Only the seeds are asked, because an empty node can rejoin only through
-/// them.
+/// Asks for permission to discard the store. Only the seeds (the peers named in the configuration) are asked, because
+/// an empty node can rejoin only through them.
 async fn ask_permission(config: &NodeConfig, state: &HardState, streams: Vec<StreamId>) -> Result<(), NotPermitted> {
     let peers: Vec<_> = config.seeds().into_iter().filter(|peer| peer.name != config.name).collect();
     if peers.is_empty() {

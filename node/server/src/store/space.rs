@@ -16,7 +16,8 @@ pub(crate) struct Space {
     max_store_size: StoreLimit,
     guard: Mutex<SpaceGuard>,
     measured: Mutex<Option<StoreSpace>>,
-    /// A copy of `measured.is_low` that needs no lock, because it is read for every message.
+    /// A copy of `measured.is_low` that needs no lock, because it is read for every message. It is also set while
+    /// `at_cap` is.
     is_low: AtomicBool,
     /// `--max-store-size` is reached.
     at_cap: AtomicBool,

@@ -112,7 +112,7 @@ impl Balancer {
 
     /// Transfers leadership on request, and pins the new leader so that the balancer does not undo the transfer. The
     /// pin lasts for the leader's whole term if `to` names it, and otherwise for [`holds::AFTER_TRANSFER`]. A transfer
-    /// during a durability change pins nothing.
+    /// during a durability change, or below format level 3, pins nothing.
     pub(crate) async fn transfer_and_pin(&self, replica: &Replica, to: Option<&NodeName>) -> Result<(), TransferError> {
         let pins = self.formats.allows(FormatLevel::STREAM_FEATURES) && !mover::is_changing_durability(replica);
         self.leadership.transfer(replica, to).await?;

@@ -140,7 +140,8 @@ impl Mover {
         })
     }
 
-    /// Moves a replica of a stream that is led here. The old replica keeps its vote until the new one has caught up.
+    /// Starts to move a replica of a stream that is led here, by recording the move in the catalog. [`MemberKeeper`]
+    /// then carries it out, and the old replica keeps its vote until the new one has caught up.
     pub(crate) async fn replace(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
         self.member_keeper.between_passes(self.record_move(stream, from, to)).await
     }

@@ -35,6 +35,7 @@ impl Replica for Machine {
             return Bytes::new();
         }
         inner.applied = Some(at);
+        // The recovery record counts the bytes fetched from peers, and a leader fetches none.
         let bytes = if inner.leads { 0 } else { what.size() };
         inner.recorder.applied(at, bytes);
         match what {
@@ -90,6 +91,7 @@ impl Replica for Machine {
 
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
+            // `false`: the catalog has no digest to verify a snapshot with.
             self.0.inner.lock().recorder.installed(head.at.index, false);
             // Wait for a checkpoint write in progress, which would otherwise overwrite this newer snapshot.
             while std::mem::replace(&mut self.0.inner.lock().writing, true) {
@@ -101,6 +103,8 @@ impl Replica for Machine {
                     .map_err(io::Error::other)?
                     .ok_or_else(|| io::Error::other("the staged catalog has no checkpoint"))?;
                 let catalog = read_catalog(&found)?;
+                // The snapshot may be ahead of the local log, which the next start would take for lost entries. A
+                // marker file exempts it, and is written first so that no crash leaves the snapshot without it.
                 log_check::mark_installed(&*this.disk, &this.dir)?;
                 found.publish(&*this.disk, &this.dir)?;
                 Ok((catalog, Bytes::from(found.encode())))
@@ -132,6 +136,7 @@ impl Replica for Machine {
         tracing::warn!(%error, "a snapshot of the catalog cannot be written");
     }
 
+    /// The catalog never applies backpressure to Raft.
     fn room(&self) -> Option<BoxFuture<'_, ()>> {
         None
     }
