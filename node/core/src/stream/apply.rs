@@ -1,8 +1,10 @@
-//! Applies one Raft entry to a stream's state. The leader has made the admission checks, so this only checks the
-//! [void rule](super#the-void-rule) first. The result depends only on the state and the entry (I-10).
+//! Applies one Raft entry to a stream's state. The leader has made the admission checks, so this only checks the [void
+//! rule](super#the-void-rule) first. Replicas must not diverge, so the result depends only on the state, the entry and
+//! the stored messages, and never on a clock or on where a slice ends (I-10).
 //!
 //! An entry is planned as a list of resumable steps, so it can be applied in *slices*: bounded amounts of work between
-//! which other tasks run (ADR 0026).
+//! which other tasks run (ADR 0026). All of this happens in memory. A crash loses a partly applied entry, which is
+//! replayed from the last checkpoint.
 
 mod commands;
 mod messages;
@@ -24,7 +26,7 @@ use crate::durability::DurabilityOutcome;
 use crate::frame::{Frame, FrameKind};
 use crate::ids::{Generation, LogPosition, RaftNodeId, StreamSeq};
 
-/// Budget units for an entry that changes nothing.
+/// Budget units that every slice costs besides its steps, so that entries that change nothing use up the budget too.
 const ENTRY_COST: u64 = 32;
 
 /// Sequences from `first` to `last`, both included.
@@ -43,13 +45,14 @@ pub enum Void {
     AlreadyApplied,
     /// The frame belongs to another stream.
     OtherStream,
-    /// The frame's term differs from the entry's, or that term has no effective `Begin` yet.
+    /// The term in the frame differs from the Raft entry's, or that term has no effective `Begin` yet.
     Term,
-    /// Its ordinal does not follow that of the last effective entry.
+    /// Its ordinal (its number within the term) does not follow that of the last effective (not void) entry.
     Ordinal,
-    /// It is a `Begin` whose sequencer started from a different state.
+    /// It is a `Begin` whose sequencer (the leader's [`super::Admission`]) started from a different state.
     Fence,
-    /// Its first message does not have the next sequence, or is older than the stream's last message.
+    /// Its first message does not have the next sequence, or is older than the stream's last message. A mirror may skip
+    /// sequences.
     Sequence,
     /// The stream is removed.
     Removed,
@@ -98,7 +101,7 @@ pub enum Rejection {
 /// The outcome of applying an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The entry was void.
+    /// The entry was void: it changed nothing but the applied position.
     Void(Void),
     /// The entry took effect.
     Done,
@@ -151,8 +154,8 @@ pub enum Progress {
     Reading(StreamSeq),
 }
 
-/// A live message that was needed could not be read. If `apply` returns this, the state is unusable and the replica
-/// must be repaired from its peers.
+/// A live message that was needed could not be read. If `apply` returns this, the entry may be partly applied and
+/// cannot be undone, so the state is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("message {seq} is live and cannot be read")]
 pub struct Damaged {
@@ -268,12 +271,15 @@ impl StreamState {
                     self.begin_copied(frame);
                 }
                 let mut steps: Steps = smallvec![Step::Store { next: 0, slot: None }, Step::ExpireIds];
+                // From format level 4 on, `Store` does this itself, before it enforces the limits. The frame says which
+                // rule applies, so an old entry has the same result when it is replayed.
                 if !frame.has_level_4_rules() {
                     steps.push(Step::DropUnwanted { next: 0 });
                 }
                 Ok(steps)
             }
             FrameKind::Begin => {
+                // A `Begin` may also set the stream's time back, after a wrong clock has moved it into the future.
                 if let Some(to) = frame.body().and_then(|body| BeginBody::split_rewind(body).1) {
                     (self.last_ts, self.log_time) = (self.last_ts.min(to), self.log_time.min(to));
                     self.rewound_at = self.last_seq;
@@ -338,6 +344,7 @@ impl StreamState {
             if header.ordinal != self.ordinal.next() {
                 return Some(Void::Ordinal);
             }
+            // A mirror keeps its origin's sequences, so it skips those that it does not copy.
             let follows_gap = || {
                 frame.is_copied()
                     && header.base_seq > self.last_seq

@@ -1,4 +1,5 @@
-//! The index of a sealed block file: its frames and the metadata of its messages, without their bodies.
+//! The index of a *sealed* block file, one that is no longer appended to: its frames and the metadata of its messages,
+//! without their bodies.
 //!
 //! Startup reads the index instead of the block, which is much faster. The index is derived from the block, so losing
 //! it costs time but no data (I-11).
@@ -23,7 +24,8 @@ const VERSION: u8 = 1;
 /// The version of an index with schedules, which need format level 3.
 const VERSION_WITH_SCHEDULES: u8 = 2;
 
-/// Receives a store's contents in log order, to rebuild a stream's state at startup.
+/// Receives a store's contents in log order, to rebuild a stream's state at startup. The state's serialized image omits
+/// what can be derived from the messages, such as the subject index.
 pub trait Rebuild {
     /// Adds a frame that was read from a block.
     fn frame(&mut self, frame: &Frame);

@@ -1,5 +1,8 @@
-//! An incremental digest of a stream, by which replicas are compared. Each change costs O(1), and the result does not
-//! depend on the order of the changes.
+//! The *digest*: an incremental checksum of a stream's live (stored and not removed) messages. It verifies a state that
+//! was rebuilt from block files, replayed from the log or restored from a backup.
+//!
+//! Each change costs O(1), and the result does not depend on the order of the changes. It does not cover consumers or
+//! the duplicate window, and is not cryptographic.
 
 use crate::hash::mix64;
 use crate::ids::{Generation, StreamSeq};
@@ -13,6 +16,7 @@ impl Digest {
         Self(raw)
     }
 
+    /// The sum alone, as a checkpoint's image of the state stores it.
     pub(super) fn raw(self) -> u64 {
         self.0
     }
@@ -29,6 +33,7 @@ impl Digest {
         self.0 = 0;
     }
 
+    /// The digest of the whole state, which also covers its range of sequences and its configuration's generation.
     pub(super) fn read(self, first: StreamSeq, last: StreamSeq, generation: Generation) -> u64 {
         self.0.wrapping_add(mix64(first.get(), last.get())).wrapping_add(mix64(generation.get(), u64::MAX))
     }

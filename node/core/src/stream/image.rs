@@ -1,8 +1,12 @@
 //! The *image*, a stream's serialized state as a checkpoint stores it, and the *rebuild* of the indexes that it omits.
 //!
-//! An image holds everything that cannot be derived from live messages. The subject index, the TTLs and the ids of live
-//! messages are rebuilt from the frames in the block files, and the result is verified against the image's counts and
-//! digest.
+//! An image holds everything that cannot be derived from the *live* (stored and not removed) messages. The subject
+//! index, the TTLs and the ids of live messages are rebuilt from the block files or their [indexes](super::BlockIndex).
+//! The result is verified against the image's counts and its *digest*, a checksum over the live messages' sequences and
+//! CRCs.
+//!
+//! An R1 stream has no peer to repair it, so its store may report a *hole*: frames that cannot be read. The rebuild
+//! then verifies nothing. It removes the live messages that it did not find, and reports them as [`Lost`].
 //!
 //! | part | encoding |
 //! |---|---|
@@ -107,11 +111,13 @@ struct IdEntry {
 /// The progress of a rebuild, and the totals of the live messages that it has found.
 #[derive(Debug, Default)]
 pub(super) struct RebuildCounts {
+    /// The sequence after the last one that was found.
     pub(super) next: StreamSeq,
     pub(super) messages: u64,
     pub(super) bytes: u64,
     pub(super) digest: Digest,
-    /// The ids from the image that are not in the duplicate window yet, ascending.
+    /// The ids of removed messages from the image, ascending. They are merged with the ids from the frames, so that the
+    /// duplicate window is filled in sequence order.
     ids: VecDeque<IdEntry>,
     /// Some frames cannot be read.
     pub(super) has_holes: bool,
@@ -252,6 +258,8 @@ impl StreamState {
         Self::from_image_within(image, u64::MAX)
     }
 
+    /// `exhausted_max` bounds the sequences in the consumers' exhausted and backfill sets, which a forged image could
+    /// otherwise expand to any size.
     fn from_image_within(image: &[u8], exhausted_max: u64) -> Result<Self, DecodeError> {
         let (content, crc) = image.split_last_chunk::<4>().ok_or(DecodeError::Truncated(image.len()))?;
         if crc32c(content) != u32::from_le_bytes(*crc) {
@@ -326,6 +334,8 @@ impl StreamState {
         Ok(state)
     }
 
+    /// Checks that the sequences, the removed set and the message count agree, and that no counter is about to
+    /// overflow.
     fn check_counters(&self) -> Result<(), DecodeError> {
         let span = self.last_seq.get().checked_add(1).and_then(|end| end.checked_sub(self.first_seq.get()));
         let inside = |seq: u64| seq > self.first_seq.get() && seq <= self.last_seq.get();
@@ -339,8 +349,8 @@ impl StreamState {
     }
 
     /// Adds one frame from the blocks to the rebuild. Frames must arrive oldest first. Other kinds of frames are
-    /// ignored, as are messages that are beyond the image or were already seen. A removed message contributes only its
-    /// id.
+    /// ignored, as are messages that are beyond the image or were already seen. A removed message contributes at most
+    /// its id.
     pub fn rebuild(&mut self, frame: &Frame) {
         let header = frame.header();
         if header.kind != FrameKind::Messages || header.stream != self.id {
@@ -355,6 +365,8 @@ impl StreamState {
             }
             counts.skip_to(record.seq);
             counts.next = record.seq.next();
+            // A message that was removed before the stream's time was set back may carry a time in the future. Its id
+            // is taken only from the image, which has the corrected time.
             if record.flags.has(RecordFlags::HAS_MSG_ID)
                 && self.log_time.since_ns(record.ts) < self.settings.duplicate_window_ns
                 && (record.seq > self.rewound_at || self.is_live(record.seq))
@@ -378,7 +390,8 @@ impl StreamState {
     /// [holes](super::Rebuild::hole) can cause.
     ///
     /// # Errors
-    /// [`Mismatch`] if the live messages found differ from the image's. The replica then needs repair.
+    /// [`Mismatch`] if there was no hole, and the live messages found differ from the image's. The state must then not
+    /// be used.
     pub fn finish_rebuild(&mut self) -> Result<Option<Lost>, Mismatch> {
         let Some(mut counts) = self.rebuild.take() else {
             return Ok(None);
@@ -400,7 +413,7 @@ impl StreamState {
         Ok(lost)
     }
 
-    /// Removes the live messages that the rebuild did not find.
+    /// Removes the live messages that the rebuild did not find, and replaces the image's totals with those found.
     fn remove_lost(&mut self, counts: &mut RebuildCounts) -> Option<Lost> {
         counts.skip_to(self.last_seq.next());
         let messages = self.messages.saturating_sub(counts.messages);

@@ -6,16 +6,21 @@
 //!              └────────────── applied(ordinal) ────────────────┘
 //! ```
 //!
-//! [`Admission`] is the *sequencer*: it assigns sequences and timestamps, and encodes messages and commands as frames.
-//! A frame is *in flight* from then until the leader has applied it. A message is *live* from when it is applied until
-//! it is removed.
+//! [`Admission`] is the *sequencer*: it assigns sequences and timestamps, and encodes messages and commands as
+//! *frames*, each of which is the payload of one log entry. A frame is *in flight* from then until the leader has
+//! applied it. A message is *live* from when it is applied until it is removed.
 //!
 //! # The void rule
 //!
 //! openraft can reject one proposal and accept a later one, whose sequences would then leave a gap. So each frame
 //! carries its term and an *ordinal*, its number within that term. Every replica treats an entry as *void* (a no-op) if
 //! the frame's term differs from the entry's, or if its ordinal does not follow that of the last *effective* (not void)
-//! entry. After an election or a rejected proposal, the leader resumes from applied state with a `Begin` entry (ADR 3).
+//! entry. A frame therefore takes effect only on top of the frames that the sequencer assumed when it checked the
+//! publishes.
+//!
+//! After an election or a rejected proposal, the leader resumes from applied state with a `Begin` entry (ADR 3). A
+//! `Begin` may have any ordinal. It names the last effective entry and the next sequence that the sequencer started
+//! from, and is void if they no longer match the state.
 
 mod admission;
 mod apply;
@@ -69,7 +74,7 @@ use crate::seq_set::SeqSet;
 /// Read access to stored messages. The store implements this.
 pub trait Records {
     /// The message with this sequence, or `None` if the store does not have it. The store keeps a message until a
-    /// checkpoint covers its removal.
+    /// checkpoint covers its removal, because replaying the removal may read it.
     ///
     /// # Errors
     /// [`Damaged`] if the message is stored but unreadable. Callers must not treat that as a missing message.
@@ -105,7 +110,7 @@ pub trait Records {
         false
     }
 
-    /// The outline of an unreadable message, taken from its block's index.
+    /// The [`Outline`] of an unreadable message, taken from its block's index.
     fn outline(&self, seq: StreamSeq) -> Option<Outline> {
         let _ = seq;
         None

@@ -12,6 +12,8 @@ use crate::stream::{Command, ConfigChange, Discard, Purge, Retention, StreamStat
 use crate::subject_index::{PerSubject, Selection, is_everything};
 
 impl StreamState {
+    /// `backfills` is set from format level 4 on: a work queue's consumer whose filters widen then also gets the older
+    /// messages that they add.
     pub(super) fn plan_command(
         &mut self,
         at: LogPosition,

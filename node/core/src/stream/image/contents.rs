@@ -1,4 +1,5 @@
-//! Compares messages with those that an image lists, to select and verify the contents of a backup.
+//! Compares messages with those that an image (a stream's serialized state) lists, to select and verify the contents of
+//! a backup.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,8 @@ use crate::codec::DecodeError;
 use crate::frame::{Frame, FrameKind};
 use crate::ids::StreamSeq;
 
-/// Consecutive live messages. The digests of a stream's spans add up to that of its image.
+/// Consecutive live messages. A *digest* is a sum of hashes of sequences and record CRCs, so the digests of a stream's
+/// spans add up to that of its image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     /// The first message.

@@ -1,4 +1,8 @@
 //! Builds a new stream's state from an archive, which may be forged.
+//!
+//! An archive holds an *image* (a stream's serialized state) and the frames of its live messages. Their *digest*, a
+//! checksum over sequences and record CRCs, must match the image's. That detects corruption but not forgery, so sizes,
+//! counters and subjects are checked as well.
 
 use super::{ConsumerSet, Cursor, Head, Settings, Span, StreamState};
 use crate::archive::ArchiveError;
@@ -36,6 +40,7 @@ impl Restoration {
         if image.len() as u64 > memory_max {
             return Err(ArchiveError::TooLarge(image.len() as u64));
         }
+        // The head follows the magic and the version. It is read first, to bound what decoding the rest allocates.
         let head = Reader::new(image.get(5..).unwrap_or_default()).bytes()?;
         let head: Head = serde_json::from_slice(head).map_err(|_| DecodeError::Unknown("state image: head"))?;
         let needed = head.last_seq.get().saturating_sub(head.first_seq.get()) / DELETED_PER_BYTE;
@@ -127,6 +132,7 @@ impl Restoration {
             created,
             generation: Generation::default(),
             durability: DurabilityState::new(Durability::default(), Generation::default()),
+            // A stream's creation time tells it apart from others of the same name.
             restored_from: Some(Cursor { incarnation: state.created.get(), seq: state.last_seq }),
             // A backup holds no removed records.
             rewound_at: StreamSeq::ZERO,
