@@ -1,7 +1,8 @@
 //! Runs one replica's [`Machine`].
 //!
-//! A turn takes the lock, runs handlers and performs their effects before it unlocks. Turns run on the shard's thread
-//! and on flusher threads, and the lock keeps their acks in log order.
+//! A *turn* takes the lock, runs handlers and performs their effects before it unlocks. Most turns run on the stream's
+//! thread, but flusher threads and blocking work take turns too. The lock keeps their acks in log order. It is not
+//! reentrant, so nothing that a turn calls may start another turn or [`read`](Driver::read).
 
 mod advisories;
 mod background;
@@ -49,7 +50,8 @@ use crate::{AckWriter, ReplicaSpec};
 #[derive(Default)]
 pub(crate) struct Recovery {
     pub(crate) recorder: Mutex<Recorder>,
-    /// The id of the quarantined member, and the state that it reports to its peers.
+    /// Set while a member is kept from its group because it is corrupt or may have lost acknowledged entries, and after
+    /// it resumes until the group has a leader: its id, and the state that it reports to its peers.
     pub(crate) quarantine: Mutex<Option<(RaftNodeId, Standing)>>,
 }
 
@@ -62,10 +64,12 @@ pub(crate) struct Driver {
     pub(crate) acks: AckWriter,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) consumers: Arc<ConsumerTask>,
+    /// The check of all blocks that precedes the removal of other replicas.
     pub(crate) verification: Mutex<Verification>,
     machine: NoSyncMutex<(Machine, Effects)>,
     clients: Arc<dyn Clients>,
     side_files: SideFiles,
+    /// Wakes the task that proposes frames. `log_task_soon` does so after a short delay.
     log_task: Notify,
     log_task_soon: Notify,
     waiters: Notify,

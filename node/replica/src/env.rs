@@ -42,7 +42,7 @@ impl Env {
         self.node.store_dir.join("streams").join(stream.to_string())
     }
 
-    /// A new member id: not zero, and exact as a JSON number.
+    /// A new member id: not zero, and of at most 52 bits, so that it is exact as a JSON number.
     pub(crate) fn random_id(&self) -> RaftNodeId {
         RaftNodeId::new((self.host.random() >> 12) | 1)
     }

@@ -1,4 +1,6 @@
-//! The open fast-ingest batches of a leader, and the replies to their publishers.
+//! The open fast-ingest batches of a leader, and the replies to their publishers. A *fast-ingest batch* is a numbered
+//! series of ordinary publishes that share periodic acks. Unlike an atomic batch, each message is stored or rejected
+//! separately.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

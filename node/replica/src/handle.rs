@@ -34,7 +34,7 @@ impl PartialEq for Replica {
     }
 }
 
-/// Each of these never waits for a turn, so ports and [`Replica::read`] may call them.
+/// These methods never wait for the replica's lock, so ports and [`Replica::read`] may call them.
 impl Replica {
     pub fn spec(&self) -> &ReplicaSpec {
         &self.0.spec
@@ -54,7 +54,7 @@ impl Replica {
     }
 
     /// Whether no other replica can have been elected. A leader that was paused or cut off must first hear from a
-    /// quorum.
+    /// quorum. Always true for an R1 stream.
     pub fn has_leader_lease(&self) -> bool {
         self.0.has_leader_lease()
     }
@@ -119,7 +119,8 @@ impl Replica {
             && self.0.read(|machine| machine.health().integrity.corruption().is_none())
     }
 
-    /// Known corruption, unless the stream is R1 and its losses are past or accepted.
+    /// Known corruption, unless the stream is R1 and has moved past its lost messages, or an administrator has accepted
+    /// the loss.
     pub fn corruption(&self) -> Option<String> {
         self.0.read(|machine| machine.corruption().map(str::to_owned))
     }
@@ -139,7 +140,8 @@ impl Replica {
         self.0.env.blocking(move |_| driver.save_losses()).await.map(|()| count)
     }
 
-    /// Stops leading permanently. The replica still applies what its group commits.
+    /// Permanently stops taking publishes and commands. The replica keeps its Raft role, and still applies what its
+    /// group commits.
     pub fn close_intake(&self) {
         let why = if self.0.env.told_to_stop.is_cancelled() {
             EndReason::ServerShutdown

@@ -9,9 +9,13 @@
 //! | `files` | Blocking work on a replica's directory. |
 //! | [`ports`] | What the server, or the simulator, provides. |
 //!
-//! `docs/ARCHITECTURE.md` defines frames, watermarks such as `persisted`, and the invariants (I-n). The comments also
-//! use these terms:
+//! `docs/ARCHITECTURE.md` lists the invariants (I-n). The comments use these terms:
 //!
+//! - The *catalog* is the cluster's replicated metadata. It lists each stream's configuration and replicas.
+//! - `stored` is the last entry that the store has written to the kernel. `persisted` is the last one in a
+//!   *checkpoint*, the fsynced state from which a restart replays.
+//! - A *frame* is the payload of one log entry: a batch of messages, or a command.
+//! - Each stream runs on one *data thread*, also called its *shard*, which it shares with other streams.
 //! - An *R1 stream* has one replica, and neither a Raft group nor a log. Only its store makes it durable.
 //! - A *weak* sync mode (`interval` or `noWait`) acknowledges before fsync.
 //! - The *member file* records which Raft id a replica's files belong to, and the weakest mode that they rely on.
@@ -20,6 +24,8 @@
 //!   has no effect (ADR 3).
 //! - The *gate* holds the answers for an applied entry until that entry is as durable as the stream promises.
 //! - A *pump* is the leader's delivery state for one consumer.
+//! - A replica that is *quarantined* stays out of its Raft group, because it is corrupt or may have lost acknowledged
+//!   entries.
 //! - A *slice* is a bounded part of a large entry or read, after which other tasks run (ADR 26).
 
 // The simulator must be able to replay a seed.

@@ -61,13 +61,16 @@ pub(crate) struct Machine {
     lifecycle: Lifecycle,
     state: StreamState,
     store: StreamStore,
+    /// The Raft membership as of the last applied entry.
     members: Members,
     log: Log,
     leader: Option<Leader>,
+    /// Answers whose entries are applied, but not yet durable enough in the store.
     gate: AckGate<Answers>,
     flush: FlushState,
     budget: GroupBudget,
     cold_reads: ColdReads,
+    /// Tracks the sync mode in the member file, which must allow a mode before it is used (see `durability`).
     weakest_mode: WeakestMode,
     health: Health,
     allows_direct: bool,
@@ -75,7 +78,7 @@ pub(crate) struct Machine {
     pub(crate) reads: FollowerReads,
 }
 
-/// The lease under which a follower answers reads.
+/// The lease under which a follower answers reads itself, for a short time after it has learned its leader's position.
 #[derive(Default)]
 pub(crate) struct FollowerReads {
     pub(crate) lease: ReadLease,
@@ -86,14 +89,15 @@ pub(crate) struct FollowerReads {
 pub struct View<'a> {
     pub state: &'a StreamState,
     pub store: &'a StreamStore,
-    /// The first message that a crash can still lose. An answer must then wait for [`crate::Replica::settled`].
+    /// The first message of an R1 stream that is applied, but less durable than its sync mode promises. An answer that
+    /// shows it must wait for [`crate::Replica::settled`].
     pub unsettled: Option<StreamSeq>,
     machine: &'a Machine,
 }
 
 impl<'a> View<'a> {
-    /// Whether a crash can undo neither a message nor its removal. Otherwise an answer must wait for
-    /// [`crate::Replica::settled`].
+    /// Whether every applied message and removal is as durable as the sync mode promises. Otherwise an answer must wait
+    /// for [`crate::Replica::settled`].
     #[doc(hidden)]
     pub fn is_settled(&self) -> bool {
         self.unsettled.is_none() && self.machine.unsettled_change(Shown::Messages).is_none()
@@ -119,7 +123,7 @@ impl<'a> View<'a> {
 }
 
 impl Machine {
-    /// A running follower. Its first turn must be [`start`](Self::start).
+    /// A running follower. Its first handler call must be [`start`](Self::start).
     pub(crate) fn new(
         spec: Arc<ReplicaSpec>,
         loaded: Loaded,

@@ -1,9 +1,9 @@
 //! Moves a Raft group towards the members that it should have, one change at a time. Streams and the catalog both use
 //! it.
 //!
-//! A new member joins as a learner and is promoted only when it has caught up, so a quorum never depends on a member
-//! that lacks entries. A leader that must leave first transfers leadership. Each step is derived from the group's
-//! current state, so a new leader continues an interrupted change.
+//! A new member joins as a learner and is promoted only when it answers and has nearly caught up, so commits do not
+//! stall while it copies the data. A leader that must leave first transfers leadership. Each step is derived from the
+//! group's current state, so a new leader continues an interrupted change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,8 @@ const CAUGHT_UP_ENTRIES: u64 = 16;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The next change that takes a group led by this member towards exactly the `wanted` voters and the given `learners`.
-/// `None` if there is nothing to do, a change is in progress, or a member has yet to catch up.
+/// `None` if there is nothing to do, a member has yet to catch up, or a joint membership or the leader's first entry is
+/// not committed yet.
 pub fn next_change(
     state: &GroupState,
     wanted: &BTreeSet<RaftNodeId>,

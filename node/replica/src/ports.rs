@@ -1,7 +1,8 @@
 //! Everything that replicas need from outside. The server and the simulator both implement these traits.
 //!
-//! A method may be called during a replica's turn, on any thread. It must not block, and must not call back into a
-//! [`Replica`] except for the methods marked "never waits". Returned futures have no such limit.
+//! A method may be called during a replica's *turn*, that is, with its lock held, on any thread. Unless it says
+//! otherwise, it must not block, and must not call back into a [`Replica`] except for the methods marked "never waits".
+//! Returned futures have no such limit.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -28,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::recorder::Start;
 use crate::{Replica, ReplicaSpec};
 
-/// A node, by the incarnation of its store.
+/// A node, by its *incarnation*: the id of its store. A node that starts on an empty disk gets a new one.
 pub type NodeId = RaftNodeId;
 
 /// Why a port failed. Replicas log it and retry.
@@ -61,13 +62,14 @@ pub struct Node {
     pub id: NodeId,
     pub name: NodeName,
     pub store_dir: PathBuf,
+    /// The number of this boot. It grows with each start on the same store.
     pub boot_epoch: u64,
     /// When the process started.
     pub started: Start,
     /// Whether the store has been used before.
     pub has_run_before: bool,
     pub last_stop: Stop,
-    /// Whether the last run acknowledged anything before fsync.
+    /// Whether anything may have been acknowledged before fsync since the last clean stop.
     pub last_run_was_weak: bool,
 }
 
@@ -175,8 +177,8 @@ pub enum PeerMessage {
 /// Requests between replicas, answered by [`Replicas::serve`](crate::Replicas::serve).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
-    /// `stream u64`, answered with the replica's [`Standing`](headwater_core::rejoin::Standing) as JSON: whether it is
-    /// healthy, and where its log ends.
+    /// `stream u64 | raft id u64`, answered with that member's [`Standing`](headwater_core::rejoin::Standing) as JSON:
+    /// whether it is healthy, and where its log ends. `null` counts as no answer.
     Standing,
     /// `stream u64 | raft id u64`, answered once that learner has left the group.
     RemoveLearner,
@@ -211,7 +213,7 @@ pub trait CatalogAccess: Send + Sync {
     /// Calls `read` once.
     fn with(&self, read: &mut dyn FnMut(&Catalog));
     fn propose(&self, command: CatalogCommand) -> BoxFuture<'_, Result<CatalogResponse, PortError>>;
-    /// Whether the copy has caught up since this boot.
+    /// Whether the copy has caught up with the catalog's leader since this boot.
     fn is_current(&self) -> bool;
     /// Why the copy has stopped, if it has.
     fn failure(&self) -> Option<String>;
@@ -219,7 +221,7 @@ pub trait CatalogAccess: Send + Sync {
     fn reconcile_again(&self, stream: StreamId);
     /// The next placement of a stream that this node leads. `None` if it stays as it is for now.
     fn next_replicas(&self, entry: &StreamEntry) -> Result<Option<Vec<catalog::Replica>>, PortError>;
-    /// The formats that may be written.
+    /// The formats that may be written, because every node can read them.
     fn format_level(&self) -> FormatLevel;
     /// Records the catalog's format level on this node's disk.
     fn follow_format_level(&self) -> BoxFuture<'_, Result<(), PortError>>;

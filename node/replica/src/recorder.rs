@@ -44,7 +44,7 @@ pub struct Found {
     pub persisted: LogIndex,
     /// Whether the blocks matched the checkpoint's digest.
     pub is_verified: bool,
-    /// Index of the snapshot mark.
+    /// Index of the snapshot mark, a digest of the state that can be ahead of the checkpoint.
     pub mark: Option<LogIndex>,
     /// Operations that an R1 stream replayed from its blocks.
     pub replayed: u64,
@@ -112,7 +112,7 @@ impl Recorder {
         }
     }
 
-    /// Replay reached the async snapshot, and the digests match.
+    /// Replay reached a snapshot mark that was ahead of the checkpoint, and the digests match.
     pub fn verified(&mut self) {
         if let Some(running) = &mut self.running {
             running.record.digest_verified = true;

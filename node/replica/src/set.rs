@@ -1,4 +1,5 @@
-//! The replicas of one node, kept in line with the catalog.
+//! The replicas of one node, kept in line with the catalog, which is the cluster's replicated list of streams and their
+//! placements. A supervisor task for each stream opens, repairs and removes its replica.
 
 mod open;
 mod peers;
@@ -77,7 +78,8 @@ impl Replicas {
         }
     }
 
-    /// Stops serving a stream that the catalog no longer lists. Its data stays until there is a removal record.
+    /// Stops serving a stream that the catalog no longer lists. Its data stays until the catalog has a *removal record*
+    /// for it, because absence alone does not prove a deletion.
     pub async fn close(&self, stream: StreamId) {
         let Some(replica) = self.forget(stream) else { return };
         replica.0.turn(Machine::close);
@@ -114,7 +116,9 @@ impl Replicas {
         }
     }
 
-    /// Checkpoints a group that keeps old WAL segments alive, and purges what it kept for lagging followers.
+    /// Checkpoints a group that keeps old WAL segments alive, and purges what it kept for lagging followers. Only
+    /// entries that are already persisted are purged, and the checkpoint may be deferred, so call it periodically for
+    /// as long as the WAL lists the group.
     pub async fn release_wal(&self, pinned: &PinnedGroup) {
         let Some(replica) = self.in_group(pinned.group) else { return };
         replica.0.turn_and_flush(Machine::note_wal_pressure);
@@ -139,7 +143,8 @@ async fn remove_files(env: &Arc<Env>, id: StreamId, groups: BTreeSet<GroupId>) -
     Ok(())
 }
 
-/// Whether the catalog places the replica on a store that this node had before its current one.
+/// Whether the catalog places the replica on a store that this node had before its current one, as before its disk was
+/// replaced.
 fn is_on_former_store(env: &Env, entry: &StreamEntry) -> bool {
     entry.replica_on(env.node.name.as_str()).is_some_and(|replica| entry.incarnation_of(replica) != env.node.id)
 }

@@ -1,8 +1,10 @@
-//! Writes the two small files beside a replica's directory: its member file and its record of lost messages.
+//! Writes the two small files that a replica has outside its directory: its member file and its record of lost
+//! messages.
 //!
 //! After a crash, the member file tells whether the replica may have lost acknowledged entries. It must therefore show
-//! a weak sync mode before the first acknowledgement in that mode, and keep showing it until all those entries are
-//! persisted (I-15). The writes block, so they run in the background and report back in a later turn.
+//! a weak sync mode (`interval` or `noWait`) before the first acknowledgement in that mode, and keep showing it until
+//! all those entries are persisted (I-15). The writes block, so they run in the background and report back in a later
+//! turn. Each replaces its file atomically.
 
 use std::sync::Arc;
 
@@ -18,7 +20,7 @@ use crate::machine::{FileUse, Machine};
 use crate::no_sync_mutex::NoSyncMutex;
 
 pub(super) struct SideFiles {
-    /// The member file as it is on disk.
+    /// The member file as last saved. After a failed save, the disk may hold either version.
     member: NoSyncMutex<ReplicaFile>,
     /// Held across a write, so that an older version cannot replace a newer one.
     writing_member: Mutex<()>,
@@ -57,8 +59,9 @@ impl Driver {
         saved.is_ok()
     }
 
-    /// Records a weak mode in the member file. A replicated stream first fsyncs the entry that allows the mode, so that
-    /// its log explains every weak mode in the file.
+    /// Records a weak mode in the member file. A replicated stream first fsyncs the entry that grants the mode, so that
+    /// a restart finds that grant in the log whenever the file shows the mode. The replica acknowledges in `always`
+    /// until the write is reported.
     pub(super) fn record_weak_mode(self: &Arc<Self>, mode: SyncMode, machine: &Machine) {
         let (this, in_use) = (Arc::clone(self), machine.flush().use_files());
         let grant = machine.log().has_peers().then(|| machine.applied());
@@ -81,6 +84,7 @@ impl Driver {
         self.env.host.record_weak_promise();
         let weaken = |file: &mut ReplicaFile| {
             file.weakest = file.weakest.max(mode);
+            // The mode begins in this boot, so unclean stops before it cannot have lost what it acknowledges.
             file.judged = self.env.node.boot_epoch;
         };
         if self.member_file().weakest >= mode || self.update_member_file(weaken) {
@@ -91,6 +95,7 @@ impl Driver {
         }
     }
 
+    /// Records a stricter mode. Everything that was acknowledged in a weaker one must be persisted.
     pub(super) fn record_stricter_mode(self: &Arc<Self>, mode: SyncMode, in_use: FileUse) {
         self.in_background(in_use, move |this| {
             if this.status.has_ended() {
@@ -105,15 +110,16 @@ impl Driver {
         });
     }
 
-    /// Tells the machine that `mode` is recorded. That turn runs on the shard's thread, so the mode changes between two
-    /// appends.
+    /// Tells the machine that `mode` is recorded. That turn runs on the stream's thread, so the mode changes between
+    /// two appends to the log.
     fn report_recorded(self: &Arc<Self>, mode: SyncMode) {
         let (this, in_file) = (Arc::clone(self), self.member_file().weakest);
         self.spawn(async move { this.turn(|machine, fx| machine.mode_recorded(mode, in_file, fx)) });
     }
 
-    /// Records the end of a quarantine, after saving the possible loss. If either write fails, the next start
-    /// quarantines the replica again, which costs time but no data.
+    /// Records that a replica which may have lost acknowledged entries is back in a group with a leader, after saving
+    /// the possible loss. If either write fails, the next start quarantines the replica again, which costs time but no
+    /// data.
     pub(super) fn record_readmission(self: &Arc<Self>) {
         self.in_background(self.use_files(), |this| {
             if this.save_losses().is_ok() && this.member_file().may_have_lost {

@@ -9,6 +9,7 @@ use super::Driver;
 use crate::machine::{Effects, Machine, PublishFacts};
 
 impl Driver {
+    /// A turn whose handler gets the facts about this node that admitting a message needs.
     pub(crate) fn admit<T>(
         self: &Arc<Self>,
         handler: impl FnOnce(&mut Machine, PublishFacts<'_>, &mut Effects) -> T,

@@ -1,4 +1,7 @@
 //! Commands at the leader, including those that change its configuration and durability.
+//!
+//! A change of durability takes several entries: the desired mode, then for each replica a *grant* that lets it switch,
+//! and for a stricter mode the replica's completion (see `machine::durability`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +25,15 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const ADOPT_RETRY: Duration = Duration::from_millis(100);
 
 impl Driver {
+    /// Proposes a command and waits for its result. After a timeout it may still take effect. `resets` names a consumer
+    /// whose delivery must wait for the outcome.
     pub(crate) async fn command(
         self: &Arc<Self>,
         command: Command,
         resets: Option<ConsumerId>,
     ) -> Result<Box<Applied>, CommandError> {
-        // Followers show the result on their monitoring pages, and a durability change waits for them at each step.
+        // Followers must learn of this commit at once: they show the result on their monitoring pages, and a durability
+        // change waits for them at each step.
         if let Some(group) = self.log.group() {
             group.expect_follower_reads(read_lease::LEASE);
         }
@@ -100,7 +106,7 @@ impl Driver {
         }
     }
 
-    /// Logs that `replica` has drained past the barrier of a durability change.
+    /// Logs that `replica` has drained, which completes its part of the durability change `generation`.
     pub(crate) fn complete_change(self: &Arc<Self>, generation: Generation, replica: RaftNodeId) {
         let (this, complete) = (Arc::clone(self), DurabilityCommand::Complete { generation, replica });
         self.spawn(async move {

@@ -11,13 +11,13 @@ use tokio::sync::{Notify, Semaphore};
 use super::Driver;
 use crate::machine::Machine;
 
-/// How long a leader without its lease waits before it checks again.
+/// How long a leader without its lease, which may have been replaced unnoticed, waits before it checks again.
 const LEASE_PAUSE_NS: u64 = 20_000_000;
 /// Deadlines are on the wall clock, which can jump.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
-/// Dead letters of one stream that are being stored at a time.
+/// Dead letters (advisories about messages that a consumer gives up) of one stream that are being stored at a time.
 pub(super) const DEAD_LETTERS_MAX: usize = 256;
-/// Advisories about removed messages that one stream queues (I-14).
+/// Advisories about removed messages that one stream queues (I-14: every queue has a limit).
 const ABANDONED_MAX: usize = 1 << 16;
 
 /// The state of the consumer task that can be used outside a turn.

@@ -91,7 +91,7 @@ impl Driver {
         }
         let this = Arc::clone(self);
         self.spawn(async move {
-            // I-5: a crash can still undo the removal in an R1 stream.
+            // An R1 stream applies a removal before it is durable, and must not reveal it until then (I-5).
             if !Replica(Arc::clone(&this)).settled().await {
                 return;
             }
@@ -123,7 +123,7 @@ impl Driver {
         }
     }
 
-    /// Gives an advisory an id that is the same in every attempt.
+    /// Gives an advisory an id that is the same in every attempt, so that the capturing stream drops duplicates.
     fn dead_letter_headers(
         &self,
         event: &ConsumerEvent,
@@ -141,6 +141,7 @@ impl Driver {
     async fn try_store(&self, msg: Message<'_>) -> bool {
         let Some(stream) = self.clients.stream_for(msg.subject) else { return true };
         let Some(ack) = self.clients.store(stream, msg).await else {
+            // A stream that never answers cannot report success, so one attempt has to do.
             return self.env.read_catalog(|c| c.stream(stream).is_some_and(|entry| entry.config["no_ack"] == true));
         };
         let ack: Value = serde_json::from_slice(&ack).unwrap_or_default();

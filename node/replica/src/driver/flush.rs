@@ -1,4 +1,7 @@
 //! Hands jobs to the flusher and reports their results to the machine.
+//!
+//! A job has up to two stages: it writes the store, and then may checkpoint it. `machine::flush` decides which jobs
+//! run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,8 +59,9 @@ impl Driver {
         }
     }
 
-    /// Removes the marker of an installed snapshot, once the replica has written a checkpoint of its own, which the log
-    /// is known to reach. Returns whether it did. Blocking.
+    /// Removes the install marker, the file that lets the log end before a checkpoint that came from a peer. Call it
+    /// after a checkpoint of the replica's own, which the log reaches. A crash before the removal only leaves the log
+    /// unchecked at the next start. Returns whether it removed the marker. Blocking.
     fn clear_install_marker(&self) -> bool {
         if self.read(|machine| machine.flush().installed_at().is_none()) {
             return false;
@@ -69,6 +73,8 @@ impl Driver {
         cleared.is_ok()
     }
 
+    /// Writes a snapshot mark in the background: the state's digest at an entry that the WAL has fsynced, against which
+    /// a restart verifies its replay.
     pub(super) fn write_mark(self: &Arc<Self>, machine: &mut Machine) {
         let Some((mark, in_use)) = self.wal_synced().and_then(|synced| machine.take_mark(synced)) else { return };
         self.in_background(in_use, move |this| {
@@ -82,7 +88,7 @@ impl Driver {
         self.read(|machine| machine.flush().use_files())
     }
 
-    /// Waits until no [`FileUse`] is left.
+    /// Waits until no background work uses the replica's files. It does not prevent new work from starting.
     pub(crate) async fn files_released(&self) {
         while self.read(|machine| machine.flush().are_files_in_use()) {
             sleep(RELEASE_POLL).await;

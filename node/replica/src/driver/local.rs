@@ -1,4 +1,5 @@
-//! The log task of an R1 stream. Sealed frames are applied at once, and their acks wait for the store.
+//! The log task of an R1 stream, which has one replica and no Raft log. It applies each frame (a batch of messages, or
+//! a command) at once, and the acks wait until the store is as durable as the sync mode promises.
 
 use std::sync::Arc;
 

@@ -25,6 +25,7 @@ pub(crate) enum LogDriver {
 pub(crate) struct Member {
     /// `None` until the Raft task has started. Replaced when it restarts.
     pub(super) group: Mutex<Option<RaftGroup>>,
+    /// The sync mode in which the member acknowledges appends. It starts as `always`, which is safe for any stream.
     pub(super) sync: Arc<EffectiveSync>,
     /// The leader lease as last computed: its term, and its end in milliseconds since the process started.
     lease: Mutex<(Term, u64)>,
@@ -78,6 +79,8 @@ impl Driver {
         }
     }
 
+    /// Whether no other leader can have been elected: a quorum has acknowledged this one recently enough, and it has
+    /// sent no leadership transfer in this term. Always true for an R1 stream.
     pub(crate) fn has_leader_lease(&self) -> bool {
         let LogDriver::Raft(member) = &self.log else { return true };
         let now = u64::try_from(self.env.node.started.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -90,6 +93,7 @@ impl Driver {
         now < until && member.group.lock().as_ref().is_some_and(|group| !group.has_given_up_lease(term))
     }
 
+    /// Whether to hold proposals back for a quorum that has only just fallen silent. Raft would reject them.
     pub(super) fn delays_proposals(&self) -> bool {
         !self.has_leader_lease() && self.log.state().is_some_and(|state| contact(&state).delays_proposals(lease_ms()))
     }
@@ -101,8 +105,8 @@ impl Driver {
         self.env.wal.set_interval(self.spec.group, interval);
     }
 
-    /// Has the WAL erase the entries of an erased message. An R1 stream does this too, because it may have been
-    /// replicated when the message was published.
+    /// Has the WAL remove the bytes of all entries up to the last one that erased (securely deleted) a message. An R1
+    /// stream does this too, because it may have been replicated when the message was published.
     pub(super) fn erase_log(&self, machine: &Machine) {
         if let Some(index) = machine.store().erased_at() {
             self.env.wal.erase(self.spec.group, index);

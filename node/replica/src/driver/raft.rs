@@ -1,11 +1,12 @@
 //! The log task of a replicated stream.
 //!
-//! It starts the stream's Raft member, proposes sealed frames, follows changes of leadership, and tells Raft of
-//! checkpoints so that the log can be purged. If the Raft task dies, the log task restarts it on the same log with a
-//! growing delay, and finally fails the replica.
+//! It starts the stream's Raft member, proposes the leader's frames (batches of messages, or commands), follows changes
+//! of leadership, and tells Raft of checkpoints so that the log can be purged. If the Raft task dies, the log task
+//! restarts it on the same log with a growing delay, and finally fails the replica.
 //!
-//! It also ends the quarantine of a replica that has resumed after a possible loss (see `set::rejoin`). Until the group
-//! has a leader again, only the replica with the longest log may campaign.
+//! It also ends the quarantine of a replica that has *resumed*: most of its group may have lost acknowledged entries,
+//! and all continue with the logs that they have (see `set::rejoin`). Until the group has a leader again, only the
+//! replica with the most up-to-date log may campaign, so that no committed entry that a voter still has is overwritten.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,7 +70,7 @@ impl Driver {
                     "restarting the Raft task: peers resume with the logs they have"
                 );
             } else if delay >= RESTART_DELAY_MAX {
-                // Its log may contradict the group's, and then it must not serve what it holds.
+                // This replica's log may contradict the group's, so it must stop serving until it is repaired.
                 return self.fail(Failure::permanent(format!("the group's task died repeatedly: {why}")));
             } else {
                 tracing::error!(stream = self.spec.name, why, "the group's task died; reopening it on its storage");
@@ -102,13 +103,16 @@ impl Driver {
         self.spawn(
             group.clone().campaign_at_start(move || !this.candidacy().elections_disabled() && !this.status.has_ended()),
         );
+        // Once the replicas have changed, new members with empty logs could bootstrap a second group and outvote the
+        // one that holds the data.
         if !entry.replaced {
             self.bootstrap(group.clone(), entry);
         }
         Ok(group)
     }
 
-    /// Initializes a new group, unless another replica does it first.
+    /// Initializes a new group, unless another replica does it first. Two replicas may both do it, because they use the
+    /// same voters.
     fn bootstrap(&self, group: RaftGroup, entry: &StreamEntry) {
         let spec = Arc::clone(&self.spec);
         let voters: BTreeSet<_> = entry.replicas.iter().map(|replica| replica.raft_id).collect();
@@ -136,6 +140,7 @@ impl Driver {
         let mut watch = group.watch();
         let mut reported = self.read(|machine| machine.flush().persisted());
         let mut delayed_since: Option<Instant> = None;
+        // The first pass finds out whether the replica has resumed after a possible loss.
         let mut awaits_readmission = true;
         loop {
             tokio::select! {
@@ -172,7 +177,7 @@ impl Driver {
     }
 
     /// Enables elections and ends the quarantine, once an entry of the leader's term is applied. A majority then holds
-    /// the leader's whole log. If this member campaigned any earlier, the longest log could still be lost.
+    /// the leader's whole log. If this member campaigned any earlier, it could win with a shorter log.
     fn readmit_if_led(self: &Arc<Self>, group: &RaftGroup, role_state: &RoleState) {
         if role_state.leader.is_none() || self.read(|machine| machine.state().applied().term) != role_state.term {
             return;

@@ -1,4 +1,7 @@
 //! Renews a follower's read lease, under which it answers reads itself instead of forwarding them to the leader.
+//!
+//! The follower asks its leader for a *read index*: the leader's applied index and last sequence. It may answer once it
+//! has applied that much, until [`LEASE`] after it asked. So its answers are out of date by at most that time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +53,8 @@ impl Driver {
         Some((asked_at, ReadIndex { index: LogIndex::new(index), seq: StreamSeq::new(seq) }))
     }
 
-    /// Estimates a read index from the last heartbeat, at format levels where the leader may be too old to give one.
+    /// Estimates a read index from the last heartbeat, at format levels where the leader's build may be too old to give
+    /// one. A heartbeat has no sequence, so zero leaves the decision to the index.
     fn last_heartbeat(&self) -> Option<(Duration, ReadIndex)> {
         let group = self.log.group()?;
         let sent_at = self.env.node.started.elapsed().saturating_sub(group.leader_heard()? + HEARTBEAT_AGE);

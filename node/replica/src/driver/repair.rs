@@ -1,7 +1,7 @@
 //! Takes a corrupt replica out of its group, so that it can rejoin as a new member.
 //!
 //! A replica with a corrupt block can still vote and serve its other messages. It therefore keeps running until the
-//! group can spare it. Then it fails, and its supervisor quarantines it.
+//! group can spare it. Then it fails, and its supervisor has it discard its files and rejoin (see `set::rejoin`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +32,8 @@ impl Driver {
             }
             let is_next =
                 !others.range(..own).any(|(_, other)| matches!(other, Some(Standing::Sound { repairing: true, .. })));
+            // Only a healthy majority will do, so the replica asks as a voter (`true`). During a membership change,
+            // counting healthy peers does not prove a quorum.
             if is_next && decide(own, Standing::Damaged, true, &others) == Next::Rejoin && !entry.members_change(own) {
                 return self.fail(self.read(|machine| Failure::permanent(machine.corruption().unwrap_or_default())));
             }

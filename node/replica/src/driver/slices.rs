@@ -1,4 +1,5 @@
 //! Runs large entries and reads a slice at a time, so that they do not stall the other streams on the thread (ADR 26).
+//! A *slice* is the work that fits one [`Budget`].
 
 use std::sync::Arc;
 

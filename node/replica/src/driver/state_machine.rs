@@ -28,6 +28,8 @@ impl StateMachine {
     }
 }
 
+/// Backpressure: applying waits while too much is unwritten. A replica that has ended never flushes, so it must not
+/// wait.
 fn can_apply(machine: &Machine) -> bool {
     machine.lifecycle().has_ended() || machine.store().dirty_bytes() <= DIRTY_BYTES_MAX
 }
@@ -43,6 +45,7 @@ impl headwater_raft::Replica for StateMachine {
         if pause.is_some() {
             *self.1.lock() = pause;
         }
+        // The machine answers the proposers itself, so Raft needs no result.
         Bytes::new()
     }
 
@@ -77,7 +80,7 @@ impl headwater_raft::Replica for StateMachine {
                     driver.turn(|machine, _| machine.report_corruption(error, driver.now()));
                 }
             });
-            // The checkpoint on disk may be newer than the machine knows, so its own head is used.
+            // The checkpoint on disk may be newer than the machine knows, so the position is read from that file.
             let (dir, in_use) = (self.0.dir.clone(), self.0.use_files());
             let pinning = self.0.env.blocking(move |env| {
                 let _in_use = in_use;
@@ -91,6 +94,8 @@ impl headwater_raft::Replica for StateMachine {
     fn install(&self, head: SnapshotHead, staged: Staged) -> BoxFuture<'_, io::Result<()>> {
         let driver = &self.0;
         Box::pin(async move {
+            // No flush may write into the directory while it is exchanged. A crash during the exchange leaves the old
+            // files or the new ones (see `files::folders`).
             driver.turn(Machine::begin_install);
             driver.files_released().await;
             if let Some(failure) = driver.failure() {

@@ -15,7 +15,7 @@ const NO_LEADER: u64 = 0;
 const NEVER_HAD_ONE: u64 = u64::MAX;
 
 pub(crate) struct Status {
-    /// Derived from the machine in every turn.
+    /// Copied from the machine after each handler, before its effects are performed.
     flags: AtomicU8,
     leader: AtomicU64,
 }

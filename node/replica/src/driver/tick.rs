@@ -1,4 +1,5 @@
-//! The turn that a replica takes ten times a second, or every two seconds while its group sleeps.
+//! The periodic work of a replica. It runs ten times a second, or about every two seconds while the replica is *idle*:
+//! nothing is due, and its group *sleeps*, which means that it has no traffic and exchanges no heartbeats.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,6 +19,7 @@ use crate::recorder::Start;
 const IDLE_NS: u64 = 3_000_000_000;
 
 impl Driver {
+    /// Makes an idle replica take part in the next tick. Every turn calls this.
     pub(crate) fn resume_ticks(&self) {
         if self.is_idle.load(Relaxed) && self.is_idle.swap(false, Relaxed) {
             self.ticks.request(self.spec.stream);
@@ -40,7 +42,8 @@ impl Driver {
                 machine.set_capacity(self.capacity(group.as_ref()));
                 machine.set_format_level(env.catalog.format_level());
                 machine.tick_leader(&**self, self.is_low_on_space(), now, fx);
-                // At a low format level, followers serve reads without asking their leader.
+                // At a low format level, followers serve reads without asking their leader, so it must keep telling
+                // them of commits at once.
                 if machine.allows_direct()
                     && env.catalog.format_level() < FormatLevel::STREAM_FEATURES
                     && let Some(group) = self.log.group()

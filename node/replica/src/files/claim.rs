@@ -1,9 +1,9 @@
 //! Decides which member a stream's files on this disk belong to, and removes those of former members.
 //!
 //! A replica gets a new Raft id when it rejoins or its stream changes groups, and the new member must not vote with an
-//! old member's log (I-9). The member file names the owner of the files. If the catalog names another id, the files are
-//! either converted for the new member (see `regroup`) or deleted. The member file is written last, so a crash repeats
-//! the work.
+//! old member's log (I-9). The *member file*, which is kept outside the stream's directory, names the owner of the
+//! files. If the catalog names another id, the files are either converted for the new member (see `regroup`) or
+//! deleted. The member file is written last, so a crash repeats the work.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,13 +31,14 @@ pub(crate) enum RemoveError {
     Io(#[from] io::Error),
 }
 
-/// Makes the stream's files on this disk belong to the member in `spec`.
+/// Makes the stream's files on this disk belong to the member in `spec`. Returns its member file. Blocking.
 pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Result<ReplicaFile, OpenError> {
     let (disk, store, dir) = (&*env.disk, &env.node.store_dir, &env.dir_of(spec.stream));
     let unusable = |error| OpenError::Directory(dir.clone(), error);
     let exists = folders::exists(disk, dir).map_err(unusable)?;
     let found = ReplicaFile::load(disk, store, spec.stream)?;
     if let Some(file) = found.filter(|file| file.raft_id == spec.raft_id) {
+        // A replicated stream can be rebuilt from its log or its peers. An R1 stream must not silently start empty.
         if !exists && !spec.is_replicated {
             return Err(OpenError::Gone { stream: spec.name.clone(), dir: dir.clone() });
         }
@@ -46,6 +47,7 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
         disk.sync_dir(&files).map_err(|error| OpenError::Directory(files, error))?;
         return Ok(file);
     }
+    // The stream continues from this replica's data, in a new group or in none.
     if let Some(regrouped) = entry.regrouped.filter(|regrouped| regrouped.founder == spec.raft_id) {
         return if spec.is_replicated {
             regroup::bootstrap_group(&env.disk, &env.wal, store, dir, spec, &regrouped)
@@ -53,6 +55,8 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
             regroup::convert_to_r1(disk, store, dir, spec, &regrouped)
         };
     }
+    // A replica that was placed at the stream's creation has its node's id. Only such a replica keeps files that no
+    // member file claims, as those of a restored backup.
     let is_first_member = spec.raft_id == env.node.id;
     if found.is_some() || !is_first_member {
         // The files are removed first, then the log, and the new id is written last. A crash in between repeats all of
@@ -68,8 +72,9 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
     if let Some(parent) = dir.parent() {
         disk.sync_dir(parent).map_err(unusable)?;
     }
-    // A new replica has lost nothing. Data that predates its member file may have suffered from any earlier unclean
-    // boot.
+    // Unclean stops before boot number `judged` are disregarded. A new replica has lost nothing, so it gets this boot.
+    // Data that predates its member file may have been acknowledged in any mode and hit by any crash, so it gets the
+    // weakest mode and 0.
     let predates_member_file = exists && is_first_member && env.node.last_run_was_weak;
     let (weakest, judged) =
         if predates_member_file { (SyncMode::NoWait, 0) } else { (SyncMode::Always, env.node.boot_epoch) };
@@ -81,8 +86,8 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
 /// Removes everything that a stream has on this disk. It is idempotent.
 pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
     let (disk, store) = (&*env.disk, &env.node.store_dir);
-    // A checkpoint without its log would keep the node from starting. The member file goes last, because it shows that
-    // something is left.
+    // The directory goes before the log, because a checkpoint without its log would keep the node from starting. The
+    // member file goes last, because it shows that something is left.
     folders::remove(disk, &env.dir_of(stream))?;
     for (group, log) in groups.into_iter().filter_map(|group| Some((group, env.wal.group(group)?))) {
         if let (Some(first), Some(last)) = (log.first, log.last)
@@ -96,7 +101,8 @@ pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> 
     Ok(ReplicaFile::remove(disk, store, stream)?)
 }
 
-/// Whether the log erases a message, or cannot be read. A follower can lose its replica before it applies an erasure.
+/// Whether the log erases (securely deletes) a message, or cannot be read. A follower's replica can be removed before
+/// it applies the erasure, and the message's bytes must leave the WAL all the same.
 fn may_erase(wal: &Wal, group: GroupId, mut entries: Range<LogIndex>) -> bool {
     const READ_BYTES: usize = 1 << 20;
     let erases = |entry: &WalEntry| {
@@ -122,6 +128,7 @@ fn clear_log(wal: &Wal, group: GroupId) -> io::Result<()> {
         let _received = done.send(result);
     }));
     synced.recv().map_err(io::Error::other)?.map_err(io::Error::other)?;
-    // If the WAL's tail was corrupt, the group is marked as in doubt. Its next member must not inherit that mark.
+    // If the WAL's tail was corrupt, the group is marked as *in doubt*: its member may have lost acknowledged entries,
+    // and limits its votes. The next member must not inherit that mark.
     wal.settle_doubt(group)
 }

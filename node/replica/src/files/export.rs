@@ -20,7 +20,8 @@ use super::outgoing::PinnedFiles;
 /// A read ends with the frame that reaches this size.
 const READ_BYTES: usize = 1 << 20;
 
-/// A stream at one checkpoint. It stays readable while the stream changes.
+/// A stream at one checkpoint. It stays readable while the stream changes, unless a block for which no file descriptor
+/// could be spared is deleted.
 pub struct Export {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -70,6 +71,7 @@ impl Export {
         })
     }
 
+    /// The stream's encoded state, without the messages.
     pub fn image(&self) -> &Bytes {
         &self.image
     }

@@ -69,7 +69,7 @@ pub(crate) fn drop_replaced(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.remove_dir_all(&replaced(dir))
 }
 
-/// Restores the directory that a snapshot replaced. Blocking.
+/// Restores the directory that a snapshot replaced. After a crash in between, the next start repeats it. Blocking.
 pub(crate) fn roll_back(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.remove_dir_all(dir)?;
     disk.rename(&replaced(dir), dir)?;

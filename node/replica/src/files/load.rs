@@ -28,7 +28,7 @@ pub(crate) struct Loaded {
     pub(crate) store: StreamStore,
     /// The checkpoint's position.
     pub(crate) head: Option<SnapshotHead>,
-    /// Whether the checkpoint came from a peer.
+    /// Whether the checkpoint came from a peer, so that the local log may end before it.
     pub(crate) is_installed: bool,
     /// Messages of an R1 stream that corruption has destroyed.
     pub(crate) lost: Option<Lost>,
@@ -40,7 +40,8 @@ fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> StoreOptions {
     env.host.store_options(StoreOptions { cache_bytes_max: CACHE_BYTES, last_stop, ..StoreOptions::new(log) })
 }
 
-/// Completes or rolls back an interrupted snapshot install, and loads the files.
+/// Completes or rolls back an interrupted snapshot install, and loads the files. `unsynced_lost` says that writes which
+/// were not fsynced may be gone, as after a power cut. Blocking.
 pub(crate) fn recover(
     env: &Env,
     spec: &ReplicaSpec,
@@ -71,8 +72,11 @@ pub(crate) fn recover(
 /// Replaces the replica's directory with a complete staged one. If that does not load, the old one is put back.
 pub(crate) fn install(env: &Env, spec: &ReplicaSpec, staged: &Path) -> io::Result<Loaded> {
     let (disk, dir) = (&*env.disk, &env.dir_of(spec.stream));
+    // The snapshot may be ahead of the local log. The marker that says so is staged with it, so that no crash leaves
+    // the snapshot installed without its marker.
     log_check::mark_installed(disk, staged)?;
     folders::exchange(disk, dir, staged)?;
+    // A snapshot always has a checkpoint, so the creation time is not used.
     let loaded = load(&env.disk, options(env, spec, !env.node.last_stop.kept_written()), spec, dir, Timestamp::ZERO);
     match loaded {
         Ok(_) => folders::drop_replaced(disk, dir)?,

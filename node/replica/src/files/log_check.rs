@@ -1,8 +1,10 @@
 //! Detects a Raft log that has lost entries after they were fsynced, for example because WAL files were deleted.
 //!
-//! Checkpoints and snapshot marks are written only for entries that the log has fsynced. A log that ends before either
-//! of them has therefore lost acknowledged entries, and votes with them. Its member must not take part in an election,
-//! or the group could elect a leader that lacks acknowledged messages (I-9).
+//! Checkpoints and snapshot marks (digests of the state, see `files::snapshot`) are written only for entries that the
+//! log has fsynced. A log that ends before either of them has therefore lost entries that it may have acknowledged, and
+//! perhaps its votes too. Its member must not take part in an election, or the group could elect a leader that lacks
+//! acknowledged messages (I-9). A failed [`check`] keeps the node from starting. A failed [`check_stream`], when a
+//! replica opens, has only that replica repaired from its peers.
 //!
 //! The exception is a snapshot from a peer, which can be ahead of the local log. A marker file in the replica's
 //! directory exempts it until the replica writes a checkpoint of its own.
@@ -39,11 +41,11 @@ pub trait LogEnds: Fn(GroupId) -> LogIndex {}
 impl<F: Fn(GroupId) -> LogIndex> LogEnds for F {}
 
 /// Checks the logs of the catalog and of the replicated streams below `store`. If `streams` is false, a stream is
-/// checked only if its member file shows `always` and no possible loss. Unreadable files are skipped, and reported when
-/// their replica opens.
+/// checked only if its member file shows sync mode `always` and no possible loss. Unreadable files are skipped, and
+/// reported when their replica opens.
 ///
-/// Pass false on a node that may have acknowledged anything in a weak mode. After a power cut, the next leader of such
-/// a stream may have truncated its log below what this node had fsynced.
+/// Pass false on a node that may have acknowledged anything before fsync. After a power cut, the next leader of such a
+/// stream may have truncated its log below what this node had fsynced.
 pub fn check(disk: &dyn Disk, store: &Path, streams: bool, last: impl LogEnds) -> Result<(), Lost> {
     let dir = store.join("meta");
     if let Ok(Some(found)) = MetaCheckpoint::load(disk, &dir) {

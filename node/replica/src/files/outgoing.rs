@@ -1,5 +1,5 @@
-//! Pins a replica's files at `persisted` for a snapshot transfer or a backup. Open handles keep the blocks readable
-//! even if the stream removes them meanwhile.
+//! Pins a replica's last checkpoint and its blocks for a snapshot transfer or a backup. As far as file descriptors
+//! allow, open handles keep the blocks readable even if the stream removes them meanwhile.
 
 use std::io;
 use std::path::{Path, PathBuf};

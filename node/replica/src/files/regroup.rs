@@ -4,8 +4,10 @@
 //! replicas. It leaves its group when it shrinks to one replica. In each case the catalog's [`Regrouped`] record names
 //! the replica's old Raft id (`source`) and its new one (`founder`).
 //!
-//! The new group's log is written first, then the checkpoint, then the new id in the member file. After a crash the
-//! next open repeats the remaining steps, and the old member's log stays intact until the last one.
+//! The new group's log, if there is a new group, is written first. Then the checkpoint is made to name the new group,
+//! and last the new id is written to the *member file*, which records the owner of the files. After a crash the next
+//! open repeats the remaining steps. That is safe because the old group's log is only read here, and dropped
+//! afterwards.
 
 use std::io;
 use std::path::Path;
@@ -62,7 +64,8 @@ pub(super) fn bootstrap_group(
     Ok(file)
 }
 
-/// Turns the files of a group's last member into those of an R1 stream. Its checkpoint holds everything.
+/// Turns the files of a group's last member into those of an R1 stream. The member has checkpointed everything before
+/// it stopped, so its log is not needed.
 pub(super) fn convert_to_r1(
     disk: &dyn Disk,
     store: &Path,
@@ -79,6 +82,7 @@ pub(super) fn convert_to_r1(
         && checkpoint.state.group != spec.group
     {
         checkpoint.state.group = spec.group;
+        // An empty membership tells `log_check` that there is no log to check.
         checkpoint.state.membership = serde_json::to_vec(&Members::default()).expect("plain data").into();
         checkpoint.publish(disk, dir).map_err(failed)?;
     }

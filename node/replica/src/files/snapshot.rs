@@ -1,12 +1,13 @@
-//! The *snapshot mark*: a small file with a log index S, the digest of the state at S, and the value of `persisted`
-//! when the mark was taken.
+//! The *snapshot mark*: a small file with a log index S, the *digest* of the state at S (a hash of its live messages,
+//! sequences and configuration), and the value of `persisted` (the last checkpoint's index) when the mark was taken.
 //!
 //! The mark is *async* when `persisted < S`. It is then ahead of the data on disk, and a restart reaches S by replaying
 //! `persisted+1 ..= S` from the log, which is never purged past `persisted`. The digest verifies the result of that
 //! replay.
 //!
-//! Recovery does not depend on the mark, so it is written without fsync. A torn or lost mark only means that the replay
-//! is not verified. The format is in `docs/formats/snapshot.md`.
+//! S is always fsynced in the log, so the mark also exposes a log that has lost entries (see `log_check`). Recovery
+//! needs neither check, so the mark is written without fsync, and a torn or lost one is ignored. The format is in
+//! `docs/formats/snapshot.md`.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,6 @@
-//! Corrects the weakest sync mode in a member file that was written below format level 4.
+//! Corrects the weakest sync mode in a member file that was written below format level 4. That file records the weakest
+//! mode in which a replica has acknowledged entries that may not be fsynced. The *format level* is the cluster's
+//! version of its formats, which rises once every node's build supports it.
 //!
 //! Builds of those levels kept a weak mode in the file until a clean stop, long after a change to a stricter mode was
 //! complete. After a crash, such a file would quarantine a replica that has lost nothing. The checkpoint and the log
@@ -49,6 +51,7 @@ fn logged_mode(env: &Env, spec: &ReplicaSpec, state: &StreamState) -> Option<Syn
             if index <= committed {
                 modes.apply(index, &command);
             } else if let DurabilityCommand::Change { desired, .. } = command {
+                // The commit index on disk may lag, so the replica may have acted on this change.
                 uncommitted = uncommitted.max(desired.sync);
             }
         }
@@ -56,7 +59,8 @@ fn logged_mode(env: &Env, spec: &ReplicaSpec, state: &StreamState) -> Option<Syn
     Some(uncommitted.max(modes.desired().sync).max(modes.effective(spec.raft_id).sync))
 }
 
-/// The durability commands among `entries` that are not void.
+/// The durability commands among `entries`, without the *void* frames that applying would skip: those whose term is not
+/// their entry's, or whose ordinal (number within the term) is out of order.
 fn commands(
     env: &Env,
     spec: &ReplicaSpec,

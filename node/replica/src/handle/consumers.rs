@@ -121,6 +121,7 @@ impl Replica {
         let Some((id, Some(token))) = self.with_pump(name, |pump, _, _| (pump.id(), pump.newest_in_flight())) else {
             return;
         };
+        // The proposal may be waiting to share a Raft round with the next entry.
         self.0.turn(|_, fx| fx.push(Effect::WakeLog));
         let applied = self.0.until(|machine| machine.consumer(id).is_none_or(|(pump, _)| !pump.is_in_flight(token)));
         // Without a quorum the state stays as it is, and that is the answer.

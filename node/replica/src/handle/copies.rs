@@ -38,7 +38,8 @@ impl Replica {
         self.0.turn(|machine, _| machine.forget_cursor(origin));
     }
 
-    /// The applied cursor, once it is as durable as the stream promises. `None` if the replica stops first.
+    /// The applied cursor (how far this stream has copied from `origin`), once it is as durable as the stream promises.
+    /// `None` if the replica stops first.
     pub async fn stored_cursor(&self, origin: OriginId) -> Option<Cursor> {
         let cursor = self.read_in_slices(|view, _| Some(view.state.cursor(origin))).await?;
         self.settled().await.then_some(cursor)

@@ -1,4 +1,8 @@
 //! Reads, and when their results may be sent.
+//!
+//! A *turn* is one change of the replica under its lock. A large entry is applied over several turns, in *slices*. An
+//! R1 stream applies an entry before it is durable, so a result must wait until the state is
+//! [`settled`](Replica::settled).
 
 use headwater_core::budget::Budget;
 use headwater_core::ids::StreamSeq;
@@ -24,7 +28,7 @@ impl Replica {
         self.0.in_slices(|machine, _, budget| slice(&machine.view(), budget)).await
     }
 
-    /// Waits until no entry is partly applied. That holds until the caller next yields.
+    /// Waits until no entry is partly applied. On the stream's thread, that holds until the caller next yields.
     pub async fn between_entries(&self) {
         self.0.until(|machine| machine.unfinished().is_none()).await;
     }
@@ -71,7 +75,7 @@ impl Replica {
         !self.is_stopped()
     }
 
-    /// Whether it is running and has caught up since it was opened.
+    /// Whether it leads, or is running, has caught up since it was opened and is not installing a snapshot.
     pub fn serves_reads(&self) -> bool {
         self.leads()
             || self.0.read(|machine| {

@@ -18,7 +18,8 @@ impl Replica {
         self.0.read(|machine| self.watermarks_of(machine, group.as_ref()))
     }
 
-    /// Reads the lowest watermark first, so that none appears to overtake the next. A wrong order is reported as it is.
+    /// The positions that entries have reached in the log and in the store. Reads the lowest first, so that none
+    /// appears to overtake the next. A wrong order is reported as it is.
     fn watermarks_of(&self, machine: &Machine, group: Option<&GroupState>) -> Watermarks {
         let (persisted, store, applied) = (machine.flush().persisted(), machine.store_progress(), machine.applied());
         let stored = store.stored;
@@ -82,7 +83,7 @@ impl Replica {
         if !self.is_stopped()
             && let Err(violation) = marks.check()
         {
-            // I-4 guards data, so a violation must be visible.
+            // The order (I-4) keeps the log from being purged past the checkpoint, so a violation must be visible.
             tracing::error!(stream = spec.name, %violation, "watermarks out of order");
         }
         let modes = state.durability();

@@ -1,4 +1,6 @@
 //! The replica's steps in a planned leadership transfer.
+//!
+//! They spare clients redeliveries, timeouts and lost batches. No committed entry depends on them.
 
 use std::time::Duration;
 

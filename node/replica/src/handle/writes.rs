@@ -9,8 +9,8 @@ use crate::machine::Publisher;
 use crate::{AckTo, CommandError, Replica};
 
 impl Replica {
-    /// Admits or rejects one message, and answers `to` when the outcome is durable. False if this replica does not
-    /// lead.
+    /// Admits or rejects one message, and answers `to` when the outcome is as durable as the stream promises. False if
+    /// this replica does not lead.
     pub fn publish(&self, subject: &[u8], headers: &[u8], payload: &[u8], to: Option<AckTo>) -> bool {
         let message = Publish { subject, headers, payload, now: self.0.now() };
         self.0.admit(|machine, facts, fx| {
@@ -56,7 +56,7 @@ impl Replica {
         self.0.command(command, None).await
     }
 
-    /// Lets one replica move to the durability of `generation`.
+    /// Logs that `replica` may switch to the durability mode that the change `generation` asks for.
     pub async fn grant(&self, generation: Generation, replica: RaftNodeId) -> Result<(), CommandError> {
         self.command(Command::Durability(DurabilityCommand::Grant { generation, replica })).await.map(drop)
     }

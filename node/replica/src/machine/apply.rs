@@ -1,7 +1,11 @@
 //! Applies entries and snapshots, and answers the publishers and callers that waited for them.
 //!
-//! An answer is not sent when its entry is applied. It waits at the gate until the entry is as durable as the stream's
-//! mode requires (I-5). An entry that cannot be applied fails only this replica.
+//! The answers to an applied entry pass through the *gate*, a queue that holds them in log order until the store has
+//! made the entry as durable as the stream's mode requires (I-5). A large entry is applied in *slices*, between which
+//! other tasks run. An entry that cannot be applied stops this replica, but not its node.
+//!
+//! A frame is *void* if its term is not its entry's, or its *ordinal* (its number in the term) does not follow the last
+//! one. Its sequences were assigned on top of a frame that never took effect, so every replica skips it.
 
 use bytes::Bytes;
 use headwater_core::budget::Budget;
@@ -40,12 +44,13 @@ impl Machine {
                 if let Log::Raft(log) = &mut self.log
                     && log.lossy_term.take_if(|term| at.term > *term).is_some()
                 {
-                    // This is the first entry after the loss, so the stream still ends where the loss begins.
+                    // The group resumed after a majority may have lost entries, and this is its new leader's first
+                    // entry. Any lost messages followed the stream's current last one.
                     self.health.record_unsynced(&self.state, "most replicas stopped before fsync", now);
                 }
                 self.state.skip(at);
                 self.store.advance(at.index);
-                // If this member wrote the entry, it can start to lead.
+                // A leader's term begins with a blank entry. If this member wrote it, it can start to lead.
                 fx.push(Effect::WakeLog);
             }
             Committed::Members(members) => {
@@ -98,6 +103,7 @@ impl Machine {
         if let Some(leader) = &mut self.leader {
             leader.pumps.entry_applied(&self.state, &frame, &applied, now, fx);
         }
+        // An R1 stream's blocks are its log, so it stores every frame.
         let stored_bytes = match self.log {
             Log::Raft(_) if applied.is_void() => {
                 self.store.advance(at.index);
@@ -158,6 +164,7 @@ impl Machine {
         let applied = contain(|| self.state.apply_slice(at, frame, &self.store, budget))
             .map_err(|panic| Failure::permanent(format!("entry {}: {panic}", at.index)))?;
         match (applied, self.take_read_error(now), &self.log) {
+            // An R1 stream has no peer to diverge from, and continues without the unreadable message.
             (Ok(applied), None, _) | (Ok(applied), Some(_), Log::Local(_)) => Ok(applied),
             // A replica that could not read a message may have diverged from its peers.
             (_, Some(failure), _) => Err(failure),
@@ -165,7 +172,8 @@ impl Machine {
         }
     }
 
-    /// Moves the waiters of the frame just applied to the gate. Earlier frames that still have waiters were lost.
+    /// Moves the waiters of the frame just applied to the gate. Earlier frames that still have waiters never took
+    /// effect, and neither did this one if it is void. Their waiters are abandoned.
     fn answer_waiters(&mut self, ordinal: Ordinal, need: Need, applied: Applied, now: Timestamp, fx: &mut Effects) {
         let Self { state, leader: Some(leader), gate, log, .. } = self else { return };
         leader.admission.sync(state);
@@ -234,12 +242,14 @@ impl Machine {
         self.gate.is_empty() || self.store_progress().meets(index, self.need(FrameKind::Messages))
     }
 
-    /// Stops all writing, because a snapshot is about to replace the files.
+    /// Stops leading and starting flush jobs, because a snapshot is about to replace the files. Running jobs continue,
+    /// and the caller must wait for them.
     pub(crate) fn begin_install(&mut self, fx: &mut Effects) {
         self.stop_leading(EndReason::LeadershipChange, fx);
         self.flush.suspend();
     }
 
+    /// Adopts the state and the store that were loaded from a snapshot, and resumes flushing.
     pub(crate) fn finish_install(&mut self, head: SnapshotHead, loaded: Loaded, fx: &mut Effects) {
         tracing::info!(stream = self.spec.name, index = %head.at.index, "snapshot installed");
         if let Some(replaced) = self.take_large_state() {

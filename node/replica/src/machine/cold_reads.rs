@@ -13,7 +13,7 @@ use crate::{AckTo, PublishOutcome};
 
 /// Publishers wait while this many bytes are deferred.
 const BACKPRESSURE_BYTES: usize = 256 << 10;
-/// Beyond this, publishes are rejected (I-14).
+/// Beyond this, publishes are rejected (I-14: every queue has a limit).
 const DEFERRED_BYTES_MAX: usize = 16 << 20;
 /// Deferred publishes that one turn admits.
 const TURN_MAX: usize = 1024;
@@ -58,7 +58,7 @@ impl ColdReads {
 }
 
 impl Machine {
-    /// Whether a publish has to go to [`defer`](Self::defer).
+    /// Whether a publish has to go to [`defer`](Self::defer): it needs a cold read, or an earlier one does.
     pub(crate) fn must_defer(&mut self, message: &Publish<'_>) -> bool {
         let Self { state, store, cold_reads, leader: Some(leader), .. } = self else { return false };
         !cold_reads.deferred.is_empty() || !leader.admission.is_ready(state, store, message)
@@ -99,6 +99,7 @@ impl Machine {
             leader.pumps.set.wake_readers();
         }
         self.wake_consumers_with_work(fx);
+        // If the limit ends the loop, the rest is admitted in a later turn.
         if (0..TURN_MAX).all(|_| self.admit_deferred(facts, now, fx)) {
             self.resume_after(None, fx);
         }

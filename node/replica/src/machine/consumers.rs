@@ -1,4 +1,7 @@
 //! Polls consumers, proposes their progress, and handles the results of deliveries.
+//!
+//! The leader has a *pump* for each consumer, which decides what to deliver and which operations to log. A *token*
+//! identifies one proposal of a pump, so that the pump can learn its outcome.
 
 use std::any::Any;
 
@@ -104,8 +107,8 @@ impl Machine {
         }
     }
 
-    /// Returns the actions that may be performed now, in order. Without the lease they wait, because a paused leader
-    /// may apply a delivery long after its successor has redelivered the message and answered its ack.
+    /// Returns the actions that may be performed now, in order. Without the leader lease they wait, because a paused
+    /// leader may apply a delivery long after its successor has redelivered the message and answered its ack.
     pub(crate) fn release_actions(
         &mut self,
         mut actions: Vec<(ConsumerId, PumpAction)>,
@@ -162,7 +165,8 @@ impl Machine {
         }
     }
 
-    /// Returns the inbox if the reply may be sent now. The ack may repeat one that is applied but not yet durable.
+    /// Returns the inbox if the reply to a consumer ack may be sent now. Otherwise queues the reply behind the answers
+    /// that wait for the store, because the ack may repeat one that is applied but not yet durable.
     pub(crate) fn gate_ack_reply(&mut self, to: Bytes) -> Option<Bytes> {
         if self.gate.is_empty() {
             return Some(to);
@@ -181,8 +185,9 @@ impl Machine {
         }
     }
 
-    /// A message cannot be read. A replica with peers stops, so that the next leader delivers it. In an R1 stream the
-    /// consumer skips it, with the advisory of a terminated message.
+    /// A message cannot be read. After a transient error it is delivered later. If it is corrupt, a replica with peers
+    /// stops, so that the next leader delivers it. In an R1 stream the consumer skips it, with the advisory of a
+    /// terminated message.
     pub(crate) fn delivery_unreadable(
         &mut self,
         id: ConsumerId,

@@ -27,7 +27,7 @@ impl Machine {
         }
     }
 
-    /// Admits a batch from `origin`. `None` if the batch must be passed again.
+    /// Admits a batch from `origin`. `None` if it is not fully admitted yet, and must be passed again.
     pub(crate) fn copy(
         &mut self,
         origin: &Origin,

@@ -2,8 +2,12 @@
 //!
 //! A change is rolled out one replica at a time, through the log. The leader logs the desired mode, whose entry is the
 //! *barrier*, and later a *grant* for each replica. A replica that is granted a stricter mode uses it at once, and then
-//! *drains*: it persists everything up to the barrier and records the mode in its member file. Only then is its change
-//! complete. A weak mode is used only after the member file shows it (I-15).
+//! *drains*: it persists everything up to the barrier and records the mode in its *member file*. Only then is its
+//! change complete.
+//!
+//! After a crash, the mode in that file tells whether the replica may have lost acknowledged entries. So a *weak* mode,
+//! which acknowledges before fsync, is used only after the file shows it, and stays in the file until everything that
+//! was acknowledged in it is persisted (I-15).
 
 use headwater_core::durability::{Durability, FlushMode, SYNC_INTERVAL_MS_MAX, SyncMode};
 use headwater_core::frame::FrameKind;
@@ -16,7 +20,8 @@ use headwater_core::replica::weakest_mode::{Tightening, WeakestMode};
 use super::{Effect, Effects, Log, Machine};
 
 impl Machine {
-    /// The effect that `mode` has on this kind of stream.
+    /// `mode` as it acts on this stream. For example, an R1 stream has no log to flush behind, so its flush mode is
+    /// `Sync`.
     pub(crate) fn effective(&self, mode: Durability) -> Durability {
         mode.effective(self.log.has_peers(), self.state.settings().storage).durability
     }
@@ -40,7 +45,8 @@ impl Machine {
         })
     }
 
-    /// The mode in use: the configured one, or `always` until the member file allows that.
+    /// The mode in use: the configured one, but with sync mode `always` until a weak one is recorded in the member
+    /// file.
     pub(super) fn acting_mode(&self) -> Durability {
         let mode = self.configured_mode();
         if self.weakest_mode.allows(mode.sync) {
@@ -50,11 +56,12 @@ impl Machine {
         }
     }
 
+    /// How durable the store must have made an entry of this kind before it is answered.
     pub(super) fn need(&self, kind: FrameKind) -> Need {
         self.log.need(self.state.settings().storage, self.acting_mode(), kind)
     }
 
-    /// The first turn. The replica's file shows `in_file` as its weakest mode.
+    /// The first turn. The member file shows `in_file` as its weakest mode.
     pub(crate) fn start(&mut self, in_file: SyncMode, fx: &mut Effects) {
         self.weakest_mode = WeakestMode::new(in_file);
         self.adopt_settings(fx);
@@ -71,6 +78,7 @@ impl Machine {
         self.allows_direct = config["allow_direct"] == true;
     }
 
+    /// The write that records `mode` has ended, and the member file shows `in_file`.
     pub(crate) fn mode_recorded(&mut self, mode: SyncMode, in_file: SyncMode, fx: &mut Effects) {
         if !self.lifecycle.has_ended() {
             self.weakest_mode.written(mode, in_file);
@@ -79,12 +87,14 @@ impl Machine {
         }
     }
 
-    /// Works towards recording a stricter mode (I-15). Must run on the shard's thread, between two appends.
+    /// Works towards recording a stricter mode: first persists every entry that the log held when that mode took
+    /// effect, and then has the member file written. Must run on the stream's thread, between two appends to the log.
     ///
     /// The checkpoint that this waits for also covers the entry that made the mode stricter, so a replay does not
     /// return to the weaker one.
     pub(crate) fn tick_weakest_mode(&mut self, wal_end: impl FnOnce() -> Option<LogIndex>, fx: &mut Effects) {
-        // Until a possible loss is resolved and saved, the next start must be able to detect it again.
+        // Until a possible loss is resolved and saved, the weak mode stays in the file, so that the next start detects
+        // the loss again.
         let has_unsettled_loss =
             self.health.has_unsaved_losses || matches!(self.health.phase.phase(), Phase::Quarantined { .. });
         if self.weakest_mode.lagging().is_none() || has_unsettled_loss || self.lifecycle.has_ended() {
@@ -101,8 +111,9 @@ impl Machine {
         }
     }
 
-    /// The generation of a granted change, once everything before its barrier is as durable as the new mode requires,
-    /// and the replica's file shows that mode. Requests the checkpoint that this waits for.
+    /// The generation (the version) of a granted change, once this replica has drained: everything up to the barrier is
+    /// as durable as the new mode requires, and the member file shows that mode. Requests the checkpoint that this
+    /// waits for.
     pub(crate) fn poll_drained(&mut self, wal_synced: impl FnOnce() -> Option<LogIndex>) -> Option<Generation> {
         let change = self.state.durability();
         let own = change.replicas().get(&self.spec.raft_id)?;

@@ -1,4 +1,5 @@
-//! What handlers ask the driver to do.
+//! What handlers ask the driver to do. The driver performs the effects in order, in the same *turn*: before it unlocks
+//! the machine.
 
 use std::collections::VecDeque;
 
@@ -45,13 +46,13 @@ pub(crate) enum Effect {
         unlisted: usize,
     },
     Flush(Box<Job>),
-    /// Write a snapshot mark for what the WAL has synced.
+    /// Write a snapshot mark: the state's digest at an entry that the WAL has fsynced.
     WriteMark,
-    /// Have the WAL erase the entries up to the last one that erased a message.
+    /// Have the WAL remove the bytes of all entries up to the last one that erased (securely deleted) a message.
     EraseLog,
     /// Make the WAL acknowledge appends in this mode.
     SetLogMode(Durability),
-    /// Record on disk that this mode is about to be used.
+    /// Record on disk that this mode, which acknowledges before fsync, is about to be used.
     RecordWeakMode(SyncMode),
     /// Record on disk that everything acknowledged is as durable as this mode requires.
     RecordStricterMode(SyncMode),
@@ -62,7 +63,7 @@ pub(crate) enum Effect {
     Discard(Box<dyn Send>),
     /// Start the next round of expiry without waiting for a tick.
     RunTimers,
-    /// Replace this member once the group can spare it.
+    /// Replace this corrupt member once the group can spare it.
     Repair,
 }
 

@@ -1,8 +1,21 @@
 //! Decides when the store is written, synced and checkpointed, and tracks the jobs that do it.
 //!
-//! Applying an entry changes only memory. A *write* job advances `stored`, a *sync* job also fsyncs the blocks, and a
-//! *checkpoint* job advances `persisted`, which lets the Raft log be purged. [`flush_policy`] picks the job, and a
-//! flusher thread runs it.
+//! Applying an entry changes only memory. [`flush_policy`] picks a job, and a flusher thread runs it:
+//!
+//! - A *write* job passes the applied entries to the kernel. `stored` is the index of the last one written.
+//! - A *sync* job also fsyncs the block files.
+//! - A *checkpoint* job does both. In a second stage it waits until the WAL, if the stream has a Raft log, has fsynced
+//!   the same entries, and saves the state. Only then does `persisted` advance to that index. A restart replays from
+//!   there, so the Raft log is never purged further (I-4).
+//!
+//! Only a checkpoint frees disk space: it drops empty blocks and *compacts* others, which rewrites them without their
+//! removed messages. A store for which that is worthwhile is *sparse*, and gets a checkpoint even without new entries.
+//! A *survey* of an idle store's blocks can make it sparse. So does an *erasure*, the secure deletion of a message.
+//!
+//! Two small files have similar names. The *snapshot mark* holds a digest of the state, against which a restart
+//! verifies its replay (`files::snapshot`). The *install marker* says that the checkpoint came from a peer, so the
+//! local log may end before it (`files::log_check`). The next checkpoint removes the marker, and so must not start
+//! until the log has caught up: a restart would take the short log for one that has lost entries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,17 +39,19 @@ use tokio::time::Instant;
 use super::{Effect, Effects, Log, Machine};
 use crate::files::snapshot::SnapshotMark;
 
-/// Concurrent jobs of one replica (I-14): one writing, one checkpointing and one ending. This bounds the flusher's
-/// queues.
+/// No job starts while this many results of [`FlushState::use_files`] are held, which bounds the flusher's queues
+/// (I-14: every queue has a limit). It allows for one job in each stage, and one that has reported its last stage but
+/// is not dropped yet. Other holders count too, such as a write of the member file, and can delay a job.
 const JOBS_MAX: usize = 3;
-/// Compaction writes a block and a checkpoint before it frees anything. With less free space than this, that could stop
-/// a stream that can still serve reads.
+/// Idle stores are not surveyed with less free space than this. Compaction writes a block and a checkpoint before it
+/// frees anything, and a full disk would stop a stream that can still serve reads.
 const COMPACTION_FREE_BYTES: u64 = 16 << 20;
-/// An erasure may copy a full block while the WAL takes two new segments.
+/// An erasure in the store waits for this much free space, because it may copy a full block while the WAL takes two new
+/// segments.
 const ERASURE_FREE_BYTES: u64 = 256 << 20;
 
-/// Held by background work on a replica's files. That work opens files by path, so they are not replaced, reopened or
-/// removed until every clone is dropped.
+/// Held by background work on a replica's files. That work opens files by path, so whatever replaces, reopens or
+/// removes them first waits until every clone is dropped.
 #[derive(Clone, Default)]
 pub(crate) struct FileUse(Arc<()>);
 
@@ -57,39 +72,49 @@ pub(crate) struct Job {
 #[derive(Clone, Copy)]
 pub(crate) struct FlushFacts<'a> {
     pub(crate) now: Instant,
-    /// Takes a lock, so it is asked only when compaction is due.
+    /// A stopping node starts no checkpoint just to free space. The call takes a lock, so it is made only for a sparse
+    /// store.
     pub(crate) is_stopping: &'a dyn Fn() -> bool,
 }
 
 /// Work on the current store. Installing a snapshot resets it.
 #[derive(Default)]
 struct Backlog {
+    /// A snapshot is about to replace the files.
     is_suspended: bool,
+    /// A job of any kind is in its first stage.
     is_writing: bool,
     is_checkpointing: bool,
     unwritten_bytes: u64,
     unpersisted_bytes: u64,
+    /// Bytes of the messages removed since the last checkpoint started.
     removed_bytes: u64,
     unpersisted_since: Option<Instant>,
 }
 
 pub(crate) struct FlushState {
     jobs: FileUse,
+    /// Counted apart from `jobs`, so that one snapshot mark is written at a time and delays no job.
     mark_writes: FileUse,
     backlog: Backlog,
     /// The last checkpoint.
     head: Option<SnapshotHead>,
-    /// The index of a snapshot from a peer, which the log may not reach. Cleared by the replica's next checkpoint.
+    /// The index of the peer's snapshot, for as long as the install marker exists.
     installed_at: Option<LogIndex>,
-    /// An entry that the next checkpoint must cover, because a caller is waiting for it.
+    /// The highest index that a caller waits to see persisted. It stays until a checkpoint covers it, which one that is
+    /// already running may not.
     barrier: Option<LogIndex>,
+    /// Requests a checkpoint. Any job clears it, even one that runs in place of a deferred checkpoint. That is
+    /// harmless: the node repeats the request every second while this stream pins WAL segments.
     has_wal_pressure: bool,
     last_sync: Instant,
     /// The size of the last checkpoint's state image.
     image_bytes: Arc<AtomicU64>,
     idle: IdleWatch,
     last_idle_poll: Instant,
+    /// This replica's share of the node's memory budget for unwritten data.
     unflushed: Charge,
+    /// That budget is full, and this replica's share is not negligible. Its publishers wait, and it writes early.
     is_over_budget: bool,
 }
 
@@ -140,7 +165,8 @@ impl FlushState {
         self.is_over_budget
     }
 
-    /// Whether `index` is persisted. If not, the next poll starts a checkpoint.
+    /// Whether `index` is persisted. If not, requests a checkpoint. A poll starts it once a job can start, no other
+    /// checkpoint runs and no entry is partly applied.
     pub(super) fn require_persisted(&mut self, index: LogIndex) -> bool {
         let is_persisted = self.persisted() >= index;
         if !is_persisted {
@@ -188,7 +214,8 @@ impl Machine {
         }
     }
 
-    /// Starts a job if one is due. One that cannot start is considered again when a job ends, and on each tick.
+    /// Starts a job, and the write of a snapshot mark, if they are due. A job that cannot start is considered again
+    /// when a stage of another ends, and on each tick.
     pub(crate) fn poll_flush(&mut self, facts: FlushFacts<'_>, fx: &mut Effects) {
         self.charge_unflushed(fx);
         let FlushState { backlog, mark_writes, .. } = &mut self.flush;
@@ -217,6 +244,7 @@ impl Machine {
         if matches!(self.log, Log::Local(_)) && self.can_start_job() && self.flush.backlog.unwritten_bytes > 0 {
             self.start_job(FlushWant::Write, facts.now, fx);
         }
+        // An idle store gives back its file descriptor, which takes a sync, and the memory of unwritten entries.
         if self.store.wants_idle_sync() && self.can_start_job() {
             self.start_job(FlushWant::Sync, facts.now, fx);
         } else if self.store.wants_idle_write() && self.can_start_job() {
@@ -224,7 +252,8 @@ impl Machine {
         }
     }
 
-    /// Continues erasures, including those from before a restart or a snapshot.
+    /// Continues erasures in the WAL and in the store, including those from before a restart or a snapshot. `wal_end`
+    /// gives the last index in this replica's log.
     pub(crate) fn tick_erasure(
         &mut self,
         wal_end: impl FnOnce() -> Option<LogIndex>,
@@ -235,7 +264,7 @@ impl Machine {
             return;
         }
         fx.push(Effect::EraseLog);
-        // A checkpoint removes the marker that lets the log end before an installed snapshot.
+        // An erasure causes a checkpoint, which must not remove the install marker while the log is still short.
         let is_ahead_of_log = self.flush.installed_at >= Some(self.applied()) && wal_end() < self.flush.installed_at;
         if !is_ahead_of_log && free_bytes.is_none_or(|free| free >= ERASURE_FREE_BYTES) {
             self.store.poll_erasure();
@@ -245,7 +274,8 @@ impl Machine {
     /// Lets the store of an idle stream search for disk space to free.
     fn survey_if_idle(&mut self, now: Instant) {
         let Self { flush, state, store, health, .. } = self;
-        // The log may end before an installed snapshot, and a checkpoint would remove the marker that excuses it.
+        // Until a later entry is applied, the log may end before an installed snapshot. The checkpoint that follows a
+        // survey would then remove the install marker too early.
         let is_ahead_of_log = flush.installed_at >= Some(state.applied().index);
         let can_checkpoint = !state.is_applying()
             && !flush.backlog.is_checkpointing
@@ -274,7 +304,8 @@ impl Machine {
             unwritten_bytes: backlog.unwritten_bytes,
             since_checkpoint_bytes: backlog.unpersisted_bytes,
             removed_bytes: backlog.removed_bytes,
-            // With `noWait`, checkpoints bound what a power cut loses.
+            // The policy spaces checkpoints out for a large image, and 0 turns that off. With `noWait`, checkpoints
+            // bound what a power cut loses, so they must stay frequent.
             image_bytes: if mode.sync == SyncMode::NoWait { 0 } else { flush.image_bytes.load(Ordering::Relaxed) },
             applied,
             stored: progress.stored,
@@ -288,6 +319,7 @@ impl Machine {
             log_pressure: flush.has_wal_pressure,
             oldest_unpersisted_ns: u64::try_from(age.as_nanos()).unwrap_or(u64::MAX),
             sparse: self.store.is_sparse() && !is_stopping(),
+            // The caller has checked `can_start_job`.
             busy: false,
         };
         let mut want = flush_policy::decide(&facts);
@@ -323,6 +355,7 @@ impl Machine {
             FlushWant::Sync => (blocks::FlushWant::Sync, None),
             FlushWant::Checkpoint => (blocks::FlushWant::Checkpoint, Some(self.head())),
         };
+        // Write through the page cache if consumers are about to read the data, or acks wait for the write.
         let has_consumers = self.leader.is_some() && !self.state.consumers().is_empty();
         let is_cached = has_consumers || self.acting_mode().flush == FlushMode::Sync;
         let Self { flush, state, store, spec, .. } = self;
@@ -336,9 +369,11 @@ impl Machine {
         });
         let live: &dyn Live = state;
         let Some(mut job) = store.take_job(kind, image.map(|image| (image, live))) else { return };
+        // A checkpoint that the WAL or a caller waits for skips compaction.
         let is_urgent = std::mem::take(&mut flush.has_wal_pressure) || flush.barrier.is_some();
         if head.is_some() {
             job = job.with_image(state.capture_image(), Arc::clone(&flush.image_bytes));
+            // This checkpoint covers everything applied so far, so the counts start again.
             flush.backlog = Backlog { is_checkpointing: true, ..Backlog::default() };
         }
         flush.backlog.is_writing = true;
@@ -351,7 +386,9 @@ impl Machine {
         fx.push(Effect::Flush(Box::new(Job { job, head, in_use: flush.use_files() })));
     }
 
-    /// One stage of a job has ended. Returns the files that it made obsolete.
+    /// One stage of a job has ended. Releases the answers that waited for it, and returns the files that compaction has
+    /// replaced, for the caller to delete. A failure stops the replica: a failed write or fsync is never retried on the
+    /// open file (I-6).
     pub(crate) fn flush_done(
         &mut self,
         done: FlushDone,
@@ -387,17 +424,19 @@ impl Machine {
         self.flush.installed_at = None;
     }
 
+    /// The next snapshot mark to write, at or before `wal_synced`. `None` if there is no newer one.
     pub(crate) fn take_mark(&mut self, wal_synced: LogIndex) -> Option<(SnapshotMark, FileUse)> {
         let Log::Raft(log) = &mut self.log else { return None };
         Some((log.marks.take(wal_synced, self.flush.persisted())?, self.flush.mark_writes.clone()))
     }
 
-    /// The WAL wants to recycle segments that hold this stream's entries.
+    /// Requests a checkpoint, because the WAL wants to recycle segments that hold this stream's entries, or to erase a
+    /// message.
     pub(crate) fn note_wal_pressure(&mut self) {
         self.flush.has_wal_pressure = true;
     }
 
-    /// Requests a checkpoint of everything applied. True once there is one, or there never will be.
+    /// Requests a checkpoint of everything applied. Poll it: true once there is one, or the replica has ended.
     pub(crate) fn persist_applied(&mut self) -> bool {
         self.lifecycle.has_ended()
             || (!self.state.is_applying() && self.flush.require_persisted(self.state.applied().index))
@@ -408,8 +447,9 @@ impl Machine {
         self.flush.require_persisted(index)
     }
 
-    /// Whether the other voters may be removed: nothing is corrupt, and everything that was applied at the first call
-    /// is persisted. Requests that checkpoint, which exposes a failing disk while other replicas still exist.
+    /// Polled by a leader before it removes all other voters. The first call requests a checkpoint of what is applied,
+    /// which exposes a failing disk while other replicas still exist. Returns true once when that is persisted, and the
+    /// next call starts over. Always false on a follower or a corrupt replica.
     pub(crate) fn may_be_sole_voter(&mut self) -> bool {
         let (Some(leader), None) = (&mut self.leader, self.health.integrity.corruption()) else { return false };
         leader.sole_voter_barrier.get_or_insert(self.state.applied().index);

@@ -1,4 +1,7 @@
 //! The recovery phase, corruption, and the record of lost messages.
+//!
+//! A replica with peers is repaired from them. What cannot be repaired is recorded as a *loss*, so that it is reported:
+//! the corrupt messages of an R1 stream, or messages that were acknowledged before fsync and may be gone after a crash.
 
 use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::loss::{Loss, LossKind, Losses};
@@ -31,7 +34,7 @@ impl Health {
         Self { phase, integrity: Integrity::Intact, losses, has_unsaved_losses: false }
     }
 
-    /// Why messages of an R1 stream are unreadable, unless that is past or accepted.
+    /// Why messages of an R1 stream are unreadable, unless the stream has moved past them or the loss is accepted.
     pub(crate) fn corruption_loss(&self, state: &StreamState) -> Option<&str> {
         self.losses.since(state.first_seq()).find(|loss| loss.kind == LossKind::Damaged).map(|loss| &*loss.why)
     }
@@ -69,7 +72,7 @@ impl Machine {
     }
 
     /// Records corruption. An R1 stream continues without the corrupt messages. Any other replica continues until its
-    /// group can spare it, and is then repaired.
+    /// group can spare it, and is then repaired. It stops earlier if an entry or a delivery needs a corrupt message.
     pub(crate) fn report_corruption(&mut self, error: &FileError, now: Timestamp) {
         let Self { state, store, health, log, spec, .. } = self;
         let why = failure_of(error).why;
@@ -121,7 +124,7 @@ impl Machine {
         }
     }
 
-    /// Returns how many losses were accepted.
+    /// Accepts the known losses, which ends their reporting. Returns how many were being reported.
     pub(crate) fn accept_losses(&mut self) -> usize {
         let count = self.health.losses.since(self.state.first_seq()).count();
         self.health.losses.accept();

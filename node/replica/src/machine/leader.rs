@@ -1,4 +1,7 @@
 //! The state that exists only while a replica leads: its sequencer, and the waiters of each frame in flight.
+//!
+//! The *sequencer* (`Admission`) checks publishes, assigns their sequences and packs them into *frames*, one for each
+//! log entry. A frame's *ordinal* is its number within the term.
 
 use std::collections::VecDeque;
 
@@ -83,13 +86,13 @@ pub(crate) struct Leader {
     /// Pump actions that wait for the leader lease.
     pub(super) held_actions: Vec<(ConsumerId, PumpAction)>,
     pub(crate) fast_batches: FastBatches,
-    /// Sorted by ordinal.
+    /// The waiters of frames that are not applied yet, sorted by ordinal.
     pub(super) in_flight: VecDeque<(Ordinal, Waiters)>,
-    /// Frames that Raft has not decided. The sequencer restarts only when there are none, because an earlier frame may
-    /// be in the log although a later one was rejected.
+    /// Proposed frames whose outcome Raft has not reported. The sequencer restarts only when there are none, because an
+    /// earlier frame may be in the log although a later one was rejected.
     pub(super) undecided: usize,
     pub(super) capacity: Capacity,
-    /// What must be persisted before the other voters are removed.
+    /// The index that must be persisted before the other voters are removed.
     pub(super) sole_voter_barrier: Option<LogIndex>,
 }
 

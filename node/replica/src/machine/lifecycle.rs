@@ -1,4 +1,7 @@
 //! Starting and ending leadership, stopping, and restarting the Raft member.
+//!
+//! Raft's role and *leading* differ. An elected member leads, and takes publishes, only once it has applied an entry of
+//! its own term. A replica that has stopped never runs again: its supervisor may open a new one on the same files.
 
 use headwater_core::consumer::EndReason;
 use headwater_core::ids::{LogIndex, Term, Timestamp};
@@ -38,7 +41,8 @@ impl Machine {
         fx.push(Effect::WakeConsumers);
     }
 
-    /// Abandons the frames in flight and ends waiting pulls.
+    /// Abandons the frames in flight and ends waiting pulls. Answers that only wait for the store stay queued, because
+    /// their entries are committed.
     pub(crate) fn stop_leading(&mut self, why: EndReason, fx: &mut Effects) {
         let Some(leader) = self.leader.take() else { return };
         self.reject_all_deferred(fx);
@@ -50,7 +54,8 @@ impl Machine {
         fx.push(Effect::WakeWaiters);
     }
 
-    /// After a change of leader publishers get no answer, because the next leader usually commits their messages.
+    /// After a change of leader publishers get no answer, because the next leader usually commits their messages. If
+    /// the replica has failed, they get an error that says that the outcome is unknown.
     fn abandoned_outcome(&self) -> PublishOutcome {
         match self.health.phase.phase() {
             Phase::Failed { .. } => PublishOutcome::Refused(json::to_string(&error::outcome_unknown()).into()),
@@ -64,8 +69,8 @@ impl Machine {
         self.stop_leading(why, fx);
     }
 
-    /// The files now belong to another member, or to none. True if the caller must persist them and then call
-    /// [`stop_to_reopen`](Self::stop_to_reopen): an R1 stream may have acknowledged messages from memory.
+    /// Stops a replica whose files now belong to another member, or to none. True if the caller must persist them and
+    /// then call [`stop_to_reopen`](Self::stop_to_reopen): an R1 stream may have acknowledged messages from memory.
     pub(crate) fn retire(&mut self, why: &str, fx: &mut Effects) -> bool {
         match self.log {
             Log::Raft(_) => {
@@ -76,7 +81,8 @@ impl Machine {
         }
     }
 
-    /// Stops the replica and leaves its files as they are (I-6). Its Raft member then neither leads nor votes.
+    /// Stops the replica without another flush, because a write or fsync must not be retried after a failure (I-6). The
+    /// log task then shuts the Raft member down, so that it neither leads nor votes.
     pub(crate) fn fail(&mut self, failure: Failure, fx: &mut Effects) {
         let why = failure.why.clone();
         if self.lifecycle.stop(failure) {
@@ -86,7 +92,7 @@ impl Machine {
         }
     }
 
-    /// Stops a healthy replica.
+    /// Stops a healthy replica, for its supervisor to reopen or remove.
     pub(crate) fn stop_to_reopen(&mut self, why: &str, fx: &mut Effects) {
         if self.lifecycle.stop(Failure::transient(why)) {
             tracing::info!(stream = self.spec.name, group = %self.spec.group, why, "closing the replica to reopen it");
@@ -119,8 +125,9 @@ impl Machine {
         self.health.phase.quarantined(why);
     }
 
-    /// Resumes from quarantine with the log as it is, because a majority may have lost entries up to `lossy_term`. Only
-    /// an `eligible` replica may campaign.
+    /// Leaves quarantine with the log as it is, because too few replicas are healthy to catch up from (see
+    /// `set::rejoin`). `lossy_term` is the last term in the most up-to-date log of the group. Only the owner of that
+    /// log is `eligible` to campaign.
     pub(crate) fn resume_after_loss(&mut self, lossy_term: Term, eligible: bool, log_end: LogIndex) {
         let Log::Raft(log) = &mut self.log else { return };
         log.lossy_term = Some(lossy_term);
@@ -134,7 +141,8 @@ impl Machine {
         }
     }
 
-    /// Asks the Raft task to restart on the same log.
+    /// Asks the Raft task to restart on the same log, so that it forgets how far its peers' logs had reached. It may
+    /// campaign afterwards if it is `eligible`.
     pub(crate) fn request_restart(&mut self, eligible: bool, fx: &mut Effects) {
         if let Log::Raft(log) = &mut self.log {
             log.candidacy = Candidacy::Restarting { eligible };
@@ -142,7 +150,7 @@ impl Machine {
         }
     }
 
-    /// Whether the Raft task ended on request.
+    /// Whether the Raft task ended on request. Clears the request.
     pub(crate) fn take_restart(&mut self) -> bool {
         let Log::Raft(log) = &mut self.log else { return false };
         log.candidacy.take_restart()

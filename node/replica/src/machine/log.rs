@@ -21,7 +21,7 @@ pub(crate) const LOCAL_TERM: Term = Term::new(1);
 pub(crate) enum Log {
     /// Entries are applied once a Raft group has committed them.
     Raft(Box<RaftLog>),
-    /// Entries are applied at once, and only the store makes them durable.
+    /// An R1 stream, which has one replica. Entries are applied at once, and only the store makes them durable.
     Local(LocalLog),
 }
 
@@ -30,13 +30,15 @@ pub(crate) struct RaftLog {
     pub(crate) start: Option<SnapshotHead>,
     pub(crate) candidacy: Candidacy,
     pub(crate) marks: Marks,
-    /// The last term before a majority may have lost acknowledged entries.
+    /// Set when the group resumes although a majority may have lost acknowledged entries: the last term that survived.
+    /// The first entry of a later term records the possible loss.
     pub(super) lossy_term: Option<Term>,
 }
 
 #[derive(Default)]
 pub(crate) struct LocalLog {
-    /// Entries whose messages a crash can still lose, with their first sequences. Readers do not see them.
+    /// Entries whose messages are less durable than the sync mode promises, with their first sequences. Readers do not
+    /// see them.
     pub(super) unsettled: VecDeque<(LogIndex, StreamSeq)>,
     /// The newest command that removed messages.
     pub(super) last_removal: LogIndex,
@@ -60,6 +62,7 @@ impl Log {
         }
     }
 
+    /// Whether the stream has a Raft group, even one with a single member.
     pub(crate) fn has_peers(&self) -> bool {
         self.raft().is_some()
     }
@@ -72,6 +75,8 @@ impl Log {
         self.raft()?.marks.latest()
     }
 
+    /// How durable the store must have made an entry before it is answered. With Raft, the log has already made it as
+    /// durable as the sync mode promises, so the store matters only in flush mode `Sync`.
     pub(super) fn need(&self, storage: StorageKind, mode: Durability, kind: FrameKind) -> Need {
         match self {
             Self::Raft(_) => Need::with_log(storage, mode),
@@ -79,7 +84,7 @@ impl Log {
         }
     }
 
-    /// The oldest and the newest entry whose messages a crash can still lose.
+    /// The oldest and the newest entry whose messages are less durable than the sync mode promises.
     pub(crate) fn unsettled_entries(&self) -> Option<(LogIndex, LogIndex)> {
         let Self::Local(log) = self else { return None };
         Some((log.unsettled.front()?.0, log.unsettled.back()?.0))

@@ -1,7 +1,9 @@
 //! Takes snapshot marks, and verifies replay against the mark found at start.
 //!
-//! A mark holds the state's digest at an entry that the WAL has fsynced (see `files::snapshot`). In a weak sync mode
-//! the WAL lags behind what is applied, so the digests of recent entries are kept until it catches up.
+//! A mark holds the state's *digest*, a hash of its live messages, sequences and configuration, at an entry that the
+//! WAL has fsynced (see `files::snapshot`). A replay that reaches that entry with another digest fails the replica. In
+//! a sync mode that acknowledges before fsync, the WAL's fsync lags behind what is applied, so the digests of recent
+//! entries are kept until it catches up.
 
 use std::collections::VecDeque;
 
@@ -55,7 +57,8 @@ impl Marks {
         self.digests.shrink_to(64);
     }
 
-    /// Returns the mark's index, once, when replay has reached it.
+    /// Compares the digests when replay reaches the mark, and then returns its index, once. An entry of another term at
+    /// that index is not the marked one, and is not compared.
     pub(super) fn verify(&mut self, applied: LogIndex) -> Result<Option<LogIndex>, DigestMismatch> {
         let Some(mark) = self.unverified.take_if(|mark| mark.at.index <= applied) else { return Ok(None) };
         match self.digests.iter().find(|(at, _)| at.index == mark.at.index) {
@@ -67,6 +70,7 @@ impl Marks {
         }
     }
 
+    /// No new mark replaces the one found at start before that is verified.
     pub(super) fn is_due(&self) -> bool {
         self.bytes_since >= MARK_BYTES && self.unverified.is_none()
     }

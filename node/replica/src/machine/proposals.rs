@@ -1,7 +1,9 @@
 //! Passes frames from the leader's sequencer to the log, and handles their rejection.
 //!
-//! Sequences are assigned before a frame is proposed. If Raft rejects one frame, all later ones are therefore void, and
-//! the sequencer restarts from the applied state once Raft has decided each of them (ADR 3).
+//! The sequencer assigns sequences before it *seals* (closes) a frame for proposal, and numbers the frames of a term
+//! with *ordinals*. Raft can reject one frame and accept the next, whose sequences would then be wrong. So every
+//! replica treats the frames after a gap in the ordinals as *void*, and skips them. The sequencer halts at a rejection,
+//! and restarts from the applied state once Raft has decided every frame (ADR 3).
 
 use bytes::Bytes;
 use headwater_core::consumer::ConsumerId;
@@ -67,7 +69,8 @@ impl Machine {
         leader.undecided -= 1;
         if !matches!(verdict, Proposed::Applied) && !leader.admission.is_halted() {
             leader.admission.refused(ordinal);
-            // Every later frame is void, if it reaches the log at all.
+            // After a rejection every later frame is void, so publishers can safely retry. After an unknown outcome,
+            // this frame and the later ones may still take effect.
             let outcome = if matches!(verdict, Proposed::Refused) {
                 PublishOutcome::not_ready()
             } else {

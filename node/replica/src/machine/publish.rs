@@ -1,4 +1,8 @@
 //! Admits publishes at the leader.
+//!
+//! An answer must not reveal state that can still be lost (I-5). One that depends on a frame in flight waits for that
+//! frame. One that depends only on applied state needs the leader lease, and if it shows that state, waits until the
+//! store has made it durable enough.
 
 use bytes::Bytes;
 use headwater_core::ids::Timestamp;
@@ -29,7 +33,8 @@ pub(crate) struct Capacity {
 pub(crate) struct PublishFacts<'a> {
     pub(crate) is_low_on_space: bool,
     pub(crate) may_compress: bool,
-    /// Costs a clock read, so it is asked only for answers that bypass the log.
+    /// Whether no other leader can have been elected. Costs a clock read, so it is asked only for answers that bypass
+    /// the log.
     pub(crate) has_lease: &'a dyn Fn() -> bool,
     /// See [`Host::account_room`](crate::ports::Host::account_room).
     pub(crate) account_space: &'a dyn Fn(StorageKind) -> Option<u64>,
@@ -134,7 +139,8 @@ impl Machine {
         true
     }
 
-    /// As [`publish`](Self::publish), for a message of a fast-ingest batch.
+    /// As [`publish`](Self::publish), for a message of a fast-ingest batch: a numbered series of publishes that share
+    /// periodic acks.
     pub(crate) fn publish_fast(
         &mut self,
         message: Publish<'_>,

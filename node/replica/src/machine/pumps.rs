@@ -1,4 +1,5 @@
-//! Keeps one pump for each consumer while the replica leads.
+//! Keeps one *pump* for each consumer while the replica leads: the delivery state that is not replicated, such as
+//! waiting pulls. A new leader starts its pumps from the consumers' logged state.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -23,7 +24,8 @@ pub(crate) struct Pumps {
     /// Dropping one ends the watch on a push consumer's subject.
     pub(super) watches: BTreeMap<ConsumerId, Box<dyn Any + Send>>,
     has_peers: bool,
-    /// A change of retention is in flight, so new consumers must log their position already.
+    /// A change away from limits retention is in flight. Consumer positions will then decide which messages are
+    /// removed, so new consumers must log their position already.
     pub(super) leaves_limits: bool,
 }
 

@@ -1,7 +1,8 @@
-//! Holds back answers that come from applied state, until a crash can no longer undo what they show (I-5).
+//! Holds back answers that come from applied state, until what they show is *settled*: as durable as the sync mode
+//! promises (I-5).
 //!
-//! An R1 stream applies an entry before it is durable. Messages are flushed at once. Removals and consumer state are
-//! flushed early only when an answer would show them.
+//! An R1 stream has no log, and applies an entry before it is durable. Messages are flushed at once, except in
+//! `noWait`, which promises nothing. Removals and consumer state are flushed early only when an answer would show them.
 
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::LogIndex;
@@ -11,7 +12,8 @@ use super::{Answers, Effect, Effects, Log, Machine};
 use crate::PublishOutcome;
 use crate::acks::PendingAck;
 
-/// Answers that wait for one entry. They use no capacity, so backpressure does not bound them (I-14).
+/// Answers that may wait for one entry (I-14: every queue has a limit). They add nothing to the log, so backpressure
+/// does not bound them.
 const HELD_MAX: usize = 65_536;
 
 /// What an answer shows.

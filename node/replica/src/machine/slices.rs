@@ -1,4 +1,5 @@
-//! Tracks the entry that is being applied in slices, and hands off state that is too large to drop in a turn (ADR 26).
+//! Tracks the entry that is being applied in slices, and hands off state that is too large to drop on the stream's
+//! thread. A *slice* is a bounded amount of work, after which the thread's other streams run (ADR 26).
 
 use bytes::Bytes;
 use headwater_core::budget::Budget;

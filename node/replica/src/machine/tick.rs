@@ -11,7 +11,7 @@ use headwater_raft::GroupState;
 use super::{Advisory, Capacity, Effect, Effects, Log, Machine};
 
 impl Machine {
-    /// Advances the recovery phase. True if it changed.
+    /// Advances the recovery phase, and requests the checkpoint that completes a recovery. True if the phase changed.
     pub(crate) fn observe_recovery(&mut self, group: Option<&GroupState>) -> bool {
         let applied = self.applied();
         let Self { health, flush, log, spec, .. } = self;
@@ -34,7 +34,7 @@ impl Machine {
         changed
     }
 
-    /// Tells a leader which entries it may write.
+    /// Tells a leader which formats it may write: those that every node of the cluster can read.
     pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
         if let Some(leader) = &mut self.leader {
             leader.admission.set_format_level(level);
@@ -88,6 +88,7 @@ impl Machine {
             }
             Log::Local(log) => {
                 log.unsettled.shrink_to(16);
+                // An empty R1 stream has no corrupt message left.
                 if self.state.messages() == 0 {
                     self.health.integrity = Integrity::Intact;
                 }

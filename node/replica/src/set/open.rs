@@ -1,10 +1,15 @@
 //! Opens a replica, and decides whether its files can be trusted after the way its node stopped.
 //!
-//! The member file records the weakest sync mode that the replica relied on, and the last boot in which this decision
-//! was made (`judged`). If an unclean boot since then can have lost writes in that mode, the replica may have lost
-//! acknowledged entries. A replicated stream's replica is then quarantined (I-9), and an R1 stream records the possible
-//! loss and continues. A replica whose files or log are incomplete is opened in the failed state, for its supervisor to
-//! repair.
+//! A node numbers its boots, and remembers the latest ones that followed a crash or a power cut. The replica's *member
+//! file* records the weakest sync mode that it relied on, and the boot up to which such stops are dealt with
+//! (`judged`). If a later stop can have lost writes in that mode, the replica may have lost acknowledged entries: any
+//! crash can in `noWait`, and a power cut or a failed fsync can in `interval`.
+//!
+//! A replicated stream's replica is then *quarantined*: it stays out of its group, because its vote could elect a
+//! leader that lacks committed entries (I-9, see `rejoin`). An R1 stream records the possible loss and continues.
+//!
+//! Files that are too corrupt to load make the open fail. A replica whose log and checkpoint do not fit together is
+//! opened in the failed state. Its supervisor repairs both kinds if there are peers.
 
 use std::sync::Arc;
 
@@ -31,13 +36,13 @@ use crate::ticks::Ticks;
 use crate::{Replica, ReplicaSpec};
 
 pub(super) struct Opened {
-    /// Already stopped if its files or its log are incomplete.
+    /// Already stopped if its log and its checkpoint do not fit together.
     pub(super) replica: Replica,
     /// It may have lost acknowledged entries, and must not join its group as it is.
     pub(super) needs_quarantine: bool,
 }
 
-/// Reads all of the replica's files. A failure leaves them unchanged. Blocking.
+/// Makes the files on disk those of the member in `spec`, which may delete a former member's, and loads them. Blocking.
 pub(super) fn open(
     env: &Arc<Env>,
     spec: ReplicaSpec,
@@ -47,6 +52,7 @@ pub(super) fn open(
 ) -> Result<Opened, OpenError> {
     let (disk, dir, spec) = (&*env.disk, env.dir_of(spec.stream), Arc::new(spec));
     let mut file = claim::claim(env, &spec, entry)?;
+    // `claim` has copied what it needs from the logs of former groups.
     for group in entry.past_groups.iter().filter(|group| env.wal.group(**group).is_some()) {
         env.wal.drop_group(*group).map_err(|error| OpenError::Log(spec.name.clone(), std::io::Error::other(error)))?;
     }
@@ -103,8 +109,8 @@ struct Verdict {
     quarantine: Option<RejoinReason>,
     /// An R1 stream may lack its newest acknowledged messages.
     may_be_short: bool,
-    /// This boot can be recorded as `judged`. An R1 stream has no peer to ask, so loading it has dealt with all earlier
-    /// unclean boots.
+    /// Whether this boot can be recorded as `judged`. An R1 stream has no peer to ask, so loading it has dealt with all
+    /// earlier unclean boots.
     is_final: bool,
 }
 
@@ -119,11 +125,15 @@ fn judge(
     let save = |file: &ReplicaFile| file.save(&*env.disk, &env.node.store_dir, spec.stream);
     let may_have_lost = last_run.may_have_lost().filter(|_| env.node.has_run_before);
     if env.node.last_stop.clean && file.weakest != SyncMode::Always && may_have_lost.is_none() {
-        // Everything is synced. A weak mode that is still in force is recorded again.
+        // The clean stop synced everything. A weak mode that is still in force is recorded again before it is used.
         file.weakest = SyncMode::Always;
         save(file)?;
     }
     let (log, persisted) = (env.wal.group(spec.group), checkpoint.unwrap_or_default());
+    // The constants stand for faults that are handled elsewhere. The node checks the WAL's end when it starts, and its
+    // peers detect a rolled-back disk. A corrupt checkpoint has already failed the load. `log_check` detects a log that
+    // ends before the checkpoint, and unlike `decide` allows for an installed snapshot. Memory streams are stored in
+    // files like any other.
     let plan = recovery::decide(&OpenFacts {
         last_run: env.node.has_run_before.then_some(last_run),
         checkpoint: checkpoint.map_or(CheckpointFound::None, |persisted| CheckpointFound::Sound { persisted }),
@@ -135,7 +145,8 @@ fn judge(
         in_memory: false,
     });
     let (plan, quarantine) = match plan {
-        // A node without a hard state is new, and so is its id in this group.
+        // `Wiped` means that the node has not run on this store before. It then has a new id, under which it has
+        // acknowledged nothing. Any other reason means quarantine, with the log kept in case the group resumes from it.
         RecoveryPlan::RejoinAsLearner { why } => {
             (RecoveryPlan::Replay { from: persisted }, (why != RejoinReason::Wiped).then_some(why))
         }

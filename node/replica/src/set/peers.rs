@@ -1,7 +1,8 @@
 //! Answers requests from the replicas on other nodes.
 //!
 //! The most delicate answer is a replica's [`Standing`]: whether it is healthy, and where its log ends. A quarantined
-//! peer discards its files or resumes on the strength of these answers, so a replica must never claim more than it has.
+//! peer, which is corrupt or may have lost acknowledged entries, discards its files or resumes with its log on the
+//! strength of these answers (see `rejoin`), so a replica must never claim more than it has.
 
 use bytes::Bytes;
 use headwater_core::ids::{Generation, RaftNodeId, StreamId};
@@ -36,7 +37,7 @@ impl Replicas {
         match request {
             PeerRequest::Standing => {
                 // A peer whose catalog is ahead must not mistake this member's log for its successor's, so the request
-                // names a member. Release 0.1.0 (level 2) names none.
+                // names a member. Release 0.1.0 (format level 2) names none.
                 let asked = decode_numbers(&body).map(|[_, member]| RaftNodeId::new(member));
                 let standing = self.member_standing(stream).and_then(|(member, standing)| {
                     (standing == Standing::Rejoining || asked.is_none_or(|asked| asked == member)).then_some(standing)
@@ -55,7 +56,8 @@ impl Replicas {
         }
     }
 
-    /// `stream u64 | generation u64 | raft id u64`: that replica has drained past the barrier of a durability change.
+    /// `stream u64 | generation u64 | raft id u64`: that replica has made its earlier entries as durable as the
+    /// durability change `generation` requires.
     pub fn on_drained(&self, body: Bytes) {
         if let Some([stream, generation, member]) = decode_numbers(&body)
             && let Some(leader) = self.get(StreamId::new(stream)).filter(Replica::leads)
@@ -73,7 +75,8 @@ impl Replicas {
         }
     }
 
-    /// What this node's replica tells its peers about itself. `None` while it is being opened.
+    /// What this node's replica tells its peers about itself. `None` if it has nothing that a peer could rely on, for
+    /// example while it is being opened, or after it has stopped and before it is quarantined.
     pub fn standing(&self, stream: StreamId) -> Option<Standing> {
         self.member_standing(stream).map(|(_, standing)| standing)
     }
@@ -96,15 +99,15 @@ impl Replicas {
         let is_rejoining = self.env.read_catalog(|catalog| {
             Some(catalog.stream(stream)?.rejoined.get(&own).is_some_and(|member| !member.votes))
         })?;
-        // The catalog learns of a promotion after the group does. An unfinished promotion still depends on the former
-        // voters.
+        // The catalog learns of a promotion after the group does, so the group's membership decides. In a joint
+        // membership, the first configuration holds the former voters, on which the promotion still depends.
         if is_rejoining && !group.members.configs.first().is_some_and(|voters| voters.contains(&own)) {
             // Once its own log makes this member a voter, it rejects candidates with shorter logs, so peers must take
             // its log into account.
             let has_vote = group.members.voters().contains(&own);
             let standing =
                 if has_vote { Standing::MayHaveLost { last: replica.0.log_end() } } else { Standing::Rejoining };
-            // While it leads, its peers must neither resume nor count on it. No answer makes them wait.
+            // While it leads, its peers must neither resume nor count on it. It gives no answer, which makes them wait.
             return (!leads).then_some((own, standing));
         }
         if self.env.wal.doubt(replica.spec().group).is_some() && !leads {
@@ -117,6 +120,7 @@ impl Replicas {
     }
 }
 
+/// The position that a follower must have applied before it answers reads. Only a leader with its lease knows it.
 fn read_index(replica: &Replica) -> Option<Bytes> {
     if !replica.has_leader_lease() {
         return None;
@@ -130,6 +134,7 @@ fn read_index(replica: &Replica) -> Option<Bytes> {
         .read(|machine| Some(encode_numbers([machine.applied().get(), machine.leader()?.admission.last_seq().get()])))
 }
 
+/// Removes a learner that wants to discard its files, so that it cannot be promoted meanwhile.
 async fn remove_learner(leader: &Replica, learner: RaftNodeId) -> Result<(), ServeError> {
     let group = leader.raft().ok_or(ServeError::NotLeader)?;
     let members = group.state().members;

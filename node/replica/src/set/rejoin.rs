@@ -4,11 +4,18 @@
 //! old Raft id (I-9, ADR 5). It stays out of its group and polls its peers for their [`Standing`], which says whether
 //! each is healthy and where its log ends. [`headwater_core::rejoin`] then picks one of these:
 //!
-//! - *Rejoin*, if the healthy peers form a quorum. The replica gets a new id from the catalog, discards its files, and
-//!   catches up as a learner.
-//! - *Resume*, if they do not, every peer has answered, and no replica is corrupt. All replicas restart with the logs
-//!   that they have, and only the one with the longest log may campaign. At most a suffix of the stream is lost.
+//! - *Rejoin*, if the healthy peers form a quorum. That quorum overlaps every one that committed an entry, so one of
+//!   them holds it. The replica gets a new id from the catalog, discards its files, and catches up as a learner. A
+//!   replica that is only a learner needs just a leader to rejoin. During a membership change, a voter waits until a
+//!   leader has kept its quorum without it.
+//! - *Resume*, if the healthy peers are no quorum, every peer has answered, none still leads a quorum, and no replica
+//!   is quarantined as corrupt. All replicas restart with the logs and ids that they have, and only the one with the
+//!   *longest* log (by term, then index) may campaign. A committed entry that survives in any voter's log is in that
+//!   one, so at most a suffix of the stream is lost.
 //! - Otherwise the replica waits, and its status says why.
+//!
+//! A restart does not end the quarantine for a possible loss, because a flag on disk records it. The files are
+//! discarded only after the catalog has the new id, so no crash leaves the old id without its log.
 
 use std::time::Duration;
 
@@ -44,6 +51,7 @@ pub(super) struct Quarantine<'a> {
 }
 
 impl Quarantine<'_> {
+    /// Polls the peers until the quarantine ends. `standing` says why it began.
     pub(super) async fn run(self, standing: Standing) -> Release {
         let Self { set, entry, own, .. } = self;
         let (env, stream) = (&set.env, &entry.key.name);
@@ -52,9 +60,10 @@ impl Quarantine<'_> {
         while set.is_known(entry.id) && !env.stopping.is_cancelled() {
             let (is_catalog_current, current) = (env.catalog.is_current(), env.entry(entry.id));
             let votes = votes_by_log || current.as_ref().is_none_or(|entry| entry.votes(own));
-            // A learner has acknowledged nothing, and cannot be elected.
+            // No commit depended on a learner, and it cannot be elected, so peers need not consider its log.
             let why = if votes || standing == Standing::Damaged { standing } else { Standing::Rejoining };
             *self.recovery.quarantine.lock() = Some((own, if votes { why } else { Standing::Rejoining }));
+            // The catalog no longer lists this id: the replica has a new one, or has been removed.
             if let Some(current) = current.as_ref().filter(|entry| entry.members().all(|member| member.raft_id != own))
             {
                 // The files are kept if the new group starts from them.
@@ -156,8 +165,8 @@ impl Quarantine<'_> {
             .turn(|machine, _| machine.show_quarantined(&format!("it may have lost acknowledged entries; {waits}")));
     }
 
-    /// Removes the member file. The remaining files then belong to no member, and are deleted when the new member
-    /// opens.
+    /// Removes the member file, which names the owner of the replica's files. The remaining files then belong to no
+    /// member, and are deleted when the new member opens.
     async fn remove_member_file(&self) {
         let stream = self.entry.id;
         let removed = self.set.env.blocking(move |env| ReplicaFile::remove(&*env.disk, &env.node.store_dir, stream));
@@ -166,11 +175,12 @@ impl Quarantine<'_> {
         }
     }
 
-    /// Tells all peers to restart their Raft tasks, with only `leader` eligible to campaign.
+    /// Tells all peers to restart their Raft tasks, so that they forget how far this log had reached. Only `leader` is
+    /// eligible to campaign afterwards.
     fn restart_others(&self, leader: RaftNodeId) {
         for member in self.entry.members() {
-            // Every peer is included: a quarantined one may have resumed already, and a half-promoted one may lead. A
-            // peer that is down misses the message, but restarts anyway.
+            // Every peer is included: a quarantined one may have resumed already, and one whose promotion is unfinished
+            // may lead. A peer that is down misses the message, but restarts anyway.
             if member.raft_id != self.own {
                 let body = [&self.entry.id.get().to_le_bytes()[..], &[u8::from(member.raft_id == leader)]].concat();
                 self.set.env.peers.send(self.entry.incarnation_of(member), PeerMessage::StartOver, body.into());

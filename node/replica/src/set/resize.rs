@@ -2,6 +2,10 @@
 //!
 //! The leader chooses the next placement, and takes its group there one membership change at a time. An R1 stream first
 //! bootstraps a group on its files, and a group's last member leaves it. Both give the replica a new Raft id.
+//!
+//! The *placement* is the catalog's list of replicas, and those that were dropped from it are *leaving* until the group
+//! has removed them. Each step is derived from the catalog and the group's membership, so any leader can continue.
+//! Before voters are removed, the leader verifies its own blocks (see `shrink`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +23,8 @@ use crate::ports::Env;
 use crate::{Replica, Replicas};
 
 const APPLY_POLL: Duration = Duration::from_millis(5);
-/// Streams of the cluster that move at a time. Each copies all of its data.
+/// No stream starts to move while this many in the cluster have a replica that is catching up, because each copies all
+/// of its data. A change of the replica count does not wait.
 const MOVES_MAX: usize = 16;
 
 impl Replicas {
@@ -53,6 +58,7 @@ impl Replicas {
             replica.0.verification.lock().expire();
         }
         match membership::next_change(&state, &wanted, &BTreeSet::new()) {
+            // Each of these two guards starts its check, and holds the change back until the check has passed.
             Some(Change::SetVoters(voters)) if is_fewer(&voters) && !self.poll_verified(replica) => {}
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
@@ -74,6 +80,7 @@ impl Replicas {
             let command = CatalogCommand::MembersLeft { id: spec.stream, raft_ids: left.into_iter().collect() };
             let _retried = env.catalog.propose(command).await;
         }
+        // This member is the last one, so the stream becomes an R1 stream, without a group.
         if wanted.len() == 1 && leaving.is_empty() && state.members.nodes == wanted && !state.members.is_joint() {
             env.routing.close_for_reopening(replica.clone()).await;
             env.spawn(spec.stream, leave_group(replica.clone(), group));
@@ -110,7 +117,7 @@ async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) ->
     match env.catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await {
         Ok(CatalogResponse::Refused(why)) => {
             // The catalog may not know yet that this leader votes. It learns that only from the caller's remaining
-            // steps.
+            // steps, which `false` lets run.
             tracing::info!(stream, %why, "the catalog rejected the new placement");
             return false;
         }
@@ -142,7 +149,9 @@ async fn report_promotions(env: &Env, id: StreamId, state: &GroupState) {
     }
 }
 
-/// Makes a group's last member persist everything, record that it leaves the group, and stop. [`ask_to_leave`] follows.
+/// Makes a group's last member persist everything, record that it leaves the group, and stop. Its supervisor then finds
+/// the flag in the member file, also after a crash, and calls [`ask_to_leave`] instead of reopening it. So the member
+/// takes no entry that the R1 stream's checkpoint would lack.
 async fn leave_group(replica: Replica, group: RaftGroup) {
     while replica.0.read(Machine::applied) < group.state().accepted && !replica.is_stopped() {
         tokio::time::sleep(APPLY_POLL).await;
@@ -150,7 +159,7 @@ async fn leave_group(replica: Replica, group: RaftGroup) {
     replica.persist_all().await;
     if !replica.is_stopped() {
         let driver = Arc::clone(&replica.0);
-        // If this fails, it reopens as a member.
+        // If the write fails, the replica reopens as a member and tries again.
         replica.0.env.blocking(move |_| driver.update_member_file(|file| file.leaves_group = true)).await;
         replica.0.turn(|machine, fx| machine.stop_to_reopen("the stream has one replica, which needs no group", fx));
     }
@@ -173,7 +182,8 @@ pub(super) async fn ask_to_leave(env: &Arc<Env>, entry: &StreamEntry, file: Repl
     }
 }
 
-/// Stops a replica whose files now belong to another member, or to none.
+/// Stops a replica whose files now belong to another member, or to none. An R1 stream first persists what it has
+/// applied, because it has no log that holds it.
 pub(super) fn retire(replica: &Replica, why: String) {
     if replica.0.turn(|machine, fx| machine.retire(&why, fx)) {
         let retiring = replica.clone();

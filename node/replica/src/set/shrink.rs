@@ -1,7 +1,8 @@
 //! Keeps a stream from removing intact replicas while one that stays is corrupt.
 //!
 //! Corruption in an old block shows only when the block is read. So before a group shrinks, its leader, which by then
-//! is one of the replicas that stay, reads all of its own blocks.
+//! is one of the replicas that stay, reads all of its own blocks. The other replicas that stay are only asked whether
+//! they know of corruption.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +48,8 @@ impl Verification {
 }
 
 impl Replicas {
-    /// Whether all of the replica's blocks were just found intact. Otherwise starts to verify them in the background.
+    /// Whether all of the replica's blocks were found intact within [`VALID_FOR`]. Otherwise starts to verify them in
+    /// the background.
     pub(super) fn poll_verified(&self, replica: &Replica) -> bool {
         let mut verification = replica.0.verification.lock();
         if verification.is_valid() || matches!(*verification, Verification::Running) {
@@ -108,8 +110,8 @@ pub(super) async fn corruption(
     others.map(|standing| standing.map(is_corrupt)).chain(own).collect()
 }
 
-/// Keeps the leaving voters after all if a replica that stays is corrupt, because it cannot be repaired while the
-/// membership changes. True if the group must not shrink.
+/// Puts the leaving voters back into the placement if a replica that stays is corrupt, because that replica cannot be
+/// repaired while the membership changes. True if the group must not shrink.
 pub(super) async fn revert_if_corrupt(env: &Env, leader: &Replica, state: &GroupState) -> bool {
     let Some(entry) = env.entry(leader.spec().stream) else { return true };
     let voters = state.members.voters();

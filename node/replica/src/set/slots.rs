@@ -61,8 +61,8 @@ impl Replicas {
         self.busy_or(self.ticks.begin())
     }
 
-    /// The open replicas that `is_due` selects, and all that are not idle. An idle one sleeps, has nothing due, and has
-    /// not changed since its last tick.
+    /// The open replicas that `is_due` selects, and all that are not idle. An idle one has a group that exchanges no
+    /// heartbeats, has nothing due, and has not changed since its last tick.
     pub fn busy_or(&self, is_due: impl Fn(StreamId) -> bool) -> Vec<Replica> {
         let (busy, slots) = (self.ticks.busy(), self.slots.lock());
         let chosen = slots.by_stream.iter().filter(|(id, _)| is_due(**id) || busy.binary_search(id).is_ok());

@@ -1,9 +1,11 @@
 //! The task that keeps one stream's replica open for as long as the catalog places it on this node.
 //!
-//! Each attempt compares the catalog with the member file on disk, opens the replica and runs it until it stops. After
-//! a transient failure, the supervisor reopens the files. A replica that is corrupt, or may have lost acknowledged
-//! entries, is quarantined first (see `rejoin`). When the stream has moved to other nodes, the supervisor deletes its
-//! files and ends.
+//! Each attempt compares the catalog with the *member file*, which names the Raft id that the files on disk belong to.
+//! It then opens the replica and runs it until it stops. After a transient failure, the supervisor reopens the files.
+//! After corruption or another permanent failure, it *repairs* a replica that has peers: the replica is quarantined,
+//! and rejoins as a new member with their data (see `rejoin`). Without peers, it is left to an administrator. A replica
+//! that may have lost acknowledged entries is quarantined before it runs. When the stream has moved to other nodes, the
+//! supervisor deletes its files and ends.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -28,7 +30,7 @@ use crate::{Replica, ReplicaSpec, Replicas};
 
 const RETRY: Duration = Duration::from_secs(5);
 const CATALOG_POLL: Duration = Duration::from_millis(100);
-/// A replica that is corrupt more often than this in one boot is left to an administrator.
+/// A replica that needs more repairs than this in one boot is left to an administrator.
 const REPAIRS_MAX: u32 = 3;
 
 /// Whether to try again, and after how long.
@@ -57,7 +59,7 @@ impl Supervisor {
         }
     }
 
-    /// A node whose catalog has stopped serves nothing.
+    /// A node whose copy of the catalog has stopped serves nothing, so it counts as stopped.
     fn is_node_stopped(&self) -> bool {
         self.set.env.stopping.is_cancelled() || self.set.env.catalog.failure().is_some()
     }
@@ -80,10 +82,13 @@ impl Supervisor {
             PlacedHere::Nothing => return self.withdraw(&entry, file.is_some()).await,
             PlacedHere::Unclear => return self.await_catalog(&entry).await,
         };
+        // The last member of a group has persisted everything to become an R1 stream, and stays closed until the
+        // catalog decides.
         if let Some(file) = file.filter(|file| file.leaves_group && file.raft_id == own) {
             resize::ask_to_leave(&env, &entry, file).await;
             return Continue(CATALOG_POLL);
         }
+        // An R1 stream has gained replicas, and its files still belong to its old id.
         let was_r1 =
             |r: &Regrouped| r.had_no_log && r.founder == own && file.is_some_and(|file| file.raft_id == r.source);
         if let Some(regrouped) = entry.regrouped.filter(was_r1)
@@ -114,7 +119,9 @@ impl Supervisor {
         Break(())
     }
 
-    /// The files may be newer than this node's catalog, which must catch up first.
+    /// Waits while it is unclear which member this node hosts. The files may be newer than this node's copy of the
+    /// catalog, and must not be touched until that has caught up. Or the catalog still places the replica on a disk
+    /// that this node no longer has.
     async fn await_catalog(&self, entry: &StreamEntry) -> Next {
         let env = &self.set.env;
         let is_lost = |now: &StreamEntry| now.members().count() == 1 && is_on_former_store(env, now);
@@ -147,7 +154,8 @@ impl Supervisor {
     async fn open(&self, entry: &StreamEntry, spec: ReplicaSpec) -> Result<Opened, OpenError> {
         let env = &self.set.env;
         let _permit = self.set.opening.acquire().await;
-        // Peers may send newer formats as soon as the replica is open.
+        // Peers may send newer formats as soon as the replica is open, so the disk must first record the cluster's
+        // format level.
         env.catalog.follow_format_level().await.map_err(OpenError::FormatLevel)?;
         if !self.set.is_known(self.stream) || env.stopping.is_cancelled() {
             // Opening would recreate the files of a stream that was deleted during the wait.
@@ -207,7 +215,8 @@ impl Supervisor {
         AT_ONCE
     }
 
-    /// Waits until reopening a stopped replica can help.
+    /// Waits until reopening a stopped replica can help: the catalog has changed its membership, a transient failure
+    /// has had time to pass, or a repair has given it a new id.
     async fn await_reopening(&mut self, replica: &Replica) -> Next {
         let (driver, env, spec) = (&replica.0, &replica.0.env, replica.spec());
         let is_closed = || driver.read(|machine| *machine.lifecycle() == Lifecycle::Closed);
@@ -243,6 +252,7 @@ impl Supervisor {
     async fn repair(&mut self, entry: &StreamEntry, own: RaftNodeId) -> Next {
         match self.quarantine(entry, own, Standing::Damaged).await {
             Release::NewMember => self.repairs += 1,
+            // Does not occur: a group never resumes while one of its replicas reports `Damaged`.
             Release::Resume { .. } => {}
             Release::Cancelled => return Break(()),
         }
