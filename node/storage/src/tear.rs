@@ -1,7 +1,8 @@
 //! Distinguishes a torn write, which was interrupted, from one that completed and was corrupted later.
 //!
-//! Both fail their checksum, but only the second may have been acknowledged. An interrupted write leaves whole sectors
-//! as they were before, which in a new file means zeros.
+//! Both fail their checksum, but only the second can have been fsynced, and acknowledged as durable. An interrupted
+//! write leaves whole sectors as they were before, which in a new file means zeros. These are heuristics for
+//! `wal/tail.rs` and `blocks/tail.rs`: corruption that zeroes a sector looks like a torn write.
 
 /// A disk writes this many aligned bytes completely or not at all.
 pub(crate) const SECTOR_BYTES: u64 = 512;

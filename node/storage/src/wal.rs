@@ -7,9 +7,9 @@
 //! ```
 //!
 //! * The writer thread writes everything that is queued in one call. The sync thread has at most one `fdatasync`
-//!   outstanding, which covers everything written so far. Neither waits on a timer: a batch is whatever arrived during
-//!   the previous one. The exception is entries that are acknowledged from memory, which linger for up to 5 ms because
-//!   no caller waits for them.
+//!   outstanding, which covers everything written so far. Neither delays a waiting caller to fill a batch: a batch is
+//!   whatever arrived during the previous one. Entries that are acknowledged from memory linger for up to 5 ms, and a
+//!   group that does not wait for syncs can have them on a timer ([`Wal::set_interval`]).
 //! * The records of one group reach the disk in the order of the calls. A vote is always synced, together with
 //!   everything that the group appended before it.
 //! * A failed write or sync is final: see [`WalFailure`].
@@ -19,8 +19,11 @@
 //! * While the disk is idle, the caller writes a few small records itself, because waking the writer would cost more. A
 //!   thread that must not block does so through its [`DirectWriter`].
 //!
-//! A [`Wal`] is a handle; clones share the WAL. No method waits for a sync except [`Wal::shutdown`]. Callbacks run on
-//! the WAL's threads, or within the call. An *inline* WAL has no threads, and works only when its caller drives it.
+//! A [`Wal`] is a handle; clones share the WAL. Appends and votes never wait for a sync, but report through a callback.
+//! Callbacks run on the WAL's threads, or within the call. An *inline* WAL has no threads, and works only when its
+//! caller drives it.
+//!
+//! Recovery after a crash starts in `wal/open.rs`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -85,7 +88,9 @@ pub struct Wal {
 impl Wal {
     /// Opens or creates the WAL in `dir` and starts its threads.
     ///
-    /// A torn tail, which is what an interrupted write leaves, is truncated. The caller must hold the store's lock.
+    /// A *torn tail*, an invalid end that is not known to have been synced, is truncated. If it looks corrupted rather
+    /// than interrupted, it may have been acknowledged, and `doubt` names what each group may have lost. The caller
+    /// must hold the store's lock.
     ///
     /// # Errors
     /// [`WalError::Corrupt`] or [`WalError::Hole`] if entries are corrupt or missing. The disk is then unchanged, and
@@ -118,8 +123,8 @@ impl Wal {
         Ok(scan::scan(disk, dir, last_stop)?.report())
     }
 
-    /// Appends entries. They can be read as soon as this returns. Never waits, so check [`has_room`](Self::has_room)
-    /// first.
+    /// Appends entries. They can be read as soon as this returns. Accepts them even if the queue is full, so check
+    /// [`has_room`](Self::has_room) first.
     pub fn append(&self, batch: AppendBatch) {
         let AppendBatch { group, entries, need, done } = batch;
         let mut state = self.shared.state.lock();
@@ -141,13 +146,14 @@ impl Wal {
             return done(Err(failure));
         }
         // An append that is acknowledged from memory has no backpressure of its own, so it waits for the write once the
-        // queue is full (I-14).
+        // queue is full. That keeps the queue bounded (I-14).
         let need = if need == Need::Memory && !state.has_capacity() { Need::Written } else { need };
         let (was_idle, was_wanted) = (state.queue.is_empty(), state.write_wanted);
         for entry in entries {
             state.append(group, entry.index, entry.term, entry.kind, entry.payload);
         }
         if need == Need::Memory {
+            // No caller waits for these records, so they do not end the writer's wait for a larger batch.
             state.write_wanted = was_wanted;
             if was_idle || state.queued_bytes >= threads::LINGER_BYTES {
                 self.shared.work.notify_one();
@@ -204,7 +210,8 @@ impl Wal {
         }
     }
 
-    /// Removes the entries after `index`; `None` removes all.
+    /// Removes the entries after `index`; `None` removes all. The removal is only queued, and is durable once a later
+    /// record is synced.
     ///
     /// # Errors
     /// If the WAL has failed or is shut down.
@@ -212,8 +219,9 @@ impl Wal {
         self.change(|state| state.truncate_after(group, index))
     }
 
-    /// Removes the entries up to and including `upto`. The purge marker is durable before their space is reused. If
-    /// `upto` is beyond the last entry, the group's Raft log continues after `upto`.
+    /// Removes the entries up to and including `upto`. A checkpoint must cover them. The *purge marker*, the record
+    /// that says so, is only queued, but is durable before their space is reused. If `upto` is beyond the last entry,
+    /// the group's Raft log continues after `upto`.
     ///
     /// # Errors
     /// If the WAL has failed or is shut down.
@@ -221,7 +229,8 @@ impl Wal {
         self.change(|state| state.purge(group, upto))
     }
 
-    /// Removes the group with all of its records.
+    /// Removes the group with all of its records. The removal is only queued, so a crash can revive the group until
+    /// [`sync_all`](Self::sync_all) has completed.
     ///
     /// # Errors
     /// If the WAL has failed or is shut down.
@@ -331,7 +340,8 @@ impl Wal {
         Arc::clone(&self.shared.state.lock().resources)
     }
 
-    /// Evicts old cached entries, follows a lower budget and continues an erasure. Call after [`Resources::tick`].
+    /// Evicts old cached entries, follows a lower budget and continues an [erasure](Self::erase). Call after
+    /// [`Resources::tick`].
     pub fn release_idle(&self) {
         let mut state = self.shared.state.lock();
         state.release_idle();
@@ -446,8 +456,9 @@ impl Wal {
         self.shared.state.lock().failure.clone()
     }
 
-    /// Rejects further records, writes and syncs the queue, and stops the threads. After this, an invalid record counts
-    /// as corruption and not as a torn tail.
+    /// Rejects further records, writes and syncs the queue, and stops the threads. If it succeeds, a last record states
+    /// that all others are synced, so the next open treats an invalid one among them as corruption and not as a torn
+    /// tail.
     ///
     /// # Errors
     /// The WAL's failure, if it had one.

@@ -1,4 +1,5 @@
-//! Lets a data thread write a few small records itself, which costs less than waking the writer and being woken by it.
+//! Lets a data thread, which runs streams on an async runtime, write a few small records itself. That costs less than
+//! waking the WAL's writer thread and being woken by it.
 //!
 //! Any write can hang, so it never happens inside a task. Instead the WAL signals the thread's [`DirectWriter`], and
 //! the thread leaves the async runtime for the write. If the write hangs, a standby thread can take over the runtime.

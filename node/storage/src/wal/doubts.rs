@@ -1,9 +1,12 @@
 //! Records which Raft groups may have lost acknowledged entries or votes when the WAL's tail was truncated.
 //!
-//! If the last record was written completely and corrupted later, it may have been acknowledged, yet opening the WAL
-//! has to truncate it. The affected groups are then *in doubt*: their members on this node limit their votes until they
-//! have recovered what was lost (I-8, ADR 46). Truncation destroys the evidence, so the doubts are first saved in a
-//! file.
+//! If the first invalid record looks completely written and corrupted later (`tail.rs`), it and those after it may have
+//! been acknowledged, yet opening the WAL has to truncate them. The affected groups are then *in doubt*. Truncation
+//! destroys the evidence, so the doubts are first saved in a file.
+//!
+//! This module only remembers. `node/raft/src/doubt.rs` keeps a member in doubt from voting twice in a term, or for a
+//! log that lacks what it may have acknowledged, until it has recovered that (I-8, ADR 46). The node's unclean boots,
+//! `recovery::Doubts`, are unrelated.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -28,7 +31,7 @@ const PREFIX: &str = "headwater-doubts 1 ";
 #[serde(rename_all = "snake_case")]
 #[doc(hidden)]
 pub enum Doubt {
-    /// Votes, and entries up to this one.
+    /// Votes, and entries up to this one. The position is zero if the tail held only votes of the group.
     Upto(LogPosition),
     /// Any votes and entries, because a corrupt record could not be identified.
     Anything,
@@ -67,6 +70,7 @@ impl Doubts {
         self.save(disk, dir).map_err(|error| WalError::io("write", &path, error))
     }
 
+    /// Clears the group's doubt in memory. The file follows at the next save, for whichever group.
     pub(super) fn forget(&self, group: GroupId) {
         self.open.lock().remove(&group);
     }
@@ -93,7 +97,7 @@ impl Wal {
     /// Clears the group's doubt. The entries that replace the lost ones must be synced first. Blocking.
     ///
     /// # Errors
-    /// If the file cannot be written. The group is then in doubt again after a restart.
+    /// If the file cannot be written. The group may then be in doubt again after a restart.
     #[doc(hidden)]
     pub fn settle_doubt(&self, group: GroupId) -> io::Result<()> {
         let shared = &self.shared;

@@ -4,6 +4,10 @@
 //! index describes. A *round* of erasure therefore has the groups purge their entries, and then replaces all files: the
 //! writer moves to a new segment, live records are copied there, and the old files are deleted. The keeper thread runs
 //! every step.
+//!
+//! The file `erased` says that a round is due before the round starts, and lists a request as done only after the old
+//! files are deleted. So after a crash the round starts over. Times are in *ticks*, which are seconds.
+//! `blocks/erasure.rs` removes the copies in a stream's blocks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -44,6 +48,7 @@ type Requests = BTreeMap<GroupId, LogIndex>;
 pub(crate) struct Record {
     /// A round is due, even if the group that asked for it has been dropped since.
     pub(crate) pending: bool,
+    /// The requests that are done.
     pub(crate) erased: Requests,
 }
 
@@ -70,7 +75,9 @@ enum Phase {
 #[derive(Default)]
 pub(crate) struct Erasure {
     record: Record,
+    /// Requests for a later round.
     waiting: Requests,
+    /// The requests of the current round.
     round: Requests,
     phase: Phase,
     /// The earliest tick of the next round.
@@ -78,6 +85,7 @@ pub(crate) struct Erasure {
 }
 
 impl Erasure {
+    /// Reads [`FILE`]. If it is unreadable, a round may have been due, so one is run.
     pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Self {
         let path = dir.join(FILE);
         let record = match read_file(disk, &path) {
@@ -127,7 +135,8 @@ impl State {
         self.active().is_some_and(|active| self.erasure.deletes(active.header.seq))
     }
 
-    /// Whether the next write ends the active segment. It needs a prepared one, because a failed roll stops the WAL.
+    /// Whether the next write *rolls*: ends the active segment, although it is not full, and starts the next. That one
+    /// must already be prepared, because a failed roll stops the WAL.
     pub(super) fn rolls_early(&self) -> bool {
         self.deletes_active() && self.prepared.is_some()
     }
@@ -144,12 +153,13 @@ impl State {
             self.prepare_error = None;
         }
         if self.erasure.is_replacing() && self.resources.now().is_multiple_of(PURGE_TICKS) {
-            // The read may work now, or the entry may have been purged.
+            // Retry the copy that failed: the read may work now, or the entry may have been purged.
             self.damage = None;
         }
         self.erasure.is_pending()
     }
 
+    /// Defers the groups that have not purged in time to the next round, and continues with the others.
     fn end_purging(&mut self) {
         let late: Vec<GroupId> = self.unpurged().map(|pinned| pinned.group).collect();
         let Erasure { round, waiting, phase, next_round, .. } = &mut self.erasure;
@@ -215,8 +225,8 @@ impl Shared {
         true
     }
 
-    /// Deletes the spare files, one in each step. After an error, or without enough free space, the next tick
-    /// tries again.
+    /// Deletes the spare files, which are retired segments, one in each step, and then starts [`Phase::Replacing`].
+    /// After an error, or without enough free space, the next tick tries again.
     fn begin_replacing(&self) -> bool {
         let needed = FREE_SEGMENTS_MIN.saturating_sub(self.state.lock().spares.len() as u64);
         if self.disk.available_bytes(&self.dir).is_ok_and(|free| free < needed * self.options.segment_bytes) {

@@ -1,7 +1,7 @@
 //! The WAL's in-memory index of one group: live entries, vote, purge marker and commit index.
 //!
 //! A record is *live* while its group needs it: an entry until it is truncated or purged, a vote or purge marker until
-//! a newer one replaces it.
+//! a newer one replaces it. The *purge marker* is the record that says up to which entry the Raft log is purged.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use headwater_core::ids::{LogIndex, LogPosition, Term};
 use super::segment::SegmentSeq;
 
 /// A log sequence number: a record's position among all that this process has enqueued. Records found at open have
-/// zero.
+/// zero, so they count as written and synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct Lsn(pub(crate) u64);
 
@@ -63,8 +63,9 @@ pub(crate) struct GroupLog {
     pub(crate) committed_segment: Option<SegmentSeq>,
     /// `committed` is to be included in the next write.
     pub(crate) committed_dirty: bool,
+    /// The longest time that the group's written records may stay unsynced.
     pub(crate) interval: Option<Duration>,
-    /// The newest record of the group in the queue.
+    /// The group's last enqueued record, which may be written by now.
     pub(crate) newest: Lsn,
 }
 

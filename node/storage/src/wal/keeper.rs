@@ -2,7 +2,11 @@
 //!
 //! The keeper prepares the next segment and retires the oldest. Segments are retired strictly in order, so a few live
 //! records of an idle group would keep every later segment on disk. The keeper therefore *rewrites* such records: it
-//! copies them forward to the active segment.
+//! copies them forward to the active segment. A record is *live* while its group needs it. The old segment is retired
+//! only after the copies are synced, so a crash leaves the original, the copy or both.
+//!
+//! A retired file is deleted, or kept as a *spare* for a later segment. An *erasure* (`erasure.rs`) has the keeper copy
+//! all live records out of the old segments and delete their files.
 
 use std::io;
 use std::path::Path;
@@ -61,6 +65,8 @@ impl Shared {
         true
     }
 
+    /// Makes segment `seq` from a spare or a new file. A crash before the rename leaves a `.spare`, which no scan
+    /// reads.
     pub(crate) fn prepare(&self, seq: SegmentSeq, spare: Option<Spare>, capacity: u64) -> io::Result<Prepared> {
         let len = u32::try_from(capacity).unwrap_or(u32::MAX);
         let header = SegmentHeader { seq, salt: self.salts.draw(seq), len };
@@ -145,7 +151,8 @@ impl Shared {
                 None => match self.read_payload(&pick.source, pick.len) {
                     Ok(payload) => payloads.push(payload),
                     Err(damage) => {
-                        // Leave the unreadable record in place. Its segment stays pinned, and `stats` reports why.
+                        // Leave the unreadable record in place. This stops all rewriting, for every group, until a
+                        // restart or an erasure clears `damage`. `stats` reports it.
                         self.state.lock().damage = Some(damage);
                         return false;
                     }
@@ -161,6 +168,7 @@ impl Shared {
         true
     }
 
+    /// The records to copy out of the oldest segment now. Requests a sync instead if that is all the segment waits for.
     fn pick_rewrites(&self) -> Option<Vec<Pick>> {
         let mut state = self.state.lock();
         let busy = state.failure.is_some() || state.closing || state.damage.is_some();
@@ -234,6 +242,7 @@ impl State {
             let Some(log) = self.groups.get(group) else {
                 continue;
             };
+            // A vote or a purge marker is copied from memory, so its offset and length are unused and 0.
             if log.vote_record.segment == Some(seq)
                 && let Some(vote) = &log.vote
             {
@@ -269,7 +278,8 @@ impl State {
         picks
     }
 
-    /// Enqueues a record again, if it is still the live one.
+    /// Enqueues a record again, if it is still the live one. The check and the enqueue share one lock, so a copy never
+    /// follows the record that removed or replaced its original.
     fn rewrite(&mut self, head: &Head, from: Place, payload: Bytes) {
         let Some(log) = self.groups.get(&head.group) else {
             return;

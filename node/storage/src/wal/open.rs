@@ -2,7 +2,11 @@
 //!
 //! The newest segment is always *sealed*, which means that an `End` record is written after its last valid record, and
 //! writing continues in a fresh segment. Otherwise, stale records beyond a torn tail could line up with new ones and
-//! become valid again.
+//! become valid again. That `End` record is also what truncates a torn tail, the invalid end that a crash can leave
+//! (`scan.rs`).
+//!
+//! A crash during the open is harmless. If the tail may hold acknowledged records, the affected groups are saved
+//! (`doubts.rs`) before the seal hides the tail. A crash in between leaves the tail for the next scan to find again.
 
 use std::hash::{BuildHasher, Hasher};
 use std::path::Path;
@@ -52,6 +56,7 @@ fn random_seed() -> u64 {
     std::collections::hash_map::RandomState::new().build_hasher().finish()
 }
 
+/// Seals the newest segment, chooses the *active* one, which gets the next records, and builds the state from the scan.
 fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     let FoundLog { end: _, doubts: _, groups, mut segments, newest, spares } = found;
     let dir = &shared.dir;
@@ -126,7 +131,8 @@ fn seal(dir: &Path, newest: &FoundSegment) -> Result<(), WalError> {
 }
 
 impl State {
-    /// Adds a group that the scan found to the index.
+    /// Adds a group that the scan found to the index. Its records get `Lsn(0)`, so they count as written and synced,
+    /// which [`seal`] has made true.
     fn adopt(&mut self, group: GroupId, found: FoundGroup) {
         let FoundGroup { vote, committed, purged, entries } = found;
         let mut log = GroupLog::default();

@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use super::failure::WalFailure;
 
-/// How the process that last wrote the WAL stopped. This decides whether an invalid record can be a torn tail.
+/// How the process that last wrote the WAL stopped. This decides whether an invalid record can be a *torn tail*, the
+/// remains of an interrupted write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LastStop {
-    /// The page cache survived, because the OS boot and the mount are the same. A killed process leaves a prefix of its
-    /// writes, so an invalid record that valid ones follow is corruption.
+    /// The page cache survived: the OS boot and the mount are the same, and the WAL recorded no failure that can drop
+    /// pages. A killed process leaves a prefix of its writes, so an invalid record that valid ones follow is
+    /// corruption.
     PageCacheKept,
-    /// Power may have been lost, so any combination of unsynced writes may be missing. Beyond the position that is
-    /// known to be synced, an invalid record is a torn tail, whatever follows it.
+    /// Power may have been lost, or a sync failed, so any combination of unsynced writes may be missing. Beyond the
+    /// position that is known to be synced, valid records after an invalid one are then no sign of corruption.
     #[default]
     PowerLost,
 }
@@ -28,8 +30,9 @@ pub struct WalOptions {
     pub queue_bytes_max: usize,
     /// Payload bytes of written entries kept in memory for reads, all groups together. Default 32 MiB.
     pub cache_bytes_max: usize,
-    /// The target number of segments. Beyond it, the few live records of idle groups are rewritten forward, and
-    /// [`Wal::pinned_groups`](super::Wal::pinned_groups) lists the groups that have too many for that. Default 8.
+    /// The target number of segments. Beyond it, the few live records of idle groups are *rewritten*, which copies them
+    /// to the newest segment, and [`Wal::pinned_groups`](super::Wal::pinned_groups) lists the groups that have too many
+    /// for that. Default 8.
     pub segments_target: usize,
     /// A group with at most this many live bytes in the oldest segment is rewritten rather than reported.
     /// Default 256 KiB.

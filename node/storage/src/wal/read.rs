@@ -11,7 +11,7 @@ use super::shared::{Shared, Source};
 use super::{Damage, Wal, WalEntry, WalReadError};
 
 /// Payloads that were read for [`Wal::try_read`], in log order. A payload is used only if its entry still has the same
-/// location, so the entries may be truncated, purged or rewritten meanwhile.
+/// location, so the entries may be truncated, purged or moved to another segment meanwhile.
 #[derive(Default)]
 pub struct Prefetched(Vec<(LogIndex, Place, Result<Bytes, Damage>)>);
 
@@ -24,8 +24,8 @@ struct Cold {
 }
 
 impl Wal {
-    /// The entries of `range`, as far as they exist, stopping once `bytes_max` payload bytes are exceeded
-    /// (but never before one entry). From memory if recent, else from disk.
+    /// The entries of `range`, as far as they exist, stopping once `bytes_max` payload bytes are reached (but never
+    /// before one entry). From memory if recent, else from disk.
     ///
     /// # Errors
     /// If the range starts below the first entry, or the disk or the record is bad.

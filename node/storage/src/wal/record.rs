@@ -19,7 +19,8 @@
 //!
 //! Segments are recycled, so stale records from the file's previous use follow the last record. They never parse,
 //! because each use has a random *salt*, which is in every header and is part of the CRC. `synced` distinguishes a torn
-//! tail from corruption: below the highest `synced` in any valid record, an invalid record is corruption.
+//! tail from corruption: below the highest `synced` in any valid record, an invalid record is corruption. Above it,
+//! `scan.rs` decides.
 
 pub(crate) use headwater_core::codec::{u32_at, u64_at};
 use headwater_core::crc::{crc32c, crc32c_append};
@@ -51,7 +52,8 @@ pub(crate) enum RecordType {
     PurgeUpto = 5,
     /// The group is removed, with all of its records.
     GroupDrop = 6,
-    /// Has no effect. It is written to record `synced` when there is no other record to carry it.
+    /// Has no effect on any group. It carries `synced` when there is no other record to do so, or makes an idle writer
+    /// change segments during an erasure.
     Mark = 7,
     /// The segment ends here; the next one follows.
     End = 8,
@@ -77,6 +79,7 @@ impl RecordType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) record: RecordType,
+    /// The record is a copy of a live one, *rewritten forward* so that the original's segment can be retired.
     pub(crate) rewritten: bool,
     pub(crate) kind: u8,
     pub(crate) group: GroupId,
@@ -126,7 +129,7 @@ pub(crate) const fn padded(len: usize) -> usize {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found<'a> {
     pub(crate) head: Head,
-    /// Bytes of the segment that were synced when this record was written.
+    /// Bytes of the segment that were known to be synced when this record was written.
     pub(crate) synced_bytes: u64,
     pub(crate) payload: &'a [u8],
     /// Bytes up to the next record.
@@ -140,11 +143,11 @@ pub(crate) enum Parsed<'a> {
     Record(Found<'a>),
     /// No record with this salt: zeros, or stale bytes from the file's previous use.
     Nothing,
-    /// A record with this salt starts here, but it is incomplete or corrupt.
+    /// A record with this salt starts here, but it is incomplete, corrupt or of an unknown type.
     Bad {
         /// CRC in the header.
         expected: u32,
-        /// CRC of what is there.
+        /// CRC of what is there; 0 if the length is impossible.
         found: u32,
     },
 }

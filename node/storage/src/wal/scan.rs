@@ -1,17 +1,23 @@
 //! Scans a WAL directory at startup: replays the valid records, and decides whether the WAL ends cleanly, in a torn
 //! tail or in corruption.
 //!
-//! A *torn tail* is what an interrupted write leaves, and is safe to truncate. Corruption can affect acknowledged
-//! entries, so it must not be mistaken for one.
+//! The WAL is a sequence of files, called segments. Each record carries a `synced` offset: how much of its segment was
+//! known to be fsynced when the record was written. A *torn tail* is an invalid end that a crash can explain, and that
+//! no `synced` offset covers; `classify_end` has the rule. Opening the WAL truncates a torn tail, and fails on
+//! corruption.
+//!
+//! Truncating is not always harmless. Only a later record proves an fsync, so the last records before a crash may have
+//! been fsynced, acknowledged and corrupted afterwards. If the first invalid record looks completely written
+//! (`tail.rs`), the groups with records in the tail are put *in doubt*, which limits their votes (`doubts.rs`).
 //!
 //! ```text
-//!   sealed segment      records … End            bytes after End are ignored
-//!   newest segment      records … ?              Clean, TornTail or Corrupt
-//!   prepared segment    (no record yet)
+//!   sealed segment      records … End            bytes after the End record are ignored
+//!   newest segment      records … ?              the last that was written to: Clean, TornTail or Corrupt
+//!   prepared segment    (no record yet)          created in advance, for the writer to continue in
 //! ```
 //!
-//! Only the newest segment may have a torn tail; any other invalid record is corruption and is never skipped (I-8).
-//! Nothing here writes.
+//! A segment is fsynced before the next one gets a record, so only the newest may have a torn tail. Any other invalid
+//! record is corruption and is never skipped (I-8). Nothing here writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,10 +40,10 @@ use crate::disk::{Disk, DiskFile};
 /// How the WAL ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScanEnd {
-    /// After a complete record.
+    /// After a valid record, with no trace of another one.
     Clean,
-    /// In a record that was not known to be synced. That record and everything after it is truncated. If the record had
-    /// been written completely, the WAL remembers which groups may have lost acknowledged entries.
+    /// In a record that was not known to be synced. That record and everything after it is truncated. If the record
+    /// looks completely written, the WAL remembers which groups may have lost acknowledged entries.
     TornTail {
         /// The newest segment.
         segment: SegmentSeq,
@@ -55,13 +61,13 @@ pub enum ScanEnd {
 pub struct GroupScan {
     /// The group.
     pub group: GroupId,
-    /// Last vote saved, as given.
+    /// The last saved vote, as the opaque bytes that were passed to `Wal::vote`.
     pub vote: Option<Bytes>,
     /// The last commit position in the WAL. It may lag behind the one that the group knew.
     pub committed: Option<LogPosition>,
     /// Entries up to here are purged.
     pub purged: Option<LogPosition>,
-    /// First live entry.
+    /// First live entry. An entry is live until it is truncated or purged.
     pub first: Option<LogPosition>,
     /// Last live entry.
     pub last: Option<LogPosition>,
@@ -80,7 +86,7 @@ pub struct SegmentScan {
     pub end: u64,
     /// Whether it has an `End` record.
     pub sealed: bool,
-    /// Valid records.
+    /// Valid records, not counting `End`.
     pub records: u64,
 }
 
@@ -95,7 +101,9 @@ pub struct WalScan {
     pub segments: Vec<SegmentScan>,
 }
 
-/// A position in the WAL. Segment numbers only increase, so the synced position never decreases, even across restarts.
+/// A position in the WAL, comparable across restarts because segment numbers only increase. A node sends its peers the
+/// position up to which it has fsynced (`Wal::synced_end`). If it restarts with a WAL that ends earlier
+/// ([`WalScan::end_of_records`]), they know that it has lost records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Number of the segment.
@@ -113,7 +121,7 @@ pub(crate) struct FoundEntry {
     pub(crate) place: Place,
 }
 
-/// A group that the scan found.
+/// A group that the scan found. Each `SegmentSeq` is the segment that holds the record.
 #[derive(Debug, Default)]
 pub(crate) struct FoundGroup {
     pub(crate) vote: Option<(Bytes, SegmentSeq)>,
@@ -129,18 +137,21 @@ pub(crate) struct FoundSegment {
     pub(crate) len: u64,
     pub(crate) end: u64,
     pub(crate) sealed: bool,
-    /// The highest `synced` offset in its records.
+    /// The highest `synced` offset in its records before `end`.
     pub(crate) synced: u64,
     records: u64,
     stop: Option<Stop>,
 }
 
-/// Why the walk through a segment ended without an end record.
+/// What is at and after the offset where the walk through a segment without an `End` record stopped.
 struct Stop {
+    /// The stored and the computed CRC, if an invalid record with the segment's salt starts there.
     bad: Option<(u32, u32)>,
+    /// Valid records follow.
     later_records: bool,
-    /// The invalid record was written completely and corrupted later.
+    /// The invalid record looks as if it was written completely and corrupted later. `tail.rs` infers this.
     was_complete: bool,
+    /// The highest `synced` offset in any valid record of the segment, including those that follow.
     synced: u64,
 }
 
@@ -151,7 +162,7 @@ impl Stop {
 }
 
 impl FoundSegment {
-    /// Whether any record, valid or not, was written since the file got its current header.
+    /// Whether the file shows any sign of a record, valid or not, since it got its current header.
     fn has_trace(&self) -> bool {
         let stopped = self.stop.as_ref().is_some_and(Stop::has_trace);
         self.records > 0 || self.sealed || stopped
@@ -162,11 +173,13 @@ impl FoundSegment {
 pub(crate) struct FoundLog {
     pub(crate) end: ScanEnd,
     pub(crate) groups: BTreeMap<GroupId, FoundGroup>,
-    /// The acknowledged records that each group may lose when the tail is truncated.
+    /// What each group loses when the tail is truncated, and may have acknowledged. Empty if the tail looks like an
+    /// interrupted write.
     pub(crate) doubts: BTreeMap<GroupId, Doubt>,
     pub(crate) segments: Vec<FoundSegment>,
-    /// Position in `segments` of the newest with a record.
+    /// Position in `segments` of the newest with any sign of a record. Those after it are only prepared.
     pub(crate) newest: Option<usize>,
+    /// Retired segment files that wait to be reused. They are not read.
     pub(crate) spares: Vec<SegmentSeq>,
 }
 
@@ -197,7 +210,8 @@ impl FoundLog {
         WalScan { end: self.end.clone(), groups, segments }
     }
 
-    /// The first hole in a group's entries.
+    /// The first gap in a group's entries. It can be judged only after the whole scan, because rewritten entries may
+    /// follow entries with higher indexes.
     pub(crate) fn hole(&self) -> Option<WalError> {
         for (group, found) in &self.groups {
             let mut expected = found.purged.map(|(purged, _)| purged.index.next());
@@ -236,13 +250,17 @@ impl FoundGroup {
         if self.purged.is_some_and(|(purged, _)| index <= purged.index) {
             return;
         }
+        // A *rewritten* record is a copy of a live entry, made so that the original's segment can be retired
+        // (`keeper.rs`). It is not a new append, so it must not truncate the entries after it.
         match self.entries.get(&index) {
+            // A copy never replaces a different entry.
             Some(old) if head.rewritten && old.term != entry.term => {}
             Some(_) if !head.rewritten => {
                 // Appending at an existing index implies a truncation from that index on.
                 self.entries.split_off(&index);
                 self.entries.insert(index, entry);
             }
+            // A new entry, or a copy, which becomes the entry's location.
             _ => {
                 self.entries.insert(index, entry);
             }
@@ -250,6 +268,7 @@ impl FoundGroup {
     }
 }
 
+/// Replays one record.
 fn apply(groups: &mut BTreeMap<GroupId, FoundGroup>, found: &Found<'_>, place: Place) {
     let head = &found.head;
     let position = head.index.map(|index| LogPosition { index, term: head.term });
@@ -333,7 +352,8 @@ fn step(parsed: Parsed<'_>, at: &mut u64, visit: &mut impl FnMut(u64, &Found<'_>
     Some(Walked { end: *at, sealed, bad })
 }
 
-/// Searches for valid records after the offset where the walk ended.
+/// Searches for valid records after the offset where the walk ended. They are never replayed, but they or their
+/// `synced` offsets can prove that the invalid record is corruption; see [`classify_end`].
 fn search_past_end(window: &mut Window<'_>, salt: u64, walked: &Walked, synced: u64) -> io::Result<Stop> {
     let mut stop = Stop { bad: walked.bad, later_records: false, was_complete: false, synced };
     let mut from = walked.end + ALIGN as u64;
@@ -348,7 +368,7 @@ fn search_past_end(window: &mut Window<'_>, salt: u64, walked: &Walked, synced: 
     Ok(stop)
 }
 
-/// The numbers of the live and the spare segment files, ascending.
+/// The numbers of the `.wal` files, which form the WAL, and of the `.spare` files, which wait to be reused. Ascending.
 pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<SegmentSeq>, Vec<SegmentSeq>)> {
     let mut live = Vec::new();
     let mut spares = Vec::new();
@@ -364,7 +384,8 @@ pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<SegmentSeq>, 
     Ok((live, spares))
 }
 
-/// Reads the whole directory.
+/// Reads the segments, oldest first. Stops early at a segment that is missing, is too short or has an invalid header.
+/// Corruption is reported in `FoundLog::end`; only I/O errors are an `Err`.
 pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<FoundLog, WalError> {
     let (live, spares) = list(disk, dir).map_err(|error| WalError::io("list", dir, error))?;
     let mut log = FoundLog {
@@ -376,8 +397,8 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         spares,
     };
     let mut damage: Option<Damage> = None;
-    // The first segment without an end record. It should be the newest one, so records in later segments are not
-    // applied.
+    // The first segment without an `End` record. Replay ends there, because later records would follow a gap. Later
+    // segments are still read: a record in one of them makes the missing `End` corruption.
     let mut open_ended: Option<usize> = None;
     for (nth, seq) in live.iter().enumerate() {
         let path = segment::path(dir, *seq);
@@ -408,6 +429,7 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         let header = match SegmentHeader::decode(window.bytes(0, HEADER_PAGE as usize).map_err(unreadable)?) {
             Ok(header) if header.seq == *seq => header,
             Ok(header) => {
+                // 24 is the offset of the segment number in the header.
                 damage = damage.or(Some(damaged(24, &format!("segment {seq}"), format!("segment {}", header.seq))));
                 break;
             }
@@ -466,6 +488,16 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
 }
 
 /// Decides whether the WAL ends in a torn tail or in corruption. `None` if it ends cleanly.
+///
+/// The first offset without a valid record, in a segment without an `End` record, is corruption if a crash cannot
+/// explain it:
+///
+/// * A newer segment was written to. The writer seals and fsyncs a segment before it starts the next one.
+/// * A valid record's `synced` offset says that this offset was fsynced.
+/// * Valid records follow, and the page cache survived. A killed process leaves a prefix of its writes, whereas a power
+///   loss can leave any subset of the unsynced ones.
+///
+/// Otherwise it is a torn tail, or the clean end if there is no sign of a record from there on.
 fn classify_end(dir: &Path, segments: &[FoundSegment], newest: usize, last_stop: LastStop) -> Option<ScanEnd> {
     let (found, stop) = segments[..=newest].iter().find_map(|found| found.stop.as_ref().map(|stop| (found, stop)))?;
     let seq = found.header.seq;

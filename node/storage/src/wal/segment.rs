@@ -14,6 +14,10 @@
 //!
 //! Files are named `NNNNNNNNNN.wal`, or `NNNNNNNNNN.spare` while they wait to be reused. A file gets its `.wal` name
 //! only after its new header is synced; a `.spare` is never read.
+//!
+//! A segment is first *prepared* (it has a header and no record), then *active* (the writer appends to it), then
+//! *sealed* by an `End` record. It is *retired*, which means deleted or made a spare, once it is the oldest and has no
+//! *live* record, one that a group still needs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -70,7 +74,7 @@ impl std::fmt::Display for SegmentSeq {
     }
 }
 
-/// Name of a live segment.
+/// Name of a segment that is part of the WAL.
 pub(crate) fn path(dir: &Path, seq: SegmentSeq) -> PathBuf {
     dir.join(format!("{:010}.wal", seq.get()))
 }
@@ -186,20 +190,21 @@ pub(crate) struct LiveRefs {
     pub(crate) states: u32,
 }
 
-/// A segment that holds records.
+/// A sealed segment, or the active one.
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn DiskFile>,
     pub(crate) capacity: u64,
     /// The groups that pin it. Once this is empty and the segment is the oldest, it can be retired.
     pub(crate) live: hashbrown::HashMap<GroupId, LiveRefs>,
-    /// The LSN of the newest record that made a record of this segment obsolete. That record must be synced before this
-    /// segment is retired.
+    /// The LSN (queue position) of the newest record that made a record of this segment obsolete, by removing,
+    /// replacing or copying it. That record must be synced before this segment is retired, or a power loss could leave
+    /// neither.
     pub(crate) obsoleted_by: u64,
 }
 
 impl Segment {
-    /// Drops one reference; `by` is the position of the record that made it obsolete.
+    /// Drops references; `by` is the LSN of the record that made them obsolete.
     pub(crate) fn release(&mut self, group: GroupId, refs: LiveRefs, by: u64) {
         self.obsoleted_by = self.obsoleted_by.max(by);
         if let Some(live) = self.live.get_mut(&group) {

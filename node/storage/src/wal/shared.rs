@@ -1,7 +1,10 @@
 //! The WAL's write and sync steps, and the state that its threads share. `keeper.rs` has the housekeeping step.
 //!
-//! Each step runs on its own thread. In an inline WAL it runs wherever `drive` is called, so that tests decide the
-//! order.
+//! Each step has its own thread, but a caller may perform a small write itself (`write_here`). In an *inline* WAL,
+//! which has no threads, the steps run wherever `drive` is called, so that tests decide the order.
+//!
+//! The writer appends to the *active* segment. When that is full it *rolls*: it seals the segment with an `End` record,
+//! waits for the sync, and continues in the segment that the keeper thread has prepared.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -64,7 +67,8 @@ pub(crate) struct Shared {
     pub(crate) doubts: Doubts,
 }
 
-/// Generates a new salt for each use of a segment file.
+/// Generates a new salt for each use of a segment file. A salt is a random number that each record repeats, so stale
+/// records in a recycled file are invalid.
 pub(crate) struct Salts {
     seed: u64,
     drawn: AtomicU64,
@@ -208,6 +212,7 @@ impl Shared {
             };
             let mut run = Vec::new();
             let mut end = active.end;
+            // With a capacity of 0 nothing fits, which forces the roll that an erasure asks for (`erasure.rs`).
             let capacity = if std::mem::take(&mut rolls_early) { 0 } else { active.capacity };
             while let Some(queued) =
                 batch.pop_front_if(|queued| end + queued.padded_len() as u64 + END_RESERVE <= capacity)
@@ -241,6 +246,8 @@ impl Shared {
         })
     }
 
+    /// Writes records that fit the active segment in one call, and returns the callbacks that are then due. Each header
+    /// states how much of the segment is known to be synced, which is how a scan tells corruption from a torn tail.
     fn write_run(&self, active: &Active, run: &[Queued], scratch: &mut Vec<u8>) -> Result<Ready, WalFailure> {
         scratch.clear();
         // (end of the scratch part, payload that follows it)
@@ -260,7 +267,8 @@ impl Shared {
             bytes += padded;
         }
         // A page is written whole when it is first used. In a recycled segment that has left the page cache, the kernel
-        // would otherwise read it first, and every stream would wait for that read.
+        // would otherwise read it first, and every stream would wait for that read. Recovery also relies on these zeros
+        // (`tail.rs`).
         let end = active.end + bytes as u64;
         let page_end = end.next_multiple_of(PAGE_BYTES);
         if active.end + PAGE_BYTES <= page_end {
@@ -311,7 +319,8 @@ impl Shared {
         Ok(ready)
     }
 
-    /// Seals the active segment and switches to the prepared one.
+    /// Seals the active segment and switches to the prepared one. A crash in between leaves the next segment without
+    /// records, so the next open treats this one as the newest and seals it again.
     fn roll(&self, active: &Active, next_len: u64) -> Result<(), WalFailure> {
         let end = Head::plain(RecordType::End, GroupId::new(0)).encode(active.salt, active.synced, &[]);
         active
@@ -393,6 +402,7 @@ impl Shared {
             let Some((seq, file)) = state.active_file() else {
                 return false;
             };
+            // The sync is certain to cover only what is written before it starts, so note that now.
             (seq, file, state.written, state.active_end, state.seal == Seal::Written)
         };
         let begun = Instant::now();
@@ -416,7 +426,7 @@ impl Shared {
             self.nudge_keeper(&mut state);
         }
         if state.writer_sleeps {
-            // The writer may have to record the new synced offset in a `Mark`.
+            // If no record follows, the writer has to state the new synced offset in an empty one, a `Mark`.
             self.work.notify_one();
         }
         drop(state);

@@ -9,6 +9,9 @@
 //!
 //! This is plain data under one mutex. Nothing here does I/O or runs a callback: methods return the callbacks as a
 //! [`Ready`], which the caller runs after unlocking.
+//!
+//! The *active* segment is the one that is written to. A record is *live* while its group needs it, and *pins* its
+//! segment meanwhile. The *keeper* is the thread that prepares and retires segments (`keeper.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -62,7 +65,7 @@ struct Cached {
     group: GroupId,
     index: LogIndex,
     lsn: Lsn,
-    /// The tick at which it was written.
+    /// The tick (second) of [`Resources`] at which it was written.
     tick: u64,
 }
 
@@ -111,16 +114,20 @@ pub(crate) struct State {
     pub(crate) interval_deadline: Option<Instant>,
     pub(crate) groups: HashMap<GroupId, GroupLog>,
     dirty_committed: Vec<GroupId>,
-    /// Oldest first, contiguous numbers, the last one is written to. Empty only after a failure.
+    /// Oldest first, with contiguous numbers. The last one is active. Never empty once the WAL is open.
     pub(crate) segments: VecDeque<Segment>,
     /// Bytes of the last segment handed to the kernel.
     pub(crate) active_end: u64,
     /// Bytes of the last segment known to be synced.
     pub(crate) active_synced: u64,
-    /// The highest `synced` offset in the header of a written record of the last segment.
+    /// The highest `synced` offset in the header of a written record of the last segment. A scan after a crash can
+    /// prove only this much to be synced, however far `active_synced` is.
     pub(crate) active_stated: u64,
+    /// The next segment, if the keeper has it ready.
     pub(crate) prepared: Option<Prepared>,
+    /// Why preparing failed. It stops the WAL only when the writer needs the segment and a retry fails too.
     pub(crate) prepare_error: Option<WalFailure>,
+    /// The size that the next segment needs. More than usual if an oversized record waits for it.
     pub(crate) capacity_wanted: u64,
     pub(crate) spares: Vec<Spare>,
     pub(crate) failure: Option<WalFailure>,
@@ -128,6 +135,7 @@ pub(crate) struct State {
     pub(crate) writer_done: bool,
     /// There may be housekeeping to do; kept here so that no wake-up is lost.
     pub(crate) keep_wanted: bool,
+    /// A record that the keeper could not read. It copies nothing while this is set.
     pub(crate) damage: Option<Damage>,
     pub(crate) counters: Counters,
     cache: VecDeque<Cached>,
@@ -135,7 +143,7 @@ pub(crate) struct State {
     cached_count: usize,
     /// The active segment's end record must be synced before the next segment gets records.
     pub(crate) seal: Seal,
-    /// The keeper starts no rewrite until the records of the last one, which end here, are written.
+    /// The keeper copies no more records forward until its last copies, which end here, are written.
     pub(crate) rewriting_until: Lsn,
     pub(crate) erasure: Erasure,
     options: WalOptions,
@@ -374,7 +382,8 @@ impl State {
         }
     }
 
-    /// Records the location of a record that was just written, and updates which segments its group pins.
+    /// Records the location of a record that was just written, and updates which segments its group pins. A record that
+    /// was removed or replaced while it was queued pins nothing.
     pub(crate) fn place(&mut self, lsn: Lsn, head: &Head, payload_len: u32, place: Place) {
         let group = head.group;
         let Some(log) = self.groups.get_mut(&group) else {
@@ -385,6 +394,9 @@ impl State {
                 let Some(slot) = head.index.and_then(|index| log.slot_mut(index)) else {
                     return;
                 };
+                // A rewritten record is the keeper's copy of a written entry. It has its own LSN, so the term
+                // identifies the entry. The original's segment is released, but is not retired before the copy is
+                // synced.
                 let old = if head.rewritten {
                     if slot.term != head.term || slot.place.is_none() {
                         return;

@@ -1,8 +1,15 @@
 //! Examines the invalid end of the newest segment: could any of it have been acknowledged, and by which groups?
 //!
 //! An fsync covers everything before it. So if the first invalid record was never written completely, nothing from
-//! there on was acknowledged, and truncating it loses nothing. Otherwise the record was corrupted later, and it and all
-//! that follow may have been acknowledged. `doubts.rs` records the groups that this affects.
+//! there on was fsynced, and truncating it loses nothing that was acknowledged as durable. (Replicas that acknowledge
+//! before the fsync detect their losses by other means; see `replica_file.rs`.) Otherwise the record was corrupted
+//! later, and it and all that follow may have been acknowledged. `doubts.rs` records the groups that this affects.
+//!
+//! Which case applies is inferred from the bytes. An interrupted write leaves whole sectors as they were: zeros, or
+//! stale bytes in a recycled file. A record counts as complete if one small change explains its checksum, or if none of
+//! its sectors can be such a leftover. Corruption that looks like a leftover goes undetected.
+//!
+//! The *salt* is a random number in every record header, which differs for each use of a segment file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,8 +41,8 @@ impl<'a, 'f> Tail<'a, 'f> {
         Self { window, salt, ends: groups.iter().map(|(group, found)| (*group, found.last())).collect() }
     }
 
-    /// What each group may lose if the segment is truncated at `at`. `None` if no complete record was written there.
-    /// `synced` is the highest synced offset in the preceding records.
+    /// What each group may lose if the segment is truncated at `at`. `None` if there is no record there, or one that
+    /// looks interrupted. `synced` is the highest synced offset in the preceding records.
     pub(super) fn doubts(
         mut self,
         mut at: u64,
@@ -61,12 +68,14 @@ impl<'a, 'f> Tail<'a, 'f> {
             let Some(next) = next else { break };
             at = next;
         }
+        // An unidentified record can belong to any group.
         if !is_all_known {
             doubts.extend(self.ends.keys().map(|group| (*group, Doubt::Anything)));
         }
         Ok(Some(doubts))
     }
 
+    /// Adds a truncated record to its group's doubt. Only entries and votes count, and a vote has no position.
     fn note(&mut self, head: &Head, doubts: &mut BTreeMap<GroupId, Doubt>) {
         let position = head.index.map(|index| LogPosition { term: head.term, index });
         let lost = match head.record {
@@ -141,7 +150,7 @@ impl<'a, 'f> Tail<'a, 'f> {
         Ok(None)
     }
 
-    /// Whether an interrupted write can have left what is at `at`.
+    /// Whether an interrupted write, or no write at all, can have left what is at `at`.
     fn is_torn(&mut self, at: u64, synced: u64, last_stop: LastStop) -> io::Result<bool> {
         let Some(header) = self.read(at, HEADER_LEN)? else { return Ok(true) };
         // The record's own `synced` field is more recent than those of the preceding records.
@@ -156,6 +165,7 @@ impl<'a, 'f> Tail<'a, 'f> {
             return Ok(true);
         }
         let (end, last_page) = (at + padded(len) as u64, (at + len as u64 - 1) / PAGE_BYTES * PAGE_BYTES);
+        // A single sector is written completely or not at all.
         if at / SECTOR_BYTES == (end - 1) / SECTOR_BYTES {
             return Ok(false);
         }

@@ -1,4 +1,4 @@
-//! The WAL's threads: the writer, the sync thread, and the keeper, which prepares and retires segments.
+//! The WAL's threads: the writer, the sync thread, and the keeper, which prepares new segments and removes old ones.
 
 use std::io;
 use std::sync::Arc;
@@ -14,7 +14,9 @@ use super::record::{Head, RecordType};
 use super::shared::Shared;
 use super::state::Done;
 
-/// After this long without a write, the writer records the synced offset in a `Mark`. See `wal/record.rs`.
+/// After this long without a write, the writer states the synced offset in a `Mark`, a record without content. Only a
+/// later record proves to a scan that the last ones were synced, so without it their corruption would pass for a torn
+/// tail.
 const MARK_AFTER: Duration = Duration::from_millis(100);
 
 /// Entries that were acknowledged from memory wait this long for a larger batch, or until `LINGER_BYTES` are queued.
@@ -49,7 +51,7 @@ impl Threads {
         Ok(())
     }
 
-    /// Lets the writer empty the queue, then ends all threads.
+    /// Lets the writer empty the queue, then ends all threads. Unlike `Wal::shutdown`, it forces no final sync.
     pub(super) fn stop(&self) {
         let handles = std::mem::take(&mut *self.handles.lock());
         self.shared.state.lock().closing = true;

@@ -66,9 +66,9 @@ pub struct GroupState {
     pub committed: Option<LogPosition>,
     /// Entries up to here are purged.
     pub purged: Option<LogPosition>,
-    /// First live entry.
+    /// First live entry. An entry is live until it is truncated or purged.
     pub first: Option<LogIndex>,
-    /// Last live entry, or the purge marker if there is none.
+    /// Last live entry, or `purged` if there is none.
     pub last: Option<LogPosition>,
 }
 
@@ -104,10 +104,11 @@ pub struct WalStats {
     pub sync_count: u64,
     /// The total duration of those syncs.
     pub syncing: Duration,
-    /// Records rewritten forward so far.
+    /// Records copied out of old segments so far, so that those can be retired.
     pub rewritten_record_count: u64,
     /// The failure that stopped the WAL.
     pub failure: Option<WalFailure>,
-    /// A damaged record found while rewriting; its segment stays until its groups are dropped or purged.
+    /// A record that could not be read for such a copy. While this is set nothing is copied, so old segments stay as
+    /// long as any group needs a record in them. Only a restart or an erasure clears it.
     pub damage: Option<Damage>,
 }
