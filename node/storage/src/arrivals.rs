@@ -53,8 +53,8 @@ pub fn load(disk: &dyn Disk, staging: &Path) -> Vec<FileEntry> {
     read_file(disk, &path).ok().and_then(|bytes| decode(&path, &bytes).ok()).unwrap_or_default()
 }
 
-/// Records the files that have arrived in `staging`; durable on return. Their content must be synced first, but their
-/// names need not be.
+/// Records the files that have arrived in `staging`; durable on return. Their content must be synced first. Their names
+/// need not be, because a resumed transfer checks that each file exists.
 ///
 /// # Errors
 /// Whatever the disk reports.

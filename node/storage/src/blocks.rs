@@ -1,17 +1,23 @@
 //! The block store of one stream: its frames in append-only files, called blocks, and an index of the frames in memory.
-//! A frame is one operation on the stream, such as a batch of messages.
+//! A frame is one operation on the stream, such as a batch of messages, and operations are numbered by their log index.
+//! Only the newest block grows; the others are *closed*.
 //!
-//! The store lives on a data thread and never writes there. [`StreamStore::push`] assigns each frame its location,
-//! [`StreamStore::take_job`] packs the pending frames into a job for the flusher, and [`StreamStore::complete`] takes
-//! the job's result. Frames can be read as soon as they are pushed.
+//! The store lives on a data thread, which must not wait for the disk, and never writes there. [`StreamStore::push`]
+//! assigns each frame its location, [`StreamStore::take_job`] packs the pending frames into a job for the flusher, and
+//! [`StreamStore::complete`] takes the job's result. Frames can be read as soon as they are pushed.
 //!
 //! ```text
 //!   push ──▶ accepted ──take_job──▶ flusher ──complete──▶ stored ──▶ (synced) ──▶ persisted
 //! ```
 //!
-//! A frame is *stored* once it is written, and *persisted* once a checkpoint covers it. After a restart, a replicated
-//! stream ([`StoreLog::Wal`]) truncates everything beyond its checkpoint and replays it from the WAL. An R1 stream
-//! ([`StoreLog::Own`]) has no log other than its blocks, so it replays the frames that it finds beyond the checkpoint.
+//! A frame is *accepted* once it is pushed, *stored* once it is written, if only to the page cache, and *persisted*
+//! once a checkpoint covers it. A checkpoint is a synced file with the stream's state and the length of each block.
+//! After a restart, a replicated stream ([`StoreLog::Wal`]) truncates everything beyond its checkpoint and replays it
+//! from the WAL. An R1 stream ([`StoreLog::Own`]) has one replica and no log other than its blocks, so it replays the
+//! frames that it finds beyond the checkpoint.
+//!
+//! `blocks/job.rs` has the order of writes, `blocks/open.rs` the recovery, and `blocks/reclaim.rs` frees space. A
+//! *tick* is a second on the node's coarse clock, [`Resources::tick`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -155,18 +161,19 @@ struct Block {
     usage: Usage,
     /// So many of its messages are removed that one of the next checkpoints compacts it.
     compaction_due: bool,
-    /// It has no live message, so the next checkpoint leaves it out.
+    /// All of its messages are removed, so the next checkpoint leaves it out.
     dead: bool,
-    /// A checkpoint job that lists a newer block has begun, and writes this block's index if it needs one.
+    /// A checkpoint that lists a newer block exists, or its job has begun and writes this block's index file if needed.
     indexed: bool,
-    /// That job has finished.
+    /// That checkpoint is finished, so the index file exists unless writing it failed.
     may_have_index: bool,
     indexer: Option<Indexer>,
-    /// Compacting it failed, and is not retried.
+    /// Compacting it failed with an error that is not transient. Only an erasure or a reopened store retries.
     compaction_failed: bool,
     /// It accepts no more frames, even if it is not full.
     sealed: bool,
-    /// The message in this block that was erased last. A compaction that drops it also drops those erased earlier.
+    /// The message in this block that was erased (securely deleted) last. A compaction that drops it also drops those
+    /// erased earlier.
     erased: Option<StreamSeq>,
 }
 
@@ -225,17 +232,21 @@ pub struct StreamStore {
     dirty_bytes: u64,
     /// How many frames of `pending` are in the outstanding job.
     taken: usize,
+    /// A job has not yet reported that its frames are stored. No other job starts meanwhile.
     storing: bool,
+    /// A job has not yet reported its checkpoint. Jobs without a checkpoint may run meanwhile.
     checkpointing: bool,
     accepted: Option<LogIndex>,
     stored: Option<LogIndex>,
     synced: Option<LogIndex>,
     persisted: Option<LogIndex>,
-    /// The next sync mark to write: the synced length of the newest block.
+    /// The next *sync mark* to write: the synced length of the newest block. An R1 stream records it in the block's
+    /// header, so that recovery can tell corruption from a torn tail.
     mark: Option<SyncMark>,
+    /// The newest block and its length when the outstanding job was taken.
     taken_end: Option<(BlockNumber, u64)>,
     write_file: Option<OpenBlock>,
-    /// Without a permit, each job closes the newest block's file.
+    /// The permit to keep `write_file` open. Without one, each job syncs and closes the newest block's file.
     write_permit: Option<FilePermit>,
     /// Whether `write_file` has writes that no fsync has covered.
     has_unsynced_writes: bool,
@@ -255,7 +266,8 @@ pub struct StreamStore {
     missed_after: Cell<Option<u64>>,
     /// Debug builds only: the start and end of the frames that `is_ready` was asked about.
     announced: RefCell<BTreeMap<StreamSeq, u64>>,
-    /// Whether any block's summary has ever had an outline. Most streams are spared the search for one.
+    /// Whether any block's summary has ever had an *outline*, the subject, lengths and checksum of a message. Most
+    /// streams are spared the search for one.
     has_large_messages: bool,
     damage: RefCell<Option<FileError>>,
     /// The last frame that was found to be corrupt.
@@ -336,7 +348,8 @@ impl StreamStore {
             return;
         }
         self.pending.shrink_to(2 * self.pending.len());
-        // The kernel may forget a writeback error of a file that nobody has open (I-6).
+        // Keep the file open until it is synced: the kernel may forget a writeback error of a file that nobody has
+        // open, and a later sync would then succeed without the data (I-6).
         if !self.has_unsynced_writes {
             (self.write_file, self.write_permit) = (None, None);
         }
@@ -380,7 +393,7 @@ impl StreamStore {
         self.pending.push_back(Pending { place, frame });
     }
 
-    /// Operation `index` has nothing to store (void, blank, membership).
+    /// Accepts operation `index`, which has nothing to store: an entry without effect, or one of Raft's own.
     pub fn advance(&mut self, index: LogIndex) {
         if self.accepted.is_none_or(|accepted| accepted < index) {
             self.accepted = Some(index);
@@ -481,7 +494,7 @@ impl StreamStore {
         self.dirty_bytes
     }
 
-    /// The failure that stopped the store, if there was one. It is final.
+    /// The failure that stopped the store, if there was one. The store issues no more jobs, and has to be reopened.
     #[must_use]
     pub fn failure(&self) -> Option<&FlushError> {
         self.failure.as_ref()
@@ -524,9 +537,10 @@ impl StreamStore {
         self.reader.reads.load(Ordering::Relaxed)
     }
 
-    /// Packs the pending frames into a job for the flusher. `None` if there is nothing to do, the previous job is
-    /// outstanding, or the store has failed. For [`FlushWant::Checkpoint`], `state` must be the stream's image and live
-    /// messages after exactly the frames pushed so far.
+    /// Packs the pending frames into a job for the flusher. `None` if there is nothing to do, the previous job has not
+    /// stored its frames yet, or the store has failed. For [`FlushWant::Checkpoint`], also `None` while another
+    /// checkpoint is under way, and `state` must be the stream's image and live messages after exactly the frames
+    /// pushed so far.
     pub fn take_job(&mut self, want: FlushWant, state: Option<(CheckpointImage, &dyn Live)>) -> Option<FlushJob> {
         if self.failure.is_some() || self.storing {
             return None;
@@ -570,6 +584,7 @@ impl StreamStore {
         let sync = want != FlushWant::Write;
         let own = self.options.log == StoreLog::Own;
         let newest = self.blocks.iter().rev().find(|block| block.written > 0).map(|block| block.number);
+        // The mark states only what is already synced, so it is true whichever of this job's writes survive a crash.
         let mark = self.mark.filter(|mark| own && sync && Some(mark.block) == newest);
         self.storing = true;
         self.flushed_at = self.reader.resources.now();

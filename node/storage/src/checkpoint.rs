@@ -1,7 +1,11 @@
 //! Checkpoints: the state of a stream, or of the catalog, at one Raft log position.
 //!
 //! A stream's checkpoint defines its persisted state: unlisted blocks, and bytes beyond a listed length, are not part
-//! of it. The checkpoint is published by rename, so switching to another set of blocks is atomic too.
+//! of it. The checkpoint is published by rename, so switching to another set of blocks is atomic too. After a restart
+//! the stream is loaded from it, and replays what follows from the WAL or, with a single replica (R1), from its blocks.
+//!
+//! A checkpoint lets the Raft log be purged up to `applied`, so the listed blocks are synced before it is published. So
+//! is the Raft log, which must not end before it after a power loss (`blocks/job.rs`).
 //!
 //! Body of a stream checkpoint (magic `HWSTRCKP`, version 1; see `envelope.rs` for the wrapping):
 //!
@@ -45,7 +49,8 @@ pub struct BlockExtent {
     pub valid_bytes: u64,
 }
 
-/// What the data thread contributes to a checkpoint: the state after exactly the frames pushed so far.
+/// A checkpoint without its list of blocks: the stream's state after exactly the frames (operations) that were pushed
+/// to its block store so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckpointImage {
     /// The Raft group whose entries produced this state.
@@ -54,11 +59,12 @@ pub struct CheckpointImage {
     pub applied: LogPosition,
     /// Membership at `applied`, opaque.
     pub membership: Bytes,
-    /// Snapshot metadata at `applied`, opaque.
+    /// Metadata that accompanies a snapshot, opaque here. The block store keeps its record of securely deleted messages
+    /// in it (`blocks/erasure.rs`). Empty if there were none.
     pub snapshot: Bytes,
-    /// `StreamState::image()`.
+    /// The serialized state of the stream, `StreamState::image()`. The messages themselves are in the blocks.
     pub image: Bytes,
-    /// `StreamState::digest()`.
+    /// A hash of the live messages, sequences and configuration, `StreamState::digest()`. Equal states have equal ones.
     pub digest: u64,
 }
 
@@ -148,7 +154,8 @@ impl Checkpoint {
         load(disk, &path)?.map(|bytes| Self::decode(&path, bytes)).transpose()
     }
 
-    /// Atomically replaces the stream's checkpoint: a crash leaves either the old one or the new one.
+    /// Atomically replaces the stream's checkpoint: a crash leaves either the old one or the new one. Durable on
+    /// return. The listed blocks must be synced first.
     ///
     /// # Errors
     /// Whatever the disk reports.
@@ -159,16 +166,16 @@ impl Checkpoint {
     }
 }
 
-/// The catalog's checkpoint.
+/// The checkpoint of the catalog, which is the cluster's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MetaCheckpoint {
     /// The last applied entry of the catalog's Raft group.
     pub applied: LogPosition,
     /// Membership at `applied`, opaque.
     pub membership: Bytes,
-    /// Snapshot metadata, opaque.
+    /// Snapshot metadata, opaque. The catalog leaves it empty.
     pub snapshot: Bytes,
-    /// The catalog's image, opaque.
+    /// The serialized catalog, opaque.
     pub image: Bytes,
 }
 
@@ -210,7 +217,7 @@ impl MetaCheckpoint {
     }
 
     /// Atomically replaces the checkpoint in `dir`, which must exist. The catalog's Raft log must first be synced up to
-    /// `applied`.
+    /// `applied`, because a start takes a log that ends before its checkpoint for one that has lost entries.
     ///
     /// # Errors
     /// Whatever the disk reports.

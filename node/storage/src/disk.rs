@@ -56,7 +56,8 @@ pub trait Disk: Send + Sync {
     /// Opens an existing file for reading only; works on a read-only mount.
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Atomically gives the file `from` the name `to`, replacing what was there. Both MUST be in one directory.
+    /// Atomically gives the file or directory `from` the name `to`, replacing what was there. Both MUST be in one
+    /// directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Gives the file `from`, which MUST never change again, the additional name `to`. `Unsupported` by default.
@@ -70,7 +71,7 @@ pub trait Disk: Send + Sync {
     /// Removes a directory with everything in it. Missing is not an error.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Creates a directory and its parents, and makes their names durable.
+    /// Creates a directory and its parents, and makes the names of those that it created durable.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// The entries of a directory, sorted by name. A missing directory is `NotFound`.

@@ -1,8 +1,10 @@
-//! The file `log-failed` in the store directory, which tells the next start that the WAL has failed.
+//! The file `log-failed` in the store directory, which tells the next start that the WAL has failed in a way that may
+//! have lost written data.
 //!
-//! After a failed sync the kernel may have dropped written data, and the next start must know that. A failing disk may
-//! be unable to create a file, so this one is allocated at the first start and overwritten in place. The note takes
-//! effect as soon as it is in the page cache, because the next start reads it from there.
+//! After a failed sync the kernel may have dropped written data, although the OS has not rebooted. The next start must
+//! then assume a power loss. A failing disk may be unable to create a file, so this one is allocated at the first start
+//! and overwritten in place. The note takes effect as soon as it is in the page cache, because the next start reads it
+//! from there. A reboot or remount can lose an unsynced note, but the start then assumes a power loss anyway.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -5,6 +5,9 @@
 //! The *checkpoint* lane takes background work: checkpoints, which first wait for the WAL to be synced, and the extents
 //! in the checkpoint jobs of replicated streams. The *bulk* lane writes extents that bypass the page cache and
 //! therefore wait for the device.
+//!
+//! An *extent* is a run of frames for one block, and `blocks/job.rs` has the steps of a job. The lanes cannot reorder a
+//! stream's writes, because its store issues the next job only after the last one has stored its frames.
 
 #[cfg(feature = "sim")]
 mod manual;

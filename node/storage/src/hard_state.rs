@@ -1,5 +1,8 @@
 //! The node's hard state: its identity, and how it last stopped. Unlike Raft's hard state it holds no votes, which are
-//! in the WAL.
+//! in the WAL. A *store* is the node's data directory.
+//!
+//! This module only reads and writes the file. `node/server/src/store/open.rs` interprets it at startup, and
+//! `identity.rs` changes it while the node runs.
 //!
 //! The file holds the line `headwater-hard-state 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced
 //! atomically.
@@ -32,26 +35,30 @@ pub struct HardState {
     pub cluster_id: Option<String>,
     /// Name of the node.
     pub node_name: String,
-    /// Identifies this store: a random number, chosen when the store was created.
+    /// Identifies this store: a random number, chosen when the store was created. It is the node's id in the cluster,
+    /// so a node that comes back empty under the same name is a different member.
     pub node_incarnation: u64,
     /// Identifies a start of the node. Each start increments it, or sets it to the Unix time in milliseconds if that is
-    /// greater.
+    /// greater. The catalog keeps the last one, which exposes a store that was restored from an older copy.
     pub boot_epoch: u64,
-    /// The operating system's boot id when the WAL was last opened.
+    /// The operating system's boot id when the WAL was last opened. If it and `mount_id` are unchanged at the next
+    /// start, the page cache has survived, and unsynced writes with it.
     pub os_boot_id: String,
     /// Identity of the mount that holds the store.
     pub mount_id: String,
-    /// Whether the last stop was clean, with everything synced.
+    /// Set by a clean stop, once everything is synced, and cleared by the next start. So a crash leaves it false.
     pub clean_stop: bool,
-    /// Since when entries may have been acknowledged before their fsync; `None` once everything is synced.
+    /// Since when entries may have been acknowledged before their fsync. Only a clean stop resets it to `None`.
     pub weak_since: Option<Timestamp>,
-    /// The last unclean boots, before which unwritten or unsynced data may have been lost.
+    /// The boot epochs of the last starts before which unwritten or unsynced data may have been lost. Each replica
+    /// compares them with the epoch of its own last check, `ReplicaFile::judged`.
     #[serde(default)]
     pub doubts: Doubts,
     /// The WAL's newest segment at the last start. A WAL that ends before it is stale or incomplete.
     #[serde(default)]
     pub log_segment: u64,
-    /// Why the cluster has permanently rejected this store, if it has.
+    /// Why the cluster has permanently rejected this store, if it has: an encoded `Ban`. The next start empties the
+    /// store if the node has left the cluster, and otherwise fails.
     #[serde(default)]
     pub refused: Option<String>,
     /// The incarnations of nodes that an administrator has declared permanently lost. This node never talks to them
@@ -126,8 +133,9 @@ pub fn lock_store(disk: &dyn Disk, store: &Path) -> Result<Box<dyn LockGuard>, F
 /// The subdirectories of a store that hold data.
 pub const DATA_FOLDERS: [&str; 4] = ["wal", "meta", "streams", "replicas"];
 
-/// Removes everything that a node has written into its store. Durable on return. The hard state is removed last, so
-/// after a crash it still records why the store has to be emptied.
+/// Removes a node's data and identity from its store. The lock file stays, and so does anything that was set aside as
+/// corrupt. Durable on return. The hard state is removed last, so after a crash it still records why the store has to
+/// be emptied.
 ///
 /// # Errors
 /// Whatever the disk reports.

@@ -1,4 +1,6 @@
-//! The hard state of a running node. Reads never wait for the disk. Every change blocks until it is durable.
+//! The *hard state* of a running node: the file with its identity and how it last stopped (`hard_state.rs`), not Raft's
+//! votes. Reads never wait for the disk. Every change blocks until it is durable, and only then becomes visible to
+//! reads.
 
 use std::collections::BTreeSet;
 use std::error::Error as _;
@@ -22,13 +24,15 @@ pub struct Identity {
     store: PathBuf,
     /// Never held during IO.
     state: Mutex<HardState>,
+    /// Held across a change, so that concurrent changes do not overwrite each other.
     saving: Mutex<()>,
     /// Lets [`Identity::is_lost`], which runs for every peer message, skip the lock.
     any_lost: AtomicBool,
     _lock: Box<dyn LockGuard>,
 }
 
-/// Why the hard state did not change. The text is complete, because it is sent to peers.
+/// Why a change failed. After `NotSaved` the state in memory is unchanged, but the file may hold either version. The
+/// text includes its causes, because it is sent to peers.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error("{what} could not be saved: {cause}{}", cause.source().map(|io| format!(": {io}")).unwrap_or_default())]
@@ -44,11 +48,12 @@ impl Identity {
         Self { disk, store, state: Mutex::new(state), saving: Mutex::default(), any_lost, _lock: lock }
     }
 
-    /// The store's incarnation.
+    /// The node's id: its *incarnation*, a random number that was chosen when the store was created.
     pub fn node_id(&self) -> RaftNodeId {
         RaftNodeId::new(self.state.lock().node_incarnation)
     }
 
+    /// Identifies this start of the node. Each start has a greater one.
     pub fn boot_epoch(&self) -> u64 {
         self.state.lock().boot_epoch
     }
@@ -86,7 +91,8 @@ impl Identity {
         if ours == cluster_id { Ok(()) } else { Err(IdentityError::OtherCluster(ours)) }
     }
 
-    /// Must succeed before anything is acknowledged without fsync, or a power loss could go unnoticed.
+    /// Records that the node may acknowledge entries before their fsync. Must succeed before it does, because the next
+    /// start otherwise assumes that everything acknowledged was synced.
     pub fn record_weak_promise(&self, now: Timestamp) -> Result<(), IdentityError> {
         if self.state.lock().weak_since.is_some() {
             return Ok(());
@@ -101,7 +107,8 @@ impl Identity {
         Ok(())
     }
 
-    /// Records that the cluster has banned this store. The next start acts on it.
+    /// Records that the cluster has banned this store. The next start then empties the store or fails, depending on the
+    /// ban.
     pub fn record_ban(&self, ban: &Ban) -> Result<(), IdentityError> {
         self.change("the ban", |state| state.refused = Some(ban.encode()))
     }

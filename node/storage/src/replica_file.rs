@@ -2,6 +2,10 @@
 //! whether it may have lost acknowledged entries. It is kept outside the stream's directory, so that a missing
 //! directory is detected.
 //!
+//! The *weak* sync modes, `interval` and `noWait`, acknowledge before the fsync, so a crash can lose acknowledged
+//! entries without leaving a trace in the WAL. `weakest` and `judged`, together with the node's record of unclean
+//! boots, tell whether that may have happened. Such a replica must not vote as if its log were complete (I-9).
+//!
 //! The file holds the line `headwater-replica 1 <crc32c of the rest, 8 hex digits>` and then JSON, and is replaced
 //! atomically.
 
@@ -28,17 +32,20 @@ const PREFIX: &str = "headwater-replica 1 ";
 pub struct ReplicaFile {
     /// The member of the stream's Raft group that the Raft log and the files belong to.
     pub raft_id: RaftNodeId,
-    /// The weakest sync mode of any acknowledged entry that may not be synced yet (I-15).
+    /// The weakest sync mode of any acknowledged entry that may not be synced yet. A weak mode is saved before the
+    /// first acknowledgement in it, and stays until all such entries are safe on disk (I-15).
     pub weakest: SyncMode,
-    /// The boot epoch in which the node last checked whether an unclean stop has cost this replica entries; 0 if never.
+    /// The boot epoch (the number of the node's start) in which the node last checked whether an unclean stop has cost
+    /// this replica entries; 0 if never.
     #[serde(default)]
     pub judged: u64,
-    /// The replica may have lost acknowledged entries, and is quarantined until its group has a leader. The flag
-    /// survives restarts, including clean ones.
+    /// The replica may have lost acknowledged entries, and is *quarantined*: it stays out of its Raft group until it
+    /// rejoins as a new member or is readmitted with its log. The flag survives restarts, including clean ones.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_have_lost: bool,
-    /// The replica is the last member of its Raft group, has persisted everything, and is becoming an R1 stream. It
-    /// accepts nothing until the catalog has removed the group, or has added other replicas again.
+    /// The replica is the last member of its Raft group, has persisted everything, and is becoming an R1 stream, which
+    /// has one replica and no group. It accepts nothing until the catalog has removed the group, or has added other
+    /// replicas again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_group: bool,
 }

@@ -1,4 +1,6 @@
 //! What the stores and the WAL of one node share: the read pool, the cache budget and the open files.
+//!
+//! A *store* here is one stream's block store. Time is counted in *ticks*: calls of [`Resources::tick`], one a second.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
@@ -19,7 +21,7 @@ use crate::blocks::Reader;
 
 /// Caches and files are released after this many ticks without use.
 pub(crate) const IDLE_TICKS: u64 = 5;
-/// Rounds of erasure start at least this far apart, which bounds what frequent erasures cost.
+/// Rounds of erasure (secure deletion) start at least this far apart, which bounds what frequent erasures cost.
 pub(crate) const ERASURE_TICKS: u64 = 60;
 /// A tick stops releasing idle caches after this many bytes, because freeing small frames takes time.
 const RELEASE_BYTES_MAX: usize = 32 << 20;

@@ -1,7 +1,9 @@
 //! Sets a corrupt store aside inside its own directory, which may be the root of a volume.
 //!
-//! Each part is renamed to `NAME.corrupt-INCARNATION`, the hard state last. Until then the store keeps its identity,
-//! and [`is_interrupted`] tells the next start that it must not be opened.
+//! The node can then rejoin empty, while the old files remain for an administrator. Each part is renamed to
+//! `NAME.corrupt-INCARNATION`, where the incarnation is the store's random id. The hard state, the file with the node's
+//! identity, goes last. Until then the store keeps its identity, and [`is_interrupted`] tells the next start that it
+//! must not be opened.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +17,7 @@ const INFIX: &str = ".corrupt-";
 /// Renames the store's parts, leaving an empty store. Durable on return, and safe to repeat after a crash.
 ///
 /// The caller must have verified that all data exists elsewhere: if the volume cannot hold a second copy plus `reserve`
-/// bytes, the streams are deleted, and then the WAL. Returns the names of the deleted parts.
+/// bytes, the streams are deleted, and if that is not enough, the WAL too. Returns the names of the deleted parts.
 ///
 /// # Errors
 /// Whatever the disk reports.

@@ -1,5 +1,5 @@
 //! The format of small human-readable files: one line with the kind, its version and the checksum of the rest, then
-//! JSON.
+//! JSON. The checksum is a CRC32C: it detects corruption, and is no cryptographic signature.
 
 use std::path::Path;
 

@@ -29,7 +29,8 @@ pub fn seek(disk: &dyn Disk, dir: &Path, stream: StreamId, extent: BlockExtent, 
     Some(frame.map_or(extent.valid_bytes, |frame| frame.offset.into()))
 }
 
-/// Fills a new stream directory with blocks and their indexes.
+/// Fills a new stream directory with blocks and their indexes. Nothing is certain to be durable before `finish`
+/// returns, and the caller writes the checkpoint after that.
 pub struct BlockWriter {
     disk: Arc<dyn Disk>,
     blocks_dir: PathBuf,

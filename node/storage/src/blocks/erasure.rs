@@ -1,5 +1,8 @@
 //! Compacts the blocks that hold erased (securely deleted) messages, however little space that frees. The work is
 //! batched into rounds, which bounds the cost of frequent erasures.
+//!
+//! Each checkpoint saves which blocks still hold such messages, so the work resumes after a crash. `wal/erasure.rs`
+//! removes the copies in the WAL.
 
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, StreamSeq};
@@ -22,6 +25,7 @@ pub(super) struct Erasure {
 #[derive(Serialize, Deserialize)]
 struct Saved {
     erased_at: LogIndex,
+    /// One erased message for each block that still holds any.
     erasing: Vec<StreamSeq>,
 }
 
@@ -50,7 +54,7 @@ impl StreamStore {
         self.erasure.last.is_some() && self.blocks.iter().any(|block| block.erased.is_some())
     }
 
-    /// Starts a round if one is due, which makes the store [sparse](Self::is_sparse).
+    /// Starts a round if one is due. [`is_sparse`](Self::is_sparse) then asks for the checkpoints that compact.
     pub fn poll_erasure(&mut self) {
         let now = self.reader.resources.now();
         if now >= self.erasure.next_round && self.is_erasing() {

@@ -8,15 +8,17 @@
 //! | 16 | 4 | `key_id` = 0 (reserved) |
 //! | 20 | 4 | reserved = 0 |
 //! | 24 | 8 | `stream` |
-//! | 32 | 8 | `block`, as in the file name, never reused |
+//! | 32 | 8 | `block`, as in the file name |
 //! | 40 | 4 | `crc`: CRC32C of bytes 0..40 |
 //! | 512 | 20 | sync mark A: bytes of the file known to be synced, ticket, CRC32C of both and `block` |
 //! | 1024 | 20 | sync mark B, written in turn with A |
 //! | 4096 | … | frames, verbatim |
 //!
-//! Sync marks exist only for R1 streams, whose blocks are their log. Below the newest mark an invalid frame is
-//! corruption; above it, the newest block may have a torn tail. Each mark has its own sector, so a torn mark leaves the
-//! other intact. Files are named `NNNNNNNNNN.blk`, or `NNNNNNNNNN-R.blk` after the block's R-th compaction.
+//! Sync marks exist only for R1 (single-replica) streams, whose blocks are their log. A mark reports an earlier sync
+//! and is written just before the next one, so it lags. Its *ticket* is a counter that tells which mark is newer. Below
+//! the newest mark an invalid frame is corruption; above it, the newest block may have a torn tail. Each mark has its
+//! own sector, so a torn mark leaves the other intact. Files are named `NNNNNNNNNN.blk`, or `NNNNNNNNNN-R.blk` after
+//! the block's R-th compaction.
 
 use std::path::{Path, PathBuf};
 

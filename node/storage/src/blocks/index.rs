@@ -1,7 +1,7 @@
 //! Index files of closed blocks, which let a node start without reading every block.
 //!
-//! An index is written after a checkpoint that covers its block. It is derived data (I-11): if it is missing or
-//! invalid, the block is read instead.
+//! A block is *closed* once a newer one exists, and an index is used only for the block length that it was built from.
+//! It is derived data (I-11): if it is missing or invalid, the block is read instead.
 
 use std::io;
 use std::path::Path;
@@ -77,7 +77,8 @@ pub(super) fn load_any(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, blo
     BlockIndex::decode(&bytes).ok().filter(|index| index.block() == (stream, block.get()))
 }
 
-/// A block's index, if the block file exists, has a valid header and is as long as the checkpoint says.
+/// A block's index, if the block file exists, has a valid header and is as long as the checkpoint says. The block's
+/// frames are not verified.
 pub(super) fn load(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
     let index = load_any(disk, blocks_dir, stream, extent.block)?;
     let file = disk.open_read(&path(blocks_dir, extent.block)).ok()?;

@@ -2,12 +2,16 @@
 //! frames in one block.
 //!
 //! ```text
-//!   stage 1  write extents ──▶ sync blocks ──▶ Stored
+//!   stage 1  write extents ──▶ sync blocks, if wanted ──▶ Stored
 //!   stage 2  WAL synced up to applied ──▶ blocks compacted ──▶ checkpoint published
 //!            ──▶ dead blocks removed, closed ones indexed ──▶ Persisted
 //! ```
 //!
 //! A block is synced before the next one is created, so only the newest can have a torn tail.
+//!
+//! Only a job with a checkpoint has stage 2, and publishing the checkpoint is its commit point. A crash before that
+//! leaves the old checkpoint with all of its blocks. A crash after it may leave *dead* blocks, whose messages are all
+//! removed, or lack indexes; the next open removes the former and rebuilds the latter.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -74,8 +78,8 @@ const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 
 impl FlushError {
-    /// Whether the flush may succeed after the store is reopened; see [`passes`]. False after a failed sync, because
-    /// the kernel may have dropped the pages that it could not write.
+    /// Whether the flush may succeed after the store is reopened; see [`passes`]. False after a failed sync of appended
+    /// frames, because the kernel may have dropped the pages that it could not write.
     #[must_use]
     pub fn passes(&self) -> bool {
         matches!(self, Self::Io { passes: true, .. })
@@ -174,15 +178,15 @@ pub struct FlushJob {
     /// Blocks to compact or merge.
     pub(super) rewrite: Option<Rewrite>,
     pub(crate) dead: Vec<BlockNumber>,
-    /// The group whose WAL entries must be synced first; `None` for R1 streams.
+    /// The group whose WAL entries must be synced first; `None` for R1 streams, which have one replica and no group.
     pub(crate) log: Option<GroupId>,
-    /// No publisher waits for stage 1, so the whole job runs on the checkpoint lane.
+    /// No publisher waits for stage 1, so the whole job runs on the flusher's checkpoint thread.
     pub(crate) background: bool,
     /// The extents may bypass the page cache, because no caller waits for them or is expected to read them soon.
     pub(crate) is_uncached: bool,
 }
 
-/// A sync mark to write.
+/// A sync mark to write. It records in an R1 stream's block how much of the block is synced; see `format.rs`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SyncMark {
     pub(crate) block: BlockNumber,
@@ -190,7 +194,8 @@ pub(crate) struct SyncMark {
     pub(crate) ticket: u64,
 }
 
-/// Syncs a group's WAL entries up to an index, before a checkpoint relies on them.
+/// Syncs a group's WAL entries up to an index, before a checkpoint relies on them. Otherwise a power loss could leave a
+/// checkpoint that is ahead of the Raft log, which the next start takes for lost entries.
 pub type LogBarrier<'a> = dyn Fn(GroupId, LogIndex) -> Result<(), WalFailure> + 'a;
 
 impl FlushJob {
@@ -365,7 +370,8 @@ impl FlushJob {
         checkpoint.publish(disk, &self.stream_dir).map_err(|error| FlushError::io("publish", &file, &error))?;
         for block in &self.dead {
             for path in [index_path(&self.blocks_dir, *block), path(&self.blocks_dir, *block)] {
-                // The file may already have been removed before a crash.
+                // The directory is not synced: if a crash revives the file, the checkpoint does not list it, and the
+                // next open removes it.
                 super::index::remove(disk, &path).map_err(|error| FlushError::io("remove", &path, &error))?;
             }
         }

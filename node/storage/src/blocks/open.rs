@@ -2,11 +2,17 @@
 //!
 //! The checkpoint says which blocks, and how much of each, belong to the stream. Closed blocks are loaded from their
 //! index files if possible; other blocks are read and verified frame by frame. What follows the checkpoint is truncated
-//! for a replicated stream, which replays it from the WAL. An R1 stream replays those frames themselves, and truncates
-//! only a torn tail.
+//! for a replicated stream, which replays it from the WAL. An R1 stream, which has one replica and does not use the
+//! WAL, replays those frames themselves. It truncates only a *torn tail*, the remains of an interrupted write;
+//! `classify_bad_frame` has the rule.
 //!
-//! Corruption in a replicated stream's blocks fails the open, so that the replica can be rebuilt from its peers. An R1
-//! stream has no peers, so it skips corrupt frames that the checkpoint covers and reports them.
+//! Corruption that is found in a replicated stream's blocks fails the open, so that the replica can be rebuilt from its
+//! peers. An R1 stream has no peers, so it skips corrupt frames that the checkpoint covers and reports them. Corruption
+//! beyond the checkpoint fails its open too, because replay cannot skip an operation. The frames of a block that is
+//! loaded from its index are not verified here, but when they are read or scrubbed.
+//!
+//! Files are removed or truncated only after everything is read, and the checkpoint is not changed, so an open that a
+//! crash interrupts can be repeated.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -57,7 +63,8 @@ pub struct TornBlock {
 pub struct BlockScan {
     /// Frames to replay, in order. Empty for a replicated stream.
     pub replay: Vec<ReplayFrame>,
-    /// Bytes beyond the checkpoint that were truncated, because the WAL has them.
+    /// Bytes beyond the checkpoint of a replicated stream that were truncated, because Raft applies their entries
+    /// again.
     pub cut_bytes: u64,
     /// The torn tail of an R1 stream.
     pub torn: Option<TornBlock>,
@@ -72,7 +79,8 @@ impl StreamStore {
     /// [damaged](StreamStore::take_damage) instead.
     ///
     /// # Errors
-    /// [`FileError::Damaged`] for any other corrupt or missing data. The disk is then unchanged.
+    /// [`FileError::Damaged`] for any other corrupt or missing data. No block is then changed, but index files may have
+    /// been rebuilt.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -86,13 +94,14 @@ impl StreamStore {
         store.disk.create_dir_all(&blocks_dir).map_err(|error| FileError::io("create", &blocks_dir, error))?;
         if let Some(other) = checkpoint.filter(|checkpoint| checkpoint.stream != stream) {
             let path = Checkpoint::path(dir);
+            // 32 is the offset of the stream id in the file.
             return Err(FileError::damaged(&path, 32, format!("stream {stream}"), format!("stream {}", other.stream)));
         }
         let listed = checkpoint.map_or(&[][..], |checkpoint| &checkpoint.blocks);
         let applied = checkpoint.map(|checkpoint| checkpoint.state.applied.index);
         let files = list(store.disk.as_ref(), &blocks_dir)?;
         let mut scan = BlockScan::default();
-        // Read everything before changing anything.
+        // Read everything before changing any block.
         let mut tail = None;
         if let Some((newest, closed)) = listed.split_last() {
             for extent in closed {
@@ -101,6 +110,8 @@ impl StreamStore {
             tail = Some(store.adopt(*newest, &mut |_, scanned| scanned.pass_to(rebuild))?);
         }
         let last = listed.last().map(|extent| extent.block);
+        // Files that the checkpoint does not list are either newer than its last block, or leftovers of a deletion or a
+        // compaction, which are removed.
         let beyond: Vec<BlockNumber> =
             files.iter().copied().filter(|block| last.is_none_or(|last| *block > last)).collect();
         let unlisted: Vec<BlockNumber> = files
@@ -127,8 +138,8 @@ impl StreamStore {
         store.synced = reached;
         store.persisted = applied;
         if store.options.log == StoreLog::Wal {
-            // The numbers of removed blocks are not reused. An R1 stream's numbers must have no gap, so there the
-            // number of a block that never held a frame is reused.
+            // New blocks are numbered after the files that were just removed. An R1 stream's numbers must have no gap,
+            // so there the number of a block that never held a frame is reused.
             store.next_block = files.last().map_or(store.next_block, |last| last.next().max(store.next_block));
         }
         Ok((store, scan))
@@ -169,6 +180,7 @@ impl StreamStore {
     }
 
     /// For an R1 stream: the index of a corrupt block, so that the stream still knows which messages the block held.
+    /// `false` tells `rebuild` that the block itself is unreadable.
     fn index_of_damaged(&mut self, extent: BlockExtent, rebuild: &mut dyn Rebuild) -> Option<BlockIndex> {
         let BlockExtent { block, valid_bytes } = extent;
         if self.options.log == StoreLog::Wal {
@@ -386,6 +398,14 @@ impl StreamStore {
     }
 
     /// Decides whether an invalid frame beyond the checkpoint is a torn tail. Otherwise it is corruption, and an error.
+    ///
+    /// It is corruption if a crash cannot explain it:
+    ///
+    /// * A newer block exists. A block is synced before the next one is created.
+    /// * The block's sync mark says that this offset was synced.
+    /// * Valid frames follow, and the page cache survived. A killed process leaves a prefix of its writes.
+    /// * The frame looks completely written (`tail.rs`). The mark lags behind the last sync, so the frame may have been
+    ///   acknowledged, and unlike the WAL an R1 stream has no peer to recover it from.
     fn classify_bad_frame(&self, part: &Beyond, bad: Bad, newest: bool) -> Result<TornBlock, FileError> {
         let Bad { offset, what } = bad;
         let later_frames = next_frame_after(&part.bytes, offset - part.valid_bytes, self.stream).is_some();
@@ -406,6 +426,7 @@ impl StreamStore {
         }
     }
 
+    /// Removes leftover blocks and stale indexes, and truncates and syncs the newest block. Durable on return.
     fn apply_changes(&self, changes: &Changes) -> Result<(), FileError> {
         let Changes { remove, cut } = changes;
         for block in remove {
@@ -461,6 +482,7 @@ struct Beyond {
     len: u64,
     /// The bytes from `valid_bytes` on. A replicated stream does not need them.
     bytes: Bytes,
+    /// The length that the *sync mark* in the block's header states to be synced; 0 without a mark.
     synced_bytes: u64,
 }
 

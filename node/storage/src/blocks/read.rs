@@ -1,7 +1,8 @@
 //! Reading messages: single records for random access, whole frames with read-ahead for sequential access.
 //!
-//! The data thread calls [`Records::is_ready`] before it reads a message. On a cache miss, that call reads from the
-//! page cache if it can. Otherwise it submits the read to the pool, and leaves a [`PendingRead`] to wait for.
+//! The data thread, which must not wait for the disk, calls [`Records::is_ready`] before it reads a message. On a cache
+//! miss, that call reads from the page cache if it can. Otherwise it submits the read to the node's pool of read
+//! threads, and leaves a [`PendingRead`] to wait for.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -90,6 +91,7 @@ impl StreamStore {
         FramePlace { block: number, offset: indexed.offset }
     }
 
+    /// Whether this is the frame that was last found to be corrupt.
     fn is_hole(&self, place: FramePlace) -> bool {
         self.hole.borrow().as_ref().is_some_and(|(hole, _)| *hole == place)
     }

@@ -1,4 +1,9 @@
 //! Which blocks a checkpoint deletes, compacts or merges, and how the store adopts the result.
+//!
+//! A message is *live* until it is removed. A closed block without live messages is *dead*: the next checkpoint leaves
+//! it out and then deletes it. A block is *sparse* if compaction, which copies its live messages to a new file
+//! (`rewrite.rs`), would free enough. Liveness is judged in the state that the checkpoint saves, and files are deleted
+//! only after that checkpoint is durable, so recovery never needs a deleted message.
 
 use headwater_core::ids::StreamSeq;
 use headwater_core::seq_set::SeqSet;
@@ -52,7 +57,8 @@ impl Block {
     }
 
     /// Whether the block may be compacted. A durable checkpoint must list a newer block, which `indexed` implies.
-    /// Otherwise, after a crash, an R1 stream would mistake the new file for a part of its log.
+    /// Otherwise, after a crash, the new file would sort after the checkpoint's last block, and an R1 (single-replica)
+    /// stream, which replays such files, would mistake it for a part of its log.
     fn can_be_rewritten(&self) -> bool {
         self.indexed && !self.compaction_failed
     }
@@ -68,8 +74,8 @@ impl StreamStore {
         }
     }
 
-    /// Whether another checkpoint would free space or merge files. Each writes at most one file, so that the
-    /// checkpoints of other streams do not wait long.
+    /// Whether another checkpoint would free space or merge files. Each checkpoint compacts into at most one file, so
+    /// that the checkpoints of other streams do not wait long.
     #[must_use]
     pub fn is_sparse(&self) -> bool {
         (self.sparse || self.erasure.is_due) && self.failure.is_none()
@@ -94,7 +100,8 @@ impl StreamStore {
     /// Prepares a checkpoint: marks the blocks that it leaves out, and returns the compaction that it runs first.
     pub(super) fn sweep(&mut self, live: &dyn Live) -> Option<Rewrite> {
         self.begin_due_erasure();
-        // An R1 stream's log continues in the last block of the checkpoint, so that block is never left out.
+        // An R1 stream's log continues in the last block of the checkpoint, so that block is never left out. A sealed
+        // block accepts no more frames, and gets an empty successor so that it can be deleted or compacted.
         if self.blocks.back().is_some_and(|block| block.sealed && block.len > HEADER_PAGE) {
             self.add_block(self.next_block, HEADER_PAGE, 0);
         }
@@ -176,7 +183,7 @@ impl StreamStore {
         if let Some(Rewritten { old, written }) = rewritten {
             match written {
                 Ok(new) => self.replace(old, *new),
-                // After a transient error, such as a full disk, the next regular checkpoint or survey retries.
+                // After a transient error, such as a full disk, the next regular checkpoint or `survey_idle` retries.
                 Err(failed) if passes(&failed.error) => backs_off = true,
                 Err(failed) => {
                     if let Some(block) = self.block_mut(failed.block) {

@@ -6,13 +6,13 @@ use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::envelope::FileError;
 
-/// Durably removes all of a stream's files. Call it only after the stream's removal is committed.
+/// Durably removes all of a stream's files. Call it only once this node's copy is no longer needed. After a crash it
+/// must be called again, because the remaining files are not a valid store.
 ///
 /// # Errors
 /// If the disk fails. Some files may then remain, and calling this again removes them.
 pub fn remove_stream(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
-    // Remove the checkpoint first. Blocks without a checkpoint are harmless, but a checkpoint without its blocks would
-    // look like corruption.
+    // Remove the checkpoint first. One that outlived its blocks would look like corruption.
     let checkpoint = Checkpoint::path(dir);
     match disk.remove(&checkpoint) {
         Ok(()) => disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?,

@@ -1,8 +1,9 @@
-//! Compaction: copying the live messages of one or more adjacent blocks into one new file.
+//! Compaction: copying the live messages, those that are not removed, of one or more adjacent blocks into one new file.
 //!
-//! The new file has its own name, and the next checkpoint lists it in place of the old ones. After a crash, startup
-//! removes whichever files the checkpoint does not list. The old files stay until the store reads from the new one.
-//! A failure leaves the blocks as they were.
+//! It runs within a checkpoint job. The new file has its own name and is synced, and then the checkpoint lists it in
+//! place of the old ones. After a crash, startup removes whichever files the checkpoint does not list. The old files
+//! stay until the store reads from the new one. A failure leaves the blocks as they were, and the checkpoint lists the
+//! old ones.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -28,7 +28,7 @@ pub type Pace<'a> = dyn FnMut(u64) -> bool + 'a;
 pub enum Scrubbed {
     /// The block is intact.
     Whole,
-    /// The stream no longer has this block.
+    /// The read failed, but the checkpoint no longer lists this block, or cannot be read itself.
     Gone,
     /// [`Pace`] stopped the scrub.
     Stopped,

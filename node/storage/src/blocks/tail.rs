@@ -1,4 +1,8 @@
-//! Examines an invalid frame at the end of an R1 stream, beyond the last sync mark.
+//! Examines an invalid frame at the end of an R1 (single-replica) stream, beyond the length that the block's header
+//! records as synced. That record lags, so the frame may still have been synced and acknowledged.
+//!
+//! An interrupted write leaves a short file or sectors of zeros, and `open.rs` truncates it. A frame without such a gap
+//! was corrupted later, and fails the open. Corruption that looks like a gap goes undetected.
 
 use bytes::Bytes;
 use headwater_core::crc::crc32c;
@@ -10,13 +14,14 @@ use crate::wal::record::u32_at;
 /// In a longer record, chance would too often explain a torn write by one flipped bit.
 const LOCATED_RECORD_BYTES_MAX: usize = 64 << 10;
 
-/// Whether the frame at the start of `rest`, which is at `offset` in its file, was written completely. It may then have
-/// been acknowledged.
+/// Whether the frame at the start of `rest`, which is at `offset` in its file, looks completely written. It may then
+/// have been acknowledged.
 pub(super) fn was_complete(rest: &[u8], offset: u64) -> bool {
     if rest.len() < HEADER_LEN {
         return false;
     }
-    // The checksum leaves out the length, which also follows from the table's offset and the number of records.
+    // The checksum leaves out the length, which also follows from the offset of the record table (at byte 60) and the
+    // number of records (at byte 56).
     let (stated, derived) = (u32_at(rest, 0), u32_at(rest, 60).saturating_add(u32_at(rest, 56).saturating_mul(4)));
     let frame_of = |len: u32| rest.get(..len as usize).filter(|frame| frame.len() >= HEADER_LEN);
     if let Some(frame) = frame_of(derived).filter(|_| derived != stated) {

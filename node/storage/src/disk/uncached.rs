@@ -1,7 +1,9 @@
-//! Large writes that bypass the page cache (ADR 31).
+//! Large writes that bypass the page cache with `O_DIRECT`, because allocating and reclaiming its pages is their main
+//! CPU cost (ADR 31). They still need an fsync.
 //!
-//! Only whole pages are written directly. A partial first page and the last page go through the cache, so no
-//! write has to read the disk. The parts are written in order, so a killed process still leaves a prefix.
+//! Only whole pages are written directly. A partial first page and the last page go through the cache, so no write has
+//! to read the disk. The parts are written in order, so a killed process still leaves a prefix, which recovery relies
+//! on.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -38,8 +40,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Direct writes between cached pages split a file's extents, which only a journal makes safe. Overwriting splits
-    /// none.
+    /// Whether a direct write is safe here. Direct writes between cached pages split a file's extents, and ext4 without
+    /// a journal can lose a whole file whose extent tree grows just before a power loss. Overwriting splits none.
     fn is_safe(&mut self, file: &File, offset: u64, len: usize) -> io::Result<bool> {
         let device = file.metadata()?.dev();
         if self.journal.is_none_or(|(known, _)| known != device) {
