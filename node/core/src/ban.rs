@@ -1,27 +1,29 @@
 //! Why a cluster permanently rejects a node's store.
 //!
-//! A ban crosses the peer handshake and is stored in the hard state. Both carry it as text, so [`Ban::encode`] and
-//! [`Ban::decode`] are a wire and disk format. Its `Display` text decides nothing and may be reworded.
+//! A ban crosses the peer handshake, and the banned node saves it in its hard state (its identity file), so that it
+//! also applies to later starts. Both carry it as text, so [`Ban::encode`] and [`Ban::decode`] are a wire and disk
+//! format. Its `Display` text decides nothing and may be reworded.
 
 use std::fmt;
 
 use crate::catalog::CatalogRefusal;
 
-/// The code of [`Ban::Forgotten`]. Release 0.1.0 (level 2) sends, stores and compares exactly these bytes: never change
-/// them.
+/// The code of [`Ban::Forgotten`]. Release 0.1.0 (format level 2) sends, stores and compares exactly these bytes: never
+/// change them.
 const FORGOTTEN: &str = "it has left the cluster and was forgotten";
 
 /// A permanent rejection of a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ban {
-    /// The node left and was removed from the catalog. This is the only ban that lets a node wipe its store.
+    /// The node left the cluster, and the catalog lists it as removed. This is the only ban that lets a node wipe its
+    /// store, and only if its own copy of the catalog agrees that it has left.
     Forgotten,
     /// The store stays untouched until an administrator acts. The text explains why.
     Quarantined(String),
 }
 
 impl Ban {
-    /// The form that is sent and stored. No explanation can encode as [`Ban::Forgotten`].
+    /// The form that is sent and stored. No explanation can encode as [`Ban::Forgotten`] and so cause a wipe.
     pub fn encode(&self) -> String {
         match self {
             Self::Forgotten => FORGOTTEN.to_owned(),

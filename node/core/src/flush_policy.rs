@@ -1,14 +1,19 @@
 //! Decides when the flusher writes a store's applied entries to its files, and when it checkpoints.
 //!
 //! A checkpoint advances the persisted index, which lets the Raft log be purged and shortens replay, but it costs
-//! fsyncs. So it is triggered by dirty bytes, WAL pressure or a barrier (a caller that waits for an index to be
-//! persisted), and never by a short timer: a thousand slow streams must not cause a thousand fsyncs a second.
+//! fsyncs. So it is triggered by bytes applied or removed, disk space to free, WAL pressure or a barrier (a caller that
+//! waits for an index to be persisted). Age alone triggers one only after five minutes, or ten seconds in flush mode
+//! `Sync`: a thousand slow streams must not cause a thousand fsyncs a second.
+//!
+//! The indexes are those of [`crate::watermark`]. The caller, `node/replica/src/machine/flush.rs`, adds jobs of its
+//! own, such as the periodic fsync of an R1 stream in sync mode `interval`.
 
 use crate::ids::LogIndex;
 
-/// A store writes extents once it has this many unwritten bytes.
+/// A store writes to its files once it has this many unwritten bytes.
 pub const WRITE_BYTES: u64 = 256 << 10;
-/// A store checkpoints once this many bytes were written or dirtied since the last checkpoint.
+/// A store checkpoints once this many bytes were applied since the last checkpoint, or later if its state image (the
+/// serialized state in a checkpoint) is large.
 pub const CHECKPOINT_BYTES: u64 = 8 << 20;
 /// A store checkpoints once about this many bytes were removed since the last one: only a checkpoint frees their disk
 /// space.
@@ -32,7 +37,8 @@ const IDLE_BYTES: u64 = 32 << 10;
 /// An unchanged store is surveyed again after this many polls, in case a full disk prevented compaction.
 const RESURVEY_POLLS: u32 = 30;
 
-/// Decides when to survey a store for disk space to free, if it has too little traffic to cause checkpoints.
+/// Decides when to *survey* a store, that is, search all its blocks for disk space to free. This is for a store with
+/// too little traffic to cause checkpoints.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdleWatch {
     applied_bytes: u64,
@@ -74,12 +80,12 @@ pub struct FlushFacts {
     pub stored: LogIndex,
     /// Persisted index.
     pub persisted: LogIndex,
-    /// A durability change, a snapshot or a shutdown waits until `persisted` reaches this index.
+    /// A caller, such as recovery, a durability change or a shutdown, waits until `persisted` reaches this index.
     pub barrier: Option<LogIndex>,
-    /// An acknowledgement waits until `stored` reaches this index (flush mode `Sync`).
+    /// An acknowledgement waits until `stored` reaches this index; see [`crate::replica::ack_gate::Need`].
     pub wait_stored: Option<LogIndex>,
-    /// An acknowledgement waits until the store is fsynced up to this index (flush mode `Sync` with sync mode
-    /// `Always`).
+    /// An acknowledgement waits until the store is fsynced up to this index. Pass `None` once it is, because an fsync
+    /// without a checkpoint does not advance `persisted`.
     pub wait_stored_synced: Option<LogIndex>,
     /// The flush mode is `Sync`, so applied entries are written at once, also on a follower.
     pub flush_sync: bool,
@@ -87,9 +93,9 @@ pub struct FlushFacts {
     pub log_pressure: bool,
     /// Time since the oldest unpersisted entry was applied.
     pub oldest_unpersisted_ns: u64,
-    /// Another checkpoint would free the disk space of removed messages.
+    /// Another checkpoint would compact blocks or erase deleted messages from them, even if nothing new was applied.
     pub sparse: bool,
-    /// A job of this store is running.
+    /// No job can start now. A node always passes false, because it asks only when one can.
     pub busy: bool,
 }
 
@@ -98,7 +104,7 @@ pub struct FlushFacts {
 pub enum FlushWant {
     /// Nothing now.
     Nothing,
-    /// Write dirty extents.
+    /// Write the applied entries to the files, which advances `stored`.
     Write,
     /// Write them and sync the files, without a checkpoint.
     Sync,
@@ -106,7 +112,7 @@ pub enum FlushWant {
     Checkpoint,
 }
 
-/// Chooses a store's next flush job. Only one job runs for a store at a time.
+/// Chooses a store's next flush job. The caller limits how many run at once: a write may overlap a checkpoint.
 pub fn decide(facts: &FlushFacts) -> FlushWant {
     if facts.busy {
         return FlushWant::Nothing;

@@ -7,17 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{StreamSeq, Timestamp};
 
-/// The most losses that are recorded separately. A further one is merged into the last of its kind (I-14).
+/// The most losses that are recorded separately, which bounds the record's size (I-14). A further one is merged into
+/// the last of its kind.
 pub const LOSSES_MAX: usize = 32;
 
 /// How messages were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossKind {
-    /// Messages of an R1 stream are unreadable, or were dropped together with unreadable data.
+    /// Messages of an R1 stream, which has no other replica to repair them from, are unreadable or were dropped
+    /// together with unreadable data.
     Damaged,
-    /// The newest messages may be missing: the sync mode acknowledged them before fsync, and no majority had them on
-    /// disk at an unclean stop.
+    /// The newest messages may be missing: the sync mode acknowledged them before fsync, and then a majority of the
+    /// replicas, or the only one, stopped uncleanly. It is unknown whether any are in fact missing.
     Unsynced,
 }
 
@@ -27,12 +29,13 @@ pub enum LossKind {
 pub struct Loss {
     /// How the messages were lost.
     pub kind: LossKind,
-    /// The first affected sequence.
+    /// The first affected sequence. For an [`Unsynced`](LossKind::Unsynced) loss, the one after the last that survived.
     pub first: StreamSeq,
     /// The last affected sequence. The extent of an [`Unsynced`](LossKind::Unsynced) loss is unknown, so there it
     /// equals `first`.
     pub last: StreamSeq,
-    /// The number of lost messages in that range, or 0 if it is unknown.
+    /// The number of lost messages in that range, or 0 if it is unknown. After overlapping losses were merged, it is
+    /// the greater of their numbers.
     pub messages: u64,
     /// When it was noticed.
     pub since: Timestamp,
@@ -49,7 +52,9 @@ pub struct Loss {
 pub struct Losses(Vec<Loss>);
 
 impl Losses {
-    /// Records a loss. Returns false if it was already known, or the list is full and has none of its kind.
+    /// Records a loss. It is merged into an overlapping one of its kind, which is then reported again even if it was
+    /// accepted. Returns false, and changes nothing, if it was already known, or if the list is full and has none of
+    /// its kind.
     pub fn add(&mut self, loss: Loss) -> bool {
         let overlaps =
             |known: &&mut Loss| known.kind == loss.kind && known.first <= loss.last && loss.first <= known.last;

@@ -1,7 +1,11 @@
 //! When a follower may answer a direct get from its own replica.
 //!
-//! It may if it obtained a read index from the leader less than [`LEASE`] ago, and the replica has applied that index
-//! and every write that this node acknowledged to a client. Times are durations since any fixed instant.
+//! It may if it asked the leader for a [`ReadIndex`] less than [`LEASE`] ago, and the replica has applied that index
+//! and every write that this node acknowledged to a client. Such a read is not linearizable: it can miss a write that
+//! was acknowledged through another node within the last [`LEASE`]. But a client sees its own writes for as long as it
+//! stays on this node.
+//!
+//! Times are durations since any fixed instant.
 
 use std::time::Duration;
 
@@ -26,14 +30,16 @@ pub enum ReadFrom {
     Replica,
     /// The leader, because the replica may be behind.
     Leader,
-    /// Neither: the read must wait until the lease is renewed.
+    /// Neither, because there is no lease or it has expired. The read waits for a renewal.
     Nobody,
 }
 
 /// One follower's lease on one stream.
 #[derive(Clone, Debug, Default)]
 pub struct ReadLease {
+    /// The highest sequence whose acknowledgement this node has relayed to a client.
     acknowledged: Option<StreamSeq>,
+    /// When [`Self::changed`] was last called.
     changed_at: Option<Duration>,
     /// When the leader was last asked, and its answer.
     renewed: Option<(Duration, ReadIndex)>,
@@ -45,12 +51,14 @@ impl ReadLease {
         self.acknowledged = self.acknowledged.max(Some(seq));
     }
 
-    /// A client of this node may know of a change whose position is unknown here, such as a purge.
+    /// A client of this node may know of a change whose position is unknown here, such as a purge. The leader answers
+    /// reads until a renewal that was requested after `now` has arrived.
     pub fn changed(&mut self, now: Duration) {
         self.changed_at = Some(now);
     }
 
-    /// Records the leader's answer to a request that was sent at `asked_at`.
+    /// Records the leader's answer to a request that was sent at `asked_at`. The lease counts from then, so a delayed
+    /// answer cannot extend it.
     pub fn renew(&mut self, asked_at: Duration, index: ReadIndex) {
         self.renewed = Some((asked_at, index));
     }

@@ -1,12 +1,34 @@
 //! Recovery of one replica after a restart.
 //!
 //! Raft assumes that a member never forgets an entry that it acknowledged. The sync modes `interval` and `noWait`
-//! acknowledge before fsync, so a crash can break that assumption, and so can a wiped or corrupt disk. [`decide`] turns
-//! what was found on disk into a [`RecoveryPlan`]: replay the Raft log, repair the store from peers, rejoin as a new
-//! member, or refuse to start. [`PhaseLatch`] then tracks the [`Phase`] that status reports.
+//! acknowledge before fsync, so a crash can break that assumption, and so can a wiped or corrupt disk. Such a replica
+//! must not vote under its old Raft id, or it could help elect a leader that lacks committed entries (I-9). [`decide`]
+//! turns what was found on disk into a [`RecoveryPlan`], and [`PhaseLatch`] then tracks the [`Phase`] that status
+//! reports.
 //!
-//! A *checkpoint* is the fsynced record of a store's state and block files at one log index, the *persisted* index.
-//! Replay starts after it.
+//! - A *checkpoint* is the fsynced record of a store's state and block files at one log index, the *persisted* index.
+//!   Replay starts after it.
+//! - An *R1 stream* has one replica, and neither a Raft group nor a Raft log.
+//! - The *hard state* is the node's file that holds its identity and how it last stopped. It holds no Raft votes.
+//! - A *boot epoch* is a number that grows with each start of the node's process.
+//!
+//! # What a node uses of this
+//!
+//! A node calls [`decide`] only from `node/replica/src/set/open.rs`, after the replica's files have loaded, and acts on
+//! two findings: acknowledged entries may be lost, or the Raft log starts after the checkpoint. In the first case it
+//! does not rejoin at once. It *quarantines* the replica, which keeps its files but stays out of its group until
+//! [`crate::rejoin`] has decided from the peers' reports.
+//!
+//! The other findings never reach [`decide`] there, or are ignored:
+//!
+//! - A torn or corrupt log is handled when the node opens its WAL (`node/storage/src/wal`).
+//! - A corrupt checkpoint or block fails the load (`node/replica/src/files/load.rs`), and a replicated stream's replica
+//!   is then quarantined as damaged. An R1 stream skips corrupt frames that its checkpoint covers, and reports them as
+//!   a [loss](crate::loss).
+//! - A log that ends before the checkpoint is found by `node/replica/src/files/log_check.rs`.
+//! - A disk that was rolled back is rejected for the whole node, by [`crate::cluster::admission`].
+//! - A wiped node has a new Raft id anyway, so its replicas need no quarantine.
+//! - A `memory` stream is stored in files, and recovers like any other.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,19 +39,22 @@ mod doubts;
 
 pub use doubts::{Doubts, Stop};
 
-/// The writes that may have been lost since a replica was last checked, and the weakest sync mode that it used.
+/// The writes that a replica may have lost in unclean stops that it has not dealt with yet (see [`Doubts`]), and the
+/// weakest sync mode that it used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastRun {
     /// The process crashed or was killed, so entries that were only in its memory are lost.
     pub unwritten_lost: bool,
-    /// Power was lost or a WAL fsync failed, so entries that were written but not fsynced may be lost.
+    /// A WAL fsync failed, or a reboot or remount followed an unclean stop, as after a power loss. Entries that were
+    /// written but not fsynced may be lost.
     pub unsynced_lost: bool,
-    /// The weakest sync mode in which the replica acknowledged an entry.
+    /// The weakest sync mode in which the replica may have acknowledged an entry that is not fsynced yet.
     pub weakest: SyncMode,
 }
 
 impl LastRun {
-    /// Why acknowledged entries may be lost, if they may. Never in mode `always`, which acknowledges after fsync.
+    /// Why acknowledged entries may be lost, if they may. Never in mode `always`, which acknowledges after fsync. Mode
+    /// `interval` acknowledges after the write, so a crash of the process alone loses nothing.
     pub fn may_have_lost(self) -> Option<RejoinReason> {
         match self.weakest {
             SyncMode::NoWait if self.unwritten_lost => Some(RejoinReason::UnwrittenConfirmed),
@@ -61,13 +86,13 @@ pub enum LogEnd {
 /// The condition of the replica's checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointFound {
-    /// There is no checkpoint, and the hard state records none.
+    /// There is no checkpoint, and nothing shows that there was one. Replay starts at the beginning of the log.
     None,
     /// A checkpoint was written and is missing.
     Lost,
     /// The checkpoint fails validation.
     Corrupt,
-    /// The checkpoint is valid, and the blocks that it lists exist with the recorded lengths and digest.
+    /// The checkpoint is valid, and the blocks that it lists match it.
     Sound {
         /// The last log index that the checkpoint covers.
         persisted: LogIndex,
@@ -82,7 +107,7 @@ pub enum CheckpointFound {
 /// What was found on disk when a replica was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenFacts {
-    /// How the last run ended. `None` if the hard state is missing although the catalog lists this replica.
+    /// How the last run ended. `None` if the node had no hard state, so its store is new or was wiped.
     pub last_run: Option<LastRun>,
     /// The checkpoint.
     pub checkpoint: CheckpointFound,
@@ -96,7 +121,7 @@ pub struct OpenFacts {
     pub rolled_back: bool,
     /// Whether the replica belongs to a Raft group. An R1 stream has neither a group nor a Raft log.
     pub is_replicated: bool,
-    /// Whether the stream lives in memory only.
+    /// Whether the stream lives in memory only. No stream does, not even with `storage: memory`.
     pub in_memory: bool,
 }
 
@@ -105,7 +130,7 @@ pub struct OpenFacts {
 pub enum RejoinReason {
     /// The directory was wiped.
     Wiped,
-    /// Memory streams start empty.
+    /// The stream lives in memory only, so it starts empty.
     InMemory,
     /// Acknowledged entries may be lost: the page cache did not survive, or an fsync failed.
     UnsyncedConfirmed,
@@ -156,7 +181,7 @@ impl std::fmt::Display for RepairReason {
 pub enum RefuseReason {
     /// The disk is older than what peers or the catalog know of it, as after a restore from a volume snapshot.
     RolledBack,
-    /// An R1 stream is damaged: there is no peer to repair it from, and no entry may be skipped.
+    /// An R1 stream cannot start from its files, and has no peer to repair it from.
     OnlyCopyDamaged(RepairReason),
 }
 
@@ -172,7 +197,8 @@ impl std::fmt::Display for RefuseReason {
 /// How to recover a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecoveryPlan {
-    /// Truncate the store to its checkpoint, and replay the Raft log after `from`.
+    /// Start from the replica's own files. A replicated stream truncates its store to the checkpoint, and replays the
+    /// Raft log after `from`. An R1 stream instead replays what its blocks hold beyond the checkpoint.
     Replay {
         /// The checkpoint's index.
         from: LogIndex,
@@ -184,7 +210,8 @@ pub enum RecoveryPlan {
         /// The checkpoint's index.
         from: LogIndex,
     },
-    /// Rejoin under a new Raft id, as a learner until it has caught up (I-9).
+    /// Rejoin under a new Raft id, as a learner until it has caught up (I-9). A node first quarantines the replica,
+    /// because its log may still be needed if its peers have lost entries too.
     RejoinAsLearner {
         /// The reason.
         why: RejoinReason,
@@ -201,23 +228,24 @@ pub enum RecoveryPlan {
     },
 }
 
-/// Chooses the plan. The first row of this table that matches decides.
+/// Chooses the plan. The first row of this table that matches decides. A node reaches only some of the rows: see the
+/// module's documentation.
 ///
 /// | found | plan |
 /// |---|---|
 /// | the disk is older than what peers know | refuse (quarantine) |
-/// | in memory, more than one replica | rejoin |
-/// | no hard state, or nothing at all | rejoin if there are peers |
+/// | in memory only | rejoin |
+/// | no hard state | rejoin |
 /// | `noWait`, and an unclean stop | rejoin |
 /// | `noWait` or `interval`, and power lost or a WAL fsync failed | rejoin |
-/// | corrupt record in the log | repair (R1: refuse) |
+/// | corrupt record in the log, or a tear in its fsynced part | repair (R1: refuse) |
 /// | checkpoint lost, corrupt, or blocks differ | repair (R1: refuse) |
 /// | log starts after the checkpoint, or ends before it | repair (R1: refuse) |
 /// | torn tail | truncate, replay |
 /// | otherwise | replay |
 ///
-/// An R1 stream has no group to rejoin, so it continues with what is on disk. Only its newest messages can be missing,
-/// and status reports that.
+/// An R1 stream has no group to rejoin, so it skips the rejoin rows and continues with what is on disk. The caller then
+/// records that its newest messages may be missing.
 pub fn decide(facts: &OpenFacts) -> RecoveryPlan {
     if facts.rolled_back {
         return RecoveryPlan::Refuse { why: RefuseReason::RolledBack };
@@ -276,11 +304,12 @@ fn plan_replay(facts: &OpenFacts) -> Result<RecoveryPlan, RepairReason> {
     })
 }
 
-/// How far a replica's recovery has come. Status, logs and the operator all use these names.
+/// How far a replica's recovery has come. Status, logs and the operator all use these names. A healthy start passes
+/// through the first five in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase")]
 pub enum Phase {
-    /// Reading the checkpoint.
+    /// Loading the replica's own checkpoint, not a snapshot from a peer. The phase lasts until its log has started.
     LoadingSnapshot,
     /// Applying the entries in its own Raft log.
     ReplayingLog,
@@ -288,16 +317,18 @@ pub enum Phase {
     CatchingUp,
     /// Checkpointing the entries that it caught up on.
     Persisting,
-    /// It has applied and persisted everything up to the first commit index that it learned in this boot.
+    /// It has applied and persisted everything up to the first commit index that it learned in this boot. It also
+    /// [counts](Progress::counts) toward its group's quorum. A rolling restart waits for this phase.
     Recovered,
-    /// Fetching state from peers.
+    /// Its files are damaged, and it needs its peers' data. A running replica continues in this phase until its group
+    /// can do without it.
     Repairing,
-    /// Excluded from its group, because it may have lost entries that its peers count on.
+    /// Excluded from its group, because it may have lost entries that its peers count on, or because its whole node is.
     Quarantined {
         /// The explanation, for an administrator.
         why: String,
     },
-    /// Recovery has failed.
+    /// The replica has stopped with an error, during recovery or later.
     Failed {
         /// The explanation, for an administrator.
         why: String,
@@ -319,6 +350,7 @@ impl Phase {
         }
     }
 
+    /// The order of a healthy start. The other phases rank highest, so progress never ends them.
     const fn rank(&self) -> u8 {
         match self {
             Self::LoadingSnapshot => 0,
@@ -340,22 +372,26 @@ pub struct Progress {
     pub persisted: LogIndex,
     /// Commit index, as far as known.
     pub committed: LogIndex,
-    /// Whether the commit index came from a leader of the current term.
+    /// Whether `committed` came from a leader in this boot, and not only from the replica's disk. True for an R1
+    /// stream.
     pub leader_known: bool,
-    /// False for a learner that awaits promotion. It is not reported as recovered, because its group cannot spare
-    /// another replica yet.
+    /// Whether the replica counts toward its group's quorum: it is a voter, and the membership is not joint. Until then
+    /// it is not reported as recovered, because its group cannot afford to lose another replica. Also true if no
+    /// promotion is due: for an R1 stream, and for a member of the catalog's Raft group that stays a learner.
     pub counts: bool,
 }
 
-/// A replica's phase, latched for one boot: new writes do not move a recovered replica back to catching up, and a
-/// failed replica stays failed.
+/// A replica's phase, latched: new writes do not move a recovered replica back to catching up. Only damage, a failure
+/// or a quarantine ends `Recovered`. `Failed` gives way only to `Quarantined`, which is final. A replica that is
+/// reopened, or resumes from quarantine, gets a new latch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PhaseLatch {
     phase: Phase,
+    /// The end of the replica's own Raft log when the latch was created.
     log_last: LogIndex,
-    /// Commit index first heard from a leader after this boot.
+    /// The first commit index that was heard from a leader. It stays fixed, so that recovery ends under steady writes.
     target: Option<LogIndex>,
-    /// The index that must be persisted. It is set when `target` has been applied.
+    /// Equals `target`, but is set only once that is applied, so that no checkpoint is requested too early.
     barrier: Option<LogIndex>,
 }
 
@@ -382,7 +418,7 @@ impl PhaseLatch {
         self.phase == Phase::Recovered
     }
 
-    /// The index that the flusher must persist before the replica is recovered, once that is known.
+    /// The index that a checkpoint must cover before the replica is recovered. `None` until the replica has applied it.
     pub fn barrier(&self) -> Option<LogIndex> {
         self.barrier
     }
@@ -392,7 +428,8 @@ impl PhaseLatch {
         self.advance(Phase::ReplayingLog);
     }
 
-    /// The state was replaced by a peer's, and the replica catches up from there.
+    /// The state was replaced by a peer's, and the replica catches up from there. A node does not call this: it reopens
+    /// a repaired replica as a new member.
     pub fn repaired(&mut self) {
         if self.phase == Phase::Repairing {
             self.phase = Phase::CatchingUp;
@@ -413,7 +450,7 @@ impl PhaseLatch {
         self.phase = Phase::Quarantined { why: why.into() };
     }
 
-    /// Marks recovery as failed, unless the replica is already quarantined or has failed.
+    /// Marks the replica as failed, unless it is already quarantined or has failed.
     pub fn failed(&mut self, why: impl Into<String>) {
         if !matches!(self.phase, Phase::Quarantined { .. } | Phase::Failed { .. }) {
             self.phase = Phase::Failed { why: why.into() };
@@ -435,6 +472,7 @@ impl PhaseLatch {
         if self.target.is_none() && now.leader_known {
             self.target = Some(now.committed);
         }
+        // Replay also ends at `target`, because the end of the replica's own log may never be committed.
         if now.applied >= self.log_last || self.target.is_some_and(|target| now.applied >= target) {
             self.advance(Phase::CatchingUp);
         }

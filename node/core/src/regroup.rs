@@ -2,8 +2,11 @@
 //!
 //! Raft cannot change its membership without a quorum, so an administrator names the surviving replicas, and the group
 //! restarts from one of them. [`decide`] chooses that replica, or refuses the request. It chooses the most up-to-date
-//! log, which contains every entry that any of the named survivors knew to be committed. Entries that only the lost
-//! replicas had are gone: they are a suffix of what was acknowledged.
+//! log (by last term, then index), which contains every committed entry that any of the named survivors holds. Entries
+//! that only the other replicas had are gone: they are a suffix of what was acknowledged.
+//!
+//! `node/server/src/cluster/regroup.rs` carries out the recovery, and keeps a lost member that returns from disturbing
+//! the group.
 
 use thiserror::Error;
 
@@ -29,9 +32,11 @@ pub struct Member {
 pub struct Order {
     /// The surviving nodes to recover from.
     pub named: Vec<NodeName>,
-    /// Recover from a named node even if another member answers and has a more up-to-date log.
+    /// Recover from a named node even if another member answers and has a more up-to-date log. This is the request's
+    /// `force`, which applies only to streams.
     pub less_will_do: bool,
-    /// Members that are not named are removed permanently, and must be down.
+    /// Members that are not named are removed permanently, and must be down. Set for the catalog's Raft group, which
+    /// keeps its group id: a running member would continue with a catalog of its own.
     pub shuts_out: bool,
 }
 
@@ -130,7 +135,8 @@ pub fn decide(members: &[Member], order: &Order) -> Result<(RaftNodeId, LogPosit
 pub struct Known {
     /// The end of its log.
     pub last: LogPosition,
-    /// The highest entry that it knows to be committed.
+    /// The highest entry that it knows to be committed. It can be beyond `last`, because a leader may announce a commit
+    /// index that the member has not reached.
     pub committed: LogIndex,
     /// Milliseconds since it last heard from a leader or, if it is the leader, from a majority. `None` if it has not
     /// since it started.

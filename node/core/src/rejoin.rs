@@ -4,12 +4,18 @@
 //! its old Raft id, because it could help elect a leader that lacks committed entries (I-9). There are three cases:
 //!
 //! - The healthy replicas are a majority of the group. The replica discards its data and *rejoins* under a new Raft id,
-//!   as a learner until it has caught up.
+//!   as a learner until it has caught up. That majority overlaps every quorum, so one of its logs has each committed
+//!   entry.
 //! - They are not, for example after `kill -9` of all nodes in `noWait`, so there is no quorum to catch up from. Once
-//!   every replica has answered, they all *resume* with the logs that they have, and the one with the most up-to-date
-//!   log becomes the leader. Any loss is then a suffix of the log, and the same on every replica.
+//!   every replica has answered and none is damaged, they all *resume* with the logs and Raft ids that they have, and
+//!   the voter with the most up-to-date log becomes the leader. This is the one exception to I-9. A committed entry
+//!   that survives on any voter is in that log, so any loss is a suffix of the log, and the same on every replica.
 //! - The replica is a learner, so no commit depended on it. If the group has a leader, the replica rejoins however few
 //!   its peers are. The leader first removes it from the group, so that it cannot be promoted meanwhile.
+//!
+//! Otherwise the replica waits: a silent or damaged replica may hold the most up-to-date log. If that one never
+//! returns, an administrator can force a [recovery](crate::regroup). `node/replica/src/set/rejoin.rs` polls the peers
+//! and carries out the steps.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +36,7 @@ const LEADERLESS_AFTER: Duration = QUORUM_PROVEN_AFTER.saturating_mul(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "standing", rename_all = "snake_case")]
 pub enum Standing {
-    /// Healthy: it is running and has every entry that it acknowledged.
+    /// A healthy voter: it is running and has every entry that it acknowledged.
     Sound {
         /// The end of its log.
         last: LogPosition,
@@ -41,8 +47,8 @@ pub enum Standing {
         #[serde(default)]
         leads: bool,
     },
-    /// It may have lost acknowledged entries, or its promotion is unfinished. Its log is compared with the others, but
-    /// it does not count toward a healthy majority.
+    /// It may have lost acknowledged entries, or its promotion to voter is unfinished. Its log is compared with the
+    /// others, but it does not count toward a healthy majority.
     MayHaveLost {
         /// The end of its log.
         last: LogPosition,
@@ -84,19 +90,23 @@ pub enum Next {
         /// whether a leader keeps its quorum without this replica.
         silent: Vec<RaftNodeId>,
     },
-    /// An administrator must act: there is no healthy majority, and a replica that may hold the newest entries is
-    /// damaged.
+    /// An administrator must act: there is no healthy majority, and either a replica that may hold the newest entries
+    /// is damaged, or all replicas are learners.
     Stuck,
 }
 
 /// Decides for the quarantined replica `own`. `standing` is its condition, and `votes` is whether it is a voter.
 /// `others` has the report of every other replica in the group, or `None` for one that has not answered.
+///
+/// This takes no account of a membership change. During one, a voter must check [`Next::Rejoin`] with
+/// [`decide_by_leader`].
 pub fn decide(
     own: RaftNodeId,
     standing: Standing,
     votes: bool,
     others: &BTreeMap<RaftNodeId, Option<Standing>>,
 ) -> Next {
+    // A majority of the whole group, which is the others and this replica. So a voter in a group of two never rejoins.
     let majority = others.len().div_ceil(2) + 1;
     let healthy = others.values().filter(|o| matches!(o, Some(Standing::Sound { .. }))).count();
     if healthy >= majority {
@@ -119,6 +129,7 @@ pub fn decide(
         match other {
             Some(Standing::Damaged) => return Next::Stuck,
             Some(Standing::Sound { last, .. } | Standing::MayHaveLost { last }) => {
+                // The id breaks a tie, so every replica picks the same leader from the same reports.
                 furthest = furthest.max(Some((last, id)));
             }
             Some(Standing::Rejoining) | None => {}
@@ -132,7 +143,7 @@ pub fn decide(
 ///
 /// During a membership change, the catalog does not show whose votes a quorum needs. A replica that only counted its
 /// healthy peers and gave up its Raft id could leave the group permanently without a quorum. So it waits until a leader
-/// has kept a quorum without it.
+/// has kept a quorum without it. If no leader emerges, it decides as if there were no healthy majority.
 pub fn decide_by_leader(
     own: RaftNodeId,
     standing: Standing,

@@ -9,7 +9,8 @@ pub mod weakest_mode;
 
 use crate::durability::{Durability, SyncMode};
 
-/// Whether `to` promises more than `from` in any respect. Older entries must then be drained first.
+/// Whether `to` promises more than `from` in any respect. A replica must then persist its older entries before it can
+/// promise `to`.
 pub fn is_stricter(to: Durability, from: Durability) -> bool {
     let rank = |s: SyncMode| match s {
         SyncMode::Always => 0,

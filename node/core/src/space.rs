@@ -51,8 +51,8 @@ impl SpaceGuard {
     }
 }
 
-/// Whether a store of `stored` bytes is at its `cap`. One that `was_full` must shrink by 1 % first, so that the state
-/// does not flap with every expired message.
+/// Whether a node that stores `stored` bytes is at its `cap`, which is `--max-store-size`. One that `was_full` must
+/// shrink by 1 % first, so that the state does not flap with every expired message.
 pub fn is_at_cap(stored: u64, cap: u64, was_full: bool) -> bool {
     stored >= if was_full { cap - cap / 100 } else { cap }
 }

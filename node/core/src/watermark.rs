@@ -1,17 +1,22 @@
 //! The watermarks of one replica: how far its entries have come through the Raft log and the store. The code and the
-//! status use these names throughout.
+//! status use these names throughout. The *store* is the stream's own message files, which are written after an entry
+//! is applied. The Raft log is in the node's WAL.
 //!
 //! ```text
 //! purged ≤ persisted ≤ stored ≤ applied ≤ committed ≤ accepted     synced ≤ written ≤ accepted
 //!                                                                 persisted ≤ synced
 //! ```
+//!
+//! This order is invariant I-4. `purged ≤ persisted` means that every entry is still in the log or already in a
+//! checkpoint. `committed` and `synced` have no order: a quorum may not include this replica, and the weak sync modes
+//! commit before fsync.
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::LogIndex;
 
-/// Each watermark is the Raft log index of the last entry that has reached that stage. An R1 stream has no Raft log,
-/// and numbers its operations instead.
+/// Each watermark is the Raft log index of the last entry that has reached that stage. An R1 stream (one replica) has
+/// no Raft log. It numbers its operations instead, and its `written` and `synced` refer to the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watermarks {
     /// Removed from the Raft log.
@@ -47,7 +52,7 @@ pub struct Violation {
 }
 
 impl Watermarks {
-    /// Checks the order of a replica that has files (I-4).
+    /// Checks the order. A node calls this when it reports status, and only logs a violation.
     pub fn check(&self) -> Result<(), Violation> {
         ordered("purged", self.purged, "persisted", self.persisted)?;
         ordered("persisted", self.persisted, "stored", self.stored)?;

@@ -10,13 +10,16 @@
 //! status.operation ─────────────▶ Operation ──┘
 //! ```
 //!
-//! Broken pods are replaced first. The others follow in order of how many groups they lead, fewest first. A working pod
-//! is evicted only after it has transferred all its leaderships, and never while another member of any group is down,
-//! recovering or in an unknown state (I-12).
+//! Broken pods are replaced first, then those with a failed replica. The others follow in order of how many groups they
+//! lead, fewest first. A working pod is evicted only after it has transferred leadership of every group that has
+//! another voter, and never while another member of any group is down, recovering or in an unknown state (I-12). A
+//! stream with one or two replicas is still unavailable during the restart, which no wait avoids.
 //!
 //! Every reconcile decides from scratch. [`Operation`] records only what cannot be observed once a pod is gone, and
-//! when the current stage began. The operator writes it to the status before it acts, so two operator processes never
-//! act on different decisions.
+//! when the current stage began. The operator writes it to the status before it acts, and that write fails if the
+//! object has changed since it was read. So an operator that restarts, or a second one, continues with the same pod.
+//!
+//! [`Trial`] wraps this planner, to try a new template on one pod at a time and to roll it back.
 
 mod budget;
 mod canary;

@@ -1,9 +1,12 @@
 //! Plans the next safe step for one stream.
 //!
-//! The checks run in this order, and the first that needs action decides the step: whether the object is being deleted,
-//! whether the stream exists, whether this object owns it, whether its configuration matches the spec, whether its Raft
-//! log has the desired durability, and whether every voter uses that durability. [`headwater_admin::rollout`] plans the
-//! last two, one replica at a time and the leader last.
+//! The checks run in this order, and the first that needs action decides the step: whether the Kubernetes object is
+//! being deleted or is paused, whether the stream exists, whether this object owns it, whether its configuration
+//! matches the spec, whether its Raft log has the desired durability settings, and whether every voter uses them.
+//! [`headwater_admin::rollout`] plans the last two, one replica at a time and the leader last.
+//!
+//! To *adopt* a stream is to make this object the owner of one that already exists. Restarts of pods are planned in
+//! [`crate::roll`].
 
 pub(crate) use headwater_admin::rollout::acting;
 use headwater_admin::rollout::durability;
@@ -92,6 +95,7 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
         (Allowed::Report, _) => return Decision::Settled(drift(&changes)),
         (Allowed::Nothing { owner }, _) => Plan::wait(vec![WaitingOn::AdoptionRefused { owner }]),
         (Allowed::Adopt { previous, unchanged: true }, _) => {
+            // Under `CreateOnly`, adopt the stream with the configuration that it has, not with the spec's.
             let mut stored = server.config.clone();
             if config["metadata"][META_DECLARED].is_null()
                 && let Some(Value::Object(metadata)) = stored.get_mut("metadata")

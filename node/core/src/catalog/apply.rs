@@ -1,4 +1,9 @@
 //! Applies entries to the catalog. The result depends only on the catalog and the entry, so all nodes agree.
+//!
+//! A command is proposed from a view that may be outdated, and may be retried after a lost reply. So it is checked
+//! here, against the state at its place in the log, and every check comes before the first change.
+//!
+//! An *incarnation* is the random Raft id of one node's store. *Log time* is the highest timestamp among the entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +22,7 @@ use crate::ids::{Generation, GroupId, LogIndex, RaftNodeId, StreamId};
 type Outcome = Result<CatalogResponse, CatalogRefusal>;
 
 impl CatalogCommand {
-    /// The one stream that this command can change if it is applied at `index`.
+    /// The one stream that this command can change if it is applied at `index`. See also [`Self::changes_nodes`].
     pub fn stream(&self, index: LogIndex) -> Option<StreamId> {
         match self {
             Self::CreateStream { .. } => Some(StreamId::new(index.get())),
@@ -56,7 +61,7 @@ impl Catalog {
     pub fn apply(&mut self, index: LogIndex, entry: &CatalogEntry) -> CatalogResponse {
         self.applied = index;
         self.clock = self.clock.max(entry.ts);
-        // While a stream changes, the index holds only the others.
+        // Take the stream out of the lookup tables while it changes, and put it back as it is afterwards.
         let changed = entry.command.stream(index);
         if let Some(stream) = changed.and_then(|id| self.streams.get(&id)) {
             self.index.remove(stream);
@@ -115,6 +120,7 @@ impl Catalog {
                 self.regroup_stream(id, from, source, replicas)
             }
             CatalogCommand::LoseNodes { incarnations } => {
+                // A node whose current incarnation is among its past ones counts as lost.
                 for node in self.nodes.values_mut().filter(|node| incarnations.contains(&node.incarnation)) {
                     node.past.insert(node.incarnation);
                 }
@@ -194,8 +200,8 @@ impl Catalog {
                 Err(CatalogRefusal::NodeForgotten)
             }
             Some(known) if known.incarnation == incarnation => {
-                // If the catalog knows another boot that the store does not remember, that boot ran on a newer copy of
-                // the store.
+                // Boot epochs follow the clock, so an older copy of a store can boot with a higher one. But it does not
+                // remember the last boot that the catalog knows, which ran on a newer copy.
                 let remembers = last_boot_epoch.is_none_or(|last| known.boot_epoch <= last);
                 if boot_epoch < known.boot_epoch || (boot_epoch > known.boot_epoch && !remembers) {
                     let given = last_boot_epoch.unwrap_or(boot_epoch);
@@ -319,6 +325,7 @@ impl Catalog {
         Ok(CatalogResponse::Updated { generation: stream.generation })
     }
 
+    /// Gives the replicas on replaced disks their nodes' new incarnations as Raft ids. They start as learners.
     fn place_stream(&mut self, id: StreamId, replicas: Vec<Replica>) -> Outcome {
         let stream = self.streams.get(&id).ok_or(CatalogRefusal::StreamNotFound)?;
         self.check_replicas(&replicas, &stream.replicas)?;
@@ -364,6 +371,8 @@ impl Catalog {
         Ok(CatalogResponse::Done)
     }
 
+    /// Forced recovery. Only the replica `source` starts as a voter, so the others cannot outvote its log. The group
+    /// and all Raft ids are new, so no vote or entry of the old group reaches the new one.
     fn regroup_stream(&mut self, id: StreamId, from: GroupId, source: RaftNodeId, replicas: Vec<Replica>) -> Outcome {
         let stream = self.streams.get(&id).ok_or(CatalogRefusal::StreamNotFound)?;
         if stream.group != from {
@@ -462,8 +471,8 @@ impl Catalog {
         others.find(|other| other.subjects.iter().any(|theirs| ours.overlapping(theirs.as_bytes()).is_some()))
     }
 
-    /// Checks that each new replica is on a known node and uses that node's incarnation as its Raft id. Replicas in
-    /// `kept` are exempt.
+    /// Checks that no node has two replicas, and that each replica outside `kept` is on a known node that is not
+    /// removed, with that node's incarnation as its Raft id.
     pub(super) fn check_replicas(&self, replicas: &[Replica], kept: &[Replica]) -> Result<(), CatalogRefusal> {
         if replicas.is_empty() {
             return Err(CatalogRefusal::NoReplicas);

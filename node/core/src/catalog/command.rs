@@ -1,4 +1,7 @@
 //! The entries of the catalog's Raft log, and the responses to applying them. An entry is versioned JSON.
+//!
+//! An *incarnation* is the random Raft id of one node's store, and an *R1 stream* has one replica and no Raft group.
+//! Where a command needs a format level, its proposer must check that: applying it does not.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +24,10 @@ const VERSION: u32 = 1;
 pub struct CatalogEntry {
     /// Format version; a node refuses to apply one that it does not know.
     version: u32,
-    /// The leader's wall clock. It advances the catalog's log time, which never goes back.
+    /// The proposing node's clock. It advances the catalog's log time, which is the highest such timestamp so far.
     pub ts: Timestamp,
-    /// If given, the command is refused unless this fence is current. Plain NATS clients send none.
+    /// If given, the command is refused unless this fencing token is the newest and has not expired. Plain NATS clients
+    /// send none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<FenceNumber>,
     /// What to do.
@@ -48,7 +52,7 @@ pub enum MalformedCommand {
 }
 
 impl CatalogEntry {
-    /// A command with the leader's time.
+    /// A command with the proposing node's time.
     pub fn new(ts: Timestamp, fence: Option<FenceNumber>, command: CatalogCommand) -> Self {
         Self { version: VERSION, ts, fence, command }
     }
@@ -98,7 +102,8 @@ pub enum CatalogCommand {
         addresses: Addresses,
         /// The number of this boot, which increases with each boot of the incarnation.
         boot_epoch: u64,
-        /// The number of the previous boot, according to the node's store.
+        /// The number of the previous boot, according to the node's store. It exposes a store that was restored from an
+        /// older copy; see [`super::Catalog::admits`].
         #[serde(default)]
         last_boot_epoch: Option<u64>,
         /// Labels.
@@ -277,14 +282,14 @@ pub enum CatalogResponse {
         /// The id.
         cluster_id: String,
     },
-    /// A stream was created.
+    /// A stream was created, or a restore has reserved its id.
     Created {
         /// Its id.
         id: StreamId,
         /// Its group.
         group: GroupId,
     },
-    /// A stream with this name and an equal configuration exists.
+    /// A stream with this name and an equal configuration exists, or the restore was already committed.
     Existing {
         /// Its id.
         id: StreamId,
@@ -353,7 +358,7 @@ pub enum CatalogRefusal {
         /// The node.
         node: NodeName,
     },
-    /// The stream already has as many learners as it can tolerate.
+    /// If this voter rejoined as a learner too, the other voters would not be a majority of the stream's members.
     #[error("{rejoining} of its replicas are rejoining already")]
     TooManyRejoining {
         /// How many.
@@ -377,13 +382,13 @@ pub enum CatalogRefusal {
         /// The name.
         node: NodeName,
     },
-    /// The incarnation was used before, by this node or another.
+    /// The incarnation was used before, by this node or another, or a replica's new Raft id is taken.
     #[error("incarnation {incarnation} was used before")]
     IncarnationReused {
         /// The incarnation.
         incarnation: RaftNodeId,
     },
-    /// The node reported a higher boot epoch before: its disk was rolled back.
+    /// The catalog knows a boot of this incarnation that its store does not remember: the disk was rolled back.
     #[error("its store was restored from an older copy: the copy remembers boot {given}, and boot {known} was seen")]
     RolledBack {
         /// The boot that the store remembers.

@@ -1,6 +1,9 @@
 //! The fence: a lease with a fencing token, held by one orchestrator (such as the operator) at a time.
 //!
-//! A command that carries an older token is refused, so a slow former holder cannot undo the work of its successor.
+//! A command that carries an older token is refused, so a slow former holder cannot undo the work of its successor. A
+//! command without a token is not checked, so the fence does not hold back NATS clients or the nodes themselves.
+//!
+//! Expiry uses the catalog's *log time*, the highest timestamp among its entries, so all nodes agree on it.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -88,7 +91,8 @@ impl Fence {
         Ok(self.number)
     }
 
-    /// Extends the newest number, even after it has expired, unless it was released.
+    /// Extends the newest number, even after it has expired, unless it was released. That is safe, because any other
+    /// holder in between would have been issued a newer one.
     pub(super) fn renew(&mut self, number: FenceNumber, ttl_ns: u64, now: Timestamp) -> Result<(), FenceRefusal> {
         self.check_number(number)?;
         if self.holder.is_none() {

@@ -6,8 +6,11 @@
 //! stream's data only when [`Catalog::verdict`] returns [`Verdict::Removed`], which needs a removal record: a stream
 //! that is merely absent from the catalog is unknown, not removed.
 //!
-//! An *incarnation* is the random Raft id of one node's store. A node keeps its name with a new disk, but gets a new
-//! incarnation. *Log time* is the highest timestamp among the applied entries.
+//! - An *incarnation* is the random Raft id of one node's store. A node keeps its name with a new disk, but gets a new
+//!   incarnation.
+//! - *Log time* is the highest timestamp among the applied entries.
+//! - The [`Fence`] is a lease that lets one orchestrator, such as the operator, act at a time.
+//! - The *format level* says which disk and wire formats all nodes can read.
 
 mod apply;
 mod command;
@@ -55,6 +58,7 @@ pub struct Catalog {
     nodes: BTreeMap<NodeName, NodeEntry>,
     streams: table::StreamTable,
     removals: BTreeMap<StreamId, Removal>,
+    /// The number of group ids issued so far. None is issued twice.
     groups_given: u64,
     fence: Fence,
     /// Omitted at level 1, to match what builds without format levels write.
@@ -186,7 +190,8 @@ impl Catalog {
         self.node(&replica.node).is_none_or(hosted)
     }
 
-    /// What a node that holds data of this stream may do with it.
+    /// What a node that holds data of this stream may do with it. Whether to delete a replica that has moved away is
+    /// decided by [`StreamEntry::at`] instead.
     pub fn verdict(&self, id: StreamId, node: &NodeName) -> Verdict {
         if let Some(stream) = self.streams.get(&id) {
             return match stream.replica_on(node.as_str()) {

@@ -2,7 +2,7 @@
 //! checks whether a node may leave.
 //!
 //! Each step is one change of the stream's replicas (`resize.rs`), which its leader starts. The new replica joins,
-//! catches up and is promoted before the old one is removed, so an R1 stream briefly has two replicas.
+//! catches up and is promoted before the old one is removed, so a stream with one replica briefly has two.
 
 use std::collections::BTreeSet;
 

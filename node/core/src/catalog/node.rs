@@ -49,7 +49,7 @@ pub enum NodeState {
     Active,
     /// The node gets no new replicas, and its existing ones move away.
     Draining,
-    /// The node has left the cluster permanently.
+    /// The node has left the cluster. Its name can return, but only with a new store.
     Removed,
 }
 
@@ -58,7 +58,7 @@ pub enum NodeState {
 pub struct NodeEntry {
     /// Its name.
     pub name: NodeName,
-    /// Its current Raft identity.
+    /// The random Raft id of its current store. A new disk gives the node a new incarnation.
     pub incarnation: RaftNodeId,
     /// Incarnations that are never valid again, for this node or any other: its earlier ones, and the current one if it
     /// was declared lost.
@@ -66,7 +66,8 @@ pub struct NodeEntry {
     pub past: BTreeSet<RaftNodeId>,
     /// Where it listens.
     pub addresses: Addresses,
-    /// The number of this incarnation's last registered boot. A store that reports a lower one was rolled back.
+    /// The number of this incarnation's last registered boot. A store that does not remember that boot was rolled back;
+    /// see [`super::Catalog::admits`].
     pub boot_epoch: u64,
     /// Labels that placement can ask for.
     #[serde(default)]

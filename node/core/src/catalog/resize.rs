@@ -1,9 +1,12 @@
 //! Changes the set of a stream's replicas.
 //!
 //! The configuration gives the number of replicas, and the stream's leader chooses their nodes and starts the change.
-//! New replicas join the Raft group as learners, and are promoted once they have caught up. An R1 stream has no group,
-//! so its replica bootstraps one. Leaving replicas stay members until the group has committed the membership change.
-//! When only one replica remains, it persists everything and then drops the group.
+//! New replicas join the Raft group as learners, and are promoted once they have caught up. An R1 stream (one replica)
+//! has no group, so its replica bootstraps one. Leaving replicas stay members until the group has committed the
+//! membership change. When only one replica remains, it persists everything and then drops the group.
+//!
+//! This file only records the steps in the catalog. `node/replica/src/set/resize.rs` works towards what is recorded, so
+//! after a crash the next leader continues from there.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +17,8 @@ use super::stream::{Regrouped, Rejoined, Replica, StreamEntry};
 use crate::ids::{GroupId, RaftNodeId, StreamId};
 
 impl StreamEntry {
-    /// Whether a replica is a voter. The catalog learns of a promotion later than the Raft group does.
+    /// Whether a replica is a voter. One without a `rejoined` record has been a voter from the start. The catalog
+    /// learns of a promotion later than the Raft group does.
     pub fn votes(&self, raft_id: RaftNodeId) -> bool {
         self.rejoined.get(&raft_id).is_none_or(|rejoined| rejoined.votes)
     }
@@ -32,7 +36,8 @@ impl StreamEntry {
 }
 
 impl Catalog {
-    /// The Raft ids that are taken: all current and past incarnations, and the ids of all current replicas.
+    /// The Raft ids that are taken: those of all current and past stores (incarnations), and of all current replicas.
+    /// The ids of former replicas are not kept, so only their randomness prevents reuse.
     pub(super) fn raft_ids(&self) -> BTreeSet<RaftNodeId> {
         let members = self.streams.values().flat_map(StreamEntry::members).map(|replica| replica.raft_id);
         members.chain(self.incarnations()).collect()

@@ -1,5 +1,8 @@
 //! Restoring a stream. Block files contain their stream's id, so a restore reserves an id, writes the files, and only
 //! then creates the stream.
+//!
+//! A crash between the steps leaves a reservation and perhaps staged files. The node abandons the reservation when it
+//! runs again, and deletes the files only once [`Catalog::is_abandoned`] rules out a late commit.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +50,8 @@ impl Catalog {
         self.restores.iter().filter(move |(_, reserved)| reserved.replica.raft_id == node).map(|(id, _)| *id)
     }
 
-    /// Whether files staged under this id will never be used. That is final, so a catalog that is behind can tell too.
+    /// Whether files staged under this id will never be used. The id is the log index of its reservation, so a catalog
+    /// that has not applied that index says false. True is final, so a catalog that is behind can be trusted.
     pub fn is_abandoned(&self, id: StreamId) -> bool {
         self.applied.get() >= id.get() && !self.restores.contains_key(&id) && self.stream(id).is_none()
     }
@@ -78,6 +82,8 @@ impl Catalog {
                 let Reservation { replica, group } =
                     self.restores.get(&id).cloned().ok_or(CatalogRefusal::StreamNotFound)?;
                 self.check_vacant(&key, &subjects)?;
+                // Passing the reservation's index gives the stream the reserved id. The reserved group is put back
+                // below.
                 self.create_stream(LogIndex::new(id.get()), key, subjects, config, vec![replica], None)?;
                 self.restores.remove(&id);
                 if let Some(stream) = self.streams.get_mut(&id) {

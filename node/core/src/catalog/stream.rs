@@ -1,4 +1,8 @@
 //! Streams as the catalog knows them.
+//!
+//! An *R1 stream* has one replica, and no Raft group or log. An *incarnation* is the random Raft id of one node's
+//! store. A stream's first replicas use their nodes' incarnations as Raft ids. A later replica may have an id of its
+//! own, so [`StreamEntry::rejoined`] records its incarnation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +14,7 @@ use crate::ids::{Generation, GroupId, LogIndex, RaftNodeId, StreamId, Timestamp}
 /// A stream's name within its account.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
 pub struct StreamKey {
-    /// The account, today `$G`.
+    /// The account. The default one is `$G`.
     pub account: String,
     /// The name.
     pub name: String,
@@ -28,7 +32,7 @@ impl StreamKey {
 pub struct Replica {
     /// The node it lives on.
     pub node: NodeName,
-    /// Its identity in the stream's group.
+    /// Its Raft id in the stream's group. A replica that may have lost acknowledged entries gets a new one.
     pub raft_id: RaftNodeId,
 }
 
@@ -104,7 +108,8 @@ pub struct StreamEntry {
     /// Nodes whose replicas have left the group, and that may not have deleted the files yet.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub left: BTreeSet<NodeName>,
-    /// The stream was scaled down to one replica, which still runs the Raft group.
+    /// The stream is down to one replica, which still runs the Raft group. It is not an R1 stream until it has left
+    /// that group.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_group: bool,
     /// The Kubernetes object that manages it, if any.
@@ -174,7 +179,8 @@ impl StreamEntry {
 /// See [`StreamEntry::at`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum PlacedHere {
-    /// Open the replica with this Raft id. Files of any other id are obsolete.
+    /// Open the replica with this Raft id. Files of another id are converted if the stream continues from them (see
+    /// [`Regrouped`]), and are obsolete otherwise.
     Member(RaftNodeId),
     /// The node has no replica of the stream, and deletes any files of it.
     Nothing,
@@ -200,8 +206,8 @@ pub struct Removal {
 pub enum Verdict {
     /// A replica belongs here.
     Keep,
-    /// The stream exists but has no replica here (it has moved away, or has not arrived yet). Keep the data until the
-    /// move is complete.
+    /// The stream exists but has no replica here: it has moved away, or has not arrived yet. This alone does not allow
+    /// deleting the data; see [`StreamEntry::at`].
     NotPlacedHere,
     /// A removal record exists: remove the data.
     Removed,

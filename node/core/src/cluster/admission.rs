@@ -1,4 +1,11 @@
 //! Whether a node accepts a link from a peer.
+//!
+//! Raft is safe only if no member forgets a vote or an acknowledged entry. A store that was restored from an older
+//! copy, or whose WAL lost fsynced records, may have done so without knowing it. Its peers can often tell, so they
+//! check it in the handshake, before it can vote.
+//!
+//! An *incarnation* is the random Raft id of one store. A *boot epoch* is a number that grows with each start on that
+//! store.
 
 use thiserror::Error;
 
@@ -16,8 +23,10 @@ pub struct Applicant<'a> {
     pub cluster_id: Option<&'a str>,
     pub format_level: FormatLevel,
     pub boot_epoch: u64,
+    /// The epoch of its previous boot, according to its store.
     pub last_boot_epoch: Option<u64>,
-    /// Segment and offset at which its WAL ended when it started.
+    /// Segment and offset at which its WAL ended when it started; the offset is `u64::MAX` in a sealed segment. `None`
+    /// for a WAL without records.
     pub wal_end: Option<(u64, u64)>,
 }
 
@@ -29,7 +38,8 @@ pub struct LocalView<'a> {
     pub catalog: &'a Catalog,
     /// An administrator has declared the applicant lost.
     pub is_declared_lost: bool,
-    /// How far the applicant last reported its WAL to be fsynced.
+    /// How far the applicant last reported its WAL to be fsynced. It is kept only in memory, so a node that has
+    /// restarted since cannot make this check.
     pub wal_synced: Option<WalSynced>,
 }
 
@@ -68,7 +78,7 @@ pub struct LevelTooLow {
 
 /// Checks a peer before it can vote: a store that has forgotten a vote could cast it twice.
 pub fn admit(local: &LocalView<'_>, peer: &Applicant<'_>) -> Result<(), Rejection> {
-    // It would vote in groups that have continued without it.
+    // A lost node would vote in groups that have continued without it.
     if local.is_declared_lost {
         return Err(Rejection::Banned(CatalogRefusal::NodeLost.into()));
     }
@@ -90,7 +100,8 @@ pub fn admit(local: &LocalView<'_>, peer: &Applicant<'_>) -> Result<(), Rejectio
     ban.map_or(Ok(()), |ban| Err(Rejection::Banned(ban)))
 }
 
-/// Bans a peer that has restarted with a WAL that ends before the position that it had reported as fsynced.
+/// Bans a peer that has restarted with a WAL that ends before the position that it had reported as fsynced. Within one
+/// boot the two cannot be compared, because `wal_end` dates from the start.
 fn lost_records(seen: WalSynced, peer: &Applicant<'_>) -> Option<Ban> {
     let (end, synced) = (peer.wal_end.unwrap_or((0, 0)), (seen.segment, seen.offset));
     let at = |(segment, offset): (u64, u64)| match offset {

@@ -2,7 +2,8 @@
 //! bootstrap it: those listed in `--peers`.
 //!
 //! A cluster is bootstrapped only if every seed reports an empty store, because a seed that is unreachable may hold the
-//! data. So a wiped node never starts a second cluster. A node that is not a seed only ever asks to join.
+//! data. So a wiped node does not start a second cluster while another seed has its store. A node that is the only seed
+//! has no other to wait for, and lacks this protection. A node that is not a seed only ever asks to join.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +20,14 @@ pub enum Heard {
 /// The node's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Move {
-    /// Bootstrap the cluster with these voters. The seed whose name sorts first does so.
+    /// Bootstrap the cluster with these voters of the catalog's Raft group: the first [`META_VOTERS_MAX`] seeds by
+    /// name. Only the seed whose name sorts first does so.
     Found { voters: Vec<(String, RaftNodeId)> },
     /// Every peer is empty and `founder` will bootstrap the cluster.
     AwaitFounder { founder: String },
     /// This node is not a seed and knows of no cluster. It asks to join, as the seeds may have formed one by now.
     AwaitCluster,
-    /// A cluster exists: ask to join it as a new incarnation.
+    /// A cluster exists: ask to join it, under the new store's own Raft id.
     Join { cluster_id: String },
     /// These peers have not answered yet.
     Ask { missing: Vec<String> },
@@ -33,7 +35,7 @@ pub enum Move {
     Refuse { clusters: Vec<String> },
 }
 
-/// Decides from the peers' handshakes, which `heard` has by node name.
+/// Decides from the peers' handshakes, which `heard` has by node name. With no `seeds`, the node is its own only seed.
 pub fn decide(own_name: &str, own_id: RaftNodeId, seeds: &[String], heard: &BTreeMap<String, Heard>) -> Move {
     let mut clusters: Vec<String> = heard
         .values()

@@ -1,5 +1,8 @@
 //! Which time a node uses, given its system clock and those of its peers (ADR 47).
 //!
+//! A leader whose clock is ahead would expire messages early, which cannot be undone. So a node follows a step of its
+//! system clock only after a delay, and uses the median of all clocks if its own disagrees with that.
+//!
 //! All values are in nanoseconds. A clock is represented by its offset from this node's uptime, which is monotonic.
 
 use std::collections::BTreeMap;
@@ -28,6 +31,7 @@ pub struct Clocks {
     step: Option<(i64, i64)>,
     /// Each peer's own clock, and the uptime when it was read.
     peers: BTreeMap<RaftNodeId, (i64, i64)>,
+    /// The last result of `choose`.
     chosen: i64,
 }
 

@@ -27,7 +27,8 @@ pub enum MetaStep {
     Converge(MetaMembers),
 }
 
-/// Plans from the current `voters` and the incarnations that this node's hard state lists as `lost`.
+/// Plans from the current `voters` and the incarnations that an administrator has declared `lost`. A forced recovery
+/// records those in this node's hard state (its identity file) first, because the catalog has no quorum at that time.
 pub fn next_meta_step(
     catalog: &Catalog,
     voters: &BTreeSet<RaftNodeId>,
@@ -62,8 +63,8 @@ pub fn stays_learner(catalog: &Catalog, voters: &BTreeSet<RaftNodeId>, own: Raft
     others >= META_VOTERS_MAX || (catalog.node_by_incarnation(own).is_some() && !stays(own))
 }
 
-/// The stream's replicas under their nodes' current incarnations, if a node promoted back with a new store. An R1
-/// stream has no replica to copy from and stays as it is.
+/// The stream's replicas under their nodes' current incarnations, if a node has returned with a new store. An R1 stream
+/// (one replica) has no other to copy from, and stays as it is.
 pub fn replicas_on_new_stores(catalog: &Catalog, stream: &StreamEntry) -> Option<Vec<Replica>> {
     let replacement = |replica: &Replica| {
         let node = catalog.node(&replica.node).filter(|node| node.state != NodeState::Removed)?;
@@ -102,7 +103,9 @@ struct MetaNode {
 }
 
 /// Every node is a member, and up to [`META_VOTERS_MAX`] of those that stay vote. A voter keeps its vote until it is in
-/// `past`, or until it is leaving and a majority of the others is up. Seeds vote before they are among `nodes`.
+/// `past` (replaced, removed or lost), or until it is leaving and a majority of the remaining voters is up, so that the
+/// change cannot cost the quorum. A voter that is not among `nodes` keeps it too: the nodes that bootstrap a cluster
+/// vote before they have registered.
 fn meta_members(voters: &BTreeSet<RaftNodeId>, past: &BTreeSet<RaftNodeId>, nodes: &[MetaNode]) -> MetaMembers {
     let known = |id: &RaftNodeId| nodes.iter().find(|node| node.id == *id);
     let valid: BTreeSet<RaftNodeId> = voters.difference(past).copied().collect();

@@ -1,4 +1,5 @@
-//! Placement under the cluster's current conditions. [`crate::catalog::placement`] ranks the nodes that remain.
+//! Placement under the cluster's current conditions: this file rules out nodes that are down or low on space, and
+//! [`crate::catalog::placement`] ranks the rest.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +28,7 @@ impl Conditions {
         choose: impl Fn(BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
     ) -> Result<T, ApiError> {
         let found = choose(&self.unreachable | &self.low_on_space).or_else(|_| choose(self.low_on_space.clone()));
+        // Choose once more, without avoiding any node, only to tell which error applies.
         found.map_err(|_| match choose(BTreeSet::new()) {
             Ok(_) => error::STORAGE_RESOURCES_EXCEEDED,
             // The cluster was just bootstrapped, and the other seeds are about to register.

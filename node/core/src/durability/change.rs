@@ -1,9 +1,13 @@
 //! Changes a running stream's durability settings, one replica at a time.
 //!
 //! Each step is a Raft log entry, so all replicas agree on the settings that each of them uses. A *change* sets the
-//! desired settings and *pins* every voter to its current ones. A *grant* lets one replica switch. Weaker settings
-//! apply at once. Stricter ones count only after a *completion*, which says that the replica has persisted the entries
-//! that it acknowledged under the old settings. The *generation* numbers the changes.
+//! desired settings and *pins* every voter to its current ones. The index of that entry is the *barrier*, and the
+//! *generation* numbers the changes. A *grant* then lets one replica switch. Weaker settings count from the grant.
+//! Stricter ones are used from the grant too, but count only after a *completion*, which says that the replica has
+//! persisted the entries that it acknowledged under the old settings.
+//!
+//! This file only keeps the state. `headwater_admin::rollout` plans the grants, and
+//! `node/replica/src/machine/durability.rs` decides when a replica has completed.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +69,8 @@ pub enum DurabilityCommand {
         /// The replica.
         replica: RaftNodeId,
     },
-    /// A replica has left the group permanently.
+    /// A replica has left the group permanently. No node proposes this: applying a membership entry calls
+    /// [`DurabilityState::keep_members`] instead.
     Forget {
         /// The replica.
         replica: RaftNodeId,
@@ -78,7 +83,7 @@ pub enum DurabilityOutcome {
     /// The command took effect, or had already done so.
     #[error("done")]
     Done,
-    /// It belongs to an older generation.
+    /// The command has the wrong generation: a change needs a newer one, and a grant or completion the current one.
     #[error("generation {given} is older than {current}")]
     Stale {
         /// Generation in the command.

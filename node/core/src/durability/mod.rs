@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::stream::StorageKind;
 
-/// When a publish may be acknowledged. Ordered from strongest to weakest.
+/// When a publish may be acknowledged. Ordered from strongest to weakest. An R1 stream (one replica) does not use the
+/// WAL, so the same conditions apply to its store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum SyncMode {
@@ -77,7 +78,7 @@ impl Default for Durability {
 pub enum NoEffect {
     /// An R1 stream has no Raft log.
     SingleReplica,
-    /// A memory stream has no files.
+    /// A `memory` stream is stored in files like any other, but its acknowledgements never wait for a flush mode.
     MemoryStorage,
     /// `noWait` acknowledges before anything is written, so it cannot wait for the store.
     NoWaitImpliesAsync,
@@ -118,7 +119,7 @@ impl Durability {
     pub fn effective(self, is_replicated: bool, storage: StorageKind) -> Effective {
         let acts_as = |flush, why| Effective { durability: Self { flush, ..self }, flush_without_effect: Some(why) };
         if storage == StorageKind::Memory {
-            // A memory stream has no files, so its store never lags behind the Raft log.
+            // The value is nominal: `Need::with_log` never makes a `memory` stream wait for its store.
             return acts_as(FlushMode::Sync, NoEffect::MemoryStorage);
         }
         if !is_replicated {

@@ -2,9 +2,9 @@
 //!
 //! After an unclean boot, each replica must be checked for acknowledged entries that it may have lost. The process can
 //! stop again before it has checked them all, and the next boot would then see only that later stop, which may be
-//! clean. So the node stores the boot epoch (the number of the boot) of its latest unclean boots, and each replica
-//! stores the epoch in which it was last checked. Comparing the two gives the right answer however many boots lie
-//! between.
+//! clean. So the node stores the *boot epochs* of its latest unclean boots; the epoch grows with each start of the
+//! process. Each replica stores an epoch too, `judged`, up to which unclean boots no longer concern it. Comparing the
+//! two gives the right answer however many boots lie between.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,8 @@ use crate::durability::SyncMode;
 pub struct Stop {
     /// The shutdown was graceful, and everything was fsynced.
     pub clean: bool,
-    /// The operating system has not rebooted since, and the volume was not remounted.
+    /// The operating system has not rebooted since, and the volume was not remounted. False if either cannot be
+    /// determined.
     pub same_boot_and_mount: bool,
     /// A WAL write or fsync failed, and the process was able to record that. After a failed fsync the kernel may drop
     /// dirty pages that it had accepted.
@@ -41,7 +42,8 @@ pub struct Doubts {
 }
 
 impl Doubts {
-    /// Records how the previous process ended. `epoch` is that of the current boot.
+    /// Records how the previous process ended. `epoch` is that of the current boot. A clean stop has fsynced
+    /// everything, so even a reboot after it loses nothing.
     #[must_use]
     pub fn started(self, stop: Stop, epoch: u64) -> Self {
         if stop.clean && !stop.log_failed {
@@ -50,7 +52,7 @@ impl Doubts {
         Self { unwritten: epoch, unsynced: if stop.kept_written() { self.unsynced } else { epoch } }
     }
 
-    /// What a replica may have lost since it was last checked, in the boot with the epoch `judged`.
+    /// What a replica may have lost through the unclean boots after the epoch `judged`.
     pub fn since(self, judged: u64, weakest: SyncMode) -> LastRun {
         LastRun { unwritten_lost: self.unwritten > judged, unsynced_lost: self.unsynced > judged, weakest }
     }

@@ -1,4 +1,9 @@
-//! Holds answers until the store is as durable as they need. This matters for `allowAsyncFlush: false` and R1 streams.
+//! Holds answers until the stream's store is as durable as they need, so that no reply reveals an entry that is less
+//! durable than the stream promises (I-5).
+//!
+//! A replicated stream's entry has met the sync mode in the WAL by the time it is committed, so its answer waits for
+//! the store only with `allowAsyncFlush: false`. An R1 stream (one replica) has no Raft log, so its store must meet the
+//! sync mode itself.
 
 use std::collections::VecDeque;
 
@@ -19,7 +24,7 @@ pub enum Need {
 }
 
 impl Need {
-    /// For a stream whose entries are in a Raft log.
+    /// For a stream whose entries are in a Raft log. A `memory` stream ignores the flush mode.
     pub fn with_log(storage: StorageKind, mode: Durability) -> Need {
         match (mode.flush, mode.sync) {
             _ if storage == StorageKind::Memory => Need::Applied,
@@ -29,7 +34,8 @@ impl Need {
         }
     }
 
-    /// For an R1 stream. An entry that may remove the last sequence is fsynced in every mode.
+    /// For an R1 stream. An entry that may remove the last message is fsynced in every mode, for the reason given at
+    /// [`Self::of_ack_replies`].
     pub fn without_log(sync: SyncMode, kind: FrameKind) -> Need {
         let removes =
             matches!(kind, FrameKind::Purge | FrameKind::DeleteMessage | FrameKind::Expire | FrameKind::Remove);

@@ -1,4 +1,8 @@
 //! How long a leader can be sure that no other has been elected.
+//!
+//! A follower rejects candidates for a while after it has heard from its leader, and the lease is shorter than that. So
+//! no other leader is elected within one lease of a request that a quorum acknowledged. A leadership transfer bypasses
+//! that wait, so the caller must also check that it has not started one.
 
 /// Proposals wait this long for a silent quorum. By then publishers have timed out.
 pub const PROPOSAL_WAIT_MS: u64 = 5_000;
@@ -6,11 +10,11 @@ pub const PROPOSAL_WAIT_MS: u64 = 5_000;
 /// What Raft knows about a member's contact with its quorum.
 #[derive(Clone, Copy, Debug)]
 pub struct QuorumContact {
-    /// Whether the member takes itself for the leader.
+    /// Whether the member believes that it is the leader.
     pub is_leader: bool,
     /// The number of voters.
     pub voters: usize,
-    /// The age of the newest request that a quorum acknowledged.
+    /// The age of the newest request that a quorum acknowledged. `None` if there is none.
     pub acked_ms_ago: Option<u64>,
 }
 
@@ -19,6 +23,7 @@ impl QuorumContact {
     pub fn lease_left_ms(self, lease_ms: u64) -> u64 {
         match self.acked_ms_ago {
             _ if !self.is_leader => 0,
+            // No other member can be elected.
             _ if self.voters == 1 => lease_ms,
             Some(age) => lease_ms.saturating_sub(age),
             None => 0,

@@ -29,7 +29,8 @@ pub enum Lifecycle {
     Running,
     /// Applies entries and does not start to lead.
     Draining,
-    /// As `Draining`, and a task will stop it once everything is persisted.
+    /// As `Draining`, and a task will stop it once everything is persisted. Only an R1 stream retires: no Raft log
+    /// holds what it has acknowledged.
     Retiring,
     /// Serves nothing. Its supervisor decides whether to reopen it.
     Stopped(Failure),
@@ -90,15 +91,16 @@ impl Lifecycle {
     }
 }
 
-/// Whether a Raft member asks for votes.
+/// Whether a Raft member asks for votes. It is restricted while a group resumes after most of its replicas may have
+/// lost acknowledged entries; see [`crate::rejoin`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Candidacy {
     /// It may start an election.
     #[default]
     Eligible,
-    /// It only votes and follows, so that the member with the longest log wins.
+    /// It only votes and follows, so that the member with the most up-to-date log wins.
     Deferring,
-    /// Its Raft task must restart, to forget what it knew about the other members' logs.
+    /// Its Raft task must restart, to forget what it knew about the other members' logs, which may have become shorter.
     Restarting {
         /// Whether it is eligible afterwards.
         eligible: bool,
@@ -136,7 +138,8 @@ pub enum Integrity {
     Intact,
     /// The replica serves what it can read.
     Corrupt(String),
-    /// As `Corrupt`, and a task waits until the group can spare this member.
+    /// As `Corrupt`, and a task waits until the other members are a healthy majority. It then stops this one, which
+    /// rejoins with their data. An R1 stream has no peers and never gets here.
     AwaitingRepair(String),
 }
 

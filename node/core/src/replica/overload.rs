@@ -1,6 +1,7 @@
-//! When a leader slows its publishers down, and when it rejects them (I-14).
+//! When a leader slows its publishers down, and when it rejects them, so that the queues behind it stay bounded (I-14).
 //!
-//! Backpressure begins at each bound. Publishers wait for a limited time only, so rejection follows at twice the bound.
+//! Backpressure begins at the bounds on in-flight and on unwritten bytes. Publishers wait for a limited time only, so
+//! rejection follows at twice those bounds. A stalled WAL and a lack of disk space also cause rejection.
 
 use crate::stream::{IN_FLIGHT_BYTES_MAX, PubRefusal};
 
@@ -48,8 +49,8 @@ pub fn is_wal_stalled(queued_bytes: usize, queue_bytes_max: usize) -> bool {
     queued_bytes >= queue_bytes_max.saturating_mul(4).min(WAL_STALLED_BYTES)
 }
 
-/// Whether publishers must wait. A halted sequencer rejects publishes at once, so its full window causes no
-/// backpressure.
+/// Whether publishers must wait. The *window* is the sequencer's limit on entries in flight. The sequencer is *halted*
+/// after Raft has refused a proposal. It then rejects publishes at once, so its full window causes no backpressure.
 pub fn needs_backpressure(is_window_full: bool, is_halted: bool, dirty_bytes: u64) -> bool {
     (is_window_full && !is_halted) || dirty_bytes >= DIRTY_BYTES_MAX
 }

@@ -1,7 +1,10 @@
-//! Keeps the weakest sync mode in a replica's file in step with the mode that the replica must use.
+//! Keeps the weakest sync mode in a replica's file (`ReplicaFile`, a small file beside its data) in step with the mode
+//! that the replica must use. Modes are ordered from strictest to weakest, so a greater one is weaker.
 //!
 //! A restart reads that field to tell whether acknowledged entries may be lost. It must therefore become weaker before
-//! the first weak acknowledgement, and stricter only once everything acknowledged before is durable (I-15).
+//! the first weak acknowledgement, and stricter only once everything acknowledged before is durable (I-15). A crash
+//! between the steps therefore leaves the weaker mode in the file, which can raise a false alarm but cannot hide a
+//! loss.
 
 use crate::durability::SyncMode;
 use crate::ids::LogIndex;
@@ -23,7 +26,8 @@ pub struct WeakestMode {
     wanted: SyncMode,
     /// The file shows this mode, or a stricter one.
     in_file: SyncMode,
-    /// The file and the node's hard state are known to allow this mode in this boot.
+    /// The weakest mode in which entries may be acknowledged: both the file and the node's hard state (its record of
+    /// how it runs and stops) are known to allow it in this boot. It starts as `Always`, which needs no record.
     allowed: SyncMode,
     is_writing: bool,
     /// Entries up to here may have been acknowledged in a weaker mode than `wanted`.
@@ -36,7 +40,8 @@ impl WeakestMode {
         Self { wanted: SyncMode::Always, in_file, allowed: SyncMode::Always, is_writing: false, weak_through: None }
     }
 
-    /// Takes the mode to use from now on. True if it must be written, and then reported to [`written`](Self::written).
+    /// Takes the mode to use from now on. If it returns true, the caller must write that mode to the file and then call
+    /// [`written`](Self::written). Until then the replica must not acknowledge in that mode.
     pub fn want(&mut self, mode: SyncMode) -> bool {
         if std::mem::replace(&mut self.wanted, mode) != mode {
             self.weak_through = None;
@@ -63,7 +68,8 @@ impl WeakestMode {
         if self.is_writing || self.lagging().is_none() {
             return Tightening::Wait;
         }
-        // A new leader may have truncated the log.
+        // The end of the log is fixed at the first call, so that steady writes do not postpone the change. It only
+        // moves back, if a new leader has truncated the log.
         let through = self.weak_through.map_or(log_end, |through| through.min(log_end));
         self.weak_through = Some(through);
         if persisted < through {

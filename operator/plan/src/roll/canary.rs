@@ -1,6 +1,10 @@
 //! Judges a canary: a pod that runs a revision of the pod template that has not been accepted as good yet.
 //!
-//! A canary passes once it has recovered, has stayed ready for `rollout.canaryDuration` and has applied a test write.
+//! A canary passes once it has recovered, has stayed ready for `rollout.canaryDuration` and has applied a test write,
+//! which is an entry that the operator commits to the catalog through that pod.
+//!
+//! A failure rolls the revision back, so a problem that may pass, or that predates the revision, leaves the verdict
+//! pending at first.
 
 use k8s_openapi::api::core::v1::Pod;
 
@@ -24,6 +28,7 @@ pub(super) enum Verdict {
     Failed(ClusterReason, String),
 }
 
+/// `pod` and `object` are the same pod. `was_full` says that it was low on disk space before it was rolled.
 pub(super) fn judge(trial: &Trial<'_>, pod: &PodView, object: &Pod, was_full: bool) -> Verdict {
     let Trial { view, now, canary_ms, .. } = *trial;
     let timeout_ms = view.settings.recovery_timeout_ms;
@@ -86,7 +91,8 @@ fn readiness_age_ms(trial: &Trial<'_>, pod: &Pod) -> Option<i64> {
     Some(container::since_ms(container::condition(pod, "Ready")?.last_transition_time.as_ref()?, trial.now))
 }
 
-/// Zero for a ready pod, so that one missed answer does not fail a pod that has long been up.
+/// How long the pod has been unready (ms). Zero for a ready pod, so that one missed answer does not fail a pod that has
+/// long been up.
 pub(super) fn unready_ms(trial: &Trial<'_>, pod: &Pod) -> i64 {
     let is_ready = container::condition(pod, "Ready").is_some_and(|ready| ready.status == "True");
     if is_ready { 0 } else { readiness_age_ms(trial, pod).unwrap_or(0) }

@@ -23,7 +23,8 @@ enum Impact {
     Full,
 }
 
-/// The outdated pods, in the order in which they are restarted.
+/// The outdated pods, in the order in which they are restarted: by [`Impact`], then fewest leaderships, then highest
+/// ordinal.
 ///
 /// A pod that was already chosen stays first among pods of equal impact, so that its leadership transfers are not
 /// wasted.
@@ -85,8 +86,8 @@ pub(super) fn own_blockers(view: &ClusterView, pod: &PodView, now: Now) -> Vec<R
     let mut risks: Vec<RollWait> = check
         .blocked
         .iter()
-        // Accept the downtime of a stream with too few replicas, and of the catalog on a single node: no wait avoids
-        // it.
+        // Accept the downtime of a stream with one or two replicas, and of the catalog (the empty stream name) on a
+        // single node: no wait avoids it.
         .filter(|risk| risk.kind != RiskKind::FewReplicas || (risk.stream.is_empty() && view.replicas > 1))
         .map(|risk| RollWait::Risk { pod: name.clone(), stream: risk.stream.clone(), why: risk.why.clone() })
         .collect();

@@ -1,11 +1,13 @@
 //! The next step of a roll.
 //!
-//! The checks run in this order:
+//! Unless the roll is paused, the checks run in this order:
 //!
 //! 1. An outdated pod that serves nothing is replaced at once, because that costs no availability.
 //! 2. The pod that was restarted last must be back, with all its replicas recovered.
-//! 3. Every other pod and every Raft group must be healthy.
+//! 3. Every other pod and every Raft group must be healthy, and the next pod's own restart check must agree.
 //! 4. The next pod is recorded in the status, then transfers its leaderships, and is then evicted.
+//!
+//! Each reconcile takes one step and repeats all checks, so they also hold immediately before the eviction.
 
 use super::candidate;
 use super::fitness;
@@ -73,7 +75,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// The pod of the recorded operation, if it is terminating or has been deleted.
+    /// The pod of the recorded operation, if it is terminating or has been deleted. Pods are compared by UID, so this
+    /// stays true after a replacement with the same name exists.
     fn removed_pod(&self) -> Option<&'a PodRef> {
         let pod = self.operation?.pod.as_ref()?;
         let exists = self.view.pods.iter().any(|live| live.uid == pod.uid && live.state != PodState::Terminating);
@@ -93,7 +96,7 @@ impl<'a> Pass<'a> {
         }
         let boot_id = pod.report(self.now).ok().map(|report| &report.boot_id);
         if boot_id.is_some() && boot_id == restarted.boot_id.as_ref() {
-            // The same boot ID means that the report predates the restart.
+            // A node has a new boot ID at each start, so this report predates the restart.
             return Some((stage, RollWait::SameBoot { pod: pod.name.clone() }));
         }
         fitness::missing(self.view, pod, self.now).map(|why| (stage, why))
@@ -147,6 +150,7 @@ impl<'a> Pass<'a> {
         }
         let stage = if leads > 0 { Stage::TransferLeaders } else { Stage::Evict };
         let step = match stage {
+            // Touch no pod until an earlier reconcile has recorded it in the status.
             _ if chosen.is_none() => RollStep::Grant { pod: name.clone() },
             Stage::TransferLeaders => {
                 // Keep the node from leading until the eviction that follows. Its restart ends maintenance mode in any

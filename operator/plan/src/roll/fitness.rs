@@ -1,4 +1,8 @@
 //! Checks that the pods and Raft groups are healthy enough for one pod to be restarted.
+//!
+//! A pod is healthy if it is Ready, its node has a recent report, and all its replicas have recovered. An R1 stream
+//! whose files are gone is left out (`live_groups`), because no wait brings it back. A group is healthy if it has one
+//! leader, no learner, no replica that is changing its durability settings, and every voter has recovered.
 
 use std::collections::BTreeMap;
 
@@ -93,8 +97,8 @@ fn reports(view: &ClusterView, now: Now) -> BTreeMap<u64, Vec<ReplicaReport<'_>>
     reports
 }
 
-/// The report of the group's leader, which alone knows the current membership. A leader is ignored if any replica
-/// reports a later term.
+/// The report of the group's leader, which alone knows the current membership. `None` unless exactly one replica claims
+/// to lead in the highest term that any reports.
 fn leader<'a>(reports: &[ReplicaReport<'a>]) -> Option<&'a GroupReport> {
     let term = reports.iter().map(|(_, group)| group.term).max()?;
     let mut leaders = reports.iter().filter(|(_, group)| group.role == ReplicaRole::Leader && group.term == term);

@@ -2,6 +2,9 @@
 //!
 //! The rules are evaluated on the observation, without calling the planner's functions, so that a bug there is caught
 //! here. The operator does not execute a decision that violates a rule.
+//!
+//! The observation is the planner's own, after [`super::Trial::aim`]. So the rules do not check which pods that
+//! function marks as broken or outdated.
 
 use std::fmt;
 
@@ -30,7 +33,8 @@ pub enum RollRule {
     LeadsNothing,
     /// Every group with at least three voters keeps its quorum.
     QuorumStays,
-    /// The node's own restart check allows the restart.
+    /// The node's own restart check allows the restart, or objects only to downtime that no wait avoids: that of a
+    /// stream with one or two replicas, or of the catalog on a single node.
     NodeAgrees,
     /// The roll is done only when every pod has the newest template.
     DoneMeansNewest,

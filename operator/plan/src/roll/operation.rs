@@ -24,7 +24,8 @@ pub struct PodRef {
     pub name: String,
     /// Its UID before the restart.
     pub uid: String,
-    /// Its node's boot ID before the restart, if known.
+    /// Its node's boot ID before the restart, if known. The ID changes with each start of the process, so it tells
+    /// reports from before and after the restart apart.
     pub boot_id: Option<String>,
 }
 

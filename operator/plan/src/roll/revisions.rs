@@ -1,8 +1,13 @@
 //! Which pod template a cluster's StatefulSet holds.
 //!
-//! A StatefulSet recreates a deleted pod from its current template. So it keeps the last good one during a rollout, and
-//! holds the wanted one only for a [`Window`]: while the one pod that is being rolled is replaced. This state is an
-//! annotation of the StatefulSet, written together with the template, so any operator process can continue from it.
+//! A *revision* names one version of the pod template. The spec describes the *wanted* one, and the *last good* one is
+//! the last that worked.
+//!
+//! A StatefulSet recreates a deleted pod from its current template, so a pod that dies during a rollout would get an
+//! untested one. The StatefulSet therefore keeps the last good template, and holds the wanted one only for a
+//! [`Window`]: while the one pod that is being rolled is replaced. It holds the wanted one throughout once every pod
+//! has it, or if there is no usable revision to return to. This state is an annotation of the StatefulSet, written
+//! together with the template, so any operator process can continue from it.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -22,7 +27,7 @@ pub const STATE_ANNOTATION: &str = "headwater.dev/revisions";
 pub const REVISION_ANNOTATION: &str = "headwater.dev/revision";
 /// Set on the template by `kubectl rollout restart`, which owns it.
 const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
-/// The revision of a template without the annotation, as release 0.1.0 (level 2) wrote it.
+/// The revision of a template without the annotation, as release 0.1.0 (format level 2) wrote it.
 const UNVERSIONED: &str = "unversioned";
 
 /// The state of a cluster's rollout.
@@ -41,7 +46,7 @@ pub struct Revisions {
     pub failure: Option<RolloutFailure>,
     /// The last `kubectl rollout restart` that was seen. A new one retries a failed revision.
     pub restarted_at: Option<String>,
-    /// Pods that rejected writes before they were rolled.
+    /// Pods that were low on disk space before they were rolled. That does not fail the wanted revision on them.
     pub already_full: Vec<String>,
     /// After a refused eviction, no window opens before this time, in milliseconds since 1970.
     pub retry_unix_ms: i64,
@@ -55,9 +60,10 @@ pub struct Good {
     pub revision: String,
     /// Its pod template, which includes the node configuration. Null if it is not known.
     pub template: Value,
-    /// The highest format level at which it was seen to run.
+    /// The highest format level (the version of the cluster's disk and wire formats) at which it was seen to run.
     pub format_level: u16,
-    /// The cluster's format level has risen above `format_level`, which rules out a rollback to this revision.
+    /// The cluster's format level has risen above `format_level`. This revision may be unable to read the data, which
+    /// rules out a rollback to it.
     pub is_obsolete: bool,
 }
 
@@ -85,11 +91,13 @@ impl Window {
         pods.iter().any(|pod| pod.metadata.uid == self.uid && pod.metadata.deletion_timestamp.is_none())
     }
 
-    /// Whether the StatefulSet has yet to recreate this pod, and is about to create no other.
+    /// Whether the window may be open: the StatefulSet has yet to recreate this pod, and is about to create no other. A
+    /// window without a `uid` may be open although other pods are missing, because the last good template cannot create
+    /// them.
     pub(super) fn is_exclusive(&self, pods: &[Pod], replicas: usize, now: Now) -> bool {
         let (own, others): (Vec<&Pod>, Vec<&Pod>) =
             pods.iter().partition(|pod| pod.metadata.name.as_ref() == Some(&self.pod));
-        // A pod past its grace period is stuck, as on a dead Kubernetes node, and must not block a repair.
+        // A pod that is 30 s past its grace period is stuck, as on a dead Kubernetes node, and must not block a repair.
         let is_leaving = |pod: &&Pod| {
             pod.metadata.deletion_timestamp.as_ref().is_some_and(|due| container::since_ms(due, now) < 30_000)
         };
@@ -114,6 +122,7 @@ pub fn revision_of(metadata: &ObjectMeta) -> &str {
 
 impl Revisions {
     /// The state that a StatefulSet records. Without a record, the template of its pods becomes the last good revision.
+    /// It can be returned to only if all pods have it and one of them is ready.
     pub fn of(set: &StatefulSet, format_level: u16) -> Self {
         let mut template: PodTemplateSpec = set.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
         let metadata = template.metadata.get_or_insert_default();
@@ -153,6 +162,7 @@ impl Revisions {
     }
 
     /// Whether the wanted revision differs from the last good one, and so must still pass as a canary on every pod.
+    /// False while there is no good one.
     pub fn is_unproven(&self) -> bool {
         self.good.as_ref().is_some_and(|good| good.revision != self.wanted)
     }
@@ -172,7 +182,9 @@ impl Revisions {
         self.fallback().filter(|_| self.abandoned().is_some() || (self.window.is_none() && !self.is_everywhere))
     }
 
-    /// The state after a change that must never be rolled back, or `None` while another change is on trial.
+    /// The state after a change that must never be rolled back, or `None` while another change is on trial. It forgets
+    /// the last good revision. A single node that gains peers needs this: with its former peer list and an empty
+    /// volume, it would bootstrap a second cluster.
     pub fn committed_to(&self, revision: &str) -> Option<Self> {
         let restarted_at = self.restarted_at.clone();
         self.fallback().is_none().then(|| Self { wanted: revision.to_owned(), restarted_at, ..Self::default() })
@@ -187,7 +199,8 @@ impl Revisions {
         self.is_everywhere = false;
     }
 
-    /// Closes the window once its pod is replaced, or as soon as another pod could be created in it.
+    /// Closes the window once its pod is replaced, or as soon as another pod could be created in it. Also updates
+    /// `is_everywhere`.
     pub fn follow(&mut self, pods: &[Pod], replicas: usize, now: Now) {
         self.window = self.window.take().filter(|window| window.is_exclusive(pods, replicas, now));
         self.is_everywhere = self.is_unproven()

@@ -56,7 +56,8 @@ pub enum RollStep {
         /// How long the node stays in maintenance mode (ms).
         ttl_ms: u64,
     },
-    /// Evict the pod, unless it has been replaced since it was observed.
+    /// Evict the pod through the eviction API, which honors the PodDisruptionBudget, unless the pod has been replaced
+    /// since it was observed.
     Evict {
         /// The pod.
         pod: String,
@@ -184,7 +185,7 @@ pub enum RollWait {
         /// Why there is no report.
         why: String,
     },
-    /// The node's report still has the boot ID from before the restart.
+    /// The node's report still has the boot ID from before the restart, so it comes from the old process.
     SameBoot {
         /// The pod.
         pod: String,

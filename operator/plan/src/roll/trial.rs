@@ -5,6 +5,9 @@
 //!
 //! It wraps the roll planner: [`Trial::advance`] updates the [`Revisions`], [`Trial::aim`] tells the planner which pods
 //! are outdated, and [`Trial::gate`] holds its step back until the canaries have passed.
+//!
+//! A *canary* is a pod with the unproven revision. A [`Window`] is the period in which the StatefulSet holds that
+//! revision's template, so that one pod is recreated from it. At other times it holds the last good one.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
@@ -36,7 +39,8 @@ pub struct Trial<'a> {
     pub pods: &'a [Pod],
     /// `rollout.canaryDuration` (ms).
     pub canary_ms: i64,
-    /// Boot IDs of the nodes that have taken a test write.
+    /// Boot IDs of the nodes that have applied a test write. The ID changes with each start, so a restart needs a new
+    /// write.
     pub written: &'a [String],
     /// The time of the observation.
     pub now: Now,
@@ -75,8 +79,9 @@ impl<'a> Trial<'a> {
             .collect()
     }
 
-    /// Abandons or accepts the wanted revision. `template` is its template, unless the spec is unusable;
-    /// `format_level` is the cluster's.
+    /// Abandons the wanted revision if a canary has failed and there is a revision to return to. Accepts it as good
+    /// once every pod has passed or, if there is no good one yet, once a majority is ready. `template` is its template,
+    /// unless the spec is unusable; `format_level` is the cluster's.
     pub fn advance(&self, state: &mut Revisions, template: Option<&Value>, format_level: u16) {
         state.follow(self.pods, self.view.replicas, self.now);
         if let Some(good) = &mut state.good {
@@ -137,7 +142,9 @@ impl<'a> Trial<'a> {
         pod.report(self.now).is_ok_and(|report| report.space.is_some_and(|space| space.is_low))
     }
 
-    /// The planner's view, in which exactly the pods that may be rolled next are outdated.
+    /// The view to give to the planner. Its revision is the wanted one or, after a failure, the last good one, so a
+    /// rollback is an ordinary roll. Pods that must wait their turn appear up to date, and pods that are given up
+    /// appear broken, so that the planner deletes them without its health checks.
     pub fn aim(&self, state: &Revisions) -> ClusterView {
         let mut view = self.view.clone();
         // The planner would wait for these pods to recover, which they may never do.
@@ -148,7 +155,8 @@ impl<'a> Trial<'a> {
         }
         let Some(good) = state.fallback() else { return view };
         let target = if state.abandoned().is_some() { &good.revision } else { &state.wanted };
-        // Pods of a superseded revision go first, so that two bad changes in a row still hit one pod.
+        // Pods of a superseded revision, which is neither the target nor the last good one, go first. So two bad
+        // changes in a row still hit one pod.
         let is_superseded =
             |pod: &Pod| ![target.as_str(), good.revision.as_str()].contains(&revision_of(&pod.metadata));
         let any_superseded = self.pods.iter().any(is_superseded);
@@ -185,6 +193,8 @@ impl<'a> Trial<'a> {
         };
         let all_settled = self.pods.len() >= self.view.replicas && self.pods.iter().all(is_settled);
         let is_culprit = is_failed && state.failure.as_ref().is_some_and(|failure| failure.pod == pod.name);
+        // By whether this pod is unhealthy, and whether all others are healthy. The culprit is the pod on which the
+        // revision failed.
         let is_stuck = match (fitness::unfit(pod, self.now).is_some(), self.others_are_fit(pod)) {
             (true, true) => is_culprit || all_settled,
             (true, false) => all_settled && (is_culprit || pod.state != PodState::Ready),
@@ -211,7 +221,8 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// A canary may need the broken pods for a quorum, so their repair waits only until it is seen to run.
+    /// Whether a broken pod may be replaced before the canaries have passed. A canary may need it for a quorum, so it
+    /// is enough that every canary answers and, if a majority of the pods works, has run for `rollout.canaryDuration`.
     fn may_repair(&self, state: &Revisions) -> bool {
         let working = self.view.pods.iter().filter(|pod| pod.useless(self.now).is_none()).count();
         let needed_ms = if self.is_majority(working) { self.canary_ms } else { 0 };
@@ -225,6 +236,8 @@ impl<'a> Trial<'a> {
         if self.view.revision.is_none() {
             return decision;
         }
+        // Close a window whose pod has not begun to terminate. It is reopened below if this step still removes that
+        // pod.
         let unused = state.window.take_if(|window| window.is_unused(self.pods));
         if let Some(why) = self.awaited(state, &decision.step) {
             return self.hold(state, decision, recorded, why);

@@ -52,7 +52,7 @@ pub struct PodView {
     pub node: NodeAnswers,
 }
 
-/// A pod, as the kubelet reports it.
+/// A pod's state, which normally comes from the kubelet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodState {
     /// It is Ready.
@@ -62,7 +62,8 @@ pub enum PodState {
         /// What the readiness probe or the kubelet said.
         why: String,
     },
-    /// It is not running, and is not expected to start without a fix.
+    /// It is not running, and is not expected to start without a fix. [`super::Trial::aim`] also gives this state to a
+    /// pod with an unwanted revision whose recovery is no longer awaited, although that pod may still run and vote.
     Broken {
         /// Why.
         why: String,
@@ -76,9 +77,10 @@ pub enum PodState {
 pub struct NodeAnswers {
     /// When it was asked.
     pub at: Now,
-    /// `GET /v1/recovery`, or why there is no answer.
+    /// `GET /v1/recovery`, which lists the node's replicas and their recovery phases, or why there is no answer.
     pub recovery: Result<RecoveryReport, String>,
-    /// `GET /v1/restart-check`, or why there is no answer.
+    /// `GET /v1/restart-check`, the node's own list of the groups that its restart would interrupt, or why there is no
+    /// answer.
     pub restart: Result<RestartCheck, String>,
 }
 
@@ -125,7 +127,8 @@ impl PodView {
         Ok(check)
     }
 
-    /// Why deleting the pod costs no availability, if so: it is broken, or its node has not joined a cluster yet.
+    /// Why the pod counts as serving nothing, if it does: it is [broken](PodState::Broken), or its node has not joined
+    /// a cluster yet. Such a pod is deleted without checking the others.
     pub fn useless(&self, now: Now) -> Option<String> {
         match &self.state {
             PodState::Broken { why } => Some(why.clone()),
