@@ -210,22 +210,29 @@ where
     Raft::new(raft_id.get(), Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
 }
 
-/// Drops the log if its entry at the checkpoint's position `at` is from another term. Returns whether it did.
+/// Drops the log if its entry at the checkpoint's position `at` is from another term, or if it ends before `at` in a
+/// later term. Returns whether it did.
 ///
-/// Such a checkpoint came from a leader as a snapshot, so this member's entries from `at` on were never committed.
-/// openraft would have truncated them after the install, but the process ended first. A log that ends before `at`, as
-/// after a crash between the truncation and the purge here, is left to openraft.
+/// Such a checkpoint came from a leader as a snapshot, and this member's conflicting entries were never committed.
+/// openraft would have removed them after the install, but the process ended first. At its start, it purges only a log
+/// whose last position is lower than `at`, and it compares terms first.
 fn drop_conflicting_log(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Result<bool> {
     let Some(log) = wal.group(group) else { return Ok(false) };
-    if log.purged.is_some_and(|purged| purged.index >= at.index) || log.last.is_none_or(|last| last.index < at.index) {
+    let Some(last) = log.last.filter(|_| log.purged.is_none_or(|purged| purged.index < at.index)) else {
         return Ok(false);
-    }
+    };
     let missing = || std::io::Error::other(format!("the Raft log of group {group} has no entry {}", at.index));
-    if wal.position(group, at.index).ok_or_else(missing)?.term == at.term {
+    let conflicts = match last.index < at.index {
+        true => last.term > at.term,
+        false => wal.position(group, at.index).ok_or_else(missing)?.term != at.term,
+    };
+    if !conflicts {
         return Ok(false);
     }
     tracing::warn!(%group, index = %at.index, "truncating the Raft log, which conflicts with the received snapshot");
-    wal.truncate_after(group, at.index.get().checked_sub(1).map(LogIndex::new)).map_err(std::io::Error::other)?;
+    if last.index >= at.index {
+        wal.truncate_after(group, at.index.get().checked_sub(1).map(LogIndex::new)).map_err(std::io::Error::other)?;
+    }
     wal.purge(group, at).map_err(std::io::Error::other)?;
     Ok(true)
 }
@@ -657,7 +664,9 @@ mod tests {
     fn a_log_that_contradicts_a_snapshot_is_cut() {
         let at = |term, index| LogPos { term: Term::new(term), index: LogIndex::new(index) };
         let group = GroupId::new(9);
-        for (snapshot, is_cut) in [(at(6, 41), true), (at(6, 30), true), (at(4, 41), false), (at(6, 42), false)] {
+        let cut = [at(6, 41), at(6, 30), at(3, 42), at(3, 50)].map(|snapshot| (snapshot, true));
+        let kept = [at(4, 41), at(4, 42), at(6, 42)].map(|snapshot| (snapshot, false));
+        for (snapshot, is_cut) in cut.into_iter().chain(kept) {
             let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
             let (wal, _) = Wal::open(Arc::new(SimDisk::new()), Path::new("/wal"), options).unwrap();
             let entry = |index| WalEntry {
