@@ -20,6 +20,7 @@ use crate::cluster::regroup::{ForcedRecovery, ForcedRecoveryError, Plan};
 use crate::meta;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
+use crate::runtime::spawn;
 
 /// The most voters that a request may name.
 const VOTERS_MAX: usize = 16;
@@ -42,7 +43,10 @@ pub(super) async fn post(
         // `force` does not apply to the catalog. The voters that are not named must be down, because one that is
         // running would continue with a catalog of its own.
         let order = Order { named, less_will_do: false, shuts_out: true };
-        catalog(&meta, &nodes, &forced_recovery, &admin_relay, &body, &order, &call).await
+        // In a task of its own: a client that hangs up must not leave the catalog's member stopped.
+        let recovery =
+            async move { catalog(&meta, &nodes, &forced_recovery, &admin_relay, &body, &order, &call).await };
+        spawn(recovery).await.map_err(|error| Refusal::unavailable("unavailable", error.to_string()))?
     } else {
         let order = Order { named, less_will_do: body.force, shuts_out: false };
         stream(&forced_recovery, group, &body, &order).await.map(|answer| Json(answer).into_response())
