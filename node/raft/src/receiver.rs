@@ -198,6 +198,10 @@ impl Incoming {
     async fn clear(&self, disk: Arc<dyn Disk>, removals: &Semaphore) -> io::Result<()> {
         let _turn = self.turn.lock().await;
         let _permit = removals.acquire().await.map_err(io::Error::other)?;
+        // The member was closed during the wait, and its successor may be using the directory.
+        if self.newest.lock().is_cancelled() {
+            return Ok(());
+        }
         let staging = self.staging.clone();
         tokio::task::spawn_blocking(move || disk.remove_dir_all(&staging)).await.map_err(io::Error::other)?
     }
