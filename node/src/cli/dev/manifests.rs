@@ -191,8 +191,9 @@ impl Manifests {
         self.refuse_duplicate_streams();
         self.refuse_overlaps();
         self.refuse_duplicate_consumers();
+        // Not errors: these rules apply when an object is created, and it may exist already.
         for (place, text) in server_rules::together(&self.streams, &self.consumers) {
-            self.error(place, text);
+            self.note(place, format!("the server would refuse to create it: {text}"));
         }
     }
 
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_is_checked_against_the_stream_that_it_reads() {
+    fn a_conflict_with_the_stream_that_a_manifest_reads_gets_a_note() {
         let queue = manifest("Stream", "q", "subjects: [q.*], retention: workqueue, maxMsgSize: 100");
         let consumer = |name: &str, spec: &str| manifest("Consumer", name, &format!("streamName: q, {spec}"));
         let first = consumer("a", "filterSubject: q.a");
@@ -393,7 +394,8 @@ mod tests {
             (format!("{first}{}", consumer("b", "maxDeliver: 5")), "overlap those of a"),
             (manifest("Stream", "m", "mirror: {name: q}, maxMsgSize: 10"), "max message size"),
         ] {
-            assert_one_error(&format!("{queue}{others}"), part);
+            let remarks = read(&format!("{queue}{others}")).remarks;
+            assert!(matches!(&remarks[..], [note] if !note.is_error && note.text.contains(part)), "{remarks:?}");
         }
     }
 
