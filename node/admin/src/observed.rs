@@ -451,7 +451,7 @@ fn replica_view(
     if let (Some(votes), Some(answers)) = (votes_as, node.node_id)
         && votes != answers
     {
-        let why = "it came back with a new disk, and the vote of the old one is not replaced yet".to_owned();
+        let why = "it has a new volume, and has not replaced its old Raft member yet".to_owned();
         view.reach = Reach::Unreachable { why };
         return view;
     }

@@ -138,7 +138,7 @@ pub(crate) async fn grow_volumes(
         }
         let larger = json!({"spec": {"resources": {"requests": {"storage": storage.size()}}}});
         match api.patch(&name, &PatchParams::default(), &Patch::Merge(&larger)).await {
-            Ok(_) => info!(namespace, pvc = name, size = storage.size(), "volume expansion requested"),
+            Ok(_) => info!(namespace, claim = name, size = storage.size(), "volume expansion requested"),
             Err(error) if matches!(code(&error), Some(403 | 422)) => {
                 let why = format!("storage.size: the volume {name} cannot grow: {}", error_message(&error));
                 return Ok(Some(Problem::new(ClusterReason::VolumeProblem, why)));

@@ -267,7 +267,12 @@ impl Leadership {
         let paused = until(|| pause.is_acknowledged()).await;
         let answered = tokio::time::timeout_at(deadline, replica.answer_in_flight()).await.unwrap_or(false);
         if !paused || !answered {
-            tracing::warn!(stream = replica.spec().name, paused, answered, "leadership ends with publishes in flight");
+            tracing::warn!(
+                stream = replica.spec().name,
+                confirmed = paused,
+                answered,
+                "leadership ends with publishes in flight"
+            );
         }
         pause
     }
