@@ -54,11 +54,11 @@ check: ## the quick one: Rust only
 
 # The commits of 0.1.0 (level 2) and 0.1.0 (level 3).
 FROM ?= 641c74f 85af755
-upgrade: ## roll a loaded cluster from each release (built once, cached; FROM=commit for one) to this tree's release build, then `helm upgrade` and `helm rollback` on real Kubernetes nodes (needs root)
-	@$(CARGO) build --release --locked -q -p headwater
+upgrade: ## roll a loaded cluster from each release (built once, cached; FROM=commit for one) to this tree's shipped build, then `helm upgrade` and `helm rollback` on real Kubernetes nodes (needs root)
+	@$(BUILD_SHIPPED)
 	@$(CARGO) build --workspace --bins --test cluster --locked -q
 	@tests/tools/install all
-	@set -e; export HEADWATER_BIN=$(TARGET_DIR)/release/headwater HEADWATER_FORMER_BIN; for release in $(FROM); do \
+	@set -e; export HEADWATER_BIN=$(SHIPPED) HEADWATER_FORMER_BIN; for release in $(FROM); do \
 	  echo "upgrading processes from $$release"; \
 	  HEADWATER_FORMER_BIN=$$(tests/release/build $$release); \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::; \
