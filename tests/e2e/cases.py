@@ -3,7 +3,7 @@
 Shards run in parallel, each on its own Kubernetes cluster, and each begins with the first case.
 The first one installs everything. Each of the others does something to the cluster while publishers are at work, and
 passes when the cluster is at rest again, nothing confirmed is lost, and publishing never stood still for long.
-docs/fault-coverage.md lists the faults.
+docs/testing.md#fault-coverage lists the faults.
 """
 
 import contextlib
@@ -22,6 +22,7 @@ import encryption
 import remotes
 import scheduled_backups
 import spreading
+import tutorial
 import user_objects
 from client import Client, LoginRefused, certificate, takes_changes
 from changed_stream import recovers_as_always
@@ -799,3 +800,14 @@ def a_deleted_namespace_terminates_and_its_volumes_are_reused(world):
     install(world)
     kubectl("apply", "-n", SPACE, "-f", ROOT / "examples/orders.yaml")
     return found_again(world, cluster_id)
+
+
+shard("disks")
+
+
+# Last of all, because it leaves no operator.
+@case
+@on_our_own
+def the_tutorial_works_as_written(_world):
+    """the commands of the Kubernetes tutorial succeed and print what it shows"""
+    return tutorial.follow()
