@@ -8,10 +8,12 @@
 //!   entry.
 //! - They are not, for example after `kill -9` of all nodes in `noWait`, so there is no quorum to catch up from. Once
 //!   every replica has answered and none is damaged, they all *resume* with the logs and Raft ids that they have, and
-//!   the voter with the most up-to-date log becomes the leader. This is the one exception to I-9. A committed entry
-//!   that survives on any voter is in that log, so any loss is a suffix of the log, and the same on every replica.
+//!   the voter with the most up-to-date log becomes the leader. This is the one exception to I-9. What is lost is a
+//!   suffix of the committed log, and the same on every replica. It can include an entry that survives on another
+//!   voter, if the crash lost the entries of a later term that committed it.
 //! - The replica is a learner, so no commit depended on it. If the group has a leader, the replica rejoins however few
-//!   its peers are. The leader first removes it from the group, so that it cannot be promoted meanwhile.
+//!   its peers are. Without a healthy majority, the leader first removes it from the group, so that it cannot be
+//!   promoted meanwhile.
 //!
 //! Otherwise the replica waits: a silent or damaged replica may hold the most up-to-date log. If that one never
 //! returns, an administrator can force a [recovery](crate::regroup). `node/replica/src/set/rejoin.rs` polls the peers

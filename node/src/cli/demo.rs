@@ -168,7 +168,7 @@ async fn run_scenario(cluster: &mut LocalCluster, live: &mut Live, msgs: u64) ->
     let sum = tokio::time::timeout(LOAD_TIMEOUT, load.finish()).await.context("the publishers did not finish")??;
     live.clear();
     live.say(&format!(
-        "{} acknowledged, {} sent again after a crash, {} without an answer, {} refused; writes stalled for {:.1} s at most",
+        "{} acknowledged, {} retries after the crashes, {} without an answer, {} refused; writes stalled for {:.1} s at most",
         grouped(ledger.confirmed()),
         grouped(sum.retries),
         sum.unknown,

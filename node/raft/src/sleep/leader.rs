@@ -102,7 +102,8 @@ impl Sessions {
         if let Some((_, from)) = &mut member.shared.sleep.state.lock().idle {
             *from = Instant::now() + AWAKE_MIN;
         }
-        // The lease would run out before the next regular heartbeat.
+        // Keepalives no longer count for this group, and openraft's own lease has probably expired. Renew it now, and
+        // not at the next regular heartbeat.
         let _stopped = poll_once(member.raft.trigger().heartbeat());
     }
 

@@ -4,10 +4,10 @@
 //! replicas. It leaves its group when it shrinks to one replica. In each case the catalog's [`Regrouped`] record names
 //! the replica's old Raft id (`source`) and its new one (`founder`).
 //!
-//! The new group's log, if there is a new group, is written first. Then the checkpoint is made to name the new group,
-//! and last the new id is written to the *member file*, which records the owner of the files. After a crash the next
-//! open repeats the remaining steps. That is safe because the old group's log is only read here, and dropped
-//! afterwards.
+//! The new group's log, if there is a new group, is written first. Then the checkpoint is given the new group's id; a
+//! stream that shrinks to R1 gets one too, though it runs no Raft group. Last, the new Raft id is written to the
+//! *member file*, which records the owner of the files. After a crash the next open repeats the remaining steps. That
+//! is safe because the old group's log is only read here, and dropped afterwards.
 
 use std::io;
 use std::path::Path;

@@ -10,8 +10,7 @@
 //!   leader has kept its quorum without it.
 //! - *Resume*, if the healthy peers are no quorum, every peer has answered, none still leads a quorum, and no replica
 //!   is quarantined as corrupt. All replicas restart with the logs and ids that they have, and only the one with the
-//!   *longest* log (by term, then index) may campaign. A committed entry that survives in any voter's log is in that
-//!   one, so at most a suffix of the stream is lost.
+//!   *longest* log (by term, then index) may campaign. At most a suffix of the stream is lost.
 //! - Otherwise the replica waits, and its status says why.
 //!
 //! A restart does not end the quarantine for a possible loss, because a flag on disk records it. The files are

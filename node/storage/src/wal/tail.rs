@@ -7,7 +7,8 @@
 //!
 //! Which case applies is inferred from the bytes. An interrupted write leaves whole sectors as they were: zeros, or
 //! stale bytes in a recycled file. A record counts as complete if one small change explains its checksum, or if none of
-//! its sectors can be such a leftover. Corruption that looks like a leftover goes undetected.
+//! its sectors can be such a leftover. Corruption that looks like a leftover goes undetected here. The scan still
+//! catches it if a later record proves that it was fsynced, or if valid records follow and the page cache survived.
 //!
 //! The *salt* is a random number in every record header, which differs for each use of a segment file.
 
@@ -75,7 +76,8 @@ impl<'a, 'f> Tail<'a, 'f> {
         Ok(Some(doubts))
     }
 
-    /// Adds a truncated record to its group's doubt. Only entries and votes count, and a vote has no position.
+    /// Adds a record that the truncation will discard to its group's doubt. Only entries and votes count, and a vote
+    /// has no position.
     fn note(&mut self, head: &Head, doubts: &mut BTreeMap<GroupId, Doubt>) {
         let position = head.index.map(|index| LogPosition { term: head.term, index });
         let lost = match head.record {
@@ -107,8 +109,8 @@ impl<'a, 'f> Tail<'a, 'f> {
         Ok((is_next && record == Some(RecordType::Append)).then_some(head))
     }
 
-    /// The header and the padded length of an invalid record that a wrong salt or a single changed byte explains. Such
-    /// a record is still truncated, because the match can be a coincidence.
+    /// The header and the padded length of an invalid record that a wrong salt or a single changed byte explains (in
+    /// a body above 4 KiB, a single bit). Such a record is still truncated, because the match can be a coincidence.
     fn repaired(&mut self, at: u64) -> io::Result<Option<(Head, u64)>> {
         let salt = self.salt;
         let has_salt = self.has_salt(at)?;
@@ -158,8 +160,8 @@ impl<'a, 'f> Tail<'a, 'f> {
         if lacks_len || !(self.has_salt(at)? || self.next_entry(at)?.is_some()) {
             return Ok(true);
         }
-        // The length shares a sector with the salt, or with the zeros after the previous record, so an impossible
-        // length is not the result of a torn write.
+        // The length is either in the salt's sector, which was written, or in one that the previous write padded with
+        // zeros. A torn write thus leaves it correct or zero, so an impossible length is corruption.
         let Some(len) = self.stated_len(at)? else { return Ok(false) };
         if self.read(at, len)?.is_some_and(|record| has_gap(record, at)) {
             return Ok(true);
@@ -178,8 +180,9 @@ impl<'a, 'f> Tail<'a, 'f> {
             // A killed process leaves a prefix of its pages. So if a record or padding follows in the last page, all
             // earlier pages were written too.
             LastStop::PageCacheKept => !is_followed && end.is_multiple_of(PAGE_BYTES),
-            // Any sector may be missing. In a recycled file it reads as zeros only if an earlier, synced write had
-            // already padded that page.
+            // Any sector may be missing. If the record's last page starts below the synced offset, an earlier write had
+            // padded it with zeros, so a missing sector would have been found as a gap. Otherwise it can hold stale
+            // bytes.
             LastStop::PowerLost => last_page >= synced.max(claimed.min(at)),
         };
         Ok(may_hold_stale_bytes && self.is_recycled(end)?)
