@@ -31,7 +31,7 @@ help-all: ## list every target
 
 demo: ## three nodes, 100 000 messages, two kill -9, one durability change; counts what was lost
 	@tests/tools/rust-toolchain
-	@echo "building headwater; the first build takes about 12 minutes on 2 cores"
+	@echo "building headwater; the first build takes about 8 minutes on 2 cores"
 	@$(CARGO) build --release --locked -q -p headwater
 	@$(TARGET_DIR)/release/headwater demo
 
