@@ -15,7 +15,7 @@ static OFFSET_NS: AtomicI64 = AtomicI64::new(NOT_STEERED);
 
 /// Now, in nanoseconds since the Unix epoch.
 pub fn now() -> Timestamp {
-    let ns = match OFFSET_NS.load(Ordering::Relaxed) {
+    let ns = match with_offset(|offset| offset.load(Ordering::Relaxed)) {
         NOT_STEERED => system_ns(),
         offset => uptime_ns().saturating_add(offset),
     };
@@ -25,12 +25,22 @@ pub fn now() -> Timestamp {
 /// Makes [`now`] run `offset_ns` ahead of [`uptime_ns`], whatever happens to the system clock.
 #[doc(hidden)]
 pub fn steer(offset_ns: i64) {
-    OFFSET_NS.store(offset_ns, Ordering::Relaxed);
+    with_offset(|offset| offset.store(offset_ns, Ordering::Relaxed));
+}
+
+fn with_offset<T>(access: impl FnOnce(&AtomicI64) -> T) -> T {
+    match tokio::simulated::clocks() {
+        Some(clocks) => access(&clocks.offset_ns),
+        None => access(&OFFSET_NS),
+    }
 }
 
 /// A monotonic clock, which setting the system clock does not affect.
 #[doc(hidden)]
 pub fn uptime_ns() -> i64 {
+    if let Some(clocks) = tokio::simulated::clocks() {
+        return clocks.uptime_ns;
+    }
     i64::try_from(headwater_platform::platform().uptime().as_nanos()).unwrap_or(i64::MAX)
 }
 
@@ -50,6 +60,9 @@ pub fn system_offset_ns() -> i64 {
 
 #[expect(clippy::disallowed_methods, reason = "this is the one place that reads the wall clock")]
 fn system_ns() -> i64 {
+    if let Some(clocks) = tokio::simulated::clocks() {
+        return clocks.system_ns;
+    }
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

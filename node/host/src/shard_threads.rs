@@ -21,7 +21,7 @@ thread_local! {
 
 /// The shard whose tasks the calling thread runs. `None` on any other thread.
 pub fn current() -> Option<usize> {
-    INDEX.get()
+    tokio::simulated::thread().or_else(|| INDEX.get())
 }
 
 pub(crate) fn set_current(index: usize) {
@@ -63,7 +63,7 @@ impl ShardThreads {
     pub fn start(count: usize) -> io::Result<Self> {
         let others = (1..count).map(|index| {
             let runtime = runtime()?;
-            let handle = runtime.handle().clone();
+            let handle = Handle::from(runtime.handle().clone());
             let (started, outcome) = std::sync::mpsc::channel();
             thread::Builder::new().name(format!("shard-{index}")).stack_size(8 << 20).spawn(move || {
                 set_current(index);
@@ -82,6 +82,12 @@ impl ShardThreads {
     /// One shard: the calling runtime.
     pub fn single() -> Self {
         Self([Handle::current()].into())
+    }
+
+    /// Shards that the caller runs.
+    #[doc(hidden)]
+    pub fn of(runtimes: impl IntoIterator<Item = Handle>) -> Self {
+        Self(runtimes.into_iter().collect())
     }
 
     pub fn count(&self) -> usize {

@@ -1,14 +1,19 @@
 //! Tokio, with hooks for the deterministic simulator.
 //!
 //! The crates that the simulator runs depend on this one under the name `tokio`, so they cannot start a task or open a
-//! socket behind its back. In the shipped binary this crate only re-exports tokio. With the `sim` feature, `spawn`,
-//! `spawn_blocking`, `select!` and TCP first look for a simulator on the calling thread, and use tokio if there is
-//! none.
+//! socket behind its back. In the shipped binary this crate only re-exports tokio, and the queries of [`simulated`] are
+//! constants. With the `sim` feature, tasks, `select!` and TCP first look for a simulator on the calling thread, and
+//! use tokio if there is none.
 
 #[cfg(feature = "sim")]
 pub mod net;
 #[cfg(feature = "sim")]
+#[doc(hidden)]
+pub mod runtime;
+#[cfg(feature = "sim")]
 pub mod sim;
+#[doc(hidden)]
+pub mod simulated;
 #[cfg(feature = "sim")]
 pub mod task;
 

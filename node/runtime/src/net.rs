@@ -1,7 +1,8 @@
-//! The part of tokio's TCP API that the node's transport uses, over real or simulated connections.
+//! The part of tokio's TCP API that the node uses, over real or simulated connections.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -69,6 +70,27 @@ impl TcpStream {
         connecting.await
     }
 
+    #[doc(hidden)]
+    pub fn from_std(stream: std::net::TcpStream) -> io::Result<Self> {
+        tokio::net::TcpStream::from_std(stream).map(Self::Real)
+    }
+
+    #[doc(hidden)]
+    pub fn into_std(self) -> io::Result<std::net::TcpStream> {
+        match self {
+            Self::Real(stream) => stream.into_std(),
+            Self::Simulated { .. } => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    #[doc(hidden)]
+    pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Real(stream) => stream.peek(buf).await,
+            Self::Simulated { .. } => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
     pub fn set_nodelay(&self, nodelay: bool) -> io::Result<()> {
         match self {
             Self::Real(stream) => stream.set_nodelay(nodelay),
@@ -99,6 +121,15 @@ impl TcpStream {
             Self::Simulated { write, .. } => write,
         };
         Pin::new(writer)
+    }
+}
+
+impl AsFd for TcpStream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            Self::Real(stream) => stream.as_fd(),
+            Self::Simulated { .. } => panic!("a simulated connection has no file descriptor"),
+        }
     }
 }
 

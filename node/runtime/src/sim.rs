@@ -1,12 +1,13 @@
 //! The interface that a simulator implements.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 
 use crate::net::TcpStream;
+use crate::simulated::Clocks;
 
 /// A boxed future.
 pub type Task<T = ()> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -21,10 +22,37 @@ pub trait Simulator {
     fn connect(&self, to: SocketAddr) -> Task<io::Result<TcpStream>>;
     /// The seed's next random number.
     fn random(&self) -> u64;
+    /// Reads the clocks of the calling process. By default they stand at 0.
+    #[doc(hidden)]
+    fn clocks(&self) -> Clocks {
+        Clocks { uptime_ns: 0, system_ns: 0, offset_ns: std::sync::Arc::default() }
+    }
 }
 
 thread_local! {
     static CURRENT: RefCell<Option<Rc<dyn Simulator>>> = const { RefCell::new(None) };
+    static THREAD: Cell<Option<usize>> = const { Cell::new(None) };
+}
+
+/// Makes the caller count as a simulated data thread, or as any other thread, until it is dropped.
+#[doc(hidden)]
+pub struct OnThread(Option<usize>);
+
+impl OnThread {
+    #[must_use]
+    pub fn enter(thread: Option<usize>) -> Self {
+        Self(THREAD.replace(thread))
+    }
+}
+
+impl Drop for OnThread {
+    fn drop(&mut self) {
+        THREAD.set(self.0);
+    }
+}
+
+pub(crate) fn thread() -> Option<usize> {
+    THREAD.get()
 }
 
 /// Sets or removes the calling thread's simulator.

@@ -4,7 +4,7 @@
 //!
 //! | Layer | Holds |
 //! |---|---|
-//! | `runtime` | Shutdown signals, time slices, blocking work |
+//! | `runtime` | The machine, shutdown signals, time slices, blocking work |
 //! | `config` | Flags, file and validation |
 //! | `peer` | Typed messages between nodes |
 //! | `store` | The data directory: opening, free space, self-repair |

@@ -262,6 +262,16 @@ impl Transport {
         Transport::launch(Ok(listener), handler, Timing::default())
     }
 
+    /// As [`Transport::start_on`], with other keep-alive and redial times.
+    #[doc(hidden)]
+    pub fn start_on_with(
+        listener: tokio::net::TcpListener,
+        handler: Arc<dyn PeerHandler>,
+        timing: Timing,
+    ) -> Transport {
+        Transport::launch(Ok(listener), handler, timing)
+    }
+
     fn launch(
         listening: io::Result<tokio::net::TcpListener>,
         handler: Arc<dyn PeerHandler>,

@@ -37,13 +37,15 @@ struct Shard {
 /// Serves clients on `listener` until `shutdown`, then lets every connection write its pending output, and returns.
 /// Connections are assigned to the threads round-robin.
 pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: ShardThreads, shutdown: CancellationToken) {
-    let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::error!(%error, "client listener cannot be used");
-            return;
-        }
-    };
+    match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
+        Ok(listener) => run_on(listener, broker, threads, shutdown).await,
+        Err(error) => tracing::error!(%error, "client listener cannot be used"),
+    }
+}
+
+/// As [`run`], on a listener of the runtime, which may be simulated.
+#[doc(hidden)]
+pub async fn run_on(listener: TcpListener, broker: Broker, threads: ShardThreads, shutdown: CancellationToken) {
     let pool = BufferPool::new(&broker.inner.memory);
     // If TLS is configured and its thread cannot start, no client is served.
     let shard = |index| {
@@ -97,28 +99,24 @@ fn accept(
         tracing::debug!(%error, "client gone before it was served");
         return;
     }
-    headwater_platform::platform().limit_unsent_bytes(stream.as_fd(), UNSENT_BYTES_MAX);
+    if !tokio::simulated::is_active() {
+        headwater_platform::platform().limit_unsent_bytes(stream.as_fd(), UNSENT_BYTES_MAX);
+    }
     let conn = broker.connect(stream.peer_addr().ok(), cut_off.child_token());
     let (broker, pool, shutdown) = (broker.clone(), pool.clone(), shutdown.clone());
     match (conn, tls.as_ref().zip(broker.tls())) {
-        (Some(conn), None) => {
-            let moved = stream.into_std().and_then(|stream| {
-                let _in_shard_runtime = runtime.enter();
-                TcpStream::from_std(stream)
-            });
-            match moved.map(TcpStream::into_split) {
-                Ok((read, write)) => {
-                    sessions.spawn_on(
-                        session::run(read, write, conn, PeerCertificate::default(), broker, pool, shutdown),
-                        runtime,
-                    );
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot move a client connection to its thread");
-                    broker.disconnect(&conn);
-                }
+        (Some(conn), None) => match move_to(runtime, stream).map(TcpStream::into_split) {
+            Ok((read, write)) => {
+                sessions.spawn_on(
+                    session::run(read, write, conn, PeerCertificate::default(), broker, pool, shutdown),
+                    runtime,
+                );
             }
-        }
+            Err(error) => {
+                tracing::warn!(%error, "cannot move a client connection to its thread");
+                broker.disconnect(&conn);
+            }
+        },
         (Some(conn), Some((thread, tls))) => {
             match thread.carry(stream, &tls.now(), broker.inner.handshake, broker.limits().tls_deadline) {
                 Ok((plain, tunnel)) => {
@@ -143,6 +141,16 @@ fn accept(
             });
         }
     }
+}
+
+/// Registers a socket with the runtime that will poll it.
+fn move_to(runtime: &tokio::runtime::Handle, stream: TcpStream) -> io::Result<TcpStream> {
+    if tokio::simulated::is_active() {
+        return Ok(stream);
+    }
+    let stream = stream.into_std()?;
+    let _entered = runtime.enter();
+    TcpStream::from_std(stream)
 }
 
 /// SDKs report an error only if it follows INFO, which also tells them of the other nodes.

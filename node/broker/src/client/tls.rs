@@ -113,7 +113,7 @@ impl Tunnel {
 impl TlsThread {
     pub(super) fn start() -> io::Result<TlsThread> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
+        let handle = Handle::from(runtime.handle().clone());
         let (alive, ended) = oneshot::channel();
         std::thread::Builder::new().name("client-tls".to_owned()).spawn(move || {
             // The channel closes when the `TlsThread` is dropped, which ends the thread.

@@ -26,18 +26,14 @@ const USE_HTTPS: &[u8] = b"HTTP/1.0 400 Bad Request\r\n\r\nThis port serves HTTP
 /// The pause after a failed accept, such as one for too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves until the task is dropped. A failure to listen ends the API, not the node.
-pub(crate) async fn serve(listener: std::net::TcpListener, config: Arc<NodeConfig>, mut router: Router) {
+/// Serves until the task is dropped.
+pub(crate) async fn serve(listener: TcpListener, config: Arc<NodeConfig>, mut router: Router) {
     if config.nats.no_http {
         return;
     }
     if let Some(tokens) = config.admin_tokens.clone().filter(|_| config.admin_port.reads_need_token) {
         router = router.layer(axum::middleware::from_fn_with_state(tokens, super::call::require_token));
     }
-    let listener = match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
-        Ok(listener) => listener,
-        Err(error) => return tracing::error!(%error, "the admin API cannot listen"),
-    };
     let permits = Arc::new(Semaphore::new(DescriptorBudget::of_process().admin));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };

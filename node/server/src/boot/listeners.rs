@@ -6,23 +6,24 @@ use headwater_broker::Broker;
 use headwater_host::descriptors::DescriptorBudget;
 use headwater_host::shard_threads::ShardThreads;
 use headwater_transport::NodeId;
+use tokio::net::TcpListener;
 
 use crate::admin::health::Probes;
 use crate::config::NodeConfig;
-use crate::runtime::{Shutdown, spawn};
+use crate::runtime::{Machine, Shutdown, spawn};
 use crate::shard::catch_up::CatchUp;
 
 /// Where a node listens.
 pub(super) struct Listeners {
-    pub(super) clients: std::net::TcpListener,
-    pub(super) http: std::net::TcpListener,
-    pub(super) cluster: std::net::TcpListener,
+    pub(super) clients: TcpListener,
+    pub(super) http: TcpListener,
+    pub(super) cluster: TcpListener,
 }
 
 impl Listeners {
-    pub(super) fn bind(config: &NodeConfig) -> anyhow::Result<Self> {
+    pub(super) fn bind(machine: &dyn Machine, config: &NodeConfig) -> anyhow::Result<Self> {
         let bind = |what: &str, addr: std::net::SocketAddr| {
-            std::net::TcpListener::bind(addr).map_err(|error| {
+            machine.listen(addr).map_err(|error| {
                 let is_taken = error.kind() == std::io::ErrorKind::AddrInUse;
                 let advice = if is_taken {
                     "stop the process that uses the port, or choose another"
@@ -82,7 +83,7 @@ pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
 /// Accepts clients once the node knows its streams. A node that has yet to join a cluster accepts them at once, and
 /// tells them that JetStream is not available.
 pub(super) async fn serve_clients(
-    listener: std::net::TcpListener,
+    listener: TcpListener,
     broker: Broker,
     catch_up: Arc<CatchUp>,
     probes: Arc<Probes>,
@@ -91,5 +92,5 @@ pub(super) async fn serve_clients(
 ) {
     shutdown.clients_rejected.run_until_cancelled(catch_up.after_start()).await;
     probes.mark_serving();
-    headwater_broker::client::listener::run(listener, broker, threads, shutdown.clients_rejected).await;
+    headwater_broker::client::listener::run_on(listener, broker, threads, shutdown.clients_rejected).await;
 }

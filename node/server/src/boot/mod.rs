@@ -2,6 +2,7 @@
 
 mod listeners;
 mod nats_process;
+mod os;
 mod peer_router;
 mod process;
 mod stop;
@@ -13,10 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use headwater_core::memory::Pressure;
 use headwater_host::descriptors::DescriptorBudget;
-use headwater_host::shard_threads::ShardThreads;
-use headwater_storage::disk::NonBlocking;
-use headwater_storage::resources::{ReadPool, Resources};
+use headwater_storage::resources::Resources;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use self::listeners::Listeners;
 use crate::config::{NodeConfig, revocations};
@@ -26,6 +28,8 @@ use crate::store::repair::StoreOrigin;
 use crate::store::{Store, corruption, repair};
 
 pub use self::process::{process_start, stop_signal};
+#[doc(hidden)]
+pub use crate::runtime::Machine;
 
 /// How often a node that cannot start on a full disk tries again.
 const FULL_DISK_RETRY: Duration = Duration::from_secs(1);
@@ -37,15 +41,38 @@ pub fn serve(runtime: &tokio::runtime::Runtime, config: NodeConfig) -> anyhow::R
     headwater_host::data_thread::block_on(runtime, runtime.spawn(run(config)))??
 }
 
-async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
+/// Runs a node on another machine than the real one, until `stop` is cancelled.
+#[doc(hidden)]
+pub fn serve_on(
+    machine: Arc<dyn Machine>,
+    config: NodeConfig,
+    stop: CancellationToken,
+) -> futures::future::BoxFuture<'static, anyhow::Result<ExitCode>> {
+    Box::pin(async move {
+        let (_monitor, pressure) = watch::channel(Pressure::Normal);
+        run_node(&machine, config, Shutdown::new(&machine, stop), pressure).await
+    })
+}
+
+async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     process::die_with_parent();
     process::make_files_private(&config.store_dir);
     headwater_raft::timing::set_max_round_trip(config.max_round_trip_ms);
-    let shutdown = Shutdown::new(stop_signal()?);
+    let machine: Arc<dyn Machine> = Arc::new(os::Os);
+    let shutdown = Shutdown::new(&machine, stop_signal()?);
     nats_process::handle_signals(&config, &shutdown)?;
     let pressure = start_memory_monitor(&config)?;
+    run_node(&machine, config, shutdown, pressure).await
+}
+
+async fn run_node(
+    machine: &Arc<dyn Machine>,
+    mut config: NodeConfig,
+    shutdown: Shutdown,
+    pressure: watch::Receiver<Pressure>,
+) -> anyhow::Result<ExitCode> {
     let (listeners, store, origin) = tokio::select! {
-        opened = open_or_repair(&config) => opened?,
+        opened = open_or_repair(machine, &config) => opened?,
         () = shutdown.requested.cancelled() => return Ok(ExitCode::SUCCESS),
     };
     listeners.record_ports(&mut config).context("cannot read the bound ports")?;
@@ -53,17 +80,16 @@ async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
     let config = Arc::new(config);
     let (node_id, boot) = (store.identity().node_id(), store.identity().boot_epoch());
     tracing::info!(node = config.name, node_id = node_id.get(), boot, store = %config.store_dir.display(), "starting");
-    let pool = ReadPool::start().context("no threads for the read pool")?;
+    let pool = machine.start_read_pool().context("no threads for the read pool")?;
     store.wal().attach(&Resources::new(Arc::clone(&config.budget), DescriptorBudget::of_process().block_files, pool));
     follow_files(&config);
     let meta_replica = MetaReplica::open(&store).context("the catalog cannot be opened")?;
-    meta_replica.begin_recovery(store.last_run(), process_start());
+    meta_replica.begin_recovery(store.last_run(), machine.started());
 
-    let threads = ShardThreads::start(config.threads)
+    let threads = machine
+        .start_data_threads(config.threads, &shutdown.stopped)
         .with_context(|| format!("--threads {}: cannot start them", config.threads))?;
 
-    // From here on this thread serves, and must not wait for the disk.
-    NonBlocking::for_this_thread();
     let node = wiring::assemble(
         Arc::clone(&config),
         shutdown.clone(),
@@ -81,7 +107,6 @@ async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
             for task in node.member_tasks {
                 spawn(task);
             }
-            crate::runtime::watchdog::start(&threads, &shutdown.stopped).await.context("no thread for the watchdog")?;
             tracing::info!(clients = %config.listen, http = %config.http, threads = config.threads, "serving");
             shutdown.requested.cancelled().await;
         }
@@ -95,9 +120,7 @@ async fn run(mut config: NodeConfig) -> anyhow::Result<ExitCode> {
 }
 
 /// Call this before the store opens, so that recovery obeys the memory budget too.
-fn start_memory_monitor(
-    config: &NodeConfig,
-) -> anyhow::Result<tokio::sync::watch::Receiver<headwater_core::memory::Pressure>> {
+fn start_memory_monitor(config: &NodeConfig) -> anyhow::Result<watch::Receiver<Pressure>> {
     let available = headwater_host::memory::available_bytes();
     if let Some(limit) = config.memory_limit.filter(|limit| *limit > available && *limit != u64::MAX) {
         tracing::warn!(limit, available, "--memory-limit exceeds the available memory: the node can be OOM-killed");
@@ -108,11 +131,15 @@ fn start_memory_monitor(
 
 /// Opens the store, waiting for free space or repairing it if needed. The ports are closed meanwhile. A process repairs
 /// its store at most once.
-async fn open_or_repair(config: &NodeConfig) -> anyhow::Result<(Listeners, Store, StoreOrigin)> {
-    let (mut listeners, mut last_run, mut origin) = (Some(Listeners::bind(config)?), None, StoreOrigin::AsFound);
+async fn open_or_repair(
+    machine: &Arc<dyn Machine>,
+    config: &NodeConfig,
+) -> anyhow::Result<(Listeners, Store, StoreOrigin)> {
+    let bind = || Listeners::bind(&**machine, config);
+    let (mut listeners, mut last_run, mut origin) = (Some(bind()?), None, StoreOrigin::AsFound);
     loop {
-        match crate::store::open::open_store(config, &mut last_run) {
-            Ok(store) => return Ok((listeners.map_or_else(|| Listeners::bind(config), Ok)?, store, origin)),
+        match crate::store::open::open_store(machine, config, &mut last_run) {
+            Ok(store) => return Ok((listeners.map_or_else(bind, Ok)?, store, origin)),
             Err(error) if is_disk_full(&error) => {
                 if listeners.take().is_some() {
                     tracing::error!(
@@ -124,7 +151,7 @@ async fn open_or_repair(config: &NodeConfig) -> anyhow::Result<(Listeners, Store
             }
             Err(error) if corruption::is_corruption(&error) && origin == StoreOrigin::AsFound => {
                 drop(listeners.take());
-                Box::pin(repair::run(config, &error)).await?;
+                Box::pin(repair::run(&**machine, config, &error)).await?;
                 (last_run, origin) = (None, StoreOrigin::Repaired);
             }
             Err(error) => return Err(error),

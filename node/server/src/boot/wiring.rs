@@ -15,7 +15,6 @@ use headwater_transport::Transport;
 use super::listeners::{Listeners, serve_clients, start_broker};
 use super::nats_process::announce;
 use super::peer_router::{PeerRouter, Recipients};
-use super::process::process_start;
 use super::stop::Stopper;
 use super::tick::Ticker;
 use crate::admin;
@@ -124,7 +123,7 @@ pub(super) fn assemble(
     let admission = PeerAdmission::new(&config, &store, &meta_replica);
     let peer_router = PeerRouter::new(&admission, &config.budget);
     let transport =
-        Transport::start_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
+        Transport::start_on_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
     let broker = start_broker(&config, node_id);
 
     // meta
@@ -145,7 +144,7 @@ pub(super) fn assemble(
     let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &threads, &config.budget);
     let pauses = Pauses::new(&transport, &nodes, &routes, &held, &forwards);
     let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &threads, &shutdown);
-    let replicas = Replicas::new(Env {
+    let replicas = Replicas::new(store.machine().observe(Env {
         node: this_boot(&config, &store),
         disk: Arc::clone(store.disk()),
         wal: wal.clone(),
@@ -159,7 +158,7 @@ pub(super) fn assemble(
         routing: RoutingPort::new(&routes, &advisories, &leadership),
         told_to_stop: shutdown.requested.clone(),
         stopping: shutdown.stopped.clone(),
-    });
+    }));
     let streams = LocalStreams::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
     let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &streams);
     let scrubber = Scrubber::new(&config, &store, &streams, &shutdown);
@@ -360,7 +359,7 @@ fn this_boot(config: &NodeConfig, store: &Store) -> Node {
         name: NodeName::new(&*config.name),
         store_dir: config.store_dir.clone(),
         boot_epoch: store.identity().boot_epoch(),
-        started: process_start(),
+        started: store.machine().started(),
         has_run_before: last_run.known,
         last_stop: last_run.stop,
         last_run_was_weak: last_run.weak_since,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::memory::Reading;
-use headwater_core::space::Room;
 use headwater_core::stream::StorageKind;
 use headwater_replica::Replica;
 use headwater_transport::{NodeId, Transport};
@@ -111,11 +110,11 @@ impl SpaceWatch {
             Some(max) => self.memory.set_store_full(self.streams.bytes_in(StorageKind::Memory).await >= max),
             None => self.memory.set_store_full(false),
         }
-        match self.store.with_files(|_, dir| rustix::fs::statvfs(dir)).await {
+        let machine = Arc::clone(self.store.machine());
+        match self.store.with_files(move |_, dir| machine.volume(dir)).await {
             Ok(volume) => {
-                let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
                 let stored = if self.space.max_store_size().is_some() { self.streams.stored_bytes().await } else { 0 };
-                self.space.observe(Room { free: bytes(volume.f_bavail), total: bytes(volume.f_blocks) }, stored);
+                self.space.observe(volume, stored);
             }
             Err(error) => tracing::debug!(%error, "cannot measure the free space of the store's file system"),
         }

@@ -1,5 +1,6 @@
 //! Helpers for tasks on a data thread: yielding, blocking work, shutdown and stall detection.
 
+mod machine;
 mod shutdown;
 mod time_slice;
 pub(crate) mod watchdog;
@@ -8,6 +9,7 @@ use futures::FutureExt as _;
 use headwater_core::ids::RaftNodeId;
 use tokio::task::JoinHandle;
 
+pub use self::machine::Machine;
 pub(crate) use self::shutdown::Shutdown;
 pub(crate) use self::time_slice::{TimeSlice, join_sliced};
 

@@ -1,8 +1,11 @@
 //! The stages in which a node stops.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
+
+use super::Machine;
 
 /// Clones share their signals.
 #[derive(Clone)]
@@ -13,12 +16,13 @@ pub(crate) struct Shutdown {
     pub(crate) clients_rejected: CancellationToken,
     /// Nothing is served any more.
     pub(crate) stopped: CancellationToken,
+    machine: Arc<dyn Machine>,
 }
 
 impl Shutdown {
-    pub(crate) fn new(requested: CancellationToken) -> Self {
+    pub(crate) fn new(machine: &Arc<dyn Machine>, requested: CancellationToken) -> Self {
         let stopped = CancellationToken::new();
-        Self { requested, clients_rejected: stopped.child_token(), stopped }
+        Self { requested, clients_rejected: stopped.child_token(), stopped, machine: Arc::clone(machine) }
     }
 
     /// Sleeps. Returns false, early, if the node stops.
@@ -29,6 +33,6 @@ impl Shutdown {
     /// Ends the process, for its supervisor to start it again on the same store.
     pub(crate) fn restart(&self) -> ! {
         self.stopped.cancel();
-        std::process::exit(70)
+        self.machine.exit(70)
     }
 }

@@ -22,12 +22,15 @@ const POLL: Duration = Duration::from_secs(1);
 const MISSED_POLLS_MAX: u32 = 3;
 
 /// Watches every data thread until `stopping`.
-pub(crate) async fn start(threads: &ShardThreads, stopping: &CancellationToken) -> io::Result<()> {
+pub(crate) fn start(threads: &ShardThreads, stopping: &CancellationToken) {
     for shard in 0..threads.count() {
         let stopping = stopping.clone();
-        threads.runtime(shard).spawn(async move { watch_this_thread(shard, stopping) }).await??;
+        threads.runtime(shard).spawn(async move {
+            if let Err(error) = watch_this_thread(shard, stopping) {
+                tracing::warn!(%error, shard, "no thread for the watchdog: stalls will not be logged");
+            }
+        });
     }
-    Ok(())
 }
 
 fn watch_this_thread(shard: usize, stopping: CancellationToken) -> io::Result<()> {

@@ -2,7 +2,7 @@
 
 pub(crate) mod corruption;
 pub(crate) mod memory;
-mod mount;
+pub(crate) mod mount;
 pub(crate) mod open;
 pub(crate) mod repair;
 pub(crate) mod space;
@@ -16,10 +16,11 @@ use headwater_storage::identity::{Identity, IdentityError};
 use headwater_storage::wal::{LogEnd, Wal};
 
 use self::open::LastRunFacts;
-use crate::runtime::blocking;
+use crate::runtime::{Machine, blocking};
 
 /// The data directory, locked and open.
 pub(crate) struct Store {
+    machine: Arc<dyn Machine>,
     dir: PathBuf,
     disk: Arc<dyn Disk>,
     identity: Arc<Identity>,
@@ -32,6 +33,10 @@ pub(crate) struct Store {
 }
 
 impl Store {
+    pub(crate) fn machine(&self) -> &Arc<dyn Machine> {
+        &self.machine
+    }
+
     pub(crate) fn dir(&self) -> &std::path::Path {
         &self.dir
     }

@@ -19,12 +19,9 @@ use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::LogIndex;
 use headwater_core::recovery::{Doubts, Stop};
-use headwater_platform::platform;
 use headwater_replica::log_check;
 use headwater_storage::FileError;
-use headwater_storage::disk::real_disk;
 use headwater_storage::failure_note::FailureNote;
-use headwater_storage::flusher::Flusher;
 use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_store};
 use headwater_storage::identity::Identity;
 use headwater_storage::layout;
@@ -34,7 +31,7 @@ use headwater_transport::NodeId;
 use super::Store;
 use super::corruption::{Corruption, check_store};
 use crate::config::NodeConfig;
-use crate::runtime::random_id;
+use crate::runtime::{Machine, random_id};
 
 /// How the previous run ended, according to the store.
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +62,12 @@ fn next_epoch(last: u64) -> u64 {
 ///
 /// The first call in a process fills in `last`, and retries reuse it. A retry could not derive it again, because the
 /// first call clears `clean_stop` in the hard state.
-pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -> anyhow::Result<Store> {
-    let disk = real_disk();
+pub(crate) fn open_store(
+    machine: &Arc<dyn Machine>,
+    config: &NodeConfig,
+    last: &mut Option<LastRunFacts>,
+) -> anyhow::Result<Store> {
+    let disk = machine.disk();
     let store = config.store_dir.clone();
     let shown = store.display().to_string();
     let advice = "choose a directory that this user can write to";
@@ -117,7 +118,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     if let Some(why) = &log_failure {
         tracing::warn!(why, "the WAL failed in the last run: writes that were not fsynced may be lost");
     }
-    let (boot, mount) = (platform().boot_id().unwrap_or_default(), super::mount::identity(&store).unwrap_or_default());
+    let (boot, mount) = (machine.boot_id().unwrap_or_default(), machine.mount_id(&store).unwrap_or_default());
     if mount.is_empty() {
         tracing::warn!(store = shown, "cannot identify the store's mount: every crash will count as a power loss");
     }
@@ -178,7 +179,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     // The failure note is a file that tells the next start that the page cache cannot be trusted, although the
     // operating system has not rebooted.
     let note = Arc::new(note);
-    let noted = Arc::clone(&note);
+    let (noted, failed_machine) = (Arc::clone(&note), Arc::clone(machine));
     let options = WalOptions {
         last_stop: last_run.last_stop(),
         on_failure: Some(Arc::new(move |failure: &WalFailure| {
@@ -188,8 +189,8 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
             if failure.may_have_cost_written() {
                 note_failure(&noted, &failure.to_string());
             }
-            #[expect(clippy::exit, reason = "a failed write or sync is final (I-6)")]
-            std::process::exit(74);
+            // A failed write or sync is final (I-6).
+            failed_machine.exit(74);
         })),
         ..WalOptions::default()
     };
@@ -211,7 +212,7 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
             Some(_) => {}
         }
     }
-    let opened = Wal::open(Arc::clone(&disk), &wal_dir, options);
+    let opened = machine.open_wal(Arc::clone(&disk), &wal_dir, options);
     if let Err(failure @ WalError::Io { op: "sync", .. }) = &opened {
         // The kernel reports a failed writeback only once, even if an earlier process made the write. So the failure
         // must be saved for the next start.
@@ -235,10 +236,19 @@ pub(crate) fn open_store(config: &NodeConfig, last: &mut Option<LastRunFacts>) -
     if log_failure.is_some() {
         note.clear().with_context(|| format!("--store-dir {shown}: the WAL failure marker cannot be cleared"))?;
     }
-    let flushers = (0..config.threads).map(|_| Flusher::start(Arc::clone(&disk), wal.clone()));
+    let flushers = (0..config.threads).map(|_| machine.start_flusher(Arc::clone(&disk), wal.clone()));
     let flushers = flushers.collect::<Result<_, _>>().context("cannot start the flusher")?;
     let identity = Arc::new(Identity::new(Arc::clone(&disk), store.clone(), state, lock));
-    Ok(Store { dir: store, identity, disk, wal, flushers, last_run, log_end: scan.end_of_records() })
+    Ok(Store {
+        machine: Arc::clone(machine),
+        dir: store,
+        identity,
+        disk,
+        wal,
+        flushers,
+        last_run,
+        log_end: scan.end_of_records(),
+    })
 }
 
 /// Records for the next start that writes which were not fsynced may be lost. A disk that fails this write too must be

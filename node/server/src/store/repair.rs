@@ -17,7 +17,6 @@ use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::StreamId;
 use headwater_core::space::FLOOR_BYTES;
 use headwater_host::watched_files::Watched;
-use headwater_storage::disk::real_disk;
 use headwater_storage::hard_state::{HardState, lock_store};
 use headwater_storage::set_aside::set_aside;
 use headwater_transport::{LocalHello, ask_once};
@@ -26,6 +25,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::{NodeConfig, PeerTlsSettings};
+use crate::runtime::Machine;
 
 /// The prefix of a repair request, which is the header of a bulk connection. A JSON array of the stream ids in the
 /// store follows.
@@ -67,8 +67,8 @@ pub(crate) enum NotPermitted {
 }
 
 /// Empties the store that failed to open with `corruption`, or returns an error that states the remedy.
-pub(crate) async fn run(config: &NodeConfig, corruption: &anyhow::Error) -> anyhow::Result<()> {
-    let (disk, store) = (real_disk(), &config.store_dir);
+pub(crate) async fn run(machine: &dyn Machine, config: &NodeConfig, corruption: &anyhow::Error) -> anyhow::Result<()> {
+    let (disk, store) = (machine.disk(), &config.store_dir);
     let _lock = lock_store(&*disk, store)?;
     let state = HardState::load(&*disk, store)?.context("the hard state has disappeared")?;
     if super::corruption::may_be_partial_copy(&*disk, store, corruption)? {

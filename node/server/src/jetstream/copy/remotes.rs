@@ -59,7 +59,7 @@ impl Remotes {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         // Dropping a runtime in a task panics, which would happen if the thread could not start.
         let (runtime, this) = (std::mem::ManuallyDrop::new(runtime), Arc::clone(self));
-        let handle = runtime.handle().clone();
+        let handle = Handle::from(runtime.handle().clone());
         std::thread::Builder::new()
             .name("remotes".to_owned())
             .spawn(move || runtime.block_on(this.close_outdated()))?;

@@ -110,6 +110,6 @@ impl Host for HostPort {
 
     /// Exits, because without the safety record a loss of data could go unnoticed.
     fn abort(&self) {
-        std::process::exit(EX_IOERR);
+        self.store.machine().exit(EX_IOERR);
     }
 }
