@@ -2,6 +2,7 @@
 //!
 //! A seed determines every delay and the order in which tasks run. The `sim` test target runs the cluster.
 
+mod clock;
 mod net;
 mod process;
 pub mod random;
@@ -11,11 +12,13 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Once;
 use std::time::Duration;
-use std::{io, panic};
+use std::{io, panic, thread};
 
 use tokio::net::TcpStream;
 use tokio::sim::{Simulator, Task};
+use tokio::simulated::Clocks;
 
+pub use self::clock::{elapsed, true_time_ns};
 pub use self::net::Net;
 pub use self::process::Process;
 
@@ -23,8 +26,8 @@ thread_local! {
     static PANICKED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs one simulation on the calling thread.
-pub fn simulate<T>(seed: u64, main: impl AsyncFnOnce(Net) -> T) -> T {
+/// Runs one simulation, on a thread of its own so that no earlier one can affect it.
+pub fn simulate<T: Send>(seed: u64, main: impl AsyncFnOnce(Net) -> T + Send) -> T {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let previous = panic::take_hook();
@@ -33,13 +36,26 @@ pub fn simulate<T>(seed: u64, main: impl AsyncFnOnce(Net) -> T) -> T {
             previous(info);
         }));
     });
-    PANICKED.set(false);
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().stack_size(16 << 20).spawn_scoped(scope, || run_here(seed, main));
+        thread.expect("a thread starts").join().unwrap_or_else(|panic| panic::resume_unwind(panic))
+    })
+}
+
+fn run_here<T>(seed: u64, main: impl AsyncFnOnce(Net) -> T) -> T {
     random::reseed(seed);
+    headwater_sim_libc::take_over(random::entropy);
+    headwater_sim_libc::set_time(clock::UPTIME_AT_START);
     let net = Net::default();
     tokio::sim::install(Some(Rc::new(System(net.clone()))));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    let output = runtime.expect("a runtime without I/O starts").block_on(main(net));
-    tokio::sim::install(None);
+    let runtime = runtime.expect("a runtime without I/O starts");
+    let mut main = Box::pin(main(net));
+    let output = runtime.block_on(std::future::poll_fn(|context| {
+        clock::synchronize();
+        main.as_mut().poll(context)
+    }));
+    runtime.block_on(async { drop(main) });
     output
 }
 
@@ -63,16 +79,23 @@ impl Simulator for System {
     fn blocking(&self, job: Box<dyn FnOnce() + Send>) -> Task {
         Box::pin(async {
             sleep_ms(random::below(if random::one_in(20) { 100 } else { 5 })).await;
+            if let Some(process) = Process::current() {
+                process.until_disk_responds().await;
+            }
             headwater_storage::wal::drive_during(job);
         })
     }
 
     fn connect(&self, to: SocketAddr) -> Task<io::Result<TcpStream>> {
-        let from = Process::current().expect("only nodes open connections").host();
+        let from = Process::current().map_or(Net::CLIENTS, |process| process.host());
         Box::pin(self.0.clone().connect(from, to))
     }
 
     fn random(&self) -> u64 {
         random::next()
+    }
+
+    fn clocks(&self) -> Clocks {
+        clock::read(Process::current().as_ref())
     }
 }

@@ -1,10 +1,10 @@
-//! Simulated TCP with delays, partitions, connections that break with data in flight, and duplicated writes.
+//! Simulated TCP with delays, partitions, refused dials, connections that break with data in flight, and duplicated writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::random;
+use crate::{Process, random};
 
 /// How often data is retransmitted across a partition.
 const RETRANSMIT: Duration = Duration::from_millis(200);
@@ -31,6 +31,10 @@ struct State {
     listeners: BTreeMap<SocketAddr, (usize, mpsc::UnboundedSender<TcpStream>)>,
     /// Directed links that carry nothing.
     cut: BTreeSet<(usize, usize)>,
+    /// Directed links on which no connection can be opened. Open ones keep working.
+    refused: BTreeSet<(usize, usize)>,
+    /// Both directions of each connection, by the link on which it was opened.
+    dialed: BTreeMap<(usize, usize), Vec<Weak<Mutex<Pipe>>>>,
     has_delay_spikes: bool,
     lost_per_mille: u64,
     repeatable: Option<Repeatable>,
@@ -39,15 +43,30 @@ struct State {
 }
 
 impl Net {
-    /// The simulated address of a host. No real socket is ever opened for it.
-    pub fn addr(host: usize) -> SocketAddr {
-        ([127, 0, 1, 1 + host as u8], 1).into()
+    /// The host of every task that belongs to no process.
+    pub const CLIENTS: usize = 99;
+
+    /// A simulated address. No real socket is ever opened for it.
+    pub fn addr(host: usize, port: u16) -> SocketAddr {
+        ([127, 0, 1, 1 + host as u8], port).into()
     }
 
-    pub fn listen(&self, host: usize) -> TcpListener {
+    pub fn listen(&self, host: usize, addr: SocketAddr) -> TcpListener {
         let (sender, backlog) = mpsc::unbounded_channel();
-        self.0.lock().listeners.insert(Self::addr(host), (host, sender));
-        TcpListener::Simulated { addr: Self::addr(host), backlog: backlog.into() }
+        self.0.lock().listeners.insert(addr, (host, sender));
+        TcpListener::Simulated { addr, backlog: backlog.into() }
+    }
+
+    /// Refuses the connections that one host opens to another.
+    pub fn refuse(&self, from: usize, to: usize) {
+        self.0.lock().refused.insert((from, to));
+    }
+
+    /// Breaks the open connections that one host has opened to another.
+    pub fn reset(&self, from: usize, to: usize) {
+        for pipe in self.0.lock().dialed.remove(&(from, to)).into_iter().flatten().filter_map(|pipe| pipe.upgrade()) {
+            pipe.lock().push(0, Segment::Reset);
+        }
     }
 
     /// Stops traffic in one direction.
@@ -55,9 +74,11 @@ impl Net {
         self.0.lock().cut.insert((from, to));
     }
 
-    /// Ends every partition.
+    /// Ends every partition and refusal.
     pub fn heal(&self) {
-        self.0.lock().cut.clear();
+        let mut state = self.0.lock();
+        state.cut.clear();
+        state.refused.clear();
     }
 
     /// Whether traffic flows both ways.
@@ -93,8 +114,12 @@ impl Net {
         while !self.connects(from, to) {
             sleep(RETRANSMIT).await;
         }
+        if self.0.lock().refused.contains(&(from, to)) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
         let ((write, far_read), (far_write, read)) = (self.pipe(from, to), self.pipe(to, from));
-        let accepted = TcpStream::Simulated { peer: Self::addr(from), read: far_read, write: far_write };
+        self.0.lock().dialed.entry((from, to)).or_default().extend([&write.pipe, &far_write.pipe].map(Arc::downgrade));
+        let accepted = TcpStream::Simulated { peer: Self::addr(from, 49152), read: far_read, write: far_write };
         backlog.send(accepted).map_err(|_| io::ErrorKind::ConnectionRefused)?;
         Ok(TcpStream::Simulated { peer: addr, read, write })
     }
@@ -114,6 +139,15 @@ struct Pipe {
     reader: Option<Waker>,
 }
 
+impl Pipe {
+    fn push(&mut self, delay_ms: u64, segment: Segment) {
+        self.in_flight.push_back((Instant::now() + Duration::from_millis(delay_ms), segment));
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+    }
+}
+
 enum Segment {
     Data(Vec<u8>),
     Fin,
@@ -128,11 +162,7 @@ struct Writer {
 
 impl Writer {
     fn send(&self, delay_ms: u64, segment: Segment) {
-        let mut pipe = self.pipe.lock();
-        pipe.in_flight.push_back((Instant::now() + Duration::from_millis(delay_ms), segment));
-        if let Some(reader) = pipe.reader.take() {
-            reader.wake();
-        }
+        self.pipe.lock().push(delay_ms, segment);
     }
 }
 
@@ -179,7 +209,12 @@ impl AsyncWrite for Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.send(1, Segment::Fin);
+        if Process::current().is_some_and(|process| process.is_unplugged()) {
+            // The peer finds out when the host is back and resets the connection.
+            self.send(random::below(8000), Segment::Reset);
+        } else {
+            self.send(1, Segment::Fin);
+        }
     }
 }
 

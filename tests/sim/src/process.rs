@@ -5,8 +5,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::task::{Context, Poll, Wake, Waker};
 
 use parking_lot::Mutex;
@@ -28,14 +30,21 @@ thread_local! {
 pub struct Process {
     host: usize,
     shared: Arc<Mutex<Shared>>,
+    pub(crate) clock_offset_ns: Arc<AtomicI64>,
 }
 
 #[derive(Default)]
 struct Shared {
     state: State,
     tasks: BTreeMap<u64, Waker>,
-    after_turn: Option<Box<dyn Fn() + Send>>,
+    after_turn: Option<Arc<dyn Fn() + Send + Sync>>,
+    is_disk_hung: bool,
+    is_unplugged: bool,
+    clock_ahead_ms: i64,
 }
+
+/// The payload that unwinds a task which has called [`Process::exit`].
+struct Exited;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
@@ -47,7 +56,7 @@ enum State {
 
 impl Process {
     pub fn new(host: usize) -> Self {
-        Self { host, shared: Arc::default() }
+        Self { host, shared: Arc::default(), clock_offset_ns: Arc::new(i64::MIN.into()) }
     }
 
     pub fn current() -> Option<Self> {
@@ -78,8 +87,28 @@ impl Process {
     }
 
     /// Calls `hook` whenever one of its tasks yields. It stands in for a condition variable that another thread awaits.
-    pub fn after_each_turn(&self, hook: impl Fn() + Send + 'static) {
-        self.shared.lock().after_turn = Some(Box::new(hook));
+    pub fn after_each_turn(&self, hook: impl Fn() + Send + Sync + 'static) {
+        self.shared.lock().after_turn = Some(Arc::new(hook));
+    }
+
+    /// Sets its system clock, relative to the true time.
+    pub fn set_clock(&self, ahead_ms: i64) {
+        self.shared.lock().clock_ahead_ms = ahead_ms;
+    }
+
+    pub(crate) fn clock_ahead_ms(&self) -> i64 {
+        self.shared.lock().clock_ahead_ms
+    }
+
+    /// While its disk hangs, no blocking job starts.
+    pub fn set_disk_hung(&self, is_hung: bool) {
+        self.shared.lock().is_disk_hung = is_hung;
+    }
+
+    pub async fn until_disk_responds(&self) {
+        while self.shared.lock().is_disk_hung {
+            crate::sleep_ms(50).await;
+        }
     }
 
     /// SIGSTOP.
@@ -97,8 +126,27 @@ impl Process {
         self.set(State::Killed);
     }
 
+    /// As [`Process::kill`], but no kernel is left to close its connections.
+    pub fn unplug(&self) {
+        self.shared.lock().is_unplugged = true;
+        self.kill();
+    }
+
+    pub(crate) fn is_unplugged(&self) -> bool {
+        self.shared.lock().is_unplugged
+    }
+
+    /// Ends the process from one of its own tasks.
+    pub fn exit(&self) -> ! {
+        self.kill();
+        resume_unwind(Box::new(Exited))
+    }
+
     fn set(&self, state: State) {
         let mut shared = self.shared.lock();
+        if state == State::Killed {
+            shared.after_turn = None;
+        }
         if shared.state != state && shared.state != State::Killed {
             shared.state = state;
             shared.tasks.values().for_each(Waker::wake_by_ref);
@@ -120,9 +168,8 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        if let Some(process) = CURRENT.replace(self.outer.take())
-            && let Some(hook) = &process.shared.lock().after_turn
-        {
+        let process = CURRENT.replace(self.outer.take()).filter(|_| TURN_DEPTH.get() == 1);
+        if let Some(hook) = process.and_then(|process| process.shared.lock().after_turn.clone()) {
             hook();
         }
         TURN_DEPTH.set(TURN_DEPTH.get() - 1);
@@ -168,7 +215,7 @@ impl Future for Adopted {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let Self { id, process, task, waker, polls } = self.get_mut();
-        let now = Instant::now();
+        let now = crate::clock::synchronize();
         *polls = (now, if polls.0 == now { polls.1 + 1 } else { 0 });
         assert!(polls.1 < POLLS_PER_INSTANT_MAX, "a task is in a busy loop");
         let waker = waker.get_or_insert_with(|| {
@@ -180,7 +227,11 @@ impl Future for Adopted {
         match (process.as_ref().map_or(State::Running, |process| process.shared.lock().state), task) {
             (State::Running, Some(task)) => {
                 let _turn = Turn::begin(process.clone());
-                task.as_mut().poll(&mut Context::from_waker(waker))
+                match catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(&mut Context::from_waker(waker)))) {
+                    Ok(poll) => poll,
+                    Err(payload) if payload.is::<Exited>() => Poll::Ready(()),
+                    Err(payload) => resume_unwind(payload),
+                }
             }
             (State::Paused, _) => Poll::Pending,
             _ => Poll::Ready(()),

@@ -1,141 +1,171 @@
-//! Random faults and configuration changes.
+//! Random faults and configuration changes. Each seed enables its own subset, so that some runs repeat a few kinds
+//! often and others mix them all.
+
+mod damage;
+mod kinds;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Result;
-use headwater_core::ids::Term;
+use headwater_core::ids::{StreamId, Term};
 use headwater_sim::random;
-use headwater_storage::disk::Fault;
 use headwater_transport::Kind;
 
-use crate::stream::{MODES, Stream, set_mode};
-use crate::world::{Crash, World, name_of};
+use self::damage::Damage;
+pub(crate) use self::kinds::FAULTS;
+use crate::client::Client;
+use crate::stream::Stream;
+use crate::world::{Crash, HEAL_MS, World, name_of};
 
-/// Each kind of fault and its weight. A full run must have injected all of them.
-pub(crate) const KINDS: [(&str, usize); 19] = [
-    ("kill", 3),
-    ("power", 1),
-    ("kill-all", 1),
-    ("power-all", 1),
-    ("cut-short", 3),
-    ("stop", 1),
-    ("partition", 1),
-    ("isolated", 1),
-    ("pause", 1),
-    ("heal", 4),
-    ("disk-full", 1),
-    ("disk-error", 1),
-    ("disk-slow", 1),
-    ("transfer", 1),
-    ("wiped", 2),
-    ("clock-jump", 1),
-    ("resize", 2),
-    ("durability-change", 1),
-    ("limit-change", 1),
-];
+/// One kind of fault or change.
+#[derive(Clone, Copy)]
+pub(crate) struct Fault {
+    pub(crate) name: &'static str,
+    weight: usize,
+    /// Returns `None` if the fault does not apply now.
+    inject: fn(&mut Nemesis, Target) -> Option<()>,
+}
+
+/// A random stream, and a host that often leads it.
+struct Target {
+    stream: Arc<Stream>,
+    host: usize,
+}
 
 pub(crate) struct Nemesis {
-    stream: Arc<Stream>,
-    /// Whether it changes the replica count and the durability. Runs that do not keep the strictest promise throughout.
-    reconfigures: bool,
+    world: Arc<World>,
+    client: Arc<Client>,
+    /// Each fault of this run, as often as its weight.
+    faults: Vec<Fault>,
+    strikes_voters: bool,
+    downtime_ms_max: u64,
     restart_at_ms: BTreeMap<usize, u64>,
-    terms: BTreeMap<usize, Term>,
+    terms: BTreeMap<(usize, StreamId), Term>,
+    damage: Damage,
+    /// The host whose clock is wrong. The nodes can outvote only a minority.
+    wrong_clock: Option<usize>,
 }
 
 impl Nemesis {
-    pub(crate) fn new(stream: &Arc<Stream>) -> Self {
-        stream.world.net.degrade(random::pick(&[0, 0, 2, 15]), is_vote_or_heartbeat);
+    pub(crate) fn new(world: &Arc<World>) -> Self {
+        let share = random::pick(&[2, 2, 4]);
+        let enabled = Vec::from_iter(FAULTS.iter().filter(|fault| fault.name == "heal" || random::one_in(share)));
+        world.journal.event("faults", Vec::from_iter(enabled.iter().map(|fault| fault.name)).join(" "));
+        world.net.degrade(random::pick(&[0, 0, 0, 2, 15]), is_vote_or_heartbeat);
         Self {
-            stream: Arc::clone(stream),
-            reconfigures: random::one_in(2),
+            world: Arc::clone(world),
+            client: Client::new(world),
+            faults: enabled.into_iter().flat_map(|fault| std::iter::repeat_n(*fault, fault.weight)).collect(),
+            strikes_voters: random::one_in(4),
+            downtime_ms_max: random::pick(&[500, 3000, 3000, 10_000]),
             restart_at_ms: BTreeMap::new(),
             terms: BTreeMap::new(),
+            damage: Damage::new(world),
+            wrong_clock: None,
         }
     }
 
     pub(crate) async fn run_for(&mut self, ms: u64) -> Result<()> {
-        let world = Arc::clone(&self.stream.world);
-        let kinds: Vec<_> = KINDS.into_iter().flat_map(|(kind, weight)| std::iter::repeat_n(kind, weight)).collect();
+        let world = Arc::clone(&self.world);
         let (end, mut next_fault) = (world.now_ms() + ms, world.now_ms() + 500);
         while world.now_ms() < end {
             world.run_for(10 + random::below(40)).await?;
             for host in world.hosts() {
-                self.strike_voter(&world, host);
-                self.restart_if_due(&world, host)?;
+                self.strike_voter(host);
+                self.restart_if_due(host);
             }
             if world.now_ms() >= next_fault {
-                next_fault = world.now_ms() + 50 + random::below(2500);
-                let (kind, host) = (random::pick(&kinds), random::index(world.hosts().len()));
-                if self.inject(&world, kind, host).is_some() {
-                    world.journal.event(kind, name_of(host));
-                }
+                // Bursts make one fault land in the middle of the recovery from another.
+                next_fault = world.now_ms() + random::below(random::pick(&[300, 2500]));
+                self.inject(random::pick(&self.faults));
             }
         }
         Ok(())
     }
 
-    /// `None` if the fault does not apply now.
-    fn inject(&self, world: &World, kind: &str, host: usize) -> Option<()> {
-        let stream = Arc::clone(&self.stream);
-        match kind {
-            "kill" => world.crash(host, Crash::Kill),
-            "power" => world.crash(host, Crash::Power),
-            "kill-all" => world.crash_all(Crash::Kill),
-            "power-all" => world.crash_all(Crash::Power),
-            "cut-short" => world.faulty_disk(host).stop_after(random::below(40)),
-            "stop" => world.node(host).map(|node| node.process.spawn(Arc::clone(&node).shut_down()))?,
-            "partition" => {
-                partition(world, &world.hosts().filter(|_| random::one_in(2)).collect::<Vec<_>>(), random::one_in(3))
-            }
-            "isolated" => partition(world, &[host], random::one_in(3)),
-            "pause" => world.node(host)?.process.pause(),
-            "heal" => world.heal(),
-            "disk-full" => world.faulty_disk(host).set_full(true),
-            "disk-error" => world.faulty_disk(host).fail_op(random::below(30), Fault::Eio),
-            "disk-slow" => world.host(host).sync_ms = random::pick(&[0, 40, 150, 1500]),
-            "transfer" => drop(tokio::spawn(async move { stream.transfer_to(host).await })),
-            "wiped" if stream.is_healthy() && stream.entry().replicas.len() >= 3 => world.wipe(host),
-            "clock-jump" => world.set_clock(host, random::below(40_000)),
-            "resize" if self.reconfigures => stream.resize(random::pick(&[1, 1, 2, 3, 3, 5]).min(world.hosts().len())),
-            "durability-change" if self.reconfigures => stream.update(|config| set_mode(config, random::pick(&MODES))),
-            "limit-change" => stream.update(|config| {
-                config.max_msgs = random::pick(&[-1, -1, 20, 200]);
-                config.max_bytes = random::pick(&[-1, -1, 10_000]);
-                config.max_msgs_per_subject = random::pick(&[-1, -1, 1, 5]);
-            }),
-            _ => return None,
+    fn inject(&mut self, fault: Fault) {
+        let streams = self.world.streams();
+        let Some(stream) = streams.get(random::index(streams.len())).cloned() else { return };
+        let leader = stream.leader().ok().filter(|_| random::one_in(3));
+        let host = leader.unwrap_or_else(|| random::index(self.world.hosts().len()));
+        let details = format!("n{host}, {}", stream.name);
+        if (fault.inject)(self, Target { stream, host }).is_some() {
+            self.world.journal.event(fault.name, details);
         }
-        Some(())
     }
 
     /// Sometimes cuts the power of a node that has just voted. It must not vote again in that term.
-    fn strike_voter(&mut self, world: &World, host: usize) {
-        let Some(raft) = self.stream.replica(host).and_then(|replica| replica.raft()) else { return };
-        let term = raft.role_state().term;
-        if self.terms.insert(host, term).is_some_and(|before| before < term) && random::one_in(4) {
-            world.crash(host, Crash::Power);
-            world.journal.event("voter-struck", name_of(host));
-            self.restart_at_ms.insert(host, 0);
+    fn strike_voter(&mut self, host: usize) {
+        let Some(node) = self.world.node(host).filter(|_| self.strikes_voters) else { return };
+        for replica in node.replicas() {
+            let Some(term) = replica.raft().map(|raft| raft.role_state().term) else { continue };
+            let before = self.terms.insert((host, replica.spec().stream), term);
+            if before.is_some_and(|before| before < term) && random::one_in(4) {
+                self.world.crash(host, Crash::Power);
+                self.world.journal.event("voter-struck", name_of(host));
+                self.restart_at_ms.insert(host, 0);
+                return;
+            }
         }
     }
 
-    fn restart_if_due(&mut self, world: &Arc<World>, host: usize) -> Result<()> {
+    fn restart_if_due(&mut self, host: usize) {
+        let world = Arc::clone(&self.world);
         if world.node(host).is_some() {
-            return Ok(());
+            return;
         }
         let due = self.restart_at_ms.entry(host).or_insert_with(|| {
-            // A node that exited after a disk fault sometimes loses its page cache as well.
-            if random::one_in(4) {
+            // A node that has exited sometimes loses its page cache as well.
+            if random::one_in(6) {
                 world.crash(host, Crash::Power);
             }
-            world.now_ms() + random::below(3000)
+            world.now_ms() + random::below(self.downtime_ms_max)
         });
         if *due <= world.now_ms() {
             self.restart_at_ms.remove(&host);
-            world.start(host)?;
+            // A node that starts with a wrong clock may lead before its peers have corrected it (ADR 47).
+            self.correct_clock();
+            world.host(host).threads = random::pick(&[1, 1, 2, 3]);
+            world.start(host);
         }
-        Ok(())
+    }
+
+    fn correct_clock(&mut self) {
+        if let Some(host) = self.wrong_clock.take() {
+            self.world.set_clock(host, 0);
+        }
+    }
+
+    /// Ends every fault, and keeps the nodes running until the cluster is healthy, which must take at most [`HEAL_MS`].
+    pub(crate) async fn heal(mut self) -> Result<()> {
+        let world = Arc::clone(&self.world);
+        world.journal.count("write-lost", world.net.lost_count());
+        world.journal.count("write-duplicated", world.net.duplicated_count());
+        world.journal.event("healing", "");
+        world.heal();
+        world.net.restore();
+        self.correct_clock();
+        // Without a final crash, a replica that is stuck cannot hide behind a restart.
+        let crashes_all = random::one_in(4);
+        for host in world.hosts() {
+            let is_faulty = {
+                let mut state = world.host(host);
+                (state.sync_ms, state.is_low_on_space) = (0, false);
+                state.is_faulty
+            };
+            if crashes_all || is_faulty {
+                world.crash(host, Crash::Power);
+            }
+        }
+        let healthy_from_ms = world.now_ms() + self.damage.time_to_find_ms();
+        let is_healed = || {
+            world.start_all();
+            world.now_ms() >= healthy_from_ms
+                && world.hosts().all(|host| world.is_member(host) && world.node(host).is_some_and(|n| !n.is_stopping()))
+                && world.streams().iter().all(|stream| stream.is_healthy())
+        };
+        world.until(HEAL_MS, "the cluster heals", is_healed).await
     }
 }
 

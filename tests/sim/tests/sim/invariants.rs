@@ -22,13 +22,15 @@ use crate::journal::Journal;
 pub(crate) struct Audit {
     journal: Arc<Journal>,
     pub(crate) history: History,
+    /// Whether the ledger follows the stream, which needs the subjects and consumers of `workloads::messages`.
+    pub(crate) has_ledger: bool,
     pub(crate) ledger: Ledger,
     leaders: BTreeMap<(GroupId, Term), RaftNodeId>,
 }
 
 impl Audit {
-    pub(crate) fn new(journal: Arc<Journal>) -> Self {
-        Self { journal, history: History::default(), ledger: Ledger::default(), leaders: BTreeMap::new() }
+    pub(crate) fn new(journal: Arc<Journal>, has_ledger: bool) -> Self {
+        Self { journal, history: History::default(), has_ledger, ledger: Ledger::default(), leaders: BTreeMap::new() }
     }
 
     /// I-10: an index holds the same entry, with the same result, on every replica and in every boot.
@@ -46,7 +48,7 @@ impl Audit {
         }
         self.truncate(index)?;
         self.history.push(fingerprint, state, spec.is_replicated, self.journal.now_ms());
-        self.ledger.apply(frame, state, clock, &self.journal)
+        if self.has_ledger { self.ledger.apply(frame, state, clock, &self.journal) } else { Ok(()) }
     }
 
     /// A replica's files hold a state of the history. An R1 stream continues from there.
@@ -58,7 +60,7 @@ impl Audit {
     }
 
     fn truncate(&mut self, from: u64) -> Result<()> {
-        let lost = self.history.truncate(from)?;
+        let lost = self.history.truncate(from, self.journal.now_ms())?;
         if lost > 0 {
             self.journal.event("suffix-lost", format_args!("{lost} entries from {from}"));
             self.ledger.truncate(from);
@@ -86,9 +88,9 @@ impl Audit {
     }
 
     /// A purge or delete succeeded. In an R1 stream that is durable in every mode.
-    pub(crate) fn removal_acknowledged(&mut self, request: &Command, is_replicated: bool) -> Result<()> {
+    pub(crate) fn removal_acknowledged(&mut self, request: &Command) -> Result<()> {
         let index = self.ledger.index_of(request)?;
-        if !is_replicated {
+        if !self.history.is_replicated(index) {
             self.history.promise_as(index, SyncMode::Always);
         }
         Ok(())

@@ -5,7 +5,6 @@ use std::fmt::Display;
 
 use headwater_core::hash::mix64;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 const EVENTS_SHOWN: usize = 60;
 
@@ -18,25 +17,16 @@ pub(crate) struct Report {
     pub(crate) counts: Counts,
 }
 
+#[derive(Default)]
 pub(crate) struct Journal {
-    started: Instant,
     report: Mutex<Report>,
     events: Mutex<Vec<String>>,
     violation: Mutex<Option<anyhow::Error>>,
 }
 
 impl Journal {
-    pub(crate) fn new() -> Self {
-        Self {
-            started: Instant::now(),
-            report: Mutex::default(),
-            events: Mutex::default(),
-            violation: Mutex::default(),
-        }
-    }
-
     pub(crate) fn now_ms(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        headwater_sim::elapsed().as_millis() as u64
     }
 
     pub(crate) fn event(&self, kind: &'static str, details: impl Display) {

@@ -1,127 +1,85 @@
 //! Random runs. `make sim SEEDS=n FIRST=s` runs more of them, and a failure names its seed.
 
-use std::sync::Arc;
-
-use anyhow::Result;
-use headwater_protocol::api::stream_config::Retention;
+use anyhow::{Context as _, Result};
 use headwater_sim::random;
 
-use crate::faults::{KINDS, Nemesis, partition};
-use crate::invariants::CONSUMERS;
+use crate::faults::{FAULTS, Nemesis, partition};
 use crate::journal::{Counts, Report};
-use crate::stream::{ALWAYS, MODES, Stream, config, set_max_age};
-use crate::world::{Crash, HEAL_MS, World};
+use crate::workloads::{WORKLOADS, Workload};
+use crate::world::{Crash, HEAL_MS, SKEW_MS, Settings};
 use crate::{env_number, run};
 
 const SEEDS: u64 = 100;
 const FAULTS_MS: u64 = 30_000;
 
-/// What a full run must have exercised, besides every kind of fault.
-const EFFECTS: [&str; 21] = [
+/// What a full run must have exercised, besides every kind of fault and the effects of every workload.
+const EFFECTS: [&str; 10] = [
     "voter-struck",
     "seen-between-slices",
     "write-lost",
     "write-duplicated",
-    "snapshot",
     "log-purged",
     "rejoined",
-    "resumed",
     "suffix-lost",
     "replicas-changed",
     "became-r1",
-    "durability-granted",
-    "redelivered",
-    "ack-confirmed",
-    "removed-by-purge",
-    "removed-by-delete",
-    "removed-by-limit",
-    "removed-by-subject-limit",
-    "removed-by-age",
-    "removed-from-work-queue",
-    "removed-without-interest",
+    "disk-failed",
 ];
 
-/// A stream with a random configuration, under load.
-async fn loaded_stream(world: &Arc<World>) -> Result<Arc<Stream>> {
-    let mut config = config(if random::one_in(4) { ALWAYS } else { random::pick(&MODES) });
-    let [a, b, both] = CONSUMERS;
-    let (retention, consumers) = match random::below(4) {
-        0 => (Retention::Limits, vec![]),
-        1 => (Retention::Limits, vec![both]),
-        2 => (Retention::Interest, vec![a, both]),
-        _ => (Retention::WorkQueue, vec![a, b]),
-    };
-    config.retention = retention;
-    if random::one_in(5) {
-        set_max_age(&mut config, 5000);
+fn settings() -> Settings {
+    let hosts = random::pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
+    Settings { balances: random::one_in(2), scrub_every_s: 10, ..Settings::quiet(hosts) }
+}
+
+/// One to three workloads. `HEADWATER_SIM_WORKLOADS=a,b` names them instead.
+fn workloads() -> Vec<Workload> {
+    if let Ok(names) = std::env::var("HEADWATER_SIM_WORKLOADS") {
+        let find = |name| WORKLOADS.iter().find(|workload| workload.name == name);
+        return names
+            .split(',')
+            .map(|name| *find(name).unwrap_or_else(|| panic!("no workload is named {name}")))
+            .collect();
     }
-    let stream = Stream::create(world, config, world.hosts());
-    consumers.iter().for_each(|name| stream.start_consumer(name));
-    (0..3).for_each(|_| stream.start_publisher(400));
-    stream.start_remover();
-    stream.until_progress(HEAL_MS).await?;
-    Ok(stream)
+    let picked = [random::index(WORKLOADS.len()), random::index(WORKLOADS.len()), 0];
+    let picked = &picked[..random::pick(&[2, 3])];
+    (0..WORKLOADS.len()).filter(|index| picked.contains(index)).map(|index| WORKLOADS[index]).collect()
 }
 
 fn cluster(seed: u64) -> Result<Report> {
-    run(seed, if seed.is_multiple_of(3) { 5 } else { 3 }, async |world| {
-        world.hosts().for_each(|host| world.set_clock(host, random::below(1500)));
-        let stream = loaded_stream(world).await?;
-        Nemesis::new(&stream).run_for(FAULTS_MS).await?;
-        world.journal.count("write-lost", world.net.lost_count());
-        world.journal.count("write-duplicated", world.net.duplicated_count());
-        stream.stop_load();
-        stream.start_publisher(400);
-        world.heal();
-        world.net.restore();
-        world.synchronize_clocks();
-        // A node that got a stop request while it was paused begins its shutdown here.
-        world.run_for(10).await?;
-        // Without a final crash, a replica that is stuck cannot hide behind a restart.
-        let crashes_all = random::one_in(2);
-        for host in world.hosts() {
-            world.host(host).sync_ms = 0;
-            if crashes_all || world.node(host).is_none_or(|node| node.is_stopping()) || world.host(host).is_faulty {
-                world.crash(host, Crash::Power);
-            }
+    run(seed, settings, async |world| {
+        world.hosts().for_each(|host| world.set_clock(host, random::below(SKEW_MS / 3) as i64));
+        let mut checks = Vec::new();
+        for workload in workloads() {
+            world.journal.event("workload", workload.name);
+            checks.push((workload.name, (workload.start)(world.clone()).await.context(workload.name)?));
         }
-        world.start_all()?;
-        world.until_healthy(HEAL_MS).await?;
-        // A leader that is cut off briefly continues afterwards.
-        partition(world, &[stream.leader()?], false);
+        let mut nemesis = Nemesis::new(world);
+        nemesis.run_for(FAULTS_MS).await?;
+        nemesis.heal().await?;
+        // A node that is cut off briefly continues afterwards.
+        partition(world, &[random::index(world.hosts().len())], false);
         world.run_for(1500 + random::below(1000)).await?;
         world.heal();
-        (0..2).for_each(|_| stream.start_publisher(100));
-        stream.until_progress(12_000).await?;
+        world.until_healthy(HEAL_MS).await?;
+        for (name, check) in checks {
+            check.await.context(name)?;
+        }
         world.audit().await?;
         // The final audit then reads what the disks hold.
         world.crash_all(Crash::Power);
-        world.start_all()
-    })
-}
-
-/// An R1 stream whose node crashes often, including right after an answer (I-5).
-fn r1(seed: u64) -> Result<Report> {
-    run(seed, 1, async |world| {
-        loaded_stream(world).await?;
-        for _ in 0..20 {
-            world.host(0).sync_ms = random::pick(&[0, 0, 100]);
-            world.run_for(random::below(1200)).await?;
-            world.crash(0, random::pick(&[Crash::Kill, Crash::Power]));
-            world.start(0)?;
-        }
+        world.start_all();
         Ok(())
     })
 }
 
-/// Runs the seeds that the environment names, and checks that they exercised what is `expected`.
+#[test]
 #[expect(clippy::print_stdout, reason = "the totals show what the seeds exercised")]
-fn each_seed(run: fn(u64) -> Result<Report>, expected: impl IntoIterator<Item = &'static str>) {
+fn invariants_hold_under_random_faults() {
     let (first, count) = (env_number("HEADWATER_SIM_FIRST", 1), env_number("HEADWATER_SIM_SEEDS", SEEDS));
     assert!(count > 0, "HEADWATER_SIM_SEEDS=0 would test nothing");
     let (mut total, mut failures) = (Counts::new(), Vec::new());
     for seed in first..first + count {
-        match run(seed) {
+        match cluster(seed) {
             Ok(report) => report.counts.into_iter().for_each(|(kind, count)| *total.entry(kind).or_default() += count),
             Err(error) => failures.push(format!("seed {seed}: {error}again: make sim FIRST={seed} SEEDS=1")),
         }
@@ -129,22 +87,12 @@ fn each_seed(run: fn(u64) -> Result<Report>, expected: impl IntoIterator<Item = 
     println!("seeds {first} to {}: {total:?}", first + count - 1);
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // A replay of a few seeds need not meet every fault, nor need each of the many batches of `make sim`.
-    if first == 1 && count >= SEEDS {
-        let minimums = expected.into_iter().map(|kind| (kind, count / 10)).chain([("acknowledged", count * 10)]);
-        let rare: Vec<_> =
-            minimums.filter(|(kind, least)| total.get(kind).is_none_or(|n| (*n as u64) < *least)).collect();
-        assert!(rare.is_empty(), "the seeds missed these minimums: {rare:?}");
+    if first == 1 && count >= SEEDS && std::env::var_os("HEADWATER_SIM_WORKLOADS").is_none() {
+        let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(&EFFECTS);
+        let expected = FAULTS.iter().map(|fault| &fault.name).chain(effects);
+        let rare: Vec<_> = expected.filter(|kind| total.get(*kind).is_none_or(|n| (*n as u64) < count / 30)).collect();
+        assert!(rare.is_empty(), "these were too rare: {rare:?}");
     }
-}
-
-#[test]
-fn invariants_hold_in_a_cluster() {
-    each_seed(cluster, KINDS.map(|(kind, _)| kind).into_iter().chain(EFFECTS));
-}
-
-#[test]
-fn invariants_hold_in_an_r1_stream() {
-    each_seed(r1, ["suffix-lost", "ack-confirmed", "removed-by-purge", "removed-by-delete"]);
 }
 
 #[test]

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry, StreamKey};
 use headwater_core::durability::{ALLOW_ASYNC_FLUSH_KEY, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode};
 use headwater_core::ids::{GLOBAL_ACCOUNT, LogIndex, StreamId, StreamSeq};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_raft::Role;
 use headwater_replica::Replica;
-use headwater_replica::config::config_of;
 use headwater_storage::disk::Disk as _;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use crate::client::Client;
 use crate::disk::store_path;
 use crate::invariants::{Audit, CONSUMERS};
-use crate::node::SYNC_INTERVAL_MS;
+use crate::machine::SYNC_INTERVAL_MS;
 use crate::world::{World, host_of, name_of};
 
 pub(crate) type Mode = (SyncMode, FlushMode);
@@ -49,12 +49,31 @@ pub(crate) fn set_max_age(config: &mut StreamConfig, ms: i64) {
     (config.max_age, config.duplicate_window) = (ms * 1_000_000, ms * 1_000_000);
 }
 
+/// What the nemesis may change about a stream.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Changes {
+    pub(crate) replicas: bool,
+    pub(crate) durability: bool,
+    pub(crate) limits: bool,
+    /// Between limits and interest.
+    pub(crate) retention: bool,
+}
+
+fn config_in(entry: &StreamEntry) -> StreamConfig {
+    serde_json::from_value(entry.config.clone()).expect("the catalog holds a valid configuration")
+}
+
 pub(crate) struct Stream {
     pub(crate) world: Arc<World>,
     pub(crate) id: StreamId,
     pub(crate) name: String,
     pub(crate) audit: Mutex<Audit>,
-    /// The number of publishes that each host has acknowledged.
+    pub(crate) client: Arc<Client>,
+    /// Its newest record in the catalog.
+    entry: Mutex<StreamEntry>,
+    is_deleted: AtomicBool,
+    changes: Mutex<Changes>,
+    /// The number of publishes that were acknowledged through each host.
     pub(crate) acknowledged: Mutex<Vec<u64>>,
     pub(crate) next_message: AtomicU64,
     pub(crate) load: Mutex<CancellationToken>,
@@ -64,80 +83,112 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Creates a stream with a replica on each of `hosts`. The first one is asked to lead.
-    pub(crate) fn create(
-        world: &Arc<World>,
-        config: StreamConfig,
-        hosts: impl IntoIterator<Item = usize>,
-    ) -> Arc<Self> {
-        let name = format!("S{}", world.streams.lock().len());
-        let replicas: Vec<_> = hosts
-            .into_iter()
-            .map(|host| catalog::Replica { node: name_of(host), raft_id: world.host(host).id })
-            .collect();
-        let subjects = vec![format!("{name}.>")];
-        let config = StreamConfig {
-            name: name.clone(),
-            subjects: subjects.clone(),
-            num_replicas: replicas.len() as i64,
-            ..config
-        };
-        let key = StreamKey::new(GLOBAL_ACCOUNT, &name);
-        let create =
-            CatalogCommand::CreateStream { key, subjects, config: serde_json::json!(config), replicas, owner: None };
-        let CatalogResponse::Created { id, .. } = world.commit(create) else { panic!("{name} exists") };
-        let stream = Arc::new(Self {
+    /// Starts to follow a stream that has appeared in the catalog. It gets a ledger if its name begins with `S`.
+    pub(crate) fn new(world: &Arc<World>, entry: &StreamEntry) -> Arc<Self> {
+        let name = config_in(entry).name;
+        Arc::new(Self {
             world: Arc::clone(world),
-            id,
+            id: entry.id,
+            audit: Mutex::new(Audit::new(Arc::clone(&world.journal), name.starts_with('S'))),
             name,
-            audit: Mutex::new(Audit::new(Arc::clone(&world.journal))),
+            client: Client::new(world),
+            entry: Mutex::new(entry.clone()),
+            is_deleted: AtomicBool::new(false),
+            changes: Mutex::default(),
             acknowledged: Mutex::new(vec![0; world.hosts().len()]),
             next_message: AtomicU64::new(0),
             load: Mutex::default(),
             exposed: Mutex::default(),
             purged: Mutex::default(),
-        });
-        stream.record_config(config);
-        world.streams.lock().insert(id, Arc::clone(&stream));
-        tokio::spawn(Arc::clone(&stream).roll_out_durability());
-        stream
+        })
     }
 
-    pub(crate) fn update(&self, change: impl FnOnce(&mut StreamConfig)) {
-        let mut config = config_of(&self.entry());
+    /// Creates a stream as a client does.
+    pub(crate) async fn create_by_api(world: &Arc<World>, config: &StreamConfig) -> Result<Arc<Self>> {
+        Client::new(world)
+            .api_until_done(&format!("STREAM.CREATE.{}", config.name), &serde_json::json!(config))
+            .await?;
+        world.stream_named(&config.name).context("a created stream is not in the catalog")
+    }
+
+    /// Creates a stream with a ledger, and with a replica on each of `hosts`. The first one is asked to lead.
+    pub(crate) async fn create(
+        world: &Arc<World>,
+        config: StreamConfig,
+        hosts: impl IntoIterator<Item = usize>,
+    ) -> Result<Arc<Self>> {
+        let name = format!("S{}", world.streams().len());
+        let replica =
+            |host| catalog::Replica { node: name_of(host), raft_id: world.id_of(host).expect("it has joined") };
+        let (replicas, subjects) = (Vec::from_iter(hosts.into_iter().map(replica)), vec![format!("{name}.>")]);
+        let key = StreamKey::new(GLOBAL_ACCOUNT, &name);
+        let config = StreamConfig { name, subjects: subjects.clone(), num_replicas: replicas.len() as i64, ..config };
+        let create =
+            CatalogCommand::CreateStream { key, subjects, config: serde_json::json!(config), replicas, owner: None };
+        match world.commit(create).await? {
+            CatalogResponse::Created { id, .. } => world.stream(id).context("a created stream is not in the catalog"),
+            response => bail!("{}: {response:?}", config.name),
+        }
+    }
+
+    /// Changes the configuration as a client does.
+    pub(crate) async fn update(&self, change: impl FnOnce(&mut StreamConfig)) -> Result<()> {
+        let mut config = self.config();
         change(&mut config);
-        self.world.commit(CatalogCommand::UpdateStream {
-            id: self.id,
-            subjects: config.subjects.clone(),
-            config: serde_json::json!(config),
-            expected_generation: None,
-            owner: None,
+        self.client.api_until_done(&format!("STREAM.UPDATE.{}", self.name), &serde_json::json!(config)).await.map(drop)
+    }
+
+    pub(crate) async fn resize(&self, replicas: usize) -> Result<()> {
+        self.update(|config| config.num_replicas = replicas as i64).await
+    }
+
+    pub(crate) fn on_entry(&self, entry: &StreamEntry, is_newest: bool) {
+        self.audit.lock().ledger.configs.entry(entry.generation.get()).or_insert_with(|| {
+            let config = config_in(entry);
+            let StreamConfig { name, num_replicas, retention, metadata, .. } = &config;
+            let details = format_args!("{name}, R{num_replicas}, {retention:?}, {:?}", metadata.values());
+            self.world.journal.event("configured", details);
+            config
         });
-        self.record_config(config);
+        if is_newest {
+            self.entry.lock().clone_from(entry);
+        }
     }
 
-    pub(crate) fn resize(&self, replicas: usize) {
-        self.update(|config| config.num_replicas = replicas as i64);
+    pub(crate) fn on_deleted(&self) {
+        self.is_deleted.store(true, Ordering::Relaxed);
     }
 
-    fn record_config(&self, config: StreamConfig) {
-        let StreamConfig { name, num_replicas, retention, metadata, .. } = &config;
-        self.world
-            .journal
-            .event("configured", format_args!("{name}, R{num_replicas}, {retention:?}, {:?}", metadata.values()));
-        self.audit.lock().ledger.configs.insert(self.entry().generation.get(), config);
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.is_deleted.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_ledger(&self) -> bool {
+        self.audit.lock().has_ledger
+    }
+
+    pub(crate) fn allow(&self, changes: Changes) {
+        *self.changes.lock() = changes;
+    }
+
+    pub(crate) fn changes(&self) -> Changes {
+        *self.changes.lock()
     }
 
     fn with_entry<T>(&self, read: impl FnOnce(&StreamEntry) -> T) -> T {
-        read(self.world.catalog.lock().latest.stream(self.id).expect("streams are not deleted"))
+        read(&self.entry.lock())
     }
 
     pub(crate) fn entry(&self) -> StreamEntry {
         self.with_entry(Clone::clone)
     }
 
+    pub(crate) fn config(&self) -> StreamConfig {
+        self.with_entry(config_in)
+    }
+
     pub(crate) fn replica(&self, host: usize) -> Option<Replica> {
-        self.world.node(host)?.replicas().get(self.id)
+        self.world.node(host)?.replica(self.id)
     }
 
     pub(crate) fn replicas(&self) -> impl Iterator<Item = (usize, Replica)> {
@@ -159,6 +210,13 @@ impl Stream {
     pub(crate) fn expose(&self, host: usize, mode: SyncMode) {
         self.exposed.lock().entry(host).and_modify(|before| *before = mode.min(*before)).or_insert(mode);
         self.update_exposure();
+    }
+
+    /// What the replica on `host` had synced may be gone.
+    pub(crate) fn distrust(&self, host: usize) {
+        if let Some(member) = self.entry().replica_on(name_of(host).as_str()) {
+            self.audit.lock().history.synced.remove(&member.raft_id);
+        }
     }
 
     /// A mode can lose entries only if the voters that no fault has exposed in that mode are no majority.

@@ -3,29 +3,28 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use anyhow::{Context as _, Result, ensure};
-use headwater_core::catalog::{Addresses, CatalogCommand, CatalogResponse, NodeName};
-use headwater_core::cluster::membership::replicas_on_new_stores;
+use anyhow::{Context as _, Result, anyhow, ensure};
+use headwater_core::catalog::{Catalog, CatalogCommand, CatalogResponse, NodeName};
 use headwater_core::durability::SyncMode;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId, Timestamp};
-use headwater_core::recovery::{Doubts, Stop};
 use headwater_sim::{Net, random, sleep_ms};
 use headwater_storage::disk::SimDisk;
+use headwater_storage::hard_state::HardState;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::oneshot;
 
-use crate::catalog::CatalogLog;
-use crate::clients::Inboxes;
-use crate::disk::Rule;
+use crate::disk::{Rule, store_path};
 use crate::journal::Journal;
-use crate::node::Node;
+use crate::machine::Node;
 use crate::stream::Stream;
 
 /// The cluster must be healthy this long after the last fault.
 pub(crate) const HEAL_MS: u64 = 60_000;
 pub(crate) const POLL_MS: u64 = 50;
+/// The clocks of a majority are ahead of the true time by less than this.
+pub(crate) const SKEW_MS: u64 = 1500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
@@ -33,44 +32,46 @@ pub(crate) enum Crash {
     Power,
 }
 
-/// A simulated host. It also remembers what a real node keeps in its hard state.
-pub(crate) struct Host {
-    pub(crate) id: RaftNodeId,
-    pub(crate) disk: SimDisk,
-    pub(crate) boot_epoch: u64,
-    pub(crate) unclean_boots: Doubts,
-    pub(crate) stop: Stop,
-    pub(crate) has_weak_promise: bool,
-    /// How many catalog entries its next boot starts with.
-    pub(crate) catalog_count: usize,
-    pub(crate) clock_ahead_ms: u64,
-    /// The least time that an fsync takes.
-    pub(crate) sync_ms: u64,
-    /// Whether a disk fault was injected in this boot.
-    pub(crate) is_faulty: bool,
-    node: Option<Arc<Node>>,
+/// What is fixed for a run.
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub(crate) hosts: usize,
+    /// Whether the nodes move leaders and replicas by themselves.
+    pub(crate) balances: bool,
+    pub(crate) format_level: FormatLevel,
+    pub(crate) scrub_every_s: u64,
+    /// With few entries kept, lagging followers need snapshots.
+    pub(crate) log_entries_to_keep: u64,
 }
 
-impl Host {
-    fn new() -> Self {
+impl Settings {
+    /// A cluster that changes nothing unless it is asked to.
+    pub(crate) fn quiet(hosts: usize) -> Self {
         Self {
-            id: random_id(),
-            disk: SimDisk::new(),
-            boot_epoch: 0,
-            unclean_boots: Doubts::default(),
-            stop: Stop { clean: true, same_boot_and_mount: false, log_failed: false },
-            has_weak_promise: false,
-            catalog_count: 0,
-            clock_ahead_ms: 0,
-            sync_ms: 0,
-            is_faulty: false,
-            node: None,
+            hosts,
+            balances: false,
+            format_level: FormatLevel::NEWEST,
+            scrub_every_s: 86_400,
+            log_entries_to_keep: random::pick(&[1, 8, 64, 256]),
         }
     }
 }
 
-pub(crate) fn random_id() -> RaftNodeId {
-    RaftNodeId::new(random::next() >> 12 | 1)
+#[derive(Default)]
+pub(crate) struct Host {
+    pub(crate) disk: SimDisk,
+    pub(crate) reboots: u64,
+    /// The `--threads` of its next start.
+    pub(crate) threads: usize,
+    pub(crate) clock_ahead_ms: i64,
+    /// The least time that an fsync takes.
+    pub(crate) sync_ms: u64,
+    pub(crate) is_low_on_space: bool,
+    /// Whether a disk fault was injected in this boot.
+    pub(crate) is_faulty: bool,
+    /// Whether its store was damaged on purpose, so that the node may refuse to open it.
+    pub(crate) is_damaged: bool,
+    node: Option<Arc<Node>>,
 }
 
 pub(crate) fn name_of(host: usize) -> NodeName {
@@ -82,36 +83,30 @@ pub(crate) fn host_of(name: &NodeName) -> usize {
 }
 
 pub(crate) struct World {
+    pub(crate) settings: Settings,
     pub(crate) net: Net,
     pub(crate) journal: Arc<Journal>,
-    pub(crate) catalog: Mutex<CatalogLog>,
-    pub(crate) streams: Mutex<BTreeMap<StreamId, Arc<Stream>>>,
-    pub(crate) inboxes: Inboxes,
-    /// With few entries kept, lagging followers need snapshots.
-    pub(crate) log_entries_to_keep: u64,
-    /// Replicas act as if the catalog's level were no higher.
-    pub(crate) format_level_max: Mutex<FormatLevel>,
+    /// The newest state that any node's catalog has had.
+    pub(crate) catalog: Mutex<Catalog>,
+    /// Selects proposals of replicas that never reach the catalog.
+    pub(crate) is_proposal_lost: Mutex<Option<fn(&CatalogCommand) -> bool>>,
+    /// Every stream that the catalog has ever had.
+    streams: Mutex<BTreeMap<StreamId, Arc<Stream>>>,
     hosts: Vec<Mutex<Host>>,
-    clock_ahead_ms_max: AtomicU64,
 }
 
 impl World {
-    pub(crate) fn new(net: Net, hosts: usize) -> Arc<Self> {
-        let world = Arc::new(Self {
+    pub(crate) fn new(net: Net, settings: Settings) -> Arc<Self> {
+        let host = |_| Mutex::new(Host { threads: random::pick(&[1, 1, 2, 3]), ..Host::default() });
+        Arc::new(Self {
+            hosts: (0..settings.hosts).map(host).collect(),
+            settings,
             net,
-            journal: Arc::new(Journal::new()),
+            journal: Arc::default(),
             catalog: Mutex::default(),
+            is_proposal_lost: Mutex::default(),
             streams: Mutex::default(),
-            inboxes: Inboxes::default(),
-            log_entries_to_keep: random::pick(&[1, 8, 64, 256]),
-            format_level_max: Mutex::new(FormatLevel::NEWEST),
-            hosts: (0..hosts).map(|_| Mutex::new(Host::new())).collect(),
-            clock_ahead_ms_max: AtomicU64::new(0),
-        });
-        world.commit(CatalogCommand::InitCluster { cluster_id: "sim".to_owned() });
-        let ready = world.hosts().map(|host| world.register(host)).collect();
-        world.commit(CatalogCommand::RaiseFormatLevel { to: FormatLevel::NEWEST, ready });
-        world
+        })
     }
 
     pub(crate) fn hosts(&self) -> Range<usize> {
@@ -127,84 +122,112 @@ impl World {
         self.host(host).node.clone().filter(|node| !node.process.is_killed())
     }
 
+    /// The id of the host's store, as the catalog has it.
+    pub(crate) fn id_of(&self, host: usize) -> Option<RaftNodeId> {
+        Some(self.catalog.lock().node(&name_of(host))?.incarnation)
+    }
+
+    /// The streams that exist now.
     pub(crate) fn streams(&self) -> Vec<Arc<Stream>> {
-        self.streams.lock().values().cloned().collect()
+        self.streams.lock().values().filter(|stream| !stream.is_deleted()).cloned().collect()
+    }
+
+    /// A stream, which may have been deleted.
+    pub(crate) fn stream(&self, id: StreamId) -> Option<Arc<Stream>> {
+        self.streams.lock().get(&id).cloned()
+    }
+
+    pub(crate) fn stream_named(&self, name: &str) -> Option<Arc<Stream>> {
+        self.streams().into_iter().find(|stream| stream.name == name)
+    }
+
+    /// Takes in a new state of some node's catalog, before that node's replicas can act on it.
+    pub(crate) fn on_catalog(self: &Arc<Self>, catalog: &Catalog) {
+        let (mut streams, mut latest) = (self.streams.lock(), self.catalog.lock());
+        let is_newest = catalog.applied() > latest.applied();
+        for entry in catalog.streams() {
+            let stream = streams.entry(entry.id).or_insert_with(|| Stream::new(self, entry));
+            stream.on_entry(entry, is_newest);
+        }
+        if is_newest {
+            latest.clone_from(catalog);
+        }
+        streams.values().filter(|stream| latest.stream(stream.id).is_none()).for_each(|stream| stream.on_deleted());
+    }
+
+    /// Changes the catalog through any node that can, without the checks of the APIs.
+    pub(crate) async fn commit(&self, command: CatalogCommand) -> Result<CatalogResponse> {
+        for host in self.hosts().cycle().take(100) {
+            if let Some(node) = self.node(host).filter(|node| node.process.is_running() && node.parts().is_some()) {
+                let ((sender, answer), command, proposer) = (oneshot::channel(), command.clone(), Arc::clone(&node));
+                node.process.spawn(async move {
+                    drop(sender.send(proposer.parts().expect("it is open").catalog.propose(command).await));
+                });
+                if let Ok(Ok(response)) = answer.await {
+                    ensure!(!matches!(response, CatalogResponse::Refused(_)), "{response:?}");
+                    return Ok(response);
+                }
+            }
+            self.run_for(POLL_MS).await?;
+        }
+        Err(anyhow!("the catalog does not take {command:?}"))
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
         self.journal.now_ms()
     }
 
-    pub(crate) fn clock(&self, ahead_ms: u64) -> Timestamp {
-        Timestamp::new(1_700_000_000_000_000_000 + (self.now_ms() + ahead_ms) * 1_000_000)
-    }
-
-    /// No host's clock has been past this time.
+    /// No node may act on a later time than this.
     pub(crate) fn latest_clock(&self) -> Timestamp {
-        self.clock(self.clock_ahead_ms_max.load(Ordering::Relaxed))
+        Timestamp::new(headwater_sim::true_time_ns() + SKEW_MS * 1_000_000)
     }
 
-    pub(crate) fn set_clock(&self, host: usize, ahead_ms: u64) {
+    pub(crate) fn set_clock(&self, host: usize, ahead_ms: i64) {
         self.host(host).clock_ahead_ms = ahead_ms;
-        self.clock_ahead_ms_max.fetch_max(ahead_ms, Ordering::Relaxed);
-    }
-
-    pub(crate) fn synchronize_clocks(&self) {
-        self.hosts().for_each(|host| self.set_clock(host, self.clock_ahead_ms_max.load(Ordering::Relaxed)));
-    }
-
-    /// Changes the catalog as an administrator.
-    pub(crate) fn commit(&self, command: CatalogCommand) -> CatalogResponse {
-        let response = self.catalog.lock().commit(self.clock(0), command);
-        assert!(!matches!(response, CatalogResponse::Refused(_)), "{response:?}");
-        response
-    }
-
-    fn register(&self, host: usize) -> RaftNodeId {
-        let incarnation = self.host(host).id;
-        self.commit(CatalogCommand::RegisterNode {
-            name: name_of(host),
-            incarnation,
-            addresses: Addresses::default(),
-            boot_epoch: 1,
-            last_boot_epoch: None,
-            tags: [].into(),
-            zone: None,
-        });
-        incarnation
-    }
-
-    pub(crate) fn reaches_majority(&self, host: usize) -> bool {
-        let answers = |other: &usize| {
-            self.net.connects(host, *other) && self.node(*other).is_some_and(|node| node.process.is_running())
-        };
-        2 * self.hosts().filter(answers).count() > self.hosts.len()
+        self.node(host).inspect(|node| node.process.set_clock(ahead_ms));
     }
 
     /// Starts the host's node, unless it runs.
-    pub(crate) fn start(self: &Arc<Self>, host: usize) -> Result<()> {
+    pub(crate) fn start(self: &Arc<Self>, host: usize) {
         self.reap(host);
         if self.node(host).is_none() {
             self.journal.event("start", name_of(host));
-            match Node::boot(self, host) {
-                Ok(node) => self.host(host).node = Some(node),
-                Err(_) if self.host(host).is_faulty => self.crash(host, Crash::Power),
-                Err(error) => return Err(error.context(format!("n{host} does not start"))),
-            }
+            let node = Node::start(self, host);
+            self.host(host).node = Some(node);
         }
-        Ok(())
     }
 
-    pub(crate) fn start_all(self: &Arc<Self>) -> Result<()> {
-        self.hosts().try_for_each(|host| self.start(host))
+    pub(crate) fn start_all(self: &Arc<Self>) {
+        self.hosts().for_each(|host| self.start(host));
+    }
+
+    /// A node has stopped on request, or has failed to start.
+    pub(crate) fn on_exit(&self, host: usize, outcome: Result<()>) {
+        let Err(error) = outcome else { return self.journal.event("stopped", name_of(host)) };
+        self.journal.event("start-failed", format_args!("n{host}, {error:#}"));
+        let state = self.host(host);
+        if !state.is_faulty && !state.is_damaged {
+            self.journal.check(Err(error.context(format!("n{host} does not start"))));
+        }
+    }
+
+    /// A node has ended its own process: with 74 after a disk error, or with 70 to be started again.
+    pub(crate) fn on_abort(&self, host: usize, code: i32) {
+        self.journal.event(if code == 74 { "disk-failed" } else { "self-restart" }, name_of(host));
+        let state = self.host(host);
+        if !state.is_faulty && !state.is_damaged {
+            self.journal.check(Err(anyhow!("n{host} exited with {code}, although its disk is sound")));
+        }
     }
 
     /// Ends the host's node at once, and its disk faults with it.
     pub(crate) fn crash(&self, host: usize, how: Crash) {
         self.journal.event("down", format_args!("n{host}, {how:?}"));
         let mut state = self.host(host);
-        if let Some(node) = state.node.take() {
-            node.process.kill();
+        match state.node.take() {
+            Some(node) if how == Crash::Power => node.process.unplug(),
+            Some(node) => node.process.kill(),
+            None => {}
         }
         state.disk.set_full(false);
         state.is_faulty = false;
@@ -212,16 +235,19 @@ impl World {
             Crash::Kill => state.disk.kill(),
             Crash::Power => state.disk.crash(random::next()),
         }
-        state.stop.same_boot_and_mount &= how == Crash::Kill;
-        let stop = state.stop;
+        state.reboots += u64::from(how == Crash::Power);
         drop(state);
-        if !stop.clean {
-            self.expose(host, if stop.kept_written() { SyncMode::NoWait } else { SyncMode::Interval });
+        if !self.has_stopped_cleanly(host) {
+            self.expose(host, if how == Crash::Kill { SyncMode::NoWait } else { SyncMode::Interval });
         }
     }
 
     pub(crate) fn crash_all(&self, how: Crash) {
         self.hosts().for_each(|host| self.crash(host, how));
+    }
+
+    fn has_stopped_cleanly(&self, host: usize) -> bool {
+        HardState::load(&self.host(host).disk, &store_path("")).is_ok_and(|state| state.is_some_and(|s| s.clean_stop))
     }
 
     /// Cleans up after a node that has exited by itself.
@@ -233,28 +259,21 @@ impl World {
 
     /// SIGTERM. Returns whether the stop was clean.
     pub(crate) async fn stop(&self, host: usize) -> Result<bool> {
-        if let Some(node) = self.node(host) {
-            node.process.spawn(Arc::clone(&node).shut_down());
-        }
+        self.node(host).inspect(|node| node.terminate());
         self.until_down(host).await?;
-        Ok(self.host(host).stop.clean)
+        Ok(self.has_stopped_cleanly(host))
     }
 
     pub(crate) async fn until_down(&self, host: usize) -> Result<()> {
-        self.until(30_000, "the node exits", || self.node(host).is_none()).await
+        self.until(40_000, "the node exits", || self.node(host).is_none()).await
     }
 
-    /// Gives the host an empty disk, which takes the old one's place in every replicated stream.
+    /// Cuts the host's power, and gives it an empty disk.
     pub(crate) fn wipe(&self, host: usize) {
         self.crash(host, Crash::Power);
-        *self.host(host) = Host::new();
-        self.register(host);
-        for entry in self.streams().iter().map(|stream| stream.entry()) {
-            let replicas = replicas_on_new_stores(&self.catalog.lock().latest, &entry);
-            if let Some(replicas) = replicas {
-                self.commit(CatalogCommand::PlaceStream { id: entry.id, replicas });
-            }
-        }
+        self.expose(host, SyncMode::Interval);
+        let mut state = self.host(host);
+        (state.disk, state.is_damaged) = (SimDisk::new(), false);
     }
 
     /// The host's disk, for injecting errors. A failed fsync loses as much as a power cut.
@@ -267,17 +286,22 @@ impl World {
 
     pub(crate) fn set_rule(&self, host: usize, rule: Option<Rule>) {
         self.journal.event("disk-rule", format_args!("n{host}, {rule:?}"));
+        self.host(host).is_faulty = rule.is_some();
         self.node(host).expect("it runs").mount.set_rule(rule);
     }
 
-    fn expose(&self, host: usize, mode: SyncMode) {
-        self.streams().iter().for_each(|stream| stream.expose(host, mode));
+    pub(crate) fn expose(&self, host: usize, mode: SyncMode) {
+        let streams: Vec<_> = self.streams.lock().values().cloned().collect();
+        streams.iter().for_each(|stream| stream.expose(host, mode));
     }
 
-    /// Ends partitions and pauses.
+    /// Ends partitions, pauses and hangs of disks.
     pub(crate) fn heal(&self) {
         self.net.heal();
-        self.hosts().filter_map(|host| self.node(host)).for_each(|node| node.process.resume());
+        for node in self.hosts().filter_map(|host| self.node(host)) {
+            node.process.resume();
+            node.process.set_disk_hung(false);
+        }
     }
 
     fn poll(&self) -> Result<()> {
@@ -305,17 +329,34 @@ impl World {
         self.poll()
     }
 
-    pub(crate) async fn until_healthy(&self, limit_ms: u64) -> Result<()> {
-        self.until(limit_ms, "every stream is healthy", || self.streams().iter().all(|stream| stream.is_healthy()))
-            .await
+    /// Whether the host's node is a member of the cluster, and has the whole catalog.
+    pub(crate) fn is_member(&self, host: usize) -> bool {
+        let applied = self.catalog.lock().applied();
+        self.node(host).is_some_and(|node| {
+            node.parts().is_some_and(|parts| Some(parts.id) == self.id_of(host) && parts.catalog.is_current())
+                && node.with_catalog(|catalog| catalog.applied() >= applied) == Some(true)
+        })
     }
 
-    /// Checks that every stream takes messages, lets it become idle, and compares each replica with the ledger.
+    /// Starts every node, and waits until they have formed a cluster at their highest format level.
+    pub(crate) async fn bootstrap(self: &Arc<Self>) -> Result<()> {
+        self.start_all();
+        let is_raised = || self.catalog.lock().format_level() == self.settings.format_level;
+        self.until(HEAL_MS, "a cluster forms", || is_raised() && self.hosts().all(|host| self.is_member(host))).await
+    }
+
+    pub(crate) async fn until_healthy(&self, limit_ms: u64) -> Result<()> {
+        let is_healthy = || self.streams().iter().all(|stream| stream.is_healthy());
+        self.until(limit_ms, "every stream is healthy", is_healthy).await
+    }
+
+    /// Checks that every stream with a ledger takes messages, lets it become idle, and compares each replica with it.
     pub(crate) async fn audit(&self) -> Result<()> {
         self.until_healthy(HEAL_MS).await?;
-        self.streams().iter().for_each(|stream| stream.stop_load());
-        futures::future::try_join_all(self.streams().iter().map(|stream| stream.publish_now("c.last", 0))).await?;
-        for stream in self.streams() {
+        let streams = Vec::from_iter(self.streams().into_iter().filter(|stream| stream.has_ledger()));
+        streams.iter().for_each(|stream| stream.stop_load());
+        futures::future::try_join_all(streams.iter().map(|stream| stream.publish_now("c.last", 0))).await?;
+        for stream in streams {
             self.until(HEAL_MS, "the stream is idle", || stream.is_idle()).await?;
             stream.check_content().await.with_context(|| stream.name.clone())?;
         }
@@ -323,6 +364,10 @@ impl World {
     }
 
     pub(crate) fn describe(&self) -> String {
-        self.streams().iter().map(|stream| stream.describe()).collect()
+        let hosts = self.hosts().map(|host| match self.node(host) {
+            Some(node) => format!("n{host}: catalog at {:?}\n", node.with_catalog(|catalog| catalog.applied().get())),
+            None => format!("n{host}: down\n"),
+        });
+        hosts.chain(self.streams().iter().map(|stream| stream.describe())).collect()
     }
 }

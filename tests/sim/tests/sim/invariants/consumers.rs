@@ -6,6 +6,7 @@ use headwater_core::stream::StreamState;
 
 use super::Audit;
 use super::ledger::Ledger;
+use crate::client;
 
 /// Subjects are `STREAM.<letter>.<key>`, and a consumer's name lists the letters that it filters on.
 pub(crate) const CONSUMERS: [&str; 3] = ["a", "b", "ab"];
@@ -14,7 +15,8 @@ pub(crate) const CONSUMERS: [&str; 3] = ["a", "b", "ab"];
 #[derive(Debug)]
 pub(super) struct Receipt {
     pub(super) settled_at: u64,
-    is_confirmed: bool,
+    /// When a client got the confirmation of its ack.
+    confirmed_at_ms: Option<u64>,
 }
 
 fn matches(consumer: &str, subject: &str) -> bool {
@@ -38,7 +40,7 @@ impl Ledger {
                     ensure!(self.acks_sent.contains(&(name, *seq)), "consumer {name} skipped {seq}");
                     message
                         .receipts
-                        .insert(name, Receipt { settled_at: state.applied().index.get(), is_confirmed: false });
+                        .insert(name, Receipt { settled_at: state.applied().index.get(), confirmed_at_ms: None });
                 }
             }
         }
@@ -47,14 +49,19 @@ impl Ledger {
 }
 
 impl Audit {
-    pub(crate) fn delivered(&mut self, consumer: &str, seq: u64, subject: &[u8], payload: &[u8]) -> Result<()> {
-        self.revealed(seq, payload)?;
+    /// Checks a message that answers a pull request of `pulled_at_ms`.
+    pub(crate) fn delivered(
+        &mut self,
+        consumer: &str,
+        seq: u64,
+        got: &client::Message,
+        pulled_at_ms: u64,
+    ) -> Result<()> {
+        self.revealed(seq, &got.payload)?;
         let message = self.ledger.message(seq)?;
-        ensure!(
-            message.subject.as_bytes() == subject && matches(consumer, &message.subject),
-            "{consumer} got {message:?}"
-        );
-        let is_confirmed = message.receipts.get(consumer).is_some_and(|receipt| receipt.is_confirmed);
+        ensure!(message.subject == got.subject && matches(consumer, &message.subject), "{consumer} got {message:?}");
+        let confirmed_at_ms = message.receipts.get(consumer).and_then(|receipt| receipt.confirmed_at_ms);
+        let is_confirmed = confirmed_at_ms.is_some_and(|at| at < pulled_at_ms);
         ensure!(!is_confirmed, "consumer {consumer} got {seq} again after its ack was confirmed");
         Ok(())
     }
@@ -67,7 +74,7 @@ impl Audit {
             return Ok(());
         }
         let receipt = receipt.with_context(|| format!("{consumer}'s ack of {seq} was confirmed and never applied"))?;
-        receipt.is_confirmed = true;
+        receipt.confirmed_at_ms.get_or_insert(self.journal.now_ms());
         self.history.promise(receipt.settled_at);
         Ok(())
     }

@@ -37,10 +37,19 @@ struct Entry {
     fingerprint: Fingerprint,
     is_replicated: bool,
     at_ms: u64,
+    last_seq: u64,
     /// The weakest mode in force on any replica.
     mode: SyncMode,
     /// How durable it must be. A committed entry is promised at once, and an R1 entry when it is revealed.
     promised: Option<SyncMode>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Loss {
+    /// When the audit saw that the stream continues without it.
+    pub(crate) at_ms: u64,
+    /// The last sequence before and after the loss.
+    pub(crate) last_seq: (u64, u64),
 }
 
 #[derive(Default)]
@@ -52,6 +61,8 @@ pub(crate) struct History {
     pub(crate) exposed: Option<SyncMode>,
     /// How far each voter has both applied and synced.
     pub(crate) synced: BTreeMap<RaftNodeId, u64>,
+    /// Each suffix that was lost.
+    pub(crate) losses: Vec<Loss>,
     /// When the oldest promised entry that was lost had been applied.
     pub(crate) lost_since_ms: Option<u64>,
 }
@@ -59,6 +70,10 @@ pub(crate) struct History {
 impl History {
     pub(crate) fn last_index(&self) -> u64 {
         self.entries.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
+    pub(super) fn is_replicated(&self, index: u64) -> bool {
+        self.entries.get(&index).is_some_and(|entry| entry.is_replicated)
     }
 
     /// Whether this entry has been applied before. Fails if it had a different result then.
@@ -79,7 +94,9 @@ impl History {
             .values()
             .map(|replica| replica.effective.sync)
             .fold(durability.desired().sync, Ord::max);
-        let entry = Entry { fingerprint, is_replicated, at_ms, mode, promised: is_replicated.then_some(mode) };
+        let last_seq = state.last_seq().get();
+        let entry =
+            Entry { fingerprint, is_replicated, at_ms, last_seq, mode, promised: is_replicated.then_some(mode) };
         self.entries.insert(state.applied().index.get(), entry);
     }
 
@@ -113,8 +130,12 @@ impl History {
     }
 
     /// Drops the entries from `from` on, if they may be lost. Returns their number.
-    pub(super) fn truncate(&mut self, from: u64) -> Result<usize> {
+    pub(super) fn truncate(&mut self, from: u64, at_ms: u64) -> Result<usize> {
         let lost = self.entries.split_off(&from);
+        if let Some((_, last)) = lost.last_key_value() {
+            let kept = self.entries.last_key_value().map_or(0, |(_, entry)| entry.last_seq);
+            self.losses.push(Loss { at_ms, last_seq: (last.last_seq, kept) });
+        }
         for (index, entry) in &lost {
             if entry.is_replicated {
                 self.lost.insert((*index, entry.fingerprint.term), entry.fingerprint);

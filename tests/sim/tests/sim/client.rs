@@ -1,0 +1,59 @@
+//! NATS and HTTP clients on the simulated network. They share no code with the node.
+
+mod connection;
+pub(crate) mod http;
+
+use std::sync::Arc;
+
+use anyhow::{Result, bail};
+use headwater_sim::{random, sleep_ms};
+use serde_json::Value;
+use tokio::sync::Mutex;
+
+pub(crate) use self::connection::{Connection, Message};
+use crate::world::World;
+
+/// How long a client waits for an answer, unless it has a reason to wait longer.
+pub(crate) const TIMEOUT_MS: u64 = 2000;
+
+/// An application with at most one connection to each node, which it opens again when needed.
+pub(crate) struct Client(Vec<Mutex<Option<Arc<Connection>>>>);
+
+impl Client {
+    pub(crate) fn new(world: &World) -> Arc<Self> {
+        Arc::new(Self(world.hosts().map(|_| Mutex::default()).collect()))
+    }
+
+    /// `None` if that node accepts no connection now.
+    pub(crate) async fn to(&self, host: usize) -> Option<Arc<Connection>> {
+        let mut slot = self.0[host].lock().await;
+        if slot.as_ref().is_none_or(|connection| connection.is_closed()) {
+            *slot = Connection::open(host).await;
+        }
+        slot.clone()
+    }
+
+    /// A connection to a random node. Waits until there is one.
+    pub(crate) async fn any(&self) -> Arc<Connection> {
+        loop {
+            if let Some(connection) = self.to(random::index(self.0.len())).await {
+                return connection;
+            }
+            sleep_ms(50).await;
+        }
+    }
+
+    /// Repeats a JetStream API request through random nodes until it succeeds, or is refused for good.
+    pub(crate) async fn api_until_done(&self, subject: &str, body: &Value) -> Result<Value> {
+        let mut last = None;
+        for _ in 0..60 {
+            match self.any().await.api(subject, body).await {
+                Some(answer) if answer["error"].is_null() => return Ok(answer),
+                Some(answer) if answer["error"]["code"] != 503 => bail!("{subject}: {}", answer["error"]),
+                answer => last = answer,
+            }
+            sleep_ms(250).await;
+        }
+        bail!("{subject} never succeeded; the last answer was {last:?}")
+    }
+}

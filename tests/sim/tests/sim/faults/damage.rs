@@ -1,0 +1,105 @@
+//! Faults that destroy synced data. The contract covers them only on a minority of a stream's replicas, so one host
+//! takes all of them in a run, and only while every stream that they hit has at least three replicas.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use headwater_core::durability::SyncMode;
+use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_sim::random;
+use headwater_storage::checkpoint::Checkpoint;
+use headwater_storage::disk::Disk as _;
+use headwater_storage::wal::{LastStop, Wal};
+use parking_lot::Mutex;
+
+use crate::disk::store_path;
+use crate::stream::Stream;
+use crate::world::World;
+
+/// The header of a block or a WAL segment.
+const HEADER_BYTES: u64 = 4096;
+
+pub(super) struct Damage {
+    world: Arc<World>,
+    victim: usize,
+    /// Streams for which fewer than three replicas were requested. Such a request may take effect at any time.
+    shrunk: Mutex<BTreeSet<String>>,
+    has_flipped_block: bool,
+    has_hit_store: bool,
+}
+
+impl Damage {
+    pub(super) fn new(world: &Arc<World>) -> Self {
+        Self {
+            world: Arc::clone(world),
+            victim: random::index(world.hosts().len()),
+            shrunk: Mutex::default(),
+            has_flipped_block: false,
+            has_hit_store: false,
+        }
+    }
+
+    pub(super) fn on_update(&self, config: &StreamConfig) {
+        if config.num_replicas < 3 {
+            self.shrunk.lock().insert(config.name.clone());
+        }
+    }
+
+    /// A node cannot repair its WAL once a stream depends on it.
+    pub(super) fn allows_shrinking(&self) -> bool {
+        !self.world.host(self.victim).is_damaged
+    }
+
+    /// How long it may take until the scrubber has read every block.
+    pub(super) fn time_to_find_ms(&self) -> u64 {
+        if self.has_flipped_block { self.world.settings.scrub_every_s * 1000 + 3000 } else { 0 }
+    }
+
+    fn is_redundant(&self, stream: &Stream) -> bool {
+        let entry = stream.entry();
+        !self.shrunk.lock().contains(&stream.name) && entry.members().filter(|m| entry.votes(m.raft_id)).count() >= 3
+    }
+
+    fn is_store_redundant(&self) -> bool {
+        self.world.hosts().len() >= 3 && self.world.streams().iter().all(|stream| self.is_redundant(stream))
+    }
+
+    pub(super) fn wipe(&mut self) -> Option<()> {
+        let world = &self.world;
+        let is_healthy =
+            world.hosts().all(|host| world.is_member(host)) && world.streams().iter().all(|s| s.is_healthy());
+        (is_healthy && self.is_store_redundant()).then(|| {
+            self.has_hit_store = true;
+            world.wipe(self.victim);
+        })
+    }
+
+    /// Corrupts a message that a checkpoint covers. Nothing notices until the block is read.
+    pub(super) fn flip_block_bit(&mut self, stream: &Stream) -> Option<()> {
+        (self.is_redundant(stream) && stream.is_healthy()).then_some(())?;
+        let (disk, dir) = (self.world.host(self.victim).disk.clone(), store_path(&format!("streams/{}", stream.id)));
+        let blocks = Checkpoint::load(&disk, &dir).ok()??.blocks;
+        let block = blocks.get(random::index(blocks.len())).filter(|block| block.valid_bytes > HEADER_BYTES)?;
+        let path = dir.join(format!("blocks/{:010}.blk", block.block.get()));
+        let len = disk.open_read(&path).ok()?.len().ok()?.min(block.valid_bytes);
+        disk.flip_bit(&path, HEADER_BYTES + random::below(len.checked_sub(HEADER_BYTES + 1)?), random::below(8) as u8);
+        self.has_flipped_block = true;
+        Some(())
+    }
+
+    /// Corrupts the WAL of a node that is down, mostly in its last records, which can pass for a torn write.
+    pub(super) fn flip_wal_bit(&mut self) -> Option<()> {
+        (!self.has_hit_store && self.world.node(self.victim).is_none() && self.is_store_redundant()).then_some(())?;
+        let disk = self.world.host(self.victim).disk.clone();
+        let scan = Wal::scan(&disk, &store_path("wal"), LastStop::PowerLost).ok()?;
+        let segment = scan.segments.iter().rfind(|segment| segment.records > 0)?;
+        let back = random::below((segment.end - HEADER_BYTES).min(random::pick(&[100, 100, 300, u64::MAX])));
+        let path = store_path(&format!("wal/{:010}.wal", segment.segment.get()));
+        disk.flip_bit(&path, segment.end - 1 - back, random::below(8) as u8);
+        self.has_hit_store = true;
+        self.world.host(self.victim).is_damaged = true;
+        self.world.expose(self.victim, SyncMode::Interval);
+        self.world.streams().iter().for_each(|stream| stream.distrust(self.victim));
+        Some(())
+    }
+}

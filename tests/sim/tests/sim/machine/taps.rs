@@ -1,0 +1,207 @@
+//! Wraps three ports of the production replicas, to show the audit what they do and to vary sizes that are constants.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use headwater_core::budget::Budget;
+use headwater_core::catalog::{self, Catalog, CatalogCommand, CatalogResponse, StreamEntry};
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{StreamId, Term, Timestamp};
+use headwater_core::memory::Pressure;
+use headwater_core::recovery::Doubts;
+use headwater_core::stream::{StorageKind, StreamState};
+use headwater_replica::ports::{CatalogAccess, Env, Host, NodeId, PortError, Routing};
+use headwater_replica::{Replica, ReplicaSpec};
+use headwater_sim::{random, sleep_ms};
+use headwater_storage::blocks::{FlushJob, StoreOptions};
+use headwater_storage::flusher::FlushCallback;
+
+use super::Node;
+use crate::invariants::Audit;
+use crate::world::name_of;
+
+struct Tap<Port: ?Sized> {
+    node: Arc<Node>,
+    port: Arc<Port>,
+}
+
+pub(super) fn attach(node: &Arc<Node>, env: Env) -> Env {
+    tokio::spawn(Arc::clone(node).checkpoint_often());
+    Env {
+        net: env.net.keeping(node.world.settings.log_entries_to_keep),
+        host: Arc::new(Tap { node: Arc::clone(node), port: env.host }),
+        catalog: Arc::new(Tap { node: Arc::clone(node), port: env.catalog }),
+        routing: Arc::new(Tap { node: Arc::clone(node), port: env.routing }),
+        ..env
+    }
+}
+
+impl Node {
+    fn audit(&self, stream: StreamId, check: impl FnOnce(&mut Audit) -> anyhow::Result<()>) {
+        // A node can open the replica of a stream that the last run deleted, before its catalog has caught up.
+        if let Some(stream) = self.world.stream(stream).filter(|_| !self.process.is_killed()) {
+            stream.check(|audit| check(audit).map_err(|error| error.context(name_of(self.host))));
+        }
+    }
+
+    /// The load is too light to cause many checkpoints by itself.
+    async fn checkpoint_often(self: Arc<Self>) {
+        while !self.is_stopping() {
+            for replica in self.replicas().into_iter().filter(|_| random::one_in(10)) {
+                let _requested = futures::FutureExt::now_or_never(replica.persist_all());
+            }
+            sleep_ms(300).await;
+        }
+    }
+}
+
+impl Host for Tap<dyn Host> {
+    fn flush(&self, job: FlushJob, done: FlushCallback) {
+        self.node.io.on_flush(&job);
+        self.port.flush(job, done);
+    }
+
+    fn store_options(&self, options: StoreOptions) -> StoreOptions {
+        StoreOptions { block_bytes_max: 16 << 10, cache_bytes_max: 4 << 10, ..self.port.store_options(options) }
+    }
+
+    /// Each replica slices an entry at different points.
+    fn slice_budget(&self) -> Budget {
+        Budget::new(random::pick(&[1, 30, 300, Budget::SLICE_UNITS]))
+    }
+
+    fn applied(&self, spec: &ReplicaSpec, frame: &[u8], state: &StreamState) {
+        self.node.audit(spec.stream, |audit| audit.applied(spec, frame, state, self.node.world.latest_clock()));
+    }
+
+    fn now(&self) -> Timestamp {
+        self.port.now()
+    }
+
+    fn random(&self) -> u64 {
+        self.port.random()
+    }
+
+    fn spawn(&self, stream: StreamId, task: BoxFuture<'static, ()>) {
+        self.node.process.enter(|| self.port.spawn(stream, task));
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.node.process.enter(|| self.port.spawn_blocking(work));
+    }
+
+    fn is_low_on_space(&self, node: NodeId) -> bool {
+        self.port.is_low_on_space(node)
+    }
+
+    fn account_room(&self, replica: &ReplicaSpec, storage: StorageKind) -> Option<u64> {
+        self.port.account_room(replica, storage)
+    }
+
+    fn memory_pressure(&self, node: NodeId) -> Pressure {
+        self.port.memory_pressure(node)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.port.free_bytes()
+    }
+
+    fn doubts(&self) -> Doubts {
+        self.port.doubts()
+    }
+
+    fn record_weak_promise(&self) {
+        self.port.record_weak_promise();
+    }
+
+    fn abort(&self) {
+        self.port.abort();
+    }
+}
+
+impl Routing for Tap<dyn Routing> {
+    fn replica_changed(&self, stream: StreamId, replica: Option<Replica>) {
+        if let Some(replica) = replica.as_ref().filter(|replica| !replica.is_stopped()) {
+            replica.read(|view| self.node.audit(stream, |audit| audit.opened(replica.spec(), view.state)));
+        }
+        let _replaced = match replica.clone() {
+            Some(replica) => self.node.replicas.lock().insert(stream, replica),
+            None => self.node.replicas.lock().remove(&stream),
+        };
+        self.port.replica_changed(stream, replica);
+    }
+
+    fn elected(&self, replica: &Replica, term: Term) {
+        let (node, spec) = (&self.node, replica.spec());
+        node.world.journal.event("elected", format_args!("n{}, {}, term {term}", node.host, spec.name));
+        node.audit(spec.stream, |audit| audit.leads(spec, term));
+        self.port.elected(replica, term);
+    }
+
+    fn progressed(&self, stream: StreamId) {
+        self.port.progressed(stream);
+    }
+
+    fn remote_leader(&self, stream: StreamId) -> Option<NodeId> {
+        self.port.remote_leader(stream)
+    }
+
+    fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>> {
+        self.port.transfer_leadership(replica, to)
+    }
+
+    fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()> {
+        self.port.close_for_reopening(replica)
+    }
+}
+
+impl CatalogAccess for Tap<dyn CatalogAccess> {
+    fn propose(&self, command: CatalogCommand) -> BoxFuture<'_, Result<CatalogResponse, PortError>> {
+        Box::pin(async move {
+            let world = &self.node.world;
+            if world.is_proposal_lost.lock().is_some_and(|is_lost| is_lost(&command)) {
+                sleep_ms(30).await;
+                return Err("the proposal was lost".into());
+            }
+            let response = self.port.propose(command.clone()).await?;
+            let kind = match command {
+                CatalogCommand::RejoinReplica { .. } => "rejoined",
+                CatalogCommand::ResizeStream { .. } => "replicas-changed",
+                CatalogCommand::LeaveGroup { .. } => "became-r1",
+                _ => "catalog",
+            };
+            if !matches!(response, CatalogResponse::Refused(_)) {
+                world.journal.event(kind, format_args!("n{}, {command:?}", self.node.host));
+            }
+            Ok(response)
+        })
+    }
+
+    fn with(&self, read: &mut dyn FnMut(&Catalog)) {
+        self.port.with(read);
+    }
+
+    fn is_current(&self) -> bool {
+        self.port.is_current()
+    }
+
+    fn failure(&self) -> Option<String> {
+        self.port.failure()
+    }
+
+    fn reconcile_again(&self, stream: StreamId) {
+        self.port.reconcile_again(stream);
+    }
+
+    fn next_replicas(&self, entry: &StreamEntry) -> Result<Option<Vec<catalog::Replica>>, PortError> {
+        self.port.next_replicas(entry)
+    }
+
+    fn format_level(&self) -> FormatLevel {
+        self.port.format_level()
+    }
+
+    fn follow_format_level(&self) -> BoxFuture<'_, Result<(), PortError>> {
+        self.port.follow_format_level()
+    }
+}
