@@ -14,10 +14,10 @@ use tracing::{info, warn};
 use headwater_admin_client::AdminClient;
 
 use crate::cli::{Settings, lease_name};
-use crate::cluster::claim::Claims;
 use crate::kubernetes::definitions;
 use crate::kubernetes::lease::{Elector, Timing};
 use crate::observer::Observer;
+use crate::reconciler::claim::Claims;
 use crate::reconciler::context::Context;
 use crate::stop::{self, until_stopped};
 use crate::telemetry::events::Events;

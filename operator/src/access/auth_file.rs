@@ -14,10 +14,11 @@ use headwater_plan::cluster::Problem;
 
 use super::passwords::Passwords;
 use super::secrets::{Edit, Error, readable, split, value};
-use crate::cluster::ownership::is_ours;
-use crate::cluster::resources::CLUSTER_LABEL;
-use crate::observer::{ClusterKey, now};
+use crate::clock::now;
+use crate::observer::ClusterKey;
+use crate::ownership::is_ours;
 use crate::reconciler::context::Context;
+use crate::resources::CLUSTER_LABEL;
 
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTING_POLL: Duration = Duration::from_millis(100);

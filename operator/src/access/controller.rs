@@ -18,15 +18,16 @@ use tracing::warn;
 
 use headwater_crds::{Account, Condition, User};
 
-use super::inputs::Input;
 use super::pass;
 use super::user_secret::Checks;
-use crate::kubernetes::{definitions, watches};
+use crate::kubernetes::definitions;
+use crate::kubernetes::watches::{self, Guarded};
 use crate::observer::ClusterKey;
 use crate::reconciler::backoff;
 use crate::reconciler::context::Context;
 use crate::reconciler::controller::shrink;
-use crate::reconciler::requeue::{Failure, Guarded, readable};
+use crate::reconciler::inputs::Input;
+use crate::reconciler::requeue::{Failure, readable};
 use crate::stop::until_stopped;
 use crate::telemetry::metrics::{Kind, Outcome};
 

@@ -2,7 +2,6 @@
 
 pub(crate) mod auth_file;
 pub(crate) mod controller;
-pub(crate) mod inputs;
 mod pass;
 mod passwords;
 mod report;

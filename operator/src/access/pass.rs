@@ -14,14 +14,15 @@ use headwater_crds::{Account, StreamCluster, User};
 use headwater_plan::access::{self, NodeRevision, Obstacle, Progress, Verdict};
 
 use super::auth_file::{self, Stored};
-use super::inputs::Objects;
 use super::report::Reporter;
 use super::secrets::split;
 use super::user_secret::{Checks, UserSecrets};
-use crate::cluster::claim::Claim;
+use crate::clock::now;
 use crate::kubernetes::writes::code;
-use crate::observer::{ClusterKey, now};
+use crate::observer::ClusterKey;
+use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
+use crate::reconciler::inputs::Objects;
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::Outcome;
 

@@ -9,9 +9,9 @@ use headwater_admin_client::auth_file;
 use headwater_plan::access::Credentials;
 
 use super::secrets::{Error, value};
-use crate::cluster::ownership::is_ours;
-use crate::cluster::resources::GeneratedSecret;
 use crate::observer::ClusterKey;
+use crate::ownership::is_ours;
+use crate::resources::GeneratedSecret;
 
 const KEY_BYTES_MIN: usize = 32;
 

@@ -13,8 +13,8 @@ use headwater_plan::events::Reason;
 use headwater_plan::status::subject_warning;
 
 use super::user_secret::{Check, UserSecrets};
+use crate::clock::now;
 use crate::kubernetes::writes::write_status;
-use crate::observer::now;
 use crate::reconciler::context::Context;
 use crate::telemetry::metrics::Kind;
 

@@ -6,9 +6,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube_client::api::PostParams;
 use kube_client::{Api, ResourceExt as _};
 
-use crate::cluster::resources::MANAGED_BY;
-use crate::kubernetes::writes::{code, error_message};
-use crate::reconciler::context::FIELD_MANAGER;
+use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message};
+use crate::resources::MANAGED_BY;
 
 #[derive(Debug)]
 pub(super) enum Error {

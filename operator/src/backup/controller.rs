@@ -20,11 +20,12 @@ use headwater_plan::backup::{NAME_LABEL, Task};
 
 use super::pass;
 use crate::cluster::detect;
-use crate::cluster::resources::Platform;
-use crate::kubernetes::{definitions, watches};
+use crate::kubernetes::definitions;
+use crate::kubernetes::watches::{self, Guarded};
 use crate::reconciler::context::Context;
 use crate::reconciler::controller::shrink;
-use crate::reconciler::requeue::{Failure, Guarded, after_failure, readable, within};
+use crate::reconciler::requeue::{Failure, after_failure, readable, within};
+use crate::resources::Platform;
 use crate::stop::until_stopped;
 use crate::telemetry::metrics::Kind;
 

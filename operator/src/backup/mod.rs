@@ -1,5 +1,4 @@
 //! Runs Backups and Restores as Jobs.
 
 pub(crate) mod controller;
-pub(crate) mod hold;
 mod pass;

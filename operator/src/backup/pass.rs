@@ -16,13 +16,13 @@ use headwater_plan::backup::{OWNER_LABEL, Obstacle, Task, holds_schedules, repor
 use headwater_plan::events::Reason;
 
 use super::controller::Runnable;
-use super::hold::awaited_restore;
-use crate::cluster::claim::Claim;
-use crate::cluster::resources::{Platform, drop_nulls, security_context};
-use crate::kubernetes::writes::{code, error_message, write_status};
-use crate::observer::now;
-use crate::reconciler::context::{Context, FIELD_MANAGER};
+use crate::clock::now;
+use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message, write_status};
+use crate::reconciler::claim::Claim;
+use crate::reconciler::context::Context;
+use crate::reconciler::hold::awaited_restore;
 use crate::reconciler::requeue::Next;
+use crate::resources::{Platform, drop_nulls, security_context};
 use crate::telemetry::metrics::Outcome;
 
 /// Pause while a cluster or a pod is awaited: neither is watched here.

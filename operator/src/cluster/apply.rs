@@ -14,12 +14,11 @@ use headwater_crds::{ClusterReason, StreamClusterSpec};
 use headwater_plan::Now;
 use headwater_plan::cluster::Problem;
 
-use crate::cluster::certificates::Data;
-use crate::cluster::ownership::{check_pvcs, conflict, find, is_numbered, is_ours};
-use crate::cluster::resources::{self, GeneratedSecret, Manifest};
-use crate::kubernetes::writes::{code, error_message};
-use crate::observer::now;
-use crate::reconciler::context::FIELD_MANAGER;
+use crate::certificates::Data;
+use crate::clock::now;
+use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message};
+use crate::ownership::{check_pvcs, conflict, find, is_numbered, is_ours};
+use crate::resources::{self, GeneratedSecret, Manifest};
 
 /// How long an online file system resize may take (ms).
 const RESIZE_MS: i64 = 120_000;

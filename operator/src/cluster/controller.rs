@@ -24,14 +24,14 @@ use headwater_crds::{ConditionStatus, ConditionType, StreamCluster, StreamCluste
 use headwater_plan::cluster::{TokenProblem, node_status};
 use headwater_plan::events::Reason;
 
-use crate::cluster::claim::Claim;
+use crate::clock::now;
 use crate::cluster::pass;
-use crate::cluster::resources::{self, Platform};
-use crate::kubernetes::watches;
+use crate::kubernetes::watches::{self, Guarded};
 use crate::kubernetes::writes::{write_status, write_status_at};
-use crate::observer::now;
+use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
-use crate::reconciler::requeue::{self, Failure, Guarded, Next, readable, within};
+use crate::reconciler::requeue::{self, Failure, Next, readable, within};
+use crate::resources::{self, Platform};
 use crate::stop::{stopped_before_sync, until_stopped};
 use crate::telemetry::metrics::{Kind, Outcome};
 

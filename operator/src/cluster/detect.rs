@@ -6,7 +6,7 @@ use std::time::Duration;
 use kube_client::Client;
 use tracing::{info, warn};
 
-use crate::cluster::resources::Platform;
+use crate::resources::Platform;
 
 const RETRY: Duration = Duration::from_secs(2);
 

@@ -8,8 +8,8 @@ use headwater_plan::events::Reason;
 use headwater_plan::replace::{Trigger, decide};
 use headwater_replace::survey;
 
+use crate::clock::now;
 use crate::kubernetes::writes::{code, error_message};
-use crate::observer::now;
 use crate::reconciler::context::Context;
 
 /// Replaces at most one pod. A failure becomes an event, so that the rest of the reconcile still runs.

@@ -12,8 +12,9 @@ use headwater_crds::{ClusterReason, Condition, ConditionStatus, ConditionType, S
 use headwater_plan::NodeAnswer;
 use headwater_plan::topology::{BalancePause, DomainKind, NodeTopology, TopologyReport, concentrations};
 
+use crate::clock::now;
 use crate::kubernetes::writes::code;
-use crate::observer::{Observation, now};
+use crate::observer::Observation;
 use crate::reconciler::context::Context;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";

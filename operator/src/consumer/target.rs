@@ -9,9 +9,10 @@ use headwater_plan::events::{Reason, object_events};
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Step, StreamView, WaitingOn};
 
-use crate::observer::{Observation, now};
+use crate::clock::now;
+use crate::observer::{Freshness, Observation};
 use crate::reconciler::context::Context;
-use crate::reconciler::kind::{Freshness, Status, Target};
+use crate::reconciler::kind::{Status, Target};
 use crate::reconciler::owner;
 
 impl Target for DesiredConsumer {

@@ -18,7 +18,6 @@ use headwater_crds::crd::unknown_fields;
 use headwater_crds::{GROUP, VERSION};
 
 use crate::kubernetes::writes::{code, error_message};
-use crate::reconciler::kind::Object;
 
 /// Pause between checks for a missing or outdated CRD.
 const POLL: Duration = Duration::from_secs(10);
@@ -50,7 +49,10 @@ where
 ///
 /// # Errors
 /// The API server's. No data may be deleted then.
-pub(crate) async fn is_terminating<K: Object>(client: &Client, deletion_seen: Instant) -> kube_client::Result<bool> {
+pub(crate) async fn is_terminating<K: Resource<DynamicType = ()>>(
+    client: &Client,
+    deletion_seen: Instant,
+) -> kube_client::Result<bool> {
     let plural = K::plural(&()).into_owned();
     let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
     match definitions.get_metadata(&format!("{plural}.{GROUP}")).await {

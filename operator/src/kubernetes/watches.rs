@@ -7,10 +7,14 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use kube_client::core::DeserializeGuard;
 use kube_client::{Api, Resource};
 use kube_runtime::{WatchStreamExt as _, watcher};
 use serde::de::DeserializeOwned;
 use tracing::warn;
+
+/// A watched object; one that cannot be read does not end the watch.
+pub(crate) type Guarded<K> = DeserializeGuard<K>;
 
 const WATCH_SECONDS: u32 = 20;
 /// Read timeout of the client. It expires before kube-runtime's idle timeout, 5 s after the watch's end, which

@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use headwater_crds::STREAM_FINALIZER;
 
 use crate::kubernetes::definitions::storable_json;
-use crate::reconciler::context::FIELD_MANAGER;
-use crate::reconciler::kind::Object;
+
+/// Field manager of every server-side apply.
+pub(crate) const FIELD_MANAGER: &str = "headwater-operator";
 
 /// Applies the whole status that this operator owns. Fields that it no longer contains are removed.
 ///
@@ -64,7 +65,10 @@ where
 ///
 /// # Errors
 /// The API server's; 409 when the object changed, 404 when it is gone.
-pub(crate) async fn set_finalizer<K: Object>(client: &Client, object: &K, wanted: bool) -> kube_client::Result<()> {
+pub(crate) async fn set_finalizer<K>(client: &Client, object: &K, wanted: bool) -> kube_client::Result<()>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
+{
     let api: Api<K> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
     let mut finalizers: Vec<&str> =
         object.finalizers().iter().map(String::as_str).filter(|name| *name != STREAM_FINALIZER).collect();

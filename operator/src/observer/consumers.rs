@@ -12,8 +12,8 @@ use headwater_plan::consumer::wire::ConsumerReport;
 use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
 use headwater_plan::{Step, StreamView};
 
-use super::{Observation, Observer, note_refusal, now};
-use crate::reconciler::kind::Freshness;
+use super::{Freshness, Observation, Observer, note_refusal};
+use crate::clock::now;
 use crate::telemetry::metrics::NodeCall;
 
 const LISTING_MAX_AGE: Duration = Duration::from_secs(10);

@@ -28,9 +28,10 @@ use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
 use headwater_plan::cluster::TokenProblem;
 use headwater_plan::cluster::security::AdminAccess;
 use headwater_plan::wire::{DetailedReport, NodeDetails, NodeResources};
-use headwater_plan::{Desired, NodeAnswer, Now, Observed, Plan, StreamView, status};
+use headwater_plan::{Desired, NodeAnswer, Observed, Plan, StreamView, status};
 
-use crate::cluster::resources;
+use crate::clock::now;
+use crate::resources;
 use crate::telemetry::metrics::{Metrics, NodeCall};
 
 /// How long the result of a poll is reused.
@@ -50,6 +51,14 @@ impl ClusterKey {
     pub(crate) fn of(cluster: &StreamCluster) -> Self {
         Self { namespace: cluster.namespace().unwrap_or_default(), name: cluster.name_any() }
     }
+}
+
+/// How old an observation may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// Enough to confirm that nothing has to be done.
+    Cached,
+    Current,
 }
 
 /// The result of polling every node of a cluster once.
@@ -273,7 +282,7 @@ impl Observer {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
         let listed = pods.list(&ListParams::default().labels(&resources::selector(&key.name))).await;
         let mut pods = listed.map_err(|error| format!("pods cannot be listed: {error}"))?.items;
-        pods.retain(|pod| crate::cluster::ownership::is_numbered(&pod.name_any(), &key.name));
+        pods.retain(|pod| crate::ownership::is_numbered(&pod.name_any(), &key.name));
         pods.sort_by_key(|pod| ordinal(&pod.name_any()));
         Ok(pods)
     }
@@ -367,9 +376,4 @@ fn note_refusal(memory: &mut ClusterCache, error: &ClientError) {
 fn known_names(cluster: &StreamCluster) -> BTreeMap<String, String> {
     let nodes = cluster.status.iter().flat_map(|status| &status.nodes);
     nodes.filter_map(|node| Some((node.url.clone(), node.name.clone()?))).collect()
-}
-
-/// The wall clock, for the planner.
-pub(crate) fn now() -> Now {
-    Now::from_unix_ms(jiff::Timestamp::now().as_millisecond())
 }

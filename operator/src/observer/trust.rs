@@ -11,7 +11,7 @@ use headwater_plan::cluster::names::admin_tls_name;
 use headwater_plan::cluster::rotation::Port;
 
 use super::{ClusterCache, ClusterKey, Observer};
-use crate::cluster::certificates::{self, BUNDLE};
+use crate::certificates::{self, BUNDLE};
 
 /// How long a bundle is used before the Secret is read again.
 const BUNDLE_MAX_AGE: Duration = Duration::from_secs(10);

@@ -14,17 +14,15 @@ use headwater_crds::StreamCluster;
 use headwater_plan::roll::Stage;
 use headwater_plan::{Now, Step};
 
-use crate::access::inputs::Inputs;
-use crate::cluster::claim::Claims;
-use crate::cluster::resources::Manifest;
 use crate::kubernetes::lease::Tenure;
+use crate::kubernetes::watches::Guarded;
 use crate::observer::Observer;
-use crate::reconciler::requeue::Guarded;
+use crate::reconciler::claim::Claims;
+use crate::reconciler::inputs::Inputs;
+use crate::resources::Manifest;
 use crate::telemetry::events::Events;
 use crate::telemetry::metrics::Metrics;
 
-/// Field manager of every server-side apply.
-pub(crate) const FIELD_MANAGER: &str = "headwater-operator";
 /// The size of [`Notes`] at which stale entries start to be dropped.
 const NOTES_SWEEP_FROM: usize = 1024;
 /// An object that was not reconciled for this long is assumed to be gone. This exceeds the longest resync period.

@@ -17,12 +17,13 @@ use tracing::debug;
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, Consumer, KeyValue, ObjectStore, Stream, StreamCluster};
 
-use crate::access::inputs::Input;
-use crate::kubernetes::{definitions, watches};
+use crate::kubernetes::definitions;
+use crate::kubernetes::watches::{self, Guarded};
 use crate::reconciler::context::Context;
+use crate::reconciler::inputs::Input;
 use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::pass;
-use crate::reconciler::requeue::{self, Failure, Guarded, readable, within};
+use crate::reconciler::requeue::{self, Failure, readable, within};
 use crate::stop::{stopped_before_sync, until_stopped};
 
 /// Objects of one kind reconciled at a time; most of one reconcile is waiting for nodes.

@@ -14,7 +14,7 @@ use headwater_plan::events::Reason;
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Problems, Step, StreamView, WaitingOn};
 
-use crate::observer::Observation;
+use crate::observer::{Freshness, Observation};
 use crate::reconciler::context::Context;
 use crate::telemetry::metrics::Kind;
 
@@ -32,14 +32,6 @@ pub(crate) trait Object:
 }
 
 pub(crate) type StatusOf<K> = <<K as Object>::Target as Target>::Status;
-
-/// How old an observation may be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
-    /// Enough to confirm that nothing has to be done.
-    Cached,
-    Current,
-}
 
 /// A validated stream or consumer: how it is observed, planned, changed and reported.
 pub(crate) trait Target: Send + Sync + 'static {

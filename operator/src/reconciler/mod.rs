@@ -1,9 +1,12 @@
 //! The reconciler that streams, buckets and consumers share, and the state and retry rules of every controller.
 
 pub(crate) mod backoff;
+pub(crate) mod claim;
 pub(crate) mod context;
 pub(crate) mod controller;
 mod finalizer;
+pub(crate) mod hold;
+pub(crate) mod inputs;
 pub(crate) mod kind;
 pub(crate) mod owner;
 mod pass;

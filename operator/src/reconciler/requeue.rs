@@ -3,19 +3,16 @@
 use std::time::Duration;
 
 use kube_client::ResourceExt;
-use kube_client::core::DeserializeGuard;
 use kube_runtime::controller::Action;
 use thiserror::Error;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
+use crate::kubernetes::watches::Guarded;
 use crate::kubernetes::writes::code;
 use crate::reconciler::backoff;
 use crate::reconciler::context::Context;
 use crate::telemetry::metrics::{Kind, Outcome};
-
-/// A watched object; one that cannot be read does not end the watch.
-pub(crate) type Guarded<K> = DeserializeGuard<K>;
 
 /// Longest pause after a race with another writer.
 const AFTER_RACE: Duration = Duration::from_secs(1);

@@ -14,9 +14,10 @@ use headwater_plan::{
     Desired, Observed, Plan, Step, StreamView, WaitingOn, assemble, lint, plan, render, request, status,
 };
 
-use crate::observer::{Observation, now};
+use crate::clock::now;
+use crate::observer::{Freshness, Observation};
 use crate::reconciler::context::Context;
-use crate::reconciler::kind::{Freshness, Status, Target};
+use crate::reconciler::kind::{Status, Target};
 use crate::reconciler::owner;
 
 impl Target for Desired {

@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 use headwater_crds::Backup;
 use headwater_plan::backup::Task;
 
-use crate::observer::now;
+use crate::clock::now;
 
 /// Prometheus sets `namespace` to the operator's own.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]

@@ -15,7 +15,7 @@ use headwater_crds::{
     Backup, ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
 };
 
-use crate::reconciler::requeue::Guarded;
+use crate::kubernetes::watches::Guarded;
 use crate::telemetry::backups::BackupGauges;
 use crate::telemetry::metrics::Kind;
 

@@ -14,10 +14,11 @@ use headwater_plan::roll;
 
 use super::rollout::{Rollout, Wanted};
 use super::{Pass, Seen, pods_wanted};
+use crate::clock::now;
 use crate::cluster::apply::{self, apply, ensure_secret};
-use crate::cluster::resources::{self, Blueprint, Manifest, bootstrap_size, generated_secrets};
-use crate::observer::{Observation, now};
+use crate::observer::Observation;
 use crate::reconciler::context::Applied;
+use crate::resources::{self, Blueprint, Manifest, bootstrap_size, generated_secrets};
 
 /// How long applied objects are assumed to be unchanged, unless a watch reports a change.
 const APPLIED_AGE_MAX: Duration = Duration::from_secs(300);

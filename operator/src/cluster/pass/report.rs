@@ -12,8 +12,8 @@ use headwater_plan::events::cluster_events::{self, ClusterEvent};
 use headwater_plan::roll::{self, Decision, Operation, RollStep};
 
 use super::Pass;
+use crate::clock::now;
 use crate::kubernetes::writes::write_status_at;
-use crate::observer::now;
 use crate::telemetry::metrics::Kind;
 
 /// Shortest pause between two writes that change only the wording of messages.

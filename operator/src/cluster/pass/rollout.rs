@@ -17,10 +17,11 @@ use headwater_plan::roll::revisions::Revisions;
 use headwater_plan::roll::{ClusterView, Decision, Operation, RollStep, RollWait, Trial};
 
 use super::{Pass, pods_wanted};
+use crate::clock::now;
 use crate::cluster::apply::{apply, check_secrets};
-use crate::cluster::ownership::is_numbered;
-use crate::cluster::resources::{self, Blueprint, Manifest, WantedSet};
-use crate::observer::{Observation, now};
+use crate::observer::Observation;
+use crate::ownership::is_numbered;
+use crate::resources::{self, Blueprint, Manifest, WantedSet};
 
 /// While a pod is being replaced, pods are polled at this interval, for this long per reconcile.
 const WINDOW_POLL: Duration = Duration::from_millis(200);

@@ -13,12 +13,12 @@ use headwater_plan::cluster::rotation::{Nodes, Port, RotationStep};
 use headwater_plan::cluster::security::{self, Origin, SecurityPlan};
 
 use super::Pass;
+use crate::certificates::{self, BUNDLE, CHAIN, Data, Files, Source, Subject, key, secret_name, text};
+use crate::clock::now;
 use crate::cluster::apply::{apply, named_secret};
-use crate::cluster::certificates::{self, BUNDLE, CHAIN, Data, Files, Source, Subject, key, secret_name, text};
-use crate::cluster::ownership::{conflict, find, is_ours};
-use crate::cluster::resources::retained_metadata;
 use crate::kubernetes::writes::{code, error_message};
-use crate::observer::now;
+use crate::ownership::{conflict, find, is_ours};
+use crate::resources::retained_metadata;
 
 /// The state of the certificates that the operator maintains.
 #[derive(Clone, Default)]

@@ -9,7 +9,8 @@ use headwater_plan::cluster::node_status::full;
 use headwater_plan::{Now, Plan, Step, WaitingOn, status};
 
 use super::{ACTIVE_POLL, AFTER_STEP, Pass, REFUSED_PAUSE, explains_refusal};
-use crate::observer::{Observation, now};
+use crate::clock::now;
+use crate::observer::Observation;
 use crate::reconciler::context::Refusal;
 use crate::reconciler::kind::{Object, Status as _, Target};
 use crate::reconciler::requeue::Next;

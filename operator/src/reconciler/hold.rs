@@ -5,8 +5,8 @@ use kube_client::{Api, Client, ResourceExt as _};
 
 use headwater_crds::Restore;
 
+use crate::kubernetes::watches::Guarded;
 use crate::kubernetes::writes::code;
-use crate::reconciler::requeue::Guarded;
 
 /// The Restore's name. Asks the API server, because a watch may not show one that was applied with the Stream.
 ///

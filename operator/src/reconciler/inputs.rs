@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 use headwater_crds::{Account, Consumer, KeyValue, ObjectStore, Stream, StreamCluster, User};
 use headwater_plan::access::Targets;
 
+use crate::kubernetes::watches::Guarded;
 use crate::observer::ClusterKey;
-use crate::reconciler::requeue::Guarded;
 
 /// Set when the kind's first listing is complete. A later listing replaces the content in one step.
 type Cache<K> = OnceLock<Store<Guarded<K>>>;
@@ -108,7 +108,7 @@ impl Inputs {
     }
 
     /// Waits for changes, and returns their clusters.
-    pub(super) async fn changed(&self) -> HashSet<ClusterKey> {
+    pub(crate) async fn changed(&self) -> HashSet<ClusterKey> {
         self.wake.notified().await;
         std::mem::take(&mut *self.changed.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -117,7 +117,7 @@ impl Inputs {
     ///
     /// # Errors
     /// While some kind has not been listed: a file rendered then would revoke what is merely unknown.
-    pub(super) fn of<'a>(&'a self, key: &'a ClusterKey) -> Result<Objects<'a>, String> {
+    pub(crate) fn of<'a>(&'a self, key: &'a ClusterKey) -> Result<Objects<'a>, String> {
         match self.unlisted().join(", ") {
             kinds if kinds.is_empty() => Ok(Objects { inputs: self, key }),
             kinds => Err(format!("the operator cannot list {kinds} objects: check their CRDs and its RBAC")),
@@ -126,13 +126,13 @@ impl Inputs {
 }
 
 /// A cluster's view of caches that are complete.
-pub(super) struct Objects<'a> {
+pub(crate) struct Objects<'a> {
     inputs: &'a Inputs,
     key: &'a ClusterKey,
 }
 
 impl Objects<'_> {
-    pub(super) fn all<K: Input>(&self) -> Vec<K> {
+    pub(crate) fn all<K: Input>(&self) -> Vec<K> {
         let is_member = |object: &&K| {
             object.cluster_name() == self.key.name && object.meta().namespace.as_ref() == Some(&self.key.namespace)
         };

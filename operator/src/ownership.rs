@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use headwater_crds::{ClusterReason, StreamCluster};
 use headwater_plan::cluster::Problem;
 
-use crate::cluster::resources::{CLUSTER_LABEL, MANAGED_BY};
+use crate::resources::{CLUSTER_LABEL, MANAGED_BY};
 
 /// Whether the operator created this object for a StreamCluster of this name.
 ///

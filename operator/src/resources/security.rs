@@ -9,7 +9,7 @@ use headwater_plan::cluster::security::{ADMIN_ACCESS_LABEL, AdminAccess, PEER_TL
 
 use super::config::CONFIG_DIR;
 use super::{Blueprint, Manifest};
-use crate::cluster::certificates::{BUNDLE, CHAIN, KEY, key, secret_name};
+use crate::certificates::{BUNDLE, CHAIN, KEY, key, secret_name};
 
 fn path(port: Port, suffix: &str) -> String {
     format!("{CONFIG_DIR}/{}", key(port, suffix))
