@@ -21,6 +21,7 @@ impl Target for DesiredConsumer {
     const NOUN: &'static str = "consumer";
     const DELETED: Reason = Reason::ConsumerDeleted;
     const WAITS_FOR_ROLLS: bool = false;
+    const CREATION_AWAITS_ACCOUNT: bool = false;
 
     fn object(&self) -> &Desired {
         &self.object

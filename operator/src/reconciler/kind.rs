@@ -41,6 +41,8 @@ pub(crate) trait Target: Send + Sync + 'static {
     const DELETED: Reason;
     /// Whether steps must not overlap a pod restart, so that the cached StreamCluster is not recent enough.
     const WAITS_FOR_ROLLS: bool;
+    /// Whether a creation that fails with "not found" lacks its account, as opposed to following a stale observation.
+    const CREATION_AWAITS_ACCOUNT: bool;
 
     /// Its name, owner and policies.
     fn object(&self) -> &Desired;

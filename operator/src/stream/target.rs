@@ -26,6 +26,7 @@ impl Target for Desired {
     const NOUN: &'static str = "stream";
     const DELETED: Reason = Reason::StreamDeleted;
     const WAITS_FOR_ROLLS: bool = true;
+    const CREATION_AWAITS_ACCOUNT: bool = true;
 
     fn object(&self) -> &Desired {
         self

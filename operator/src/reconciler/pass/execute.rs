@@ -86,7 +86,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         self.context.metrics.step(K::KIND, name, false);
         let full = full(&observation.answers);
         let (waiting, next) = match class {
-            FailureClass::NotFound if name == "CreateStream" => {
+            FailureClass::NotFound if T::CREATION_AWAITS_ACCOUNT && matches!(step, Step::CreateStream { .. }) => {
                 return self.await_account(&target.object().account).await;
             }
             // The plan was based on stale state, so observe again before reporting anything.
