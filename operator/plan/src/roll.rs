@@ -19,7 +19,8 @@
 //! when the current stage began. The operator writes it to the status before it acts, and that write fails if the
 //! object has changed since it was read. So an operator that restarts, or a second one, continues with the same pod.
 //!
-//! [`Trial`] wraps this planner, to try a new template on one pod at a time and to roll it back.
+//! [`Trial`] wraps this planner, to try a new template on one pod at a time and to roll it back. The `steer`
+//! module combines the two, as the operator runs them.
 
 mod budget;
 mod canary;
@@ -31,6 +32,8 @@ mod lint;
 mod operation;
 mod pod;
 pub mod revisions;
+#[doc(hidden)]
+pub mod steer;
 mod step;
 mod trial;
 mod view;

@@ -18,14 +18,13 @@ use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kube_client::{Api, ResourceExt as _};
-use tracing::error;
 
 use headwater_crds::{ClusterOperation, ClusterReason, StreamCluster};
 use headwater_plan::cluster::pod_status::{self, Details, Findings};
 use headwater_plan::cluster::rotation::Nodes;
 use headwater_plan::cluster::security::SecurityPlan;
 use headwater_plan::cluster::{Problem, operation};
-use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, Operation, PodView, RollStep, Settings};
+use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, Operation, PodView, Settings};
 use headwater_plan::scale::ScaleStep;
 
 use self::rollout::Rollout;
@@ -160,19 +159,6 @@ impl Pass<'_> {
     fn recorded(&self) -> Option<Operation> {
         let recorded = self.cluster.status.as_ref()?.operation.as_ref()?;
         operation::recorded(recorded)
-    }
-
-    fn decide(&self, view: &ClusterView, recorded: Option<&Operation>) -> Decision {
-        let decision = roll::decide(view, recorded, now());
-        let Err(violations) = roll::lint(view, recorded, &decision, now()) else {
-            return decision;
-        };
-        let why: Vec<String> = violations.iter().map(ToString::to_string).collect();
-        let why = why.join("; ");
-        // A violation is a bug in the planner, so the step must not be taken.
-        error!(cluster = %self.name, %why, step = %decision.step, "the planner broke a rule; nothing is done");
-        let wait = roll::RollWait::Busy { why: format!("the operator's own check refused the plan: {why}") };
-        Decision { step: RollStep::Wait { why: vec![wait] }, operation: recorded.cloned(), ..decision }
     }
 
     async fn report_and_act(

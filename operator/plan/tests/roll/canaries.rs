@@ -1,12 +1,16 @@
 //! Revisions and canaries against a model of a StatefulSet, which recreates every pod from its current template.
 
+mod steering;
+
 use k8s_openapi::api::core::v1::Pod;
 use proptest::prelude::*;
 use serde_json::json;
 
+use headwater_crds::cluster::PeerTlsMode;
 use headwater_plan::Now;
 use headwater_plan::roll::revisions::{REVISION_ANNOTATION, Revisions};
-use headwater_plan::roll::{ClusterView, NodeAnswers, Operation, PodView, RollStep, Settings, Trial, decide, lint};
+use headwater_plan::roll::steer::{Checked, Course};
+use headwater_plan::roll::{ClusterView, NodeAnswers, Operation, PodView, RollStep, Settings, Trial};
 use headwater_plan::wire::RestartCheck;
 
 const CANARY_S: i64 = 10;
@@ -29,6 +33,7 @@ struct Member {
 
 struct Model {
     second: i64,
+    replicas: usize,
     members: Vec<Member>,
     state: Revisions,
     operation: Option<Operation>,
@@ -50,6 +55,7 @@ impl Model {
         state.want(first);
         let mut model = Self {
             second: 0,
+            replicas: pods,
             members,
             state,
             operation: None,
@@ -105,31 +111,47 @@ impl Model {
         self.members[ordinal].gone_at.get_or_insert(self.second + 2);
     }
 
-    /// One second: the StatefulSet's controller acts, then a newly started operator.
-    fn tick(&mut self) {
-        self.second += 1;
-        let (second, now) = (self.second, at(self.second));
-        let template = self.state.held().map_or(&self.state.wanted, |good| &good.revision).clone();
-        for member in self.members.iter_mut().filter(|member| member.gone_at == Some(second)) {
-            *member = Member { revision: template.clone(), created: second, gone_at: None };
-        }
+    /// The revision of the StatefulSet's template.
+    fn template(&self) -> String {
+        self.state.held().map_or(&self.state.wanted, |good| &good.revision).clone()
+    }
+
+    /// Calls `plan` with what a newly started operator knows.
+    fn with_course<R>(&self, plan: impl FnOnce(Course<'_>) -> R) -> R {
         let (views, pods): (Vec<PodView>, Vec<Pod>) = (0..self.members.len()).map(|n| self.observe(n)).unzip();
         let written: Vec<String> = views.iter().filter(|_| self.takes_writes).map(|pod| pod.uid.clone()).collect();
         let settings =
             Settings { paused: false, manual: false, recovery_timeout_ms: 40_000, leader_transfer_timeout_ms: 1 };
-        let view = ClusterView { replicas: pods.len(), revision: Some(template), pods: views, busy: None, settings };
-        let trial = Trial { view: &view, pods: &pods, canary_ms: CANARY_S * 1_000, written: &written, now };
-        let mut state: Revisions = serde_json::from_value(json!(self.state)).unwrap();
-        trial.advance(&mut state, Some(&json!({})), self.format_level);
-        if self.refuses_evictions {
-            trial.eviction_refused(&mut state);
+        let revision = Some(self.template());
+        let view = ClusterView { replicas: self.replicas, revision, pods: views, busy: None, settings };
+        let now = at(self.second);
+        let stored: Revisions = serde_json::from_value(json!(self.state)).unwrap();
+        plan(Course {
+            trial: Trial { view: &view, pods: &pods, canary_ms: CANARY_S * 1_000, written: &written, now },
+            recorded: self.operation.as_ref(),
+            stored: &stored,
+            wanted: Ok(&json!({})),
+            format_level: self.format_level,
+            answers: &[],
+            refused_pod: None,
+            is_step_refused: self.refuses_evictions,
+            peer_mode: PeerTlsMode::Disabled,
+        })
+    }
+
+    /// One second: the StatefulSet's controller acts, then a newly started operator.
+    fn tick(&mut self) {
+        self.second += 1;
+        let (second, template) = (self.second, self.template());
+        for member in self.members.iter_mut().filter(|member| member.gone_at == Some(second)) {
+            *member = Member { revision: template.clone(), created: second, gone_at: None };
         }
-        let (aimed, recorded) = (trial.aim(&state), self.operation.take());
-        let planned = decide(&aimed, recorded.as_ref(), now);
-        lint(&aimed, recorded.as_ref(), &planned, now).unwrap();
-        let decision = trial.gate(&mut state, planned, recorded.as_ref());
-        if state == self.state
-            && !self.refuses_evictions
+        let (Checked { decision, veto }, state) = self.with_course(|course| {
+            let mut state = course.stored.clone();
+            (course.steer(&mut state), state)
+        });
+        assert_eq!(veto, None);
+        if !self.refuses_evictions
             && let RollStep::Evict { pod, .. } | RollStep::DeleteBroken { pod, .. } = &decision.step
         {
             self.delete(pod["hw-".len()..].parse().unwrap());

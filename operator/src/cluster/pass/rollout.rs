@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::Pod;
 use kube_client::api::ListParams;
 use kube_client::{Api, Resource as _, ResourceExt as _};
 use tokio::time::Instant;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
-use headwater_crds::cluster::PeerTlsMode;
 use headwater_crds::{ClusterReason, StreamClusterSpec};
 use headwater_plan::cluster::Problem;
 use headwater_plan::cluster::node_status::format_level;
 use headwater_plan::roll::revisions::Revisions;
-use headwater_plan::roll::{ClusterView, Decision, Operation, RollStep, RollWait, Trial};
+use headwater_plan::roll::steer::{Checked, Course, Veto, store_refused};
+use headwater_plan::roll::{ClusterView, Decision, Operation, Trial, decide};
 
 use super::{Pass, pods_wanted};
 use crate::clock::now;
@@ -128,7 +128,7 @@ impl Pass<'_> {
         }
     }
 
-    /// Judges the canaries and decides the next step. `refused` says why Kubernetes does not create a missing pod.
+    /// Asks for the next step and stores the state for it. `refused` says why Kubernetes does not create a missing pod.
     pub(super) async fn steer(
         &self,
         rollout: &mut Rollout,
@@ -136,59 +136,49 @@ impl Pass<'_> {
         recorded: Option<&Operation>,
         refused: Option<&str>,
     ) -> kube_client::Result<(Decision, Option<Problem>)> {
-        let Some(live) = set else { return Ok((self.decide(view, recorded), None)) };
-        let level = self.known_format_level(Some(observation));
+        let Some(live) = set else {
+            let checked = Checked::new(view, recorded, decide(view, recorded, now()), now());
+            return Ok((self.log_veto(checked), None));
+        };
         let stored = Revisions::of(live, self.known_format_level(None));
         let wanted = Wanted::new(&self.current_blueprint(set), &rollout.secrets);
         let canary_ms = self.cluster.spec.rollout().canary_duration_ms();
-        let written = self.context.note(&self.uid, |note| note.test_writes.clone());
-        let trial = Trial { view, pods: &observation.pods, canary_ms, written: &written, now: now() };
-
-        let state = &mut rollout.state;
-        trial.advance(state, wanted.as_ref().ok().map(|wanted| wanted.set.template()), level);
-        let missing = observation.answers.iter().find(|answer| view.pod(&answer.name).is_none());
-        if let (Some(pod), Some(why), Ok(_)) = (missing, refused, &wanted) {
-            trial.refused(state, &pod.name, why);
-        }
-        if self.context.note(&self.uid, |note| note.step_refused.is_some()) {
-            trial.eviction_refused(state);
-        }
-        let mut decision = self.decide(&trial.aim(state), recorded);
-        match &wanted {
-            Err(problem) if state.abandoned().is_none() && decision.step.pod().is_some() => {
-                decision.step = RollStep::Wait { why: vec![RollWait::Busy { why: problem.why.clone() }] };
-                decision.operation = None;
-            }
-            Err(_) => {}
-            Ok(_) => decision = trial.gate(state, decision, recorded),
-        }
-        let is_halfway = self.security.peer_mode == PeerTlsMode::Optional && state.abandoned().is_none();
-        if is_halfway && wanted.is_ok() && decision.step == RollStep::Done {
-            // `helm --wait` must not see a complete rollout between the two.
-            let why = "security.peerTLS needs a second rolling restart".to_owned();
-            decision.step = RollStep::Wait { why: vec![RollWait::Busy { why }] };
-            decision.operation = recorded.cloned();
-        }
+        let (written, is_step_refused) =
+            self.context.note(&self.uid, |note| (note.test_writes.clone(), note.step_refused.is_some()));
+        let course = Course {
+            trial: Trial { view, pods: &observation.pods, canary_ms, written: &written, now: now() },
+            recorded,
+            stored: &stored,
+            wanted: wanted.as_ref().map(|wanted| wanted.set.template()),
+            format_level: self.known_format_level(Some(observation)),
+            answers: &observation.answers,
+            refused_pod: refused,
+            is_step_refused,
+            peer_mode: self.security.peer_mode,
+        };
+        let decision = self.log_veto(course.steer(&mut rollout.state));
 
         let mut problem = None;
         if rollout.state != stored {
             problem = self.store(set, rollout).await?;
-            if let (Some(refusal), Some(window)) = (problem.clone(), rollout.state.window.clone()) {
-                rollout.state.fail(&window.pod, refusal.reason, refusal.why, now());
+            if problem.as_ref().is_some_and(|refusal| store_refused(&mut rollout.state, refusal, now())) {
                 problem = self.store(set, rollout).await?;
             }
-            if decision.step.pod().is_some() {
-                // The StatefulSet's controller must see the template before it recreates a pod.
-                decision.step = RollStep::Wait { why: vec![RollWait::Revision] };
-            }
         }
-        if let Some(pod) = trial.awaiting_write(&rollout.state).first().filter(|_| decision.step.pod().is_none()) {
+        if let Some(pod) = course.test_write_due(&rollout.state, &decision) {
             self.test_write(observation, &pod.name).await;
         }
         if !rollout.state.is_unproven() {
             self.context.note(&self.uid, |note| note.test_writes.clear());
         }
         Ok((decision, problem))
+    }
+
+    fn log_veto(&self, checked: Checked) -> Decision {
+        if let Some(Veto { step, why }) = checked.veto {
+            error!(cluster = %self.name, %why, %step, "the planner broke a rule; nothing is done");
+        }
+        checked.decision
     }
 
     async fn test_write(&self, observation: &Observation, pod: &str) {
