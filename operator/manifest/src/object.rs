@@ -26,14 +26,15 @@ pub struct Unreadable {
 
 /// Everything in the file, in order, except for empty documents. Reading stops at a syntax error.
 pub fn read(file: &File) -> Vec<Result<Object, Unreadable>> {
-    let text = match file.content.as_deref().map_err(String::clone).and_then(encoding::decode) {
+    let decode = |bytes: &[u8]| encoding::decode(bytes).map_err(|why| why.to_string());
+    let text = match file.content.as_deref().map_err(String::clone).and_then(decode) {
         Ok(text) => text,
         Err(message) => return vec![Err(Unreadable { place: file.name.clone(), message })],
     };
     let place = |index: usize| format!("{}, document {}", file.name, index + 1);
     let (mut documents, mut found) = (Vec::new(), Vec::new());
     let error = parse::documents(&text, &mut documents).err();
-    let error = error.map(|message| Err(Unreadable { place: place(documents.len()), message }));
+    let error = error.map(|why| Err(Unreadable { place: place(documents.len()), message: why.to_string() }));
     for (index, root) in documents.into_iter().enumerate().filter(|(_, root)| !root.is_null()) {
         Object::new(place(index), root).flatten(&mut found);
     }

@@ -6,6 +6,7 @@ use std::sync::Once;
 
 use libyaml_safer::{Event, EventData, Mark, Parser, ScalarStyle};
 use serde_yaml::Value;
+use thiserror::Error;
 
 use crate::{json, scalar};
 
@@ -62,8 +63,29 @@ impl Node {
     }
 }
 
+/// Why the rest of a file cannot be read.
+#[derive(Debug, Error)]
+pub(crate) enum Malformed {
+    #[error("is not YAML: {0}")]
+    Syntax(String),
+    #[error("is not YAML near line {line}; quote a value that starts with !")]
+    ParserPanic { line: usize },
+    #[error("line {line}: nesting is too deep, or aliases expand to too much data")]
+    TooLarge { line: usize },
+    #[error("line {line}: the value does not match its tag {tag}")]
+    Tag { line: usize, tag: String },
+    #[error("line {line}: *{anchor} has no complete anchor before it in this document")]
+    NoAnchor { line: usize, anchor: String },
+    #[error("line {line}: a key must be a string; render templates first")]
+    KeyNotText { line: usize },
+    #[error("duplicate key {name:?} at line {first} and line {line}; {fix}")]
+    DuplicateKey { name: String, first: usize, line: usize, fix: &'static str },
+    #[error("line {line}: << needs a mapping or a list of mappings")]
+    Merge { line: usize },
+}
+
 /// Appends the documents of `text` to `found`, up to the first error.
-pub(crate) fn documents(text: &str, found: &mut Vec<Node>) -> Result<(), String> {
+pub(crate) fn documents(text: &str, found: &mut Vec<Node>) -> Result<(), Malformed> {
     silence_parser_panics();
     let mut lines_before = 0;
     for part in json::as_yaml(text).unwrap_or_else(|| vec![text.to_owned()]) {
@@ -122,17 +144,17 @@ struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    fn event(&mut self) -> Result<Option<EventData>, String> {
+    fn event(&mut self) -> Result<Option<EventData>, Malformed> {
         // The parser panics on `[!tag, a]`. A typo in a reloaded file must not stop a running cluster.
         let next = catch_unwind(AssertUnwindSafe(|| self.parser.next()))
-            .map_err(|_| format!("is not YAML near line {}; quote a value that starts with !", self.line))?;
+            .map_err(|_| Malformed::ParserPanic { line: self.line })?;
         let line = |mark: Mark| self.lines_before + mark.line as usize + 1;
         let at = |mark: Option<Mark>| {
             mark.map(|mark| format!(" at line {} column {}", line(mark), mark.column + 1)).unwrap_or_default()
         };
         let next = next.transpose().map_err(|error| {
             let context = error.context().map(|context| format!(", {context}{}", at(error.context_mark())));
-            format!("is not YAML: {}{}{}", error.problem(), at(error.problem_mark()), context.unwrap_or_default())
+            Malformed::Syntax(format!("{}{}{}", error.problem(), at(error.problem_mark()), context.unwrap_or_default()))
         })?;
         let Some(Event { data, start_mark, .. }) = next else { return Ok(None) };
         self.line = line(start_mark);
@@ -141,15 +163,17 @@ impl Builder<'_> {
     }
 
     /// The next node, or `None` at the end of the enclosing collection or of the input.
-    fn node(&mut self, depth: usize) -> Result<Option<Node>, String> {
+    fn node(&mut self, depth: usize) -> Result<Option<Node>, Malformed> {
         while let Some(event) = self.event()? {
             let (line, suspicion) = (self.line, suspicious(&event));
-            let too_large = || format!("line {line}: nesting is too deep, or aliases expand to too much data");
+            let too_large = || Malformed::TooLarge { line };
             let (data, anchor, tag) = match event {
                 _ if depth > DEPTH_MAX => return Err(too_large()),
                 EventData::Scalar { value: text, anchor, tag, .. } => {
                     let value = match &tag {
-                        Some(tag) => Some(scalar::tagged(&text, tag).map_err(|why| format!("line {line}: {why}"))?),
+                        Some(tag) => {
+                            Some(scalar::tagged(&text, tag).ok_or_else(|| Malformed::Tag { line, tag: tag.clone() })?)
+                        }
                         None => scalar::resolve(&text).filter(|_| self.was_plain),
                     };
                     let data = match value {
@@ -165,8 +189,7 @@ impl Builder<'_> {
                 }
                 EventData::MappingStart { anchor, tag, .. } => (self.mapping(depth + 1)?, anchor, tag),
                 EventData::Alias { anchor } => {
-                    let unknown =
-                        || format!("line {line}: *{anchor} has no complete anchor before it in this document");
+                    let unknown = || Malformed::NoAnchor { line, anchor: anchor.clone() };
                     let node = self.anchors.get(&anchor).ok_or_else(unknown)?;
                     node.charge(&mut self.budget, depth).ok_or_else(too_large)?;
                     return Ok(Some(Node { line, ..node.clone() }));
@@ -189,7 +212,7 @@ impl Builder<'_> {
         Ok(None)
     }
 
-    fn mapping(&mut self, depth: usize) -> Result<Data, String> {
+    fn mapping(&mut self, depth: usize) -> Result<Data, Malformed> {
         let mut fields = Fields::default();
         while let Some(key) = self.node(depth)? {
             let is_merge = self.was_plain && key.text() == Some("<<");
@@ -211,12 +234,12 @@ struct Fields {
 }
 
 impl Fields {
-    fn add(&mut self, key: &Node, mut value: Node) -> Result<(), String> {
+    fn add(&mut self, key: &Node, mut value: Node) -> Result<(), Malformed> {
         let line = key.line;
-        let name = key.text().ok_or_else(|| format!("line {line}: a key must be a string; render templates first"))?;
+        let name = key.text().ok_or(Malformed::KeyNotText { line })?;
         if let Some(first) = self.explicit.insert(name.to_owned(), line) {
             let fix = if matches!(name, "apiVersion" | "kind") { "separate objects with ---" } else { "remove one" };
-            return Err(format!("duplicate key {name:?} at line {first} and line {line}; {fix}"));
+            return Err(Malformed::DuplicateKey { name: name.to_owned(), first, line, fix });
         }
         if let Data::Typed(typed, _) = &key.data
             && let Ok(theirs) = serde_json::to_string(typed)
@@ -229,12 +252,12 @@ impl Fields {
     }
 
     /// In a list of mappings the first wins. Against the YAML specification, kubectl lets `<<` override earlier keys.
-    fn merge(&mut self, value: Node) -> Result<(), String> {
+    fn merge(&mut self, value: Node) -> Result<(), Malformed> {
         let line = value.line;
         let sources = if let Data::List(items) = value.data { items } else { vec![value] };
         for source in sources.into_iter().rev() {
             let Data::Map(fields) = source.data else {
-                return Err(format!("line {line}: << needs a mapping or a list of mappings"));
+                return Err(Malformed::Merge { line });
             };
             for (name, mut field) in fields {
                 if let Some(&own) = self.explicit.get(&name) {

@@ -39,9 +39,9 @@ fn float(text: &str) -> Option<Value> {
     Some(number.to_string().parse::<i64>().map_or_else(|_| number.into(), Value::from))
 }
 
-/// The value of a scalar with an explicit tag.
-pub(crate) fn tagged(text: &str, tag: &str) -> Result<Value, String> {
-    let value = match tag.strip_prefix("tag:yaml.org,2002:") {
+/// The value of a scalar with an explicit tag, or `None` if it does not match the tag.
+pub(crate) fn tagged(text: &str, tag: &str) -> Option<Value> {
+    match tag.strip_prefix("tag:yaml.org,2002:") {
         Some("null") => resolve(text).filter(Value::is_null),
         Some("bool") => resolve(text).filter(Value::is_bool),
         Some("int") => resolve(text).filter(Value::is_i64),
@@ -51,6 +51,5 @@ pub(crate) fn tagged(text: &str, tag: &str) -> Result<Value, String> {
             bytes.and_then(|bytes| String::from_utf8(bytes).ok()).map(Value::from)
         }
         _ => Some(text.into()),
-    };
-    value.ok_or_else(|| format!("the value does not match its tag {tag}"))
+    }
 }

@@ -74,7 +74,7 @@ pub(super) async fn store(
     let passwords = Passwords::load(&api, &key).await?;
     let base = base(&api, cluster, found.as_ref(), &passwords).await?;
 
-    let objects = context.access.of(&key).map_err(Error::Refused)?;
+    let objects = context.access.of(&key).map_err(|why| Error::Refused(why.to_string()))?;
     let (accounts, users) = (objects.all(), objects.all());
     let rendered = render(&Sources {
         settings,

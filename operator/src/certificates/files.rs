@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
+use thiserror::Error;
 use x509_parser::parse_x509_certificate;
 
 use headwater_admin_client::{ServerIdentity, credential_file, tls_files};
@@ -16,6 +17,23 @@ const KEYS: [&str; 3] = ["tls.crt", "tls.key", "ca.crt"];
 /// How far the issuer's clock may be ahead of the operator's (ms).
 const ISSUER_SKEW_MS: i64 = 10_000;
 
+/// The key of a Secret that cannot be used, and why. No content is quoted.
+#[derive(Debug, Error)]
+pub(crate) enum Unusable {
+    #[error("{0}: this key is missing")]
+    Missing(&'static str),
+    #[error("{key}: {why}")]
+    Rejected { key: &'static str, why: String },
+    #[error("tls.crt: is not an X.509 certificate")]
+    NotX509,
+    #[error("tls.crt: must have the DNS name {name} and be signed by a CA in ca.crt: {why}")]
+    Unverified { name: String, why: rustls::Error },
+    #[error("tls.crt: expired at {0}")]
+    Expired(Now),
+    #[error("tls.crt: is not valid before {0}")]
+    NotYetValid(Now),
+}
+
 /// Not `Debug`: it holds a private key.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Files {
@@ -28,38 +46,37 @@ impl Files {
     /// Reads a Secret of the user's.
     ///
     /// # Errors
-    /// The key that cannot be used now, and why. No content is quoted.
-    pub(crate) fn provided(data: &Data, subject: Subject<'_>, now: Now) -> Result<Self, String> {
+    /// If it cannot be used now.
+    pub(crate) fn provided(data: &Data, subject: Subject<'_>, now: Now) -> Result<Self, Unusable> {
         let [chain, key, bundle] = KEYS.map(|key| {
-            let bytes = data.get(key).ok_or_else(|| format!("{key}: this key is missing"))?;
-            credential_file::decode(&bytes.0).map_err(|why| format!("{key}: {why}"))
+            let bytes = data.get(key).ok_or(Unusable::Missing(key))?;
+            credential_file::decode(&bytes.0).map_err(|why| Unusable::Rejected { key, why: why.to_string() })
         });
         let files = Self { chain: chain?, key: key?, bundle: bundle? };
         let Validity { not_before, not_after } = files.check(subject)?;
         if not_after <= now {
-            return Err(format!("tls.crt: expired at {not_after}"));
+            return Err(Unusable::Expired(not_after));
         }
         if not_before.since_ms(now) > ISSUER_SKEW_MS {
-            return Err(format!("tls.crt: is not valid before {not_before}"));
+            return Err(Unusable::NotYetValid(not_before));
         }
         Ok(files)
     }
 
     /// Checks that the files are usable for the subject, and returns their validity period.
-    pub(super) fn check(&self, subject: Subject<'_>) -> Result<Validity, String> {
+    pub(super) fn check(&self, subject: Subject<'_>) -> Result<Validity, Unusable> {
         let texts = [self.chain.clone(), self.key.clone(), self.bundle.clone()];
         let parsed = match subject.port {
             Port::Peer => tls_files::peer_configs(&texts).map(drop),
             Port::Admin => tls_files::server_config(&texts[..2]).map(drop),
         };
-        parsed.map_err(|(file, why)| format!("{}: {why}", KEYS[file]))?;
+        parsed.map_err(|(file, why)| Unusable::Rejected { key: KEYS[file], why })?;
         let (name, chain) = (subject.name(), decode(&self.chain));
-        let validity = validity(&chain).ok_or("tls.crt: is not an X.509 certificate")?;
+        let validity = validity(&chain).ok_or(Unusable::NotX509)?;
         let start = Duration::from_millis(validity.not_before.unix_ms().max(0).unsigned_abs());
-        let identity = ServerIdentity::new(&self.bundle, &name).map_err(|why| format!("ca.crt: {why}"))?;
-        identity
-            .verify(&chain, UnixTime::since_unix_epoch(start))
-            .map_err(|why| format!("tls.crt: must have the DNS name {name} and be signed by a CA in ca.crt: {why}"))?;
+        let identity = ServerIdentity::new(&self.bundle, &name)
+            .map_err(|why| Unusable::Rejected { key: "ca.crt", why: why.to_string() })?;
+        identity.verify(&chain, UnixTime::since_unix_epoch(start)).map_err(|why| Unusable::Unverified { name, why })?;
         Ok(validity)
     }
 }

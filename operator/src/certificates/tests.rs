@@ -100,7 +100,7 @@ fn an_unusable_secret_is_explained_without_its_content() {
     ] {
         let data = [("tls.crt", &files.chain), ("tls.key", &files.key), ("ca.crt", &files.bundle)];
         let data = data.map(|(key, text)| (key.to_owned(), ByteString(text.clone().into()))).into();
-        let why = Files::provided(&data, PEER, day(days)).err().unwrap();
+        let why = Files::provided(&data, PEER, day(days)).err().unwrap().to_string();
         assert!(why.contains(expected) && files.key.lines().all(|line| !why.contains(line)), "{why}");
     }
 }

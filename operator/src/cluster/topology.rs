@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube_client::{Api, ResourceExt as _};
+use thiserror::Error;
 use tracing::{debug, info};
 
+use headwater_admin_client::ClientError;
 use headwater_crds::cluster::TopologySettings;
 use headwater_crds::{ClusterReason, Condition, ConditionStatus, ConditionType, StreamCluster};
 use headwater_plan::NodeAnswer;
@@ -69,7 +71,7 @@ pub(crate) async fn reconcile(
         && let Ok(report) = observation.nodes.topology(&via.url).await
     {
         if context.tenure.holds() {
-            problem = problem.or(assign(observation, &via.url, &report, &nodes).await.err());
+            problem = problem.or(assign(observation, &via.url, &report, &nodes).await.err().map(|why| why.to_string()));
         }
         // Prefer the nodes' effective topology. It includes their own flags, and the last location of a pod that is
         // being recreated.
@@ -122,17 +124,24 @@ fn unusable(settings: &TopologySettings, locations: &[Location], is_supported: b
         .then(|| "topology.tagsFromNodeLabels: the operator has no permission to get Nodes".to_owned())
 }
 
+#[derive(Debug, Error)]
+#[error("the topology of {node} was not assigned: {error}")]
+struct Unassigned {
+    node: String,
+    error: ClientError,
+}
+
 /// Writes the assignments that differ.
 async fn assign(
     observation: &Observation,
     via: &str,
     report: &TopologyReport,
     wanted: &BTreeMap<String, NodeTopology>,
-) -> Result<(), String> {
+) -> Result<(), Unassigned> {
     for node in &report.nodes {
         let Some(topology) = wanted.get(&node.name).filter(|wanted| **wanted != node.assigned) else { continue };
         let assigned = observation.nodes.assign_topology(via, &node.name, topology).await;
-        assigned.map_err(|error| format!("the topology of {} was not assigned: {error}", node.name))?;
+        assigned.map_err(|error| Unassigned { node: node.name.clone(), error })?;
         info!(node = %node.name, ?topology, "topology assigned");
     }
     Ok(())

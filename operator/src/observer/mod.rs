@@ -20,6 +20,7 @@ use futures::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use kube_client::api::ListParams;
 use kube_client::{Api, Client, ResourceExt as _};
+use thiserror::Error;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -147,10 +148,25 @@ pub(crate) enum MembershipChange<'a> {
     Forget(&'a str),
 }
 
+/// Why a node cannot be asked.
+#[derive(Clone, Debug, Error)]
+enum NoUrl {
+    #[error("pods cannot be listed: {0}")]
+    PodsUnlisted(Arc<kube_client::Error>),
+    #[error("there is no such pod")]
+    NoPod,
+    #[error("its pod has no address yet")]
+    NoAddress,
+    #[error("its pod has the invalid address {0:?}")]
+    InvalidAddress(String),
+    #[error("its CA cannot be read from Secret {secret}: {why}")]
+    NoCa { secret: String, why: String },
+}
+
 /// A node to poll.
 struct Target {
-    /// Base URL of its admin API, or why it cannot be asked.
-    url: Result<String, String>,
+    /// Base URL of its admin API.
+    url: Result<String, NoUrl>,
     pod: Option<String>,
 }
 
@@ -278,10 +294,10 @@ impl Observer {
     }
 
     /// Lists the cluster's pods from the API server, because the watch cache may be stale.
-    async fn pods(&self, key: &ClusterKey) -> Result<Vec<Pod>, String> {
+    async fn pods(&self, key: &ClusterKey) -> Result<Vec<Pod>, NoUrl> {
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &key.namespace);
         let listed = pods.list(&ListParams::default().labels(&resources::selector(&key.name))).await;
-        let mut pods = listed.map_err(|error| format!("pods cannot be listed: {error}"))?.items;
+        let mut pods = listed.map_err(|error| NoUrl::PodsUnlisted(Arc::new(error)))?.items;
         pods.retain(|pod| crate::ownership::is_numbered(&pod.name_any(), &key.name));
         pods.sort_by_key(|pod| ordinal(&pod.name_any()));
         Ok(pods)
@@ -299,7 +315,7 @@ impl Observer {
             Err(why) => {
                 let name = pod.clone().unwrap_or_default();
                 return (
-                    NodeAnswer { name, url: String::new(), pod, at: now(), report: Err(why) },
+                    NodeAnswer { name, url: String::new(), pod, at: now(), report: Err(why.to_string()) },
                     Details::default(),
                     None,
                 );
@@ -330,11 +346,11 @@ pub(crate) fn ordinal(pod: &str) -> Option<i32> {
 }
 
 /// The nodes to poll: every pod that exists or should exist.
-fn pod_targets(cluster: &str, replicas: i32, pods: Result<&[Pod], &String>) -> Vec<Target> {
+fn pod_targets(cluster: &str, replicas: i32, pods: Result<&[Pod], &NoUrl>) -> Vec<Target> {
     let found = pods.unwrap_or_default();
     let absent = |name: &String| !found.iter().any(|pod| pod.name_any() == *name);
     let missing = (0..replicas).map(|ordinal| format!("{cluster}-{ordinal}")).filter(absent).map(|name| {
-        let why = pods.err().cloned().unwrap_or_else(|| "there is no such pod".to_owned());
+        let why = pods.err().cloned().unwrap_or(NoUrl::NoPod);
         Target { url: Err(why), pod: Some(name) }
     });
     let there = found.iter().map(|pod| Target { url: pod_url(pod), pod: Some(pod.name_any()) });
@@ -344,10 +360,10 @@ fn pod_targets(cluster: &str, replicas: i32, pods: Result<&[Pod], &String>) -> V
 }
 
 /// Uses the pod's IP address, because its DNS name resolves only inside the Kubernetes cluster, and with a delay.
-fn pod_url(pod: &Pod) -> Result<String, String> {
+fn pod_url(pod: &Pod) -> Result<String, NoUrl> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
-    let address = address.ok_or_else(|| "its pod has no address yet".to_owned())?;
-    let ip: IpAddr = address.parse().map_err(|_| format!("its pod has the invalid address {address:?}"))?;
+    let address = address.ok_or(NoUrl::NoAddress)?;
+    let ip: IpAddr = address.parse().map_err(|_| NoUrl::InvalidAddress(address.to_owned()))?;
     Ok(format!("{}://{}", AdminAccess::of(&pod.metadata).scheme(), SocketAddr::new(ip, resources::HTTP_PORT)))
 }
 

@@ -10,7 +10,7 @@ use headwater_admin_client::{AdminClient, ServerIdentity};
 use headwater_plan::cluster::names::admin_tls_name;
 use headwater_plan::cluster::rotation::Port;
 
-use super::{ClusterCache, ClusterKey, Observer};
+use super::{ClusterCache, ClusterKey, NoUrl, Observer};
 use crate::certificates::{self, BUNDLE};
 
 /// How long a bundle is used before the Secret is read again.
@@ -26,11 +26,7 @@ pub(super) struct Trust {
 
 impl Observer {
     /// A client that trusts this cluster's nodes only. If the Secret cannot be read, the previous one stays in use.
-    pub(super) async fn https_client(
-        &self,
-        key: &ClusterKey,
-        memory: &mut ClusterCache,
-    ) -> Result<AdminClient, String> {
+    pub(super) async fn https_client(&self, key: &ClusterKey, memory: &mut ClusterCache) -> Result<AdminClient, NoUrl> {
         if let Some(trust) = memory.trust.as_ref().filter(|trust| trust.read_at.elapsed() < BUNDLE_MAX_AGE) {
             return Ok(trust.client.clone());
         }
@@ -39,7 +35,7 @@ impl Observer {
             Ok(trust) => Ok(memory.trust.insert(trust).client.clone()),
             Err(why) => {
                 let previous = memory.trust.as_ref().map(|trust| trust.client.clone());
-                previous.ok_or_else(|| format!("its CA cannot be read from Secret {name}: {why}"))
+                previous.ok_or_else(|| NoUrl::NoCa { secret: name, why: why.to_string() })
             }
         }
     }

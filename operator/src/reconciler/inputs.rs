@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use kube_client::{Resource, ResourceExt as _};
 use kube_runtime::reflector::{ObjectRef, Store};
 use kube_runtime::watcher::{self, Event};
+use thiserror::Error;
 use tokio::sync::Notify;
 
 use headwater_crds::{Account, Consumer, KeyValue, ObjectStore, Stream, StreamCluster, User};
@@ -16,6 +17,11 @@ use crate::observer::ClusterKey;
 
 /// Set when the kind's first listing is complete. A later listing replaces the content in one step.
 type Cache<K> = OnceLock<Store<Guarded<K>>>;
+
+/// The kinds whose first listing is not complete.
+#[derive(Debug, PartialEq, Eq, Error)]
+#[error("the operator cannot list {} objects: check their CRDs and its RBAC", .0.join(", "))]
+pub(crate) struct Unlisted(Vec<&'static str>);
 
 /// A kind that auth files depend on.
 pub(crate) trait Input: Resource<DynamicType = ()> + Clone + Send + Sync + 'static {
@@ -117,10 +123,10 @@ impl Inputs {
     ///
     /// # Errors
     /// While some kind has not been listed: a file rendered then would revoke what is merely unknown.
-    pub(crate) fn of<'a>(&'a self, key: &'a ClusterKey) -> Result<Objects<'a>, String> {
-        match self.unlisted().join(", ") {
+    pub(crate) fn of<'a>(&'a self, key: &'a ClusterKey) -> Result<Objects<'a>, Unlisted> {
+        match self.unlisted() {
             kinds if kinds.is_empty() => Ok(Objects { inputs: self, key }),
-            kinds => Err(format!("the operator cannot list {kinds} objects: check their CRDs and its RBAC")),
+            kinds => Err(Unlisted(kinds)),
         }
     }
 }
@@ -199,7 +205,7 @@ mod tests {
         let mut users = watch::<User>(&inputs);
         users(Event::InitApply(user("shop")));
         users(Event::InitApply(user("other")));
-        assert!(count().unwrap_err().contains("cannot list User objects"));
+        assert!(count().unwrap_err().to_string().contains("cannot list User objects"));
         users(Event::InitDone);
         assert_eq!((count(), is_touched()), (Ok(1), true));
         users(Event::Apply(user("shop")));

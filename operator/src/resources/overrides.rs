@@ -6,6 +6,7 @@ mod tests;
 use std::path::{Component, Path};
 
 use serde_json::{Map, Value, json};
+use thiserror::Error;
 
 use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::ObjectOverride;
@@ -79,31 +80,48 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
+/// An override that is rejected, with the path of its field.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub(crate) enum BadOverride {
+    #[error("{0} cannot be overridden: the operator depends on it")]
+    Reserved(String),
+    #[error("{path} cannot be overridden: set spec.{setting}")]
+    HasSetting { path: String, setting: &'static str },
+    #[error("{0}.image is required; the Headwater container is named node")]
+    NoImage(String),
+    #[error("{0}: the path must not contain ..")]
+    ParentDirectory(String),
+    #[error("{0} must be a list")]
+    NotList(String),
+    #[error("{path}: every item needs a {key}")]
+    NoKey { path: String, key: &'static str },
+}
+
 /// Rejects overrides of what the operator depends on. The API server validates the rest.
 ///
 /// # Errors
-/// The path of the first offending field, and what is wrong with it.
-pub(crate) fn check_overrides(spec: &StreamClusterSpec) -> Result<(), String> {
+/// The first offending field.
+pub(crate) fn check_overrides(spec: &StreamClusterSpec) -> Result<(), BadOverride> {
     check_metadata("podTemplate", spec.pod_template.as_ref())?;
     check_metadata("service", spec.service.as_ref())?;
     check_pod(&json!(spec.pod_template)["spec"])?;
     check_service(&json!(spec.service)["spec"])
 }
 
-fn check_metadata(path: &str, patch: Option<&ObjectOverride>) -> Result<(), String> {
+fn check_metadata(path: &str, patch: Option<&ObjectOverride>) -> Result<(), BadOverride> {
     let Some(metadata) = patch.and_then(|patch| patch.metadata.as_ref()) else { return Ok(()) };
     let ours = labels("");
     for (field, map) in [("labels", &metadata.labels), ("annotations", &metadata.annotations)] {
         for key in map.keys() {
             if key.starts_with("headwater.dev/") || key == DIRECTIVE || ours.contains_key(key) {
-                return Err(reserved(&format!("{path}.metadata.{field}[{key}]")));
+                return Err(BadOverride::Reserved(format!("{path}.metadata.{field}[{key}]")));
             }
         }
     }
     Ok(())
 }
 
-fn check_pod(pod: &Value) -> Result<(), String> {
+fn check_pod(pod: &Value) -> Result<(), BadOverride> {
     let path = "podTemplate.spec";
     check_fields(path, pod, &[DIRECTIVE, "hostname", "subdomain"])?;
     check_list(path, pod, "volumes", &["data", "settings"])?;
@@ -116,22 +134,22 @@ fn check_pod(pod: &Value) -> Result<(), String> {
             if name == "node" {
                 check_node(&path, container)?;
             } else if !container["image"].is_string() {
-                return Err(format!("{path}.image is required; the Headwater container is named node"));
+                return Err(BadOverride::NoImage(path));
             }
         }
     }
     Ok(())
 }
 
-fn check_node(path: &str, node: &Value) -> Result<(), String> {
+fn check_node(path: &str, node: &Value) -> Result<(), BadOverride> {
     if node.get("image").is_some() {
-        return Err(format!("{path}.image cannot be overridden: set spec.image"));
+        return Err(BadOverride::HasSetting { path: format!("{path}.image"), setting: "image" });
     }
     check_fields(path, node, &[DIRECTIVE, "command", "args"])?;
     check_list(path, node, "env", &RESERVED_ENV)?;
     let mut variables = items(&node["env"]).iter().filter_map(|variable| variable["name"].as_str());
     if let Some(name) = variables.find(|name| SECURITY_ENV.iter().any(|prefix| name.starts_with(prefix))) {
-        return Err(format!("{path}.env[{name}] cannot be overridden: set spec.security"));
+        return Err(BadOverride::HasSetting { path: format!("{path}.env[{name}]"), setting: "security" });
     }
     check_mounts(path, node)?;
     check_list(path, node, "ports", &["cluster", "http"])?;
@@ -139,23 +157,23 @@ fn check_node(path: &str, node: &Value) -> Result<(), String> {
 }
 
 /// A mount at or beneath the store or the settings would hide their files.
-fn check_mounts(path: &str, node: &Value) -> Result<(), String> {
+fn check_mounts(path: &str, node: &Value) -> Result<(), BadOverride> {
     check_list(path, node, "volumeMounts", &[])?;
     for written in items(&node["volumeMounts"]).iter().filter_map(|mount| mount["mountPath"].as_str()) {
         let path = format!("{path}.volumeMounts[{written}]");
         // The kubelet resolves a relative path from the root.
         let target = Path::new("/").join(written);
         if target.components().any(|part| part == Component::ParentDir) {
-            return Err(format!("{path}: the path must not contain .."));
+            return Err(BadOverride::ParentDirectory(path));
         }
         if target.starts_with(STORE) || target.starts_with(config::CONFIG_DIR) {
-            return Err(reserved(&path));
+            return Err(BadOverride::Reserved(path));
         }
     }
     Ok(())
 }
 
-fn check_service(service: &Value) -> Result<(), String> {
+fn check_service(service: &Value) -> Result<(), BadOverride> {
     let path = "service.spec";
     check_fields(path, service, &[DIRECTIVE, "selector", "externalName"])?;
     check_list(path, service, "ports", &[])?;
@@ -163,35 +181,31 @@ fn check_service(service: &Value) -> Result<(), String> {
 }
 
 /// The client port may be published differently, but its `target` must remain where the node listens.
-fn check_client_port(path: &str, object: &Value, target: &str) -> Result<(), String> {
+fn check_client_port(path: &str, object: &Value, target: &str) -> Result<(), BadOverride> {
     for port in items(&object["ports"]).iter().filter(|port| port["name"] == "client") {
         let path = format!("{path}.ports[client]");
         check_fields(&path, port, &[DIRECTIVE])?;
         if port.get(target).is_some_and(|value| *value != CLIENT_PORT && *value != "client") {
-            return Err(reserved(&format!("{path}.{target}")));
+            return Err(BadOverride::Reserved(format!("{path}.{target}")));
         }
     }
     Ok(())
 }
 
-fn check_fields(path: &str, object: &Value, forbidden: &[&str]) -> Result<(), String> {
+fn check_fields(path: &str, object: &Value, forbidden: &[&str]) -> Result<(), BadOverride> {
     match forbidden.iter().find(|field| object.get(**field).is_some()) {
-        Some(field) => Err(reserved(&format!("{path}.{field}"))),
+        Some(field) => Err(BadOverride::Reserved(format!("{path}.{field}"))),
         None => Ok(()),
     }
 }
 
-fn check_list(path: &str, object: &Value, field: &str, forbidden: &[&str]) -> Result<(), String> {
+fn check_list(path: &str, object: &Value, field: &str, forbidden: &[&str]) -> Result<(), BadOverride> {
     let (Some(list), Some(key)) = (object.get(field), merge_key(field)) else { return Ok(()) };
-    for item in list.as_array().ok_or_else(|| format!("{path}.{field} must be a list"))? {
-        let name = item[key].as_str().ok_or_else(|| format!("{path}.{field}: every item needs a {key}"))?;
+    for item in list.as_array().ok_or_else(|| BadOverride::NotList(format!("{path}.{field}")))? {
+        let name = item[key].as_str().ok_or_else(|| BadOverride::NoKey { path: format!("{path}.{field}"), key })?;
         if forbidden.contains(&name) {
-            return Err(reserved(&format!("{path}.{field}[{name}]")));
+            return Err(BadOverride::Reserved(format!("{path}.{field}[{name}]")));
         }
     }
     Ok(())
-}
-
-fn reserved(path: &str) -> String {
-    format!("{path} cannot be overridden: the operator depends on it")
 }

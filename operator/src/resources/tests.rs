@@ -174,5 +174,6 @@ fn the_source_and_lifetime_of_a_certificate_restart_no_pod() {
 #[test]
 fn an_override_cannot_contradict_the_security_settings() {
     let spec = spec("podTemplate: {spec: {containers: [{name: node, env: [{name: HEADWATER_CLUSTER_TLS_MODE}]}]}}");
-    assert!(check_overrides(&spec).unwrap_err().ends_with("TLS_MODE] cannot be overridden: set spec.security"));
+    let error = check_overrides(&spec).unwrap_err().to_string();
+    assert!(error.ends_with("TLS_MODE] cannot be overridden: set spec.security"));
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use thiserror::Error;
+
 use headwater_crds::user::BucketAccess;
 use headwater_crds::{Bucket as _, Consumer, KeyValue, ObjectStore, Stream, User};
 use headwater_protocol::subject;
@@ -19,6 +21,23 @@ pub trait Targets {
     fn key_value(&self, name: &str) -> Option<KeyValue>;
     /// An ObjectStore.
     fn object_store(&self, name: &str) -> Option<ObjectStore>;
+}
+
+/// Why a grant gives nothing. The text follows the name of the grant's object.
+#[derive(Debug, Error)]
+enum Unresolved {
+    #[error("does not exist")]
+    Missing,
+    #[error("belongs to StreamCluster {theirs}, not {own}")]
+    OtherCluster { theirs: String, own: String },
+    #[error("is in account {theirs}, not {own}")]
+    OtherAccount { theirs: String, own: String },
+    #[error("has no status.subjects yet")]
+    NoSubjects,
+    #[error("has the subject {0:?}, which covers requests to the server; use spec.permissions")]
+    CoversRequests(String),
+    #[error("has a wildcard in its deliverSubject")]
+    WildcardDelivery,
 }
 
 pub(super) struct Granted<'a> {
@@ -61,9 +80,9 @@ impl Granted<'_> {
         &mut self,
         (field, kind, name): (&str, &str, &str),
         target: Option<T>,
-        grant: impl FnOnce(&mut Self, T) -> Result<(), String>,
+        grant: impl FnOnce(&mut Self, T) -> Result<(), Unresolved>,
     ) {
-        match target.ok_or_else(|| "does not exist".to_owned()).and_then(|target| grant(self, target)) {
+        match target.ok_or(Unresolved::Missing).and_then(|target| grant(self, target)) {
             // Some SDKs ask this before anything else.
             Ok(()) => self.publish.extend(["$JS.API.INFO".to_owned()]),
             Err(why) => self.unresolved.push(format!("spec.grants.{field}: {kind} {name} {why}")),
@@ -71,40 +90,40 @@ impl Granted<'_> {
     }
 
     /// Requires the User's own cluster and account. In any other, the same names and subjects belong to other streams.
-    fn check_scope(&self, cluster: &str, account: &str) -> Result<(), String> {
+    fn check_scope(&self, cluster: &str, account: &str) -> Result<(), Unresolved> {
         let spec = &self.user.spec;
         if cluster != spec.cluster_ref.name {
-            return Err(format!("belongs to StreamCluster {cluster}, not {}", spec.cluster_ref.name));
+            return Err(Unresolved::OtherCluster { theirs: cluster.to_owned(), own: spec.cluster_ref.name.clone() });
         }
         if account != spec.account() {
-            return Err(format!("is in account {account}, not {}", spec.account()));
+            return Err(Unresolved::OtherAccount { theirs: account.to_owned(), own: spec.account().to_owned() });
         }
         Ok(())
     }
 
     /// Follows the server and not the spec, which may omit an adopted stream's subjects or claim another stream's.
-    fn publish_to(&mut self, stream: Stream) -> Result<(), String> {
+    fn publish_to(&mut self, stream: Stream) -> Result<(), Unresolved> {
         self.check_scope(&stream.spec.cluster_ref.name, stream.spec.account())?;
         let subjects = stream.status.map(|status| status.subjects).unwrap_or_default();
         if subjects.is_empty() {
-            return Err("has no status.subjects yet".to_owned());
+            return Err(Unresolved::NoSubjects);
         }
         let is_for_server =
             |own: &&String| SERVER_SUBJECTS.iter().any(|other| subject::overlaps(own.as_bytes(), other.as_bytes()));
         if let Some(wide) = subjects.iter().find(is_for_server) {
-            return Err(format!("has the subject {wide:?}, which covers requests to the server; use spec.permissions"));
+            return Err(Unresolved::CoversRequests(wide.clone()));
         }
         self.publish.extend(subjects);
         Ok(())
     }
 
-    fn consume_from(&mut self, consumer: Consumer) -> Result<(), String> {
+    fn consume_from(&mut self, consumer: Consumer) -> Result<(), Unresolved> {
         let spec = consumer.spec;
         self.check_scope(&spec.cluster_ref.name, spec.account.as_deref().unwrap_or(crate::ACCOUNT))?;
         let (stream, name) = (spec.stream_name, spec.durable_name.or(consumer.metadata.name).unwrap_or_default());
         match spec.deliver_subject {
             Some(deliver) if !subject::is_valid_literal(deliver.as_bytes()) => {
-                return Err("has a wildcard in its deliverSubject".to_owned());
+                return Err(Unresolved::WildcardDelivery);
             }
             Some(deliver) => {
                 self.subscribe.insert(deliver);
@@ -120,7 +139,7 @@ impl Granted<'_> {
         Ok(())
     }
 
-    fn use_bucket(&mut self, bucket: Stream, access: BucketAccess) -> Result<(), String> {
+    fn use_bucket(&mut self, bucket: Stream, access: BucketAccess) -> Result<(), Unresolved> {
         self.check_scope(&bucket.spec.cluster_ref.name, bucket.spec.account())?;
         let stream = bucket.spec.name.unwrap_or_default();
         // SDKs list, watch and download through temporary consumers.

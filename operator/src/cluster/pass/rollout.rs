@@ -44,7 +44,8 @@ pub(super) struct Wanted {
 impl Wanted {
     pub(super) fn new(blueprint: &Blueprint<'_>, secrets: &Result<(), Problem>) -> Result<Self, Problem> {
         secrets.clone()?;
-        resources::check_overrides(blueprint.spec).map_err(|why| Problem::new(ClusterReason::InvalidSpec, why))?;
+        resources::check_overrides(blueprint.spec)
+            .map_err(|why| Problem::new(ClusterReason::InvalidSpec, why.to_string()))?;
         let mut others =
             blueprint.manifests().map_err(|why| Problem::new(ClusterReason::InvalidSpec, why.to_string()))?;
         let at = others.iter().position(|manifest| manifest.resource.kind == StatefulSet::kind(&()));
@@ -187,7 +188,7 @@ impl Pass<'_> {
         }
         let written =
             tokio::time::timeout(TEST_WRITE_TIMEOUT, self.context.observer.test_write(observation, pod)).await;
-        match written.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+        match written.map_or_else(|elapsed| Err(elapsed.to_string()), |done| done.map_err(|why| why.to_string())) {
             Ok(boot_id) => {
                 info!(cluster = %self.name, pod, "the canary accepted a test write");
                 self.context.note(&self.uid, |note| note.test_writes.push(boot_id));

@@ -56,7 +56,7 @@ fn overrides_that_would_break_the_cluster_are_rejected_by_path() {
         ("service: {spec: {selector: {a: b}}}".to_owned(), "service.spec.selector cannot"),
         ("service: {spec: {ports: [{port: 1}]}}".to_owned(), "service.spec.ports: every item needs a name"),
     ] {
-        let error = check_overrides(&spec(&yaml)).unwrap_err();
+        let error = check_overrides(&spec(&yaml)).unwrap_err().to_string();
         assert!(error.contains(expected), "{yaml}: {error}");
     }
     assert_eq!(check_overrides(&spec(&node("volumeMounts: [{name: x, mountPath: /database}]"))), Ok(()));
