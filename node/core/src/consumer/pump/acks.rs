@@ -22,7 +22,9 @@ impl ConsumerPump {
                 let request = request.clone();
                 self.arrivals.push_back((request, None));
             }
-            if let Some(waiting) = self.dead_letters.storing.get_mut(&ack.seq).filter(|waiting| !waiting.is_empty()) {
+            if let Some(waiting) =
+                self.redelivery.dead_letters.storing.get_mut(&ack.seq).filter(|waiting| !waiting.is_empty())
+            {
                 // An earlier term waits for its advisory and will settle the message, so this ack only needs its reply.
                 waiting.extend(ack.reply.is_some().then(|| without_pull(ack)));
                 continue;
@@ -46,7 +48,7 @@ impl ConsumerPump {
                     decided.replies.push(to.clone());
                     decided.acks.push(without_pull(ack));
                     continue;
-                } else if let Some(flight) = self.in_flight.back_mut() {
+                } else if let Some(flight) = self.in_flight.proposals.back_mut() {
                     flight.replies.push(to.clone());
                     flight.acks.push(without_pull(ack));
                     continue;
@@ -104,10 +106,10 @@ impl ConsumerPump {
         // With ack policy `all`, a term is cumulative too, as in nats-server.
         if (acked || matches!(ack.verb, AckVerb::Term { .. })) && settles_all(state.config()) {
             let through = seq.min(StreamSeq::new(self.cursor.position().get().saturating_sub(1)));
-            if through <= self.ack_all_through || through <= state.ack_floor().stream {
+            if through <= self.in_flight.ack_all_through || through <= state.ack_floor().stream {
                 return false;
             }
-            self.ack_all_through = through;
+            self.in_flight.ack_all_through = through;
             decided.ack_all = Some(through);
             if let AckVerb::Term { reason } = &ack.verb {
                 let reason = reason.clone();
@@ -143,7 +145,7 @@ impl ConsumerPump {
             }
             AckVerb::Nak { delay_ns } => {
                 // The message is already being redelivered, so the nak adds nothing.
-                if self.redelivering.contains(&seq) && self.has_unsent() {
+                if self.in_flight.redelivering.contains(&seq) && self.has_unsent() {
                     return false;
                 }
                 decided.naks.insert(seq, now.plus_ns(delay_ns.unwrap_or(0)));
@@ -158,7 +160,7 @@ impl ConsumerPump {
 
     /// Whether the newest nak, which may not be applied yet, has made the message due.
     fn is_due_after_nak(&self, seq: StreamSeq, state: &ConsumerState, now: Timestamp, decided: &Decided) -> bool {
-        let in_flight = || self.in_flight.iter().rev().find_map(|flight| flight.naks.get(&seq));
+        let in_flight = || self.in_flight.proposals.iter().rev().find_map(|flight| flight.naks.get(&seq));
         let applied = || state.pending(seq).filter(|entry| entry.is_naked(state.config())).map(|entry| entry.due);
         decided.naks.get(&seq).or_else(in_flight).copied().or_else(applied).is_some_and(|due| due <= now)
     }
@@ -166,11 +168,11 @@ impl ConsumerPump {
     /// Whether the message's ack, term or exhaustion is decided, and possibly not applied yet.
     #[doc(hidden)]
     pub fn is_settling(&self, seq: StreamSeq) -> bool {
-        seq <= self.ack_all_through || self.settling.contains(&seq)
+        seq <= self.in_flight.ack_all_through || self.in_flight.settling.contains(&seq)
     }
 
     pub(super) fn mark_settling(&mut self, seq: StreamSeq, decided: &mut Decided) {
-        self.settling.insert(seq);
+        self.in_flight.settling.insert(seq);
         decided.settling.push(seq);
     }
 }

@@ -102,9 +102,9 @@ impl ConsumerPump {
             new_in_turn += usize::from(is_new);
             turn_bytes += bytes;
             if !is_new {
-                self.redelivering.insert(seq);
+                self.in_flight.redelivering.insert(seq);
             }
-            let pending = self.cursor.pending(state, view) + self.returned.len() as u64;
+            let pending = self.cursor.pending(state, view) + self.redelivery.returned.len() as u64;
             let assigned = if let Source::Returned(returned) = source {
                 // The log has this delivery already: only its ack wait starts again.
                 decided.restart_wait(seq);
@@ -127,21 +127,25 @@ impl ConsumerPump {
         now: Timestamp,
     ) -> Option<(StreamSeq, Source)> {
         let config = state.config();
-        while let Some((&seq, returned)) = self.returned.first_key_value() {
+        while let Some((&seq, returned)) = self.redelivery.returned.first_key_value() {
             let is_open = !config.tracks_acks() || state.is_ahead(seq) || state.pending(seq).is_some();
-            if is_open && view.contains(seq) && seq > self.ack_all_through && !self.settling.contains(&seq) {
+            if is_open
+                && view.contains(seq)
+                && seq > self.in_flight.ack_all_through
+                && !self.in_flight.settling.contains(&seq)
+            {
                 return Some((seq, Source::Returned(*returned)));
             }
-            self.returned.pop_first();
+            self.redelivery.returned.pop_first();
         }
-        while let Some(&seq) = self.ready.front() {
+        while let Some(&seq) = self.redelivery.ready.front() {
             match state.pending(seq).filter(|_| self.is_free(seq)) {
                 Some(entry) if entry.due <= now => return Some((seq, Source::Redelivery)),
                 // If the clock was set back, it has no other timer.
-                Some(entry) => self.timers.push(entry.due, seq),
+                Some(entry) => self.redelivery.timers.push(entry.due, seq),
                 None => {}
             }
-            self.ready.pop_front();
+            self.redelivery.ready.pop_front();
         }
         if config.tracks_acks() && ack_pending >= self.ack_pending_max(config) {
             return None;
@@ -152,10 +156,10 @@ impl ConsumerPump {
     fn take_message(&mut self, seq: StreamSeq, source: Source) {
         match source {
             Source::Returned(_) => {
-                self.returned.remove(&seq);
+                self.redelivery.returned.remove(&seq);
             }
             Source::Redelivery => {
-                self.ready.pop_front();
+                self.redelivery.ready.pop_front();
             }
             Source::New => self.cursor.advance(seq),
         }
@@ -163,13 +167,14 @@ impl ConsumerPump {
 
     /// Pending messages that a cumulative ack in flight settles.
     fn acked_by_all(&self, state: &ConsumerState) -> u64 {
-        let covered = state.iter_pending().take_while(|entry| entry.seq <= self.ack_all_through);
-        covered.filter(|entry| !self.settling.contains(&entry.seq)).count() as u64
+        let covered = state.iter_pending().take_while(|entry| entry.seq <= self.in_flight.ack_all_through);
+        covered.filter(|entry| !self.in_flight.settling.contains(&entry.seq)).count() as u64
     }
 
     /// Unacknowledged messages once the deliveries and single acks in flight are applied.
     fn ack_pending(&self, state: &ConsumerState, new_in_turn: usize) -> u64 {
-        (state.pending_count() + self.new_in_flight + new_in_turn).saturating_sub(self.settling.len()) as u64
+        (state.pending_count() + self.in_flight.new_count + new_in_turn).saturating_sub(self.in_flight.settling.len())
+            as u64
     }
 
     /// Skips a message that is permanently unreadable, without using up a request.

@@ -40,11 +40,11 @@ impl ConsumerEvent {
 impl ConsumerPump {
     /// The advisory of a [`Notice::DeadLetter`] is stored, or never will be.
     pub fn dead_letter_stored(&mut self, seq: StreamSeq, state: &ConsumerState) {
-        let Some(terminations) = self.dead_letters.storing.remove(&seq) else { return };
-        self.dead_letters.stored.insert(seq);
+        let Some(terminations) = self.redelivery.dead_letters.storing.remove(&seq) else { return };
+        self.redelivery.dead_letters.stored.insert(seq);
         terminations.into_iter().rev().for_each(|ack| self.acks.push_front(ack));
         if let Some(due) = self.state(state).pending(seq).map(|entry| entry.due) {
-            self.timers.push(due, seq);
+            self.redelivery.timers.push(due, seq);
         }
     }
 
@@ -57,10 +57,10 @@ impl ConsumerPump {
         listeners: &dyn Listeners,
         now: Timestamp,
     ) -> Option<&mut Vec<Ack>> {
-        if self.dead_letters.stored.contains(&seq) || !listeners.is_captured(&state.config().name, event) {
+        if self.redelivery.dead_letters.stored.contains(&seq) || !listeners.is_captured(&state.config().name, event) {
             return None;
         }
-        Some(self.dead_letters.storing.entry(seq).or_insert_with(|| {
+        Some(self.redelivery.dead_letters.storing.entry(seq).or_insert_with(|| {
             let delivered_at = state.pending(seq).map_or(now, |entry| entry.delivered_at);
             self.notices.push(Notice::DeadLetter { seq, delivered_at, event: event.clone() });
             Vec::new()

@@ -4,7 +4,7 @@
 use super::super::op::{ConsumerOp, DeliveredRun};
 use super::super::state::ConsumerState;
 use super::turn::{Decided, IN_FLIGHT_MAX};
-use super::{Assigned, ConsumerPump, Delivery, InFlight, PumpAction, Token, Tracking};
+use super::{Assigned, ConsumerPump, Delivery, Proposal, PumpAction, Token, Tracking};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
 /// How long a push consumer waits after a delivery failed although its subject has a subscriber.
@@ -13,17 +13,17 @@ const REBIND_PAUSE_NS: u64 = 20_000_000;
 impl ConsumerPump {
     /// The newest proposal that is neither applied nor refused.
     pub fn newest_in_flight(&self) -> Option<Token> {
-        self.in_flight.back().map(|flight| flight.token)
+        self.in_flight.proposals.back().map(|flight| flight.token)
     }
 
     /// Whether a proposal is neither applied nor refused.
     pub fn is_in_flight(&self, token: Token) -> bool {
-        self.in_flight.iter().any(|flight| flight.token == token)
+        self.in_flight.proposals.iter().any(|flight| flight.token == token)
     }
 
     /// Whether a proposal may be delayed for batching: it holds only acks that need no reply and block no delivery.
     pub fn may_linger(&self, token: Token) -> bool {
-        let is_quiet = |flight: &InFlight| {
+        let is_quiet = |flight: &Proposal| {
             // A cumulative ack counts against `max_ack_pending` until it is applied.
             !flight.settling.is_empty()
                 && flight.replies.is_empty()
@@ -32,8 +32,8 @@ impl ConsumerPump {
                 && !flight.deletes
         };
         !self.resync
-            && self.in_flight.len() < IN_FLIGHT_MAX / 2
-            && self.in_flight.back().is_some_and(|flight| flight.token == token && is_quiet(flight))
+            && self.in_flight.proposals.len() < IN_FLIGHT_MAX / 2
+            && self.in_flight.proposals.back().is_some_and(|flight| flight.token == token && is_quiet(flight))
     }
 
     /// A delivery reached nobody: its request is closed, and it does not count as an attempt.
@@ -44,19 +44,21 @@ impl ConsumerPump {
         }
         self.retain_requests(now, |inbox| inbox != delivery.to);
         let Delivery { seq, cseq, deliveries, pending, .. } = *delivery;
-        self.returned.insert(seq, Assigned { request: 0, seq, cseq, deliveries, pending, bytes: 0, is_returned: true });
+        self.redelivery
+            .returned
+            .insert(seq, Assigned { request: 0, seq, cseq, deliveries, pending, bytes: 0, is_returned: true });
     }
 
     /// Removes from a proposal the deliveries at its end that [reached nobody](Self::undelivered). Without acks the log
     /// would take them as final, and an interest stream would remove their messages.
     pub fn retract_undelivered(&mut self, state: &ConsumerState, ops: &mut [ConsumerOp]) {
-        if self.returned.is_empty() || state.config().tracks_acks() {
+        if self.redelivery.returned.is_empty() || state.config().tracks_acks() {
             return;
         }
         for op in ops {
             let ConsumerOp::Delivered { runs, .. } = op else { continue };
             while let Some(run) = runs.last_mut()
-                && self.returned.remove(&StreamSeq::new(run.seq.get() + run.len - 1)).is_some()
+                && self.redelivery.returned.remove(&StreamSeq::new(run.seq.get() + run.len - 1)).is_some()
             {
                 run.len -= 1;
                 runs.pop_if(|run| run.len == 0);
@@ -75,7 +77,7 @@ impl ConsumerPump {
 
     /// Whether deliveries wait for their entry.
     pub(super) fn has_unsent(&self) -> bool {
-        self.in_flight.iter().any(|flight| !flight.deliveries.is_empty())
+        self.in_flight.proposals.iter().any(|flight| !flight.deliveries.is_empty())
     }
 
     /// The proposal's entry was applied to `state`.
@@ -95,12 +97,12 @@ impl ConsumerPump {
         for assigned in &flight.deliveries {
             self.requests.give_back(assigned.request, assigned.bytes);
             if assigned.is_returned {
-                self.returned.insert(assigned.seq, *assigned);
+                self.redelivery.returned.insert(assigned.seq, *assigned);
             }
         }
-        self.refused_acks.extend(flight.acks);
-        self.refused = true;
-        self.deleting &= !flight.deletes;
+        self.in_flight.refused_acks.extend(flight.acks);
+        self.in_flight.refused = true;
+        self.in_flight.deleting &= !flight.deletes;
         self.resync = true;
     }
 
@@ -120,11 +122,11 @@ impl ConsumerPump {
             skip: _,
             delete,
         } = decided;
-        self.next_token += 1;
-        let token = Token(self.next_token);
+        self.in_flight.last_token += 1;
+        let token = Token(self.in_flight.last_token);
         let new_count = deliveries.iter().filter(|assigned| assigned.is_new()).count();
-        self.new_in_flight += new_count;
-        self.deleting |= delete;
+        self.in_flight.new_count += new_count;
+        self.in_flight.deleting |= delete;
         let redelivering =
             deliveries.iter().filter(|assigned| !assigned.is_new()).map(|assigned| assigned.seq).collect();
         let timed =
@@ -137,7 +139,7 @@ impl ConsumerPump {
         } else {
             deliveries
         };
-        self.in_flight.push_back(InFlight {
+        self.in_flight.proposals.push_back(Proposal {
             token,
             unsent_bytes: deliveries.iter().map(|assigned| assigned.bytes).sum(),
             deliveries,
@@ -154,15 +156,15 @@ impl ConsumerPump {
         token
     }
 
-    fn take_flight(&mut self, token: Token) -> Option<InFlight> {
-        let at = self.in_flight.iter().position(|flight| flight.token == token)?;
-        let flight = self.in_flight.remove(at)?;
-        self.new_in_flight -= flight.new_count;
+    fn take_flight(&mut self, token: Token) -> Option<Proposal> {
+        let at = self.in_flight.proposals.iter().position(|flight| flight.token == token)?;
+        let flight = self.in_flight.proposals.remove(at)?;
+        self.in_flight.new_count -= flight.new_count;
         for seq in &flight.settling {
-            self.settling.remove(seq);
+            self.in_flight.settling.remove(seq);
         }
         for seq in &flight.redelivering {
-            self.redelivering.remove(seq);
+            self.in_flight.redelivering.remove(seq);
         }
         Some(flight)
     }
@@ -182,7 +184,7 @@ impl ConsumerPump {
         if tracked {
             for seq in &flight.timed {
                 if let Some(entry) = state.pending(*seq) {
-                    self.timers.push(entry.due, *seq);
+                    self.redelivery.timers.push(entry.due, *seq);
                 }
             }
         }
@@ -190,14 +192,14 @@ impl ConsumerPump {
         out.extend(flight.replies.into_iter().map(|to| PumpAction::AckReply { to }));
         for assigned in &flight.deliveries {
             let wanted = !tracked || state.pending(assigned.seq).is_some();
-            let overtakes = self.returned.first_key_value().is_some_and(|(seq, _)| *seq < assigned.seq);
+            let overtakes = self.redelivery.returned.first_key_value().is_some_and(|(seq, _)| *seq < assigned.seq);
             if wanted && !overtakes {
                 self.send(assigned, now, out);
             } else {
                 // The message keeps its place in the order, unless it was acknowledged or removed while its entry was
                 // in flight.
                 if wanted {
-                    self.returned.insert(assigned.seq, *assigned);
+                    self.redelivery.returned.insert(assigned.seq, *assigned);
                 }
                 self.requests.give_back(assigned.request, assigned.bytes);
                 self.requests.settle(assigned.request, out);
@@ -208,11 +210,11 @@ impl ConsumerPump {
     fn send(&mut self, assigned: &Assigned, now: Timestamp, out: &mut Vec<PumpAction>) {
         let Assigned { request, seq, cseq, deliveries, pending, bytes, is_returned: _ } = *assigned;
         let Some(to) = self.requests.sent(request, now) else {
-            self.returned.insert(seq, *assigned);
+            self.redelivery.returned.insert(seq, *assigned);
             return;
         };
         out.push(PumpAction::Deliver(Delivery { to, seq, cseq, deliveries, pending }));
-        self.last_sent = self.last_sent.max(cseq);
+        self.push.last_sent = self.push.last_sent.max(cseq);
         self.note_pushed(bytes, now);
         self.requests.settle(request, out);
     }

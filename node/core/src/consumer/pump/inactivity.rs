@@ -12,10 +12,12 @@ impl ConsumerPump {
     /// The earliest time at which the consumer may be inactive; `None` while it is in use.
     pub(super) fn inactive_at(&self, state: &ConsumerState) -> Option<Timestamp> {
         let config = state.config();
-        let threshold = config.inactive_threshold_ns?.max(if self.was_bound { 0 } else { INACTIVE_MIN_NS });
-        let is_idle = self.requests.is_empty() && self.in_flight.is_empty() && self.dead_letters.storing.is_empty();
+        let threshold = config.inactive_threshold_ns?.max(if self.push.was_bound { 0 } else { INACTIVE_MIN_NS });
+        let is_idle = self.requests.is_empty()
+            && self.in_flight.proposals.is_empty()
+            && self.redelivery.dead_letters.storing.is_empty();
         let since = self.last_activity.max(config.pause_until.unwrap_or(Timestamp::ZERO));
-        (is_idle && !self.deleting).then(|| since.plus_ns(threshold))
+        (is_idle && !self.in_flight.deleting).then(|| since.plus_ns(threshold))
     }
 
     /// Whether to delete the consumer now. A pull client counts as active until the ack wait of its last message ends.

@@ -41,7 +41,7 @@ impl ConsumerPump {
         local: &ConsumerState,
         now: Timestamp,
     ) -> Option<(Token, Vec<ConsumerOp>)> {
-        if self.switch == Switch::NotWanted || !self.in_flight.is_empty() {
+        if self.switch == Switch::NotWanted || !self.in_flight.proposals.is_empty() {
             return None;
         }
         // Nothing is delivered until the entry is applied.
@@ -59,7 +59,7 @@ impl ConsumerPump {
 
     /// The operation that moves the replicated state to the first message that has reached nobody.
     pub(super) fn position_op(&self, local: &ConsumerState, now: Timestamp) -> Option<ConsumerOp> {
-        let (seq, cseq) = match self.returned.values().next() {
+        let (seq, cseq) = match self.redelivery.returned.values().next() {
             Some(first) => (before(first.seq), ConsumerSeq::new(first.cseq.get().saturating_sub(1))),
             None => (local.delivered().stream, local.delivered().consumer),
         };

@@ -69,9 +69,34 @@ impl Assigned {
     }
 }
 
+/// The messages that are to be delivered again, now or when their ack wait ends.
+#[derive(Debug)]
+struct Redelivery {
+    timers: Timers,
+    /// Messages whose timer has fired, in that order.
+    ready: VecDeque<StreamSeq>,
+    /// Deliveries that reached nobody. They go to the next request unchanged, and do not time out meanwhile.
+    returned: BTreeMap<StreamSeq, Assigned>,
+    /// The deliver subject changed, so messages that were sent to the old one are due now.
+    all_due: bool,
+    dead_letters: dead_letters::DeadLetters,
+}
+
+impl Redelivery {
+    fn of(state: &ConsumerState) -> Self {
+        Self {
+            timers: Timers::of(state),
+            ready: VecDeque::new(),
+            returned: BTreeMap::new(),
+            all_due: false,
+            dead_letters: dead_letters::DeadLetters::default(),
+        }
+    }
+}
+
 /// A proposal that is neither applied nor refused yet.
 #[derive(Debug)]
-struct InFlight {
+struct Proposal {
     token: Token,
     /// Deliveries to send when the entry is applied. Empty if they were sent at once.
     deliveries: Vec<Assigned>,
@@ -89,6 +114,26 @@ struct InFlight {
     deletes: bool,
 }
 
+/// What the pump has proposed and the state does not show yet, and what is left of refused proposals.
+#[derive(Debug, Default)]
+struct InFlight {
+    /// Oldest first.
+    proposals: VecDeque<Proposal>,
+    last_token: u64,
+    /// The first deliveries in all proposals.
+    new_count: usize,
+    /// Pending messages whose ack, term or exhaustion is in flight.
+    settling: HashSet<StreamSeq>,
+    redelivering: HashSet<StreamSeq>,
+    /// The highest cumulative ack since the last resynchronization.
+    ack_all_through: StreamSeq,
+    deleting: bool,
+    /// Something was refused since the last poll.
+    refused: bool,
+    /// The acks of refused proposals, which are processed again.
+    refused_acks: Vec<Ack>,
+}
+
 /// Delivers one consumer's messages on the stream's leader, and turns acks into proposals.
 #[derive(Debug)]
 pub struct ConsumerPump {
@@ -102,19 +147,11 @@ pub struct ConsumerPump {
     requests: Requests,
     arrivals: VecDeque<(PullRequest, Option<GroupRequest>)>,
     acks: VecDeque<Ack>,
-    refused_acks: Vec<Ack>,
-    timers: Timers,
-    ready: VecDeque<StreamSeq>,
-    in_flight: VecDeque<InFlight>,
-    new_in_flight: usize,
-    /// Pending messages whose ack, term or exhaustion is in flight.
-    settling: HashSet<StreamSeq>,
-    redelivering: HashSet<StreamSeq>,
-    ack_all_through: StreamSeq,
-    next_token: u64,
+    redelivery: Redelivery,
+    in_flight: InFlight,
+    push: push::PushState,
+    /// The cursor and the timers are rebuilt from the state once nothing is in flight. Nothing is assigned until then.
     resync: bool,
-    /// Something was refused since the last poll.
-    refused: bool,
     hold_until: Option<Timestamp>,
     /// The most messages to assign in one turn.
     turn_max: usize,
@@ -125,24 +162,15 @@ pub struct ConsumerPump {
     work: u64,
     /// The next message is being loaded from disk.
     awaits_read: bool,
-    deleting: bool,
     options: Options,
-    binding: Option<push::Binding>,
-    was_bound: bool,
     pacing: pacing::Pacing,
     paced_until: Option<Timestamp>,
     pin: Option<Pin>,
-    dead_letters: dead_letters::DeadLetters,
-    /// Deliveries that reached nobody. They go to the next request unchanged, and do not time out meanwhile.
-    returned: BTreeMap<StreamSeq, Assigned>,
-    /// The deliver subject changed, so messages that were sent to the old one are due now.
-    redeliver_all: bool,
     suspended_until: Option<Timestamp>,
     /// Leadership is about to move, so nothing is delivered.
     parked: bool,
     /// The end of the pause that the last turn saw.
     resumes_at: Option<Timestamp>,
-    last_sent: ConsumerSeq,
     /// Each ack adds `sample_freq` percent, and each 100 make a sample.
     sample_credit: u32,
     notices: Vec<Notice>,
@@ -164,37 +192,23 @@ impl ConsumerPump {
             requests: Requests::default(),
             arrivals: VecDeque::new(),
             acks: VecDeque::new(),
-            refused_acks: Vec::new(),
-            timers: Timers::of(state),
-            ready: VecDeque::new(),
-            in_flight: VecDeque::new(),
-            new_in_flight: 0,
-            settling: HashSet::new(),
-            redelivering: HashSet::new(),
-            ack_all_through: StreamSeq::ZERO,
-            next_token: 0,
+            redelivery: Redelivery::of(state),
+            in_flight: InFlight::default(),
+            push: push::PushState::default(),
             resync: false,
-            refused: false,
             hold_until: None,
             turn_max: assign::TURN_MAX,
             backlog: false,
             is_counting: false,
             work: 0,
             awaits_read: false,
-            deleting: false,
             options: Options::of(state),
-            binding: None,
-            was_bound: false,
             pacing: pacing::Pacing::default(),
             paced_until: None,
             pin: None,
-            dead_letters: dead_letters::DeadLetters::default(),
-            returned: BTreeMap::new(),
-            redeliver_all: false,
             suspended_until: None,
             parked: false,
             resumes_at: None,
-            last_sent: ConsumerSeq::default(),
             sample_credit: 0,
             notices: Vec::new(),
             last_activity: now,
@@ -279,12 +293,12 @@ impl ConsumerPump {
         if let Some(local) = &mut self.local {
             local.messages_removed(first, last, |_| {});
         }
-        if last.get().saturating_sub(first.get()) < self.settling.len() as u64 {
+        if last.get().saturating_sub(first.get()) < self.in_flight.settling.len() as u64 {
             for seq in first.get()..=last.get() {
-                self.settling.remove(&StreamSeq::new(seq));
+                self.in_flight.settling.remove(&StreamSeq::new(seq));
             }
         } else {
-            self.settling.retain(|seq| *seq < first || *seq > last);
+            self.in_flight.settling.retain(|seq| *seq < first || *seq > last);
         }
         self.cursor.messages_removed(first, last);
     }
@@ -297,7 +311,7 @@ impl ConsumerPump {
         let old = std::mem::replace(&mut self.options, Options::of(state));
         if old.push.as_ref().map(|push| &*push.subject) != self.deliver_subject() {
             self.unbind();
-            self.redeliver_all = true;
+            self.redelivery.all_due = true;
         }
         if (old.priority_policy, &old.priority_groups) != (self.options.priority_policy, &self.options.priority_groups)
         {
@@ -312,12 +326,12 @@ impl ConsumerPump {
         if let Some(local) = &mut self.local {
             *local = state.clone();
         }
-        self.ready.clear();
-        self.returned.clear();
-        self.dead_letters = dead_letters::DeadLetters::default();
+        self.redelivery.ready.clear();
+        self.redelivery.returned.clear();
+        self.redelivery.dead_letters = dead_letters::DeadLetters::default();
         self.pacing = pacing::Pacing::default();
         self.cursor = Cursor::at(state);
-        self.last_sent = ConsumerSeq::default();
+        self.push.last_sent = ConsumerSeq::default();
         self.last_ack_at = None;
         self.resync = true;
     }
@@ -333,7 +347,7 @@ impl ConsumerPump {
     /// When [`Self::poll`] has something to do without further input; [`Timestamp::ZERO`] is "at once".
     pub fn next_deadline(&self, state: &ConsumerState) -> Option<Timestamp> {
         let state = self.state(state);
-        if !self.arrivals.is_empty() || self.refused || self.is_counting {
+        if !self.arrivals.is_empty() || self.in_flight.refused || self.is_counting {
             return Some(Timestamp::ZERO);
         }
         if self.is_blocked() {
@@ -348,7 +362,7 @@ impl ConsumerPump {
         let inactive = self.inactive_at(state);
         [
             self.requests.deadline(),
-            self.timers.next(state),
+            self.redelivery.timers.next(state),
             inactive,
             self.resumes_at,
             self.next_heartbeat(),
@@ -370,7 +384,7 @@ impl ConsumerPump {
         let local = self.local.take();
         let current = local.as_ref().unwrap_or(state);
         // A message is either delivered or pending: clients add the two.
-        let num_pending = self.cursor.pending(current, view) + self.new_in_flight as u64;
+        let num_pending = self.cursor.pending(current, view) + self.in_flight.new_count as u64;
         // With "last per subject", nothing before the first listed message is ever delivered, so report the position as
         // just before that message.
         let mut behind = StreamSeq::ZERO;

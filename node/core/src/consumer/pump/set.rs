@@ -144,7 +144,7 @@ impl PumpSet {
     ) {
         let recount = |pump: &mut ConsumerPump| {
             pump.cursor.recount();
-            pump.settling.retain(|seq| live.contains(*seq));
+            pump.in_flight.settling.retain(|seq| live.contains(*seq));
         };
         let Some(matches) = &consumers.lookup.removed else {
             for (id, _) in consumers.iter() {
@@ -155,7 +155,7 @@ impl PumpSet {
         for (id, seq) in matches {
             self.note_removal(*id, |pump| {
                 pump.cursor.message_removed(*seq);
-                pump.settling.remove(seq);
+                pump.in_flight.settling.remove(seq);
             });
         }
         let unfiltered = &consumers.lookup.unfiltered;

@@ -110,11 +110,11 @@ impl ConsumerPump {
         let current = local.as_ref().unwrap_or(state);
         self.backlog = false;
         self.awaits_read = false;
-        if std::mem::take(&mut self.refused) {
+        if std::mem::take(&mut self.in_flight.refused) {
             self.hold_until = Some(now.plus_ns(REFUSED_PAUSE_NS));
         }
         self.hold_until = self.hold_until.filter(|until| *until > now);
-        if self.resync && self.in_flight.is_empty() {
+        if self.resync && self.in_flight.proposals.is_empty() {
             self.resynchronize(current);
         }
         if !self.is_blocked()
@@ -127,13 +127,13 @@ impl ConsumerPump {
             || !self.arrivals.is_empty()
             || self.acks.iter().any(|ack| matches!(ack.verb, AckVerb::Next(_)));
         self.is_counting = is_asked && !self.cursor.prepare(current, view, &mut work);
-        self.work = work.spent() + self.timers.begin_turn(current) as u64;
+        self.work = work.spent() + self.redelivery.timers.begin_turn(current) as u64;
         let may_propose = !self.is_blocked();
         let mut decided = Decided::default();
         if may_propose {
             self.take_acks(current, view, listeners, now, &mut decided, out);
             self.collect_due(current, listeners, now, &mut decided);
-            self.dead_letters.stored.clear();
+            self.redelivery.dead_letters.stored.clear();
         }
         self.admit(current, view, listeners, now, out);
         if !self.requests.is_empty() {
@@ -176,21 +176,21 @@ impl ConsumerPump {
 
     /// Whether a new proposal must wait for one in flight.
     pub(super) fn is_blocked(&self) -> bool {
-        let held = self.refused || self.hold_until.is_some() || self.suspended_until.is_some();
-        held || (self.resync && !self.in_flight.is_empty()) || self.in_flight.len() >= IN_FLIGHT_MAX
+        let held = self.in_flight.refused || self.hold_until.is_some() || self.suspended_until.is_some();
+        held || (self.resync && !self.in_flight.proposals.is_empty()) || self.in_flight.proposals.len() >= IN_FLIGHT_MAX
     }
 
     fn resynchronize(&mut self, state: &ConsumerState) {
         self.cursor = Cursor::at(state);
-        self.timers = Timers::of(state);
+        self.redelivery.timers = Timers::of(state);
         self.next_cseq = state.delivered().consumer.next();
-        self.last_sent = state.delivered().consumer;
-        self.returned.retain(|seq, _| !state.is_ahead(*seq));
-        self.ready.clear();
-        self.settling.clear();
-        self.redelivering.clear();
-        self.ack_all_through = StreamSeq::ZERO;
-        for ack in self.refused_acks.drain(..).rev() {
+        self.push.last_sent = state.delivered().consumer;
+        self.redelivery.returned.retain(|seq, _| !state.is_ahead(*seq));
+        self.redelivery.ready.clear();
+        self.in_flight.settling.clear();
+        self.in_flight.redelivering.clear();
+        self.in_flight.ack_all_through = StreamSeq::ZERO;
+        for ack in self.in_flight.refused_acks.drain(..).rev() {
             self.acks.push_front(ack);
         }
         self.resync = false;
@@ -198,19 +198,19 @@ impl ConsumerPump {
 
     /// Moves due messages to the ready queue, or marks them as exhausted if they have reached `max_deliver`.
     fn collect_due(&mut self, state: &ConsumerState, listeners: &dyn Listeners, now: Timestamp, decided: &mut Decided) {
-        if std::mem::take(&mut self.redeliver_all) && state.pending_count() > 0 {
+        if std::mem::take(&mut self.redelivery.all_due) && state.pending_count() > 0 {
             for entry in state.iter_pending() {
                 decided.naks.entry(entry.seq).or_insert(now);
             }
             // New messages wait behind them.
             self.resync = true;
         }
-        while let Some(seq) = self.timers.pop_due(state, now) {
+        while let Some(seq) = self.redelivery.timers.pop_due(state, now) {
             let Some(entry) = state.pending(seq).filter(|_| self.is_free(seq)) else {
                 continue;
             };
             if !state.config().is_exhausted(entry.deliveries) {
-                self.ready.push_back(seq);
+                self.redelivery.ready.push_back(seq);
                 continue;
             }
             let event = ConsumerEvent::MaxDeliveries { seq, deliveries: entry.deliveries };
@@ -225,11 +225,11 @@ impl ConsumerPump {
 
     /// Whether no ack, redelivery or advisory is in progress for this message.
     pub(super) fn is_free(&self, seq: StreamSeq) -> bool {
-        seq > self.ack_all_through
-            && !self.settling.contains(&seq)
-            && !self.redelivering.contains(&seq)
-            && !self.returned.contains_key(&seq)
-            && !self.dead_letters.storing.contains_key(&seq)
+        seq > self.in_flight.ack_all_through
+            && !self.in_flight.settling.contains(&seq)
+            && !self.in_flight.redelivering.contains(&seq)
+            && !self.redelivery.returned.contains_key(&seq)
+            && !self.redelivery.dead_letters.storing.contains_key(&seq)
     }
 
     fn admit(
@@ -278,7 +278,8 @@ impl ConsumerPump {
         if !request.no_wait {
             return None;
         }
-        let available = self.cursor.pending(state, view) + (self.ready.len() + self.returned.len()) as u64;
+        let available =
+            self.cursor.pending(state, view) + (self.redelivery.ready.len() + self.redelivery.returned.len()) as u64;
         if available == 0 {
             let waits = request.expires_ns.is_some_and(|ns| ns > 0);
             return (!waits).then_some(Status::NoMessages);
@@ -304,7 +305,7 @@ impl ConsumerPump {
         if self.parked || self.resync || self.is_counting {
             return;
         }
-        if !self.returned.is_empty() && self.has_unsent() {
+        if !self.redelivery.returned.is_empty() && self.has_unsent() {
             // Deliveries in flight may have to queue behind the returned ones.
             return;
         }
@@ -324,7 +325,7 @@ impl ConsumerPump {
 
     fn note_skip(&self, state: &ConsumerState, view: &dyn MessageView, decided: &mut Decided) {
         let searched_through = self.cursor.position().get().saturating_sub(1);
-        let nothing_new = self.in_flight.is_empty() && !decided.deliveries.iter().any(Assigned::is_new);
+        let nothing_new = self.in_flight.proposals.is_empty() && !decided.deliveries.iter().any(Assigned::is_new);
         let delivered = state.delivered().stream.get();
         // The messages that "last per subject" passed over are released once the log has the end of that part.
         let releases = view.removes_unneeded()
