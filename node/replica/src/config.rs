@@ -1,13 +1,15 @@
 //! Converts a stream's API configuration to what its state machine uses.
 
-use headwater_core::catalog::StreamEntry;
+use headwater_core::catalog::{StreamEntry, durability_of};
 use headwater_core::durability::{Durability, MetadataError};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream as core_stream;
-use headwater_protocol::api::stream_config::{Discard, PersistMode, Retention, Storage, StreamConfig};
+use headwater_protocol::api::stream_config::{Discard, Retention, Storage, StreamConfig};
 use headwater_protocol::mapping::Mapping;
 
-/// The configuration in a catalog record.
+/// The configuration in a catalog record, or the default one if it cannot be parsed. Use `Catalog::config_in`, which
+/// reports that instead.
+#[doc(hidden)]
 pub fn config_of(entry: &StreamEntry) -> StreamConfig {
     serde_json::from_value(entry.config.clone()).unwrap_or_default()
 }
@@ -69,9 +71,5 @@ pub fn settings(config: &StreamConfig) -> core_stream::Settings {
 
 /// The durability that a configuration asks for: `headwater.*` metadata over the defaults, or R1 `persist_mode: async`.
 pub fn durability(config: &StreamConfig) -> Result<Durability, MetadataError> {
-    let mut base = Durability::default();
-    if config.persist_mode == PersistMode::Async {
-        base.sync = headwater_core::durability::SyncMode::NoWait;
-    }
-    base.with_metadata(|key| config.metadata.get(key).map(String::as_str))
+    durability_of(config)
 }

@@ -27,6 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use headwater_core::catalog::UnreadableConfig;
 use headwater_core::ids::{RaftNodeId, Timestamp};
 use headwater_core::rejoin::Standing;
 use headwater_core::replica::lifecycle::Failure;
@@ -78,6 +79,8 @@ pub(crate) struct Driver {
     is_idle: AtomicBool,
     /// Held by the publisher that is next when the replica stops being full.
     pub(crate) next_publisher: tokio::sync::Mutex<()>,
+    /// Why the catalog's configuration cannot be adopted on this node.
+    pub(crate) unreadable_config: Mutex<Option<UnreadableConfig>>,
     /// Held while a configuration is being proposed.
     adopting: Arc<tokio::sync::Mutex<()>>,
 }
@@ -109,6 +112,7 @@ impl Driver {
             ticks,
             is_idle: AtomicBool::new(false),
             next_publisher: tokio::sync::Mutex::default(),
+            unreadable_config: Mutex::default(),
             adopting: Arc::default(),
             spec,
             env,

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use headwater_protocol::api::stream_config::Storage;
+
 use super::{Group, Mode, Move, REPLICA_MOVES_MAX, View};
 use crate::catalog::{NodeName, StreamEntry, Topology};
 use crate::ids::StreamId;
@@ -59,7 +61,7 @@ pub(super) fn plan(view: &View<'_>, skipped: &BTreeSet<StreamId>) -> Vec<Move> {
     // Repairs, resizes and decommissions use up the same budget, so they go first.
     for _ in view.catalog.streams().filter(|entry| is_changing(entry)).count()..REPLICA_MOVES_MAX {
         let ranked =
-            movable.iter().enumerate().filter_map(|(at, (group, entry))| Some((best(&nodes, group, entry)?, at)));
+            movable.iter().enumerate().filter_map(|(at, (group, entry))| Some((best(view, &nodes, group, entry)?, at)));
         let Some((Candidate { from, to, .. }, at)) = ranked.max() else { break };
         let (group, _) = movable.swap_remove(at);
         moves.push(group.moved(Some(from), to));
@@ -85,10 +87,10 @@ fn cancellation(view: &View<'_>, group: &Group<'_>, entry: &StreamEntry) -> Opti
 }
 
 /// The most useful move of one of the stream's followers.
-fn best<'a>(nodes: &Nodes<'a>, group: &Group<'_>, entry: &StreamEntry) -> Option<Candidate<'a>> {
+fn best<'a>(view: &View<'_>, nodes: &Nodes<'a>, group: &Group<'_>, entry: &StreamEntry) -> Option<Candidate<'a>> {
     let tags = entry.placement_tags();
     // Free memory is not known, so only a shared failure domain justifies moving a memory stream.
-    let is_on_disk = entry.config["storage"] != "memory";
+    let is_on_disk = matches!(view.catalog.config(entry.id), Some(Ok(config)) if config.api.storage == Storage::File);
     let holders = || nodes.iter().filter(move |(name, _)| entry.replica_on(name.as_str()).is_some());
     let targets = nodes.iter().filter(|(name, node)| {
         entry.replica_on(name.as_str()).is_none()

@@ -314,15 +314,19 @@ impl Catalog {
         }
         self.check_subjects(&stream.key, &subjects)?;
         let stream = self.streams.get_mut(&id).ok_or(CatalogRefusal::StreamNotFound)?;
-        if stream.config != config || stream.subjects != subjects {
-            stream.config = config;
+        let is_changed = stream.config != config || stream.subjects != subjects;
+        if is_changed {
             stream.subjects = subjects;
             stream.generation = stream.generation.next();
         }
         if owner.is_some() {
             stream.owner = owner;
         }
-        Ok(CatalogResponse::Updated { generation: stream.generation })
+        let generation = stream.generation;
+        if is_changed {
+            self.streams.set_config(&id, config);
+        }
+        Ok(CatalogResponse::Updated { generation })
     }
 
     /// Gives the replicas on replaced disks their nodes' new incarnations as Raft ids. They start as learners.

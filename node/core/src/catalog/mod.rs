@@ -15,6 +15,7 @@
 mod apply;
 mod command;
 mod compare;
+mod config;
 mod fence;
 mod image;
 mod index;
@@ -31,6 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use command::{CatalogCommand, CatalogEntry, CatalogRefusal, CatalogResponse, MalformedCommand};
 pub use compare::same_config;
+pub use config::{ParsedConfig, UnreadableConfig, durability_of};
 pub use fence::{Fence, FenceNumber, FenceRefusal};
 pub use image::MalformedImage;
 pub use node::{Addresses, NodeEntry, NodeName, NodeState};

@@ -96,7 +96,8 @@ pub struct StreamEntry {
     pub key: StreamKey,
     /// Subject filters; never overlapping with those of another stream of the account.
     pub subjects: Vec<String>,
-    /// Desired configuration as the JetStream API shows it, defaults filled in.
+    /// Desired configuration as the JetStream API shows it, defaults filled in. The catalog keeps its
+    /// [parsed form](super::ParsedConfig) too.
     pub config: serde_json::Value,
     /// Increases with every change of the configuration.
     pub generation: Generation,

@@ -76,6 +76,62 @@ fn refusal(response: CatalogResponse) -> CatalogRefusal {
     }
 }
 
+fn with_config(config: serde_json::Value) -> (Log, StreamId) {
+    let mut log = Log::with_nodes(1);
+    let CatalogResponse::Created { id, .. } = log.run(create("S", &[], config)) else { panic!("not created") };
+    (log, id)
+}
+
+fn reconfigure(id: StreamId, config: serde_json::Value) -> CatalogCommand {
+    CatalogCommand::UpdateStream { id, subjects: Vec::new(), config, expected_generation: None, owner: None }
+}
+
+#[test]
+fn a_configuration_is_parsed_once_for_each_change() {
+    let (mut log, id) = with_config(json!({"name": "S", "max_msgs": 5}));
+    let old = log.catalog.stream(id).unwrap().clone();
+    let first = log.catalog.config_in(&old).unwrap();
+    log.run(CatalogCommand::MemberVotes { id, raft_id: RaftNodeId::new(100) });
+    assert!(std::sync::Arc::ptr_eq(&first, &log.catalog.config_in(&old).unwrap()));
+
+    log.run(reconfigure(id, json!({"name": "S", "max_msgs": 7, "metadata": {"headwater.sync_mode": "noWait"}})));
+    let current = log.catalog.config(id).unwrap().unwrap();
+    assert_eq!((current.api.max_msgs, current.durability.sync), (7, crate::durability::SyncMode::NoWait));
+    assert_eq!(log.catalog.config_in(&old).unwrap().api.max_msgs, 5, "an older entry keeps its own configuration");
+}
+
+#[test]
+fn an_unreadable_configuration_is_an_error_that_names_the_stream_and_the_field() {
+    for (config, cause) in [
+        (json!({"max_age": 1, "retention": "forever"}), r#"field "retention": "#),
+        (json!({"max_age": "1h", "name": "S"}), r#"field "max_age": invalid type"#),
+        (json!({"name": "S", "tiering": true}), r#"field "tiering": unknown field `tiering`"#),
+        (json!({"mirror": {"name": "O", "delay": 1}}), r#"field "mirror": unknown field `delay`"#),
+        (json!({"metadata": {"headwater.sync_mode": "twice"}}), r#"field "metadata": headwater.sync_mode must be"#),
+        (json!([]), "it is not a JSON object"),
+        (json!(null), "it is not a JSON object"),
+    ] {
+        let (log, id) = with_config(config);
+        let error = log.catalog.config(id).unwrap().unwrap_err().to_string();
+        assert!(error.starts_with(&format!(r#"the configuration of stream "S" cannot be read: {cause}"#)), "{error}");
+    }
+}
+
+/// A build that can parse the configuration must reach the same state.
+#[test]
+fn an_unreadable_configuration_is_applied_and_stored_like_any_other() {
+    let (mut log, id) = with_config(json!({"name": "S"}));
+    let newer = json!({"name": "S", "tiering": true});
+    assert_eq!(log.run(reconfigure(id, newer.clone())), CatalogResponse::Updated { generation: Generation::new(2) });
+    let restored = Catalog::from_image(&log.catalog.image()).unwrap();
+    for catalog in [&log.catalog, &restored] {
+        assert_eq!(catalog.stream(id).unwrap().config, newer);
+        assert!(catalog.config(id).unwrap().is_err());
+    }
+    log.run(reconfigure(id, json!({"name": "S", "no_ack": true})));
+    assert!(log.catalog.is_no_ack(id));
+}
+
 #[test]
 fn creating_again_is_idempotent_and_a_difference_is_10058() {
     let mut log = Log::with_nodes(1);

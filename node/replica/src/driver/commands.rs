@@ -6,13 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::catalog::StreamEntry;
+use headwater_core::catalog::{ParsedConfig, StreamEntry};
 use headwater_core::consumer::ConsumerId;
 use headwater_core::durability::DurabilityCommand;
 use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::read_lease;
 use headwater_core::stream::{Applied, Command, ConfigChange};
-use headwater_protocol::api::stream_config::StreamConfig;
 
 use super::Driver;
 use crate::env::encode_numbers;
@@ -53,13 +52,14 @@ impl Driver {
     }
 
     /// At the leader, proposes the catalog's configuration if it is newer than the applied one. A configuration takes
-    /// effect only through the log.
+    /// effect only through the log, so the applied one stays in force if the catalog's is unreadable.
     pub(crate) fn adopt(self: &Arc<Self>, entry: &StreamEntry) {
+        let Some(config) = self.read_config(entry) else { return };
         if !self.status.leads() || self.read(|machine| machine.state().generation()) >= entry.generation {
             return;
         }
         let Ok(adopting) = Arc::clone(&self.adopting).try_lock_owned() else { return };
-        let (this, config, generation) = (Arc::clone(self), config::config_of(entry), entry.generation);
+        let (this, generation) = (Arc::clone(self), entry.generation);
         self.spawn(async move {
             let adopted = this.propose_config(&config, generation).await;
             drop(adopting);
@@ -73,12 +73,24 @@ impl Driver {
         });
     }
 
+    /// The entry's configuration. If it is unreadable, records why for the replica's status.
+    fn read_config(&self, entry: &StreamEntry) -> Option<Arc<ParsedConfig>> {
+        let config = self.env.read_catalog(|catalog| catalog.config_in(entry));
+        let known = std::mem::replace(&mut *self.unreadable_config.lock(), config.as_ref().err().cloned());
+        if let Err(error) = &config
+            && known.as_ref() != Some(error)
+        {
+            tracing::error!(stream = self.spec.name, %error, "this node cannot adopt the stream's configuration");
+        }
+        config.ok()
+    }
+
     async fn propose_config(
         self: &Arc<Self>,
-        config: &StreamConfig,
+        parsed: &ParsedConfig,
         generation: Generation,
     ) -> Result<(), CommandError> {
-        let desired = config::durability(config).unwrap_or_default();
+        let (config, desired) = (&parsed.api, parsed.durability);
         let (applied, current, voters) = self.read(|machine| {
             (machine.state().generation(), machine.state().durability().desired(), machine.view().voters())
         });

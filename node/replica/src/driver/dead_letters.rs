@@ -142,7 +142,7 @@ impl Driver {
         let Some(stream) = self.clients.stream_for(msg.subject) else { return true };
         let Some(ack) = self.clients.store(stream, msg).await else {
             // A stream that never answers cannot report success, so one attempt has to do.
-            return self.env.read_catalog(|c| c.stream(stream).is_some_and(|entry| entry.config["no_ack"] == true));
+            return self.env.read_catalog(|c| c.is_no_ack(stream));
         };
         let ack: Value = serde_json::from_slice(&ack).unwrap_or_default();
         let Some(error) = ack.get("error") else { return true };

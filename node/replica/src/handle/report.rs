@@ -123,7 +123,9 @@ impl Replica {
                 missing: ahead.map_or(0, |mark| mark.missing(marks.persisted)),
             }),
             phase,
-            phase_why: why.or_else(|| health.integrity.corruption().map(str::to_owned)),
+            phase_why: why
+                .or_else(|| health.integrity.corruption().map(str::to_owned))
+                .or_else(|| self.0.unreadable_config.lock().as_ref().map(ToString::to_string)),
             losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
             effective: report::durability(machine.promised_mode()),
             desired: report::durability(modes.desired()),

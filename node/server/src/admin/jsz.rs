@@ -15,7 +15,6 @@ use headwater_protocol::info::API_LEVEL;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_raft::GroupState;
 use headwater_replica::Replica;
-use headwater_replica::config::config_of;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -320,11 +319,15 @@ impl Jsz {
         if options.raft && self.nodes.is_clustered() {
             detail["stream_raft_group"] = group.into();
         }
-        if options.config
-            && let Some(config) = self.meta.read(|c| c.stream(replica.spec().stream).map(config_of))
-        {
-            detail["storage"] = json!(config.storage);
-            detail["config"] = json!(config);
+        if options.config {
+            self.meta.read(|c| match c.config(replica.spec().stream) {
+                Some(Ok(config)) => {
+                    detail["storage"] = json!(config.api.storage);
+                    detail["config"] = json!(config.api);
+                }
+                Some(Err(why)) => detail["config_error"] = why.to_string().into(),
+                None => {}
+            });
         }
         detail
     }

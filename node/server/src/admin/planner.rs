@@ -14,8 +14,8 @@ use futures::future::join_all;
 use headwater_admin::request::rollout_request;
 use headwater_admin::{NodeAnswer, Now, Request, ServerStream, Step, StreamView, WaitingOn, assemble, render, rollout};
 use headwater_core::catalog::{NodeState, StreamEntry};
+use headwater_core::durability::Durability;
 use headwater_core::ids::{Account, Generation, LogIndex, StreamId};
-use headwater_replica::config::config_of;
 use headwater_replica::{Replica, View};
 use headwater_transport::NodeId;
 
@@ -125,8 +125,10 @@ impl Planner {
         for id in streams {
             slice.yield_if_spent().await;
             let Some(entry) = self.meta.read(|c| c.stream(id).cloned()) else { continue };
+            // The target of an unreadable configuration is unknown, so there is nothing to roll out.
+            let Ok(config) = self.meta.config_in(&entry) else { continue };
             let is_settled = match self.streams.routes().replica(id) {
-                Some(replica) => in_sync_here(&replica, &entry),
+                Some(replica) => in_sync_here(&replica, config.durability),
                 None => cache.settled.get(&id) == Some(&entry.generation),
             };
             if !is_settled {
@@ -249,12 +251,7 @@ struct Cache {
     logged: HashMap<StreamId, String>,
 }
 
-fn in_sync_here(replica: &Replica, entry: &StreamEntry) -> bool {
-    let config = config_of(entry);
-    let Ok(wanted) = headwater_replica::config::durability(&config) else {
-        // Cannot happen: configurations are validated before they enter the catalog.
-        return true;
-    };
+fn in_sync_here(replica: &Replica, wanted: Durability) -> bool {
     let voters = replica.voters();
     replica.read(|View { state, .. }| {
         // Replicas start with the durability of the first configuration, which this one has not applied yet if its

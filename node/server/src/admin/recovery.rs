@@ -14,7 +14,6 @@ use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_core::memory::Reading;
 use headwater_protocol::api::origins::SourceInfo;
 use headwater_protocol::rfc3339;
-use headwater_replica::config::config_of;
 use headwater_replica::{Replica, report};
 
 use super::relay::FromPeer;
@@ -142,9 +141,9 @@ impl Reporter {
     /// The report of a replica that is still opening or failed to open. Most of it comes from the catalog.
     pub(super) fn unopened_report(&self, id: StreamId, why: Option<String>) -> Option<GroupReport> {
         let entry = self.meta.read(|c| c.stream(id).cloned())?;
-        let desired = headwater_replica::config::durability(&config_of(&entry))
-            .map(report::durability)
-            .unwrap_or(META_DURABILITY);
+        let config = self.meta.config_in(&entry);
+        // The report has no value for an unknown durability, so `phase_why` explains the placeholder.
+        let desired = config.as_ref().map_or(META_DURABILITY, |config| report::durability(config.durability));
         let lost = self.streams.replicas().lost_since(id).zip(why.clone());
         let (phase, phase_why) = match why {
             Some(_) => (ReplicaPhase::Failed, why),
@@ -162,7 +161,7 @@ impl Reporter {
             watermarks: report::wire_marks(&headwater_core::watermark::Watermarks::default()),
             snapshot: None,
             phase,
-            phase_why,
+            phase_why: phase_why.or_else(|| config.err().map(|why| why.to_string())),
             losses: lost.map(|(since, why)| Loss::total(rfc3339::format(since.get()), why)).into_iter().collect(),
             effective: desired,
             desired,

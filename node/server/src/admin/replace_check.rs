@@ -9,8 +9,9 @@ use futures::future::join_all;
 use headwater_admin::redundancy;
 use headwater_admin::redundancy::{PlacedGroup, ReplaceCheck};
 use headwater_admin::wire::RecoveryReport;
-use headwater_core::catalog::{NodeName, StreamEntry};
+use headwater_core::catalog::{Catalog, NodeName, StreamEntry};
 use headwater_core::ids::RaftNodeId;
+use headwater_protocol::api::stream_config::Storage;
 use headwater_transport::Transport;
 
 use super::address;
@@ -95,13 +96,13 @@ impl ReplaceChecker {
         let incarnation = incarnation.ok_or_else(|| unknown(name))?;
         let nodes = state.members.voters().into_iter().map(|id| self.nodes.name_of(id).unwrap_or_default()).collect();
         let mut groups = vec![PlacedGroup { group: meta::GROUP.get(), stream: String::new(), nodes, held: true }];
-        let placed = |stream: &StreamEntry| PlacedGroup {
+        let placed = |catalog: &Catalog, stream: &StreamEntry| PlacedGroup {
             group: stream.group.get(),
             stream: headwater_admin::qualified_name(&stream.key.account, &stream.key.name),
             nodes: stream.replicas.iter().map(|replica| replica.node.as_str().to_owned()).collect(),
-            held: is_held(stream, name, incarnation),
+            held: is_held(catalog, stream, name, incarnation),
         };
-        groups.extend(self.meta.scan_streams(|_, stream| Some(placed(stream))).await);
+        groups.extend(self.meta.scan_streams(|catalog, stream| Some(placed(catalog, stream))).await);
         let up = reports.iter().any(|report| report.node_id == incarnation.get()) || self.nodes.is_linked(incarnation);
         let name = name.to_owned();
         Ok(blocking(move || redundancy::check(&name, up, &groups, &earlier, &reports)).await)
@@ -117,10 +118,10 @@ impl ReplaceChecker {
 }
 
 /// An R1 memory stream has nothing in the store, nor has an R1 stream that was lost with an earlier one.
-fn is_held(stream: &StreamEntry, name: &str, incarnation: RaftNodeId) -> bool {
+fn is_held(catalog: &Catalog, stream: &StreamEntry, name: &str, incarnation: RaftNodeId) -> bool {
+    let is_in_memory = matches!(catalog.config(stream.id), Some(Ok(config)) if config.api.storage == Storage::Memory);
     stream.replica_on(name).is_some_and(|replica| {
-        stream.members().count() > 1
-            || (stream.incarnation_of(replica) == incarnation && stream.config["storage"] != "memory")
+        stream.members().count() > 1 || (stream.incarnation_of(replica) == incarnation && !is_in_memory)
     })
 }
 

@@ -14,14 +14,13 @@ use headwater_core::ids::Account;
 use headwater_credentials::auth_file::is_account_name;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_replica::config::config_of;
 use serde_json::json;
 
 use super::call::Call;
 use super::error::Refusal;
 use super::fence::Fences;
 use super::relay::{AdminRelay, FromPeer};
-use crate::jetstream::stream_catalog::StreamCatalog;
+use crate::jetstream::stream_catalog::{ChangeError, StreamCatalog};
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::shard::catch_up::CatchUp;
@@ -159,7 +158,7 @@ async fn put_here(
     };
     if current.generation.get() != put.generation {
         let same_owner = owner.is_none() || owner == current.owner;
-        if same_owner && config.is_same_request(&config_of(&current)) {
+        if same_owner && config.is_same_request(&meta.config_in(&current).map_err(ChangeError::from)?.api) {
             // The stream already matches, so this is a retry of a call that succeeded.
             return Ok(current);
         }

@@ -121,10 +121,14 @@ impl AccountApi {
         };
         let mut info = AccountInfo { streams, limits, ..AccountInfo::default() };
         self.meta.read(|catalog| {
-            for config in catalog.streams_of(account.as_str()).map(|entry| &entry.config) {
-                let total =
-                    if config["storage"] == "memory" { &mut info.reserved_memory } else { &mut info.reserved_storage };
-                *total = total.saturating_add(config["max_bytes"].as_u64().unwrap_or(0));
+            // Clients send this request when they connect, so one unreadable configuration must not fail it.
+            for config in catalog.streams_of(account.as_str()).filter_map(|entry| catalog.config(entry.id)?.ok()) {
+                let total = if config.api.storage == Storage::Memory {
+                    &mut info.reserved_memory
+                } else {
+                    &mut info.reserved_storage
+                };
+                *total = total.saturating_add(u64::try_from(config.api.max_bytes).unwrap_or(0));
             }
         });
         let parts = if self.formats.allows(FormatLevel::STREAM_FEATURES) {

@@ -1,6 +1,6 @@
 //! Checks a stream's configuration against the limits of its account.
 
-use headwater_core::catalog::{Catalog, StreamEntry, StreamKey};
+use headwater_core::catalog::{Catalog, StreamKey};
 use headwater_credentials::auth_file::AccountLimits;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
@@ -28,11 +28,15 @@ pub(super) fn check(
     if current.is_some_and(|current| wanted <= reservation(current.max_bytes, current.num_replicas)) {
         return Ok(());
     }
-    let is_alike = |entry: &&StreamEntry| (entry.config["storage"] == "memory") == in_memory;
-    let number = |entry: &StreamEntry, field: &str| entry.config[field].as_i64().unwrap_or(0);
-    let reserved = others().filter(is_alike).map(|e| reservation(number(e, "max_bytes"), number(e, "num_replicas")));
     // A stream without `max_bytes` needs at least one byte of the limit.
-    match reserved.fold(wanted.max(1), u64::saturating_add) > limit {
+    let mut reserved = wanted.max(1);
+    for entry in others() {
+        let other = &catalog.config_in(entry)?.api;
+        if other.storage == next.storage {
+            reserved = reserved.saturating_add(reservation(other.max_bytes, other.num_replicas));
+        }
+    }
+    match reserved > limit {
         true if in_memory => Err(error::MEMORY_RESOURCES_EXCEEDED),
         true => Err(error::STORAGE_RESOURCES_EXCEEDED),
         false => Ok(()),

@@ -104,6 +104,7 @@ impl ApiRelay {
                 Place::Here => match self.execute(account, &route, subject, payload).await {
                     // Leadership moved while the request was handled, and nothing was done. Retry.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
+                    Err(e) if e == error::CLUSTER_NOT_AVAILABLE => return fail(&self.why_unavailable(account, &route)),
                     Ok(body) => return Ok(Bytes::from(body)),
                     Err(e) => return fail(&e),
                 },
@@ -129,11 +130,18 @@ impl ApiRelay {
                 return Err(Bytes::new());
             }
             if tokio::time::Instant::now() >= deadline {
-                return fail(&error::CLUSTER_NOT_AVAILABLE);
+                return fail(&self.why_unavailable(account, &route));
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY);
         }
+    }
+
+    /// The error for a request that no leader served in time. A new stream never gets a leader that serves while its
+    /// configuration is unreadable.
+    fn why_unavailable(&self, account: &Account, route: &ApiRoute<'_>) -> ApiError {
+        let unreadable = stream_of(route).and_then(|stream| self.meta.config_named(account, stream).err());
+        unreadable.map_or(error::CLUSTER_NOT_AVAILABLE, ApiError::from)
     }
 
     /// Keeps a purge from overtaking the publishes that backpressure holds in this lane. If it cannot wait for them,

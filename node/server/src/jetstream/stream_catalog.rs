@@ -2,12 +2,13 @@
 
 pub(crate) mod restore;
 
+use std::cell::Cell;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::catalog::{
-    CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, Owner, StreamEntry, StreamKey,
+    CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, Owner, StreamEntry, StreamKey, UnreadableConfig,
 };
 use headwater_core::durability::{SYNC_INTERVAL_KEY, SYNC_MODE_KEY};
 use headwater_core::format_level::FormatLevel;
@@ -18,7 +19,6 @@ use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig}
 use headwater_protocol::api::stream_rules::Context as Rules;
 use headwater_protocol::api::{error, level, limits, stream_rules};
 use headwater_raft::Receiver;
-use headwater_replica::config::config_of;
 
 use super::account_limits;
 use super::copy::remotes::Remotes;
@@ -30,7 +30,6 @@ use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::{Meta, MetaError};
 use crate::shard::advisories::Advisories;
-use crate::shard::copies::has_origins;
 
 /// How long to wait for the nodes of a new cluster to register in the catalog.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -66,6 +65,12 @@ pub(crate) enum ChangeError {
 impl From<ApiError> for ChangeError {
     fn from(e: ApiError) -> Self {
         Self::Api(e)
+    }
+}
+
+impl From<UnreadableConfig> for ChangeError {
+    fn from(e: UnreadableConfig) -> Self {
+        Self::Api(e.into())
     }
 }
 
@@ -132,7 +137,10 @@ impl StreamCatalog {
     ) -> Result<Created, ChangeError> {
         self.await_nodes(config.num_replicas).await;
         // Repeating the create of an existing stream succeeds even if that stream exceeds a limit.
-        limits::check_stream(&config, self.config_named(account, &config.name).as_ref())?;
+        limits::check_stream(
+            &config,
+            self.meta.config_named(account, &config.name)?.as_ref().map(|existing| &existing.api),
+        )?;
         let mut config = stream_rules::validate_stream_config(config, &self.rules(pedantic))?;
         if owner.is_none() && config.metadata.contains_key(SYNC_INTERVAL_KEY) {
             // An interval is valid only with its mode. Other requests stay as sent, to match an existing stream.
@@ -159,8 +167,8 @@ impl StreamCatalog {
             self.inherit_mirror_direct(account, &mut config, pedantic)?;
         }
         if let Some(entry) = self.meta.read(|c| c.stream_by_name(&key).cloned()) {
-            let current = config_of(&entry);
-            return if config.is_same_request(&current) || as_asked.is_same_request(&current) {
+            let current = &self.meta.config_in(&entry)?.api;
+            return if config.is_same_request(current) || as_asked.is_same_request(current) {
                 Ok(Created { entry, is_new: false })
             } else {
                 Err(CatalogRefusal::StreamExists.into())
@@ -217,23 +225,23 @@ impl StreamCatalog {
         let key = StreamKey::new(account.as_str(), config.name.clone());
         let find = || self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or(error::STREAM_NOT_FOUND);
         let mut entry = find()?;
-        if config.num_replicas > config_of(&entry).num_replicas {
+        if config.num_replicas > self.meta.config_in(&entry)?.api.num_replicas {
             self.await_nodes(config.num_replicas).await;
             self.check_lease()?;
             // The stream may have changed during the wait.
             entry = find()?;
         }
-        let current = config_of(&entry);
-        limits::check_stream(&config, Some(&current))?;
-        let next = stream_rules::validate_stream_update(&current, config, &self.rules(pedantic))?;
+        let current = &self.meta.config_in(&entry)?.api;
+        limits::check_stream(&config, Some(current))?;
+        let next = stream_rules::validate_stream_update(current, config, &self.rules(pedantic))?;
         headwater_replica::config::durability(&next).map_err(error::stream_invalid_config)?;
         self.require_format_level(&next).await?;
-        if next == current && owner.as_ref().is_none_or(|o| entry.owner.as_ref() == Some(o)) {
+        if next == *current && owner.as_ref().is_none_or(|o| entry.owner.as_ref() == Some(o)) {
             self.advisories.stream_updated(account, &key.name);
             return Ok(entry);
         }
         let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
-        self.budget.admit_stream_update(size(&current), size(&next))?;
+        self.budget.admit_stream_update(size(current), size(&next))?;
         if current.num_replicas <= 1 {
             self.admit_replication(&next)?;
         }
@@ -241,10 +249,10 @@ impl StreamCatalog {
         let depends_on_others = account_limits::are_shared(&limits) || next.has_origins();
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
         self.check_origins(account, &next)?;
-        self.meta.read(|c| account_limits::check(c, &key, &limits, Some(&current), &next))?;
+        self.meta.read(|c| account_limits::check(c, &key, &limits, Some(current), &next))?;
         let mut stored = next.clone();
         level::stamp_stored(&mut stored.metadata, next.required_level());
-        check_update(&self.meta, &self.nodes, &entry, &current, &next, fence.is_some())?;
+        check_update(&self.meta, &self.nodes, &entry, current, &next, fence.is_some())?;
         if next.num_replicas != current.num_replicas && next.placement == current.placement {
             // The stream's leader chooses the nodes later. Fail now if there are not enough.
             self.placer.check_resize(&entry, usize::try_from(next.num_replicas).unwrap_or(1))?;
@@ -294,31 +302,43 @@ impl StreamCatalog {
         if config.num_replicas > 1 { self.budget.admit_raft_group(self.groups.group_count()) } else { Ok(()) }
     }
 
-    fn config_named(&self, account: &Account, stream: &str) -> Option<StreamConfig> {
-        self.meta.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), stream)).map(config_of))
+    /// Runs a check that looks up other streams by name. It fails if one of those has an unreadable configuration.
+    fn check_with_others(
+        &self,
+        account: &Account,
+        check: impl FnOnce(&dyn Fn(&str) -> Option<StreamConfig>) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
+        let unreadable = Cell::new(None);
+        let checked = check(&|name| {
+            let found = self.meta.config_named(account, name).map_err(|why| unreadable.set(Some(why)));
+            Some(found.ok()??.api.clone())
+        });
+        unreadable.into_inner().map_or(checked, |why| Err(why.into()))
     }
 
     fn check_origins(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
         self.check_origin_access(account, config)?;
-        stream_rules::check_origins(config, |name| self.config_named(account, name))
+        self.check_with_others(account, |find| stream_rules::check_origins(config, find))
     }
 
     /// Checks that the remotes exist, and that no other stream copies through the named consumers.
     fn check_origin_access(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
-        let current = std::cell::LazyCell::new(|| self.config_named(account, &config.name));
+        let current = self.meta.config_named(account, &config.name)?;
         for external in config.origins().filter(|origin| !origin.is_import()).flat_map(|origin| &origin.external) {
             // A stream whose remote was removed can still be updated.
             let is_in_use =
                 |current: &StreamConfig| current.origins().any(|own| own.external.as_ref() == Some(external));
             if let Err(unknown) = self.remotes.endpoint(account, external.remote().unwrap_or_default())
-                && !current.as_ref().is_some_and(is_in_use)
+                && !current.as_ref().is_some_and(|current| is_in_use(&current.api))
             {
                 return Err(unknown);
             }
         }
         if config.origins().any(|origin| origin.consumer.is_some()) {
-            let copies = |entry: &&StreamEntry| entry.key.account == account.as_str() && has_origins(entry);
-            self.meta.read(|c| stream_rules::check_consumers(config, c.streams().filter(copies).map(config_of)))?;
+            let all: Result<Vec<_>, _> =
+                self.meta.read(|c| c.streams_of(account.as_str()).map(|entry| c.config_in(entry)).collect());
+            let copiers = all?.into_iter().filter(|other| other.api.has_origins());
+            stream_rules::check_consumers(config, copiers.map(|other| other.api.clone()))?;
         }
         Ok(())
     }
@@ -330,12 +350,12 @@ impl StreamCatalog {
         config: &mut StreamConfig,
         pedantic: bool,
     ) -> Result<(), ApiError> {
-        let mirror = config.mirror.as_ref().filter(|mirror| mirror.external.is_none());
-        let Some(origin) = mirror.and_then(|mirror| self.config_named(account, &mirror.name)) else { return Ok(()) };
-        if pedantic && config.mirror_direct != origin.allow_direct {
+        let Some(mirror) = config.mirror.as_ref().filter(|mirror| mirror.external.is_none()) else { return Ok(()) };
+        let Some(origin) = self.meta.config_named(account, &mirror.name)? else { return Ok(()) };
+        if pedantic && config.mirror_direct != origin.api.allow_direct {
             return Err(error::pedantic("mirror_direct must equal the origin's allow_direct"));
         }
-        config.mirror_direct = origin.allow_direct;
+        config.mirror_direct = origin.api.allow_direct;
         Ok(())
     }
 

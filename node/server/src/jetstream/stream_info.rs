@@ -21,7 +21,6 @@ use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::api::{envelope, error, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
-use headwater_replica::config::config_of;
 use headwater_replica::{Replica, View};
 use headwater_transport::Transport;
 use tokio::sync::Semaphore;
@@ -90,6 +89,7 @@ impl StreamInfos {
     /// After a change to stricter durability, this also waits until acknowledgements use the new settings. That wait
     /// has a timeout, because a replica may be down.
     pub(crate) async fn ready_info(&self, account: &Account, entry: &StreamEntry) -> Result<Description, ApiError> {
+        let config = self.meta.config_in(entry)?;
         let started = Instant::now();
         let mut deadline = started + READY_TIMEOUT;
         loop {
@@ -108,10 +108,7 @@ impl StreamInfos {
                     && (!is_connecting || started.elapsed() >= PEER_TIMEOUT)
                 {
                     // A later update may have been applied too, but the answer is about this one.
-                    return Ok(WithOrigins {
-                        info: StreamInfo { config: config_of(entry).for_response(), ..info },
-                        origins,
-                    });
+                    return Ok(WithOrigins { info: StreamInfo { config: config.api.for_response(), ..info }, origins });
                 }
             }
             if Instant::now() >= deadline {
@@ -181,6 +178,8 @@ impl StreamInfos {
     pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamInfoRequest::parse(payload)?;
         let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+        // A description would show the applied configuration as if it were the desired one.
+        self.meta.config_named(account, stream)?;
         if request.deleted_details || !request.subjects_filter.is_empty() {
             return self.info_with_details(&replica, route, &request).await;
         }

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::catalog::{
-    Catalog, CatalogCommand, CatalogEntry, CatalogResponse, FenceNumber, StreamEntry, StreamKey,
+    Catalog, CatalogCommand, CatalogEntry, CatalogResponse, FenceNumber, ParsedConfig, StreamEntry, StreamKey,
+    UnreadableConfig,
 };
 use headwater_core::ids::{Account, StreamId};
 use headwater_raft::timing::Timing;
@@ -118,9 +119,24 @@ impl Meta {
         self.read(|c| c.stream_by_name(&StreamKey::new(account.as_str(), name)).map(|entry| entry.id))
     }
 
+    /// The parsed configuration of an entry that was read from the catalog.
+    pub(crate) fn config_in(&self, entry: &StreamEntry) -> Result<Arc<ParsedConfig>, UnreadableConfig> {
+        self.read(|c| c.config_in(entry))
+    }
+
+    /// The configuration of a stream, or `None` if there is no such stream.
+    pub(crate) fn config_named(
+        &self,
+        account: &Account,
+        name: &str,
+    ) -> Result<Option<Arc<ParsedConfig>>, UnreadableConfig> {
+        let key = StreamKey::new(account.as_str(), name);
+        self.read(|c| c.stream_by_name(&key).map(|entry| c.config_in(entry))).transpose()
+    }
+
     /// Whether the stream never replies to publishers, because the reply subject is meant for a service.
     pub(crate) fn is_no_ack(&self, stream: StreamId) -> bool {
-        self.read(|c| c.stream(stream).is_some_and(|entry| entry.config["no_ack"] == true))
+        self.read(|c| c.is_no_ack(stream))
     }
 
     /// Collects what `pick` returns for every stream, and lets other tasks run in between. Ids only grow, so a stream

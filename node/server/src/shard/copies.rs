@@ -7,20 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::{Account, StreamId};
 use headwater_core::stream::Origin;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::origins::{OriginsInfo, SourceInfo};
+use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_replica::Replica;
-use headwater_replica::config::config_of;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
-
-/// Whether the stream has a mirror or sources. This is cheap, because it does not parse the configuration.
-pub(crate) fn has_origins(entry: &StreamEntry) -> bool {
-    ["mirror", "sources"].iter().any(|field| entry.config.get(field).is_some())
-}
 
 /// What the leader last learned from an origin.
 #[derive(Clone, Default)]
@@ -56,10 +50,13 @@ struct Table {
     by_id: BTreeMap<StreamId, Arc<Copier>>,
     /// Mirrors by the name of their origin, in any account.
     mirrors: BTreeMap<String, BTreeSet<StreamId>>,
+    /// The streams whose configuration is unreadable.
+    unknown: BTreeSet<StreamId>,
 }
 
 impl Table {
     fn remove(&mut self, stream: StreamId) -> Option<Arc<Copier>> {
+        self.unknown.remove(&stream);
         let old = self.by_id.remove(&stream)?;
         if let Some(name) = old.mirrored()
             && self.mirrors.get_mut(name).is_some_and(|ids| ids.remove(&stream) && ids.is_empty())
@@ -80,13 +77,13 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    pub(super) fn update(&self, account: &Account, entry: &StreamEntry) {
-        if !has_origins(entry) {
-            return self.remove(entry.id);
+    pub(super) fn update(&self, account: &Account, stream: StreamId, config: &StreamConfig) {
+        if !config.has_origins() {
+            return self.remove(stream);
         }
-        let (config, old) = (config_of(entry), self.get(entry.id));
+        let old = self.get(stream);
         let known: BTreeMap<_, _> = old.iter().flat_map(|old| &old.feeds).map(|feed| (feed.origin.id, feed)).collect();
-        let feeds = Origin::all(&config).map(|origin| match known.get(&origin.id) {
+        let feeds = Origin::all(config).map(|origin| match known.get(&origin.id) {
             Some(feed) if feed.origin == origin => Arc::clone(feed),
             _ => Arc::new(Feed { origin, progress: Mutex::default() }),
         });
@@ -97,13 +94,23 @@ impl Copies {
             });
         let copier = Copier { account: account.clone(), name: config.name.clone(), feeds: feeds.collect(), stands_in };
         let mut table = self.table.write();
-        table.remove(entry.id);
+        table.remove(stream);
         if let Some(name) = copier.mirrored() {
-            table.mirrors.entry(name.to_owned()).or_default().insert(entry.id);
+            table.mirrors.entry(name.to_owned()).or_default().insert(stream);
         }
-        table.by_id.insert(entry.id, Arc::new(copier));
+        table.by_id.insert(stream, Arc::new(copier));
         drop(table);
-        self.note_change(entry.id);
+        self.note_change(stream);
+    }
+
+    /// Records that the stream's configuration is unreadable. It keeps the feeds that it has.
+    pub(super) fn note_unknown_origins(&self, stream: StreamId) {
+        self.table.write().unknown.insert(stream);
+    }
+
+    /// Whether the stream may have origins that [`Self::get`] does not show.
+    pub(crate) fn has_unknown_origins(&self, stream: StreamId) -> bool {
+        self.table.read().unknown.contains(&stream)
     }
 
     pub(super) fn remove(&self, stream: StreamId) {
@@ -185,5 +192,23 @@ impl Copies {
             }
         }
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_protocol::api::stream_config::StreamSource;
+
+    use super::*;
+
+    #[test]
+    fn a_copier_keeps_its_feeds_until_its_configuration_is_readable_again() {
+        let (copies, stream) = (Copies::default(), StreamId::new(7));
+        let mirror = Some(StreamSource { name: "ORIGIN".to_owned(), ..StreamSource::default() });
+        copies.update(&Account::GLOBAL, stream, &StreamConfig { mirror, ..StreamConfig::default() });
+        copies.note_unknown_origins(stream);
+        assert!(copies.has_unknown_origins(stream) && copies.is_mirrored("ORIGIN"));
+        copies.update(&Account::GLOBAL, stream, &StreamConfig::default());
+        assert!(!copies.has_unknown_origins(stream) && !copies.is_mirrored("ORIGIN"));
     }
 }

@@ -61,7 +61,10 @@ impl LocalStreams {
         // A node whose store was replaced no longer has its R1 streams.
         let r1 = entry.replicas.first().filter(|only| !entry.is_replicated() && meta.read(|c| c.hosts(&entry, only)));
         let account = Account::new(&entry.key.account);
-        self.copies().update(&account, &entry);
+        match meta.config_in(&entry) {
+            Ok(config) => self.copies().update(&account, entry.id, &config.api),
+            Err(_) => self.copies().note_unknown_origins(entry.id),
+        }
         let r1 = r1.map(|only| entry.incarnation_of(only));
         let (routes, router, replicas) =
             (Arc::clone(&self.routes), broker.router(&account).into_owned(), self.replicas.clone());

@@ -14,6 +14,7 @@ mod transfers;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use headwater_core::catalog::UnreadableConfig;
 use headwater_core::ids::{Account, StreamSeq};
 use headwater_core::memory::MemoryBudget;
 use headwater_protocol::api::backup::{Inventory, InventoryEntry, RestoreOptions};
@@ -100,7 +101,7 @@ impl Backups {
     async fn execute(self: Arc<Self>, operation: Operation, data: Bytes) -> Result<Bytes, ApiError> {
         let done = |()| Bytes::new();
         match operation {
-            Operation::List => Ok(json(&self.inventory().await)),
+            Operation::List => Ok(json(&self.inventory().await?)),
             Operation::Pin { caller, stream, with_consumers } => {
                 Ok(json(&self.pin(&caller, &stream, with_consumers).await?))
             }
@@ -121,26 +122,28 @@ impl Backups {
         }
     }
 
-    async fn inventory(&self) -> Inventory {
-        let streams = self.meta.scan_streams(|_, entry| {
-            let config = headwater_replica::config::config_of(entry);
-            Some(InventoryEntry {
-                account: entry.key.account.clone(),
-                name: entry.key.name.clone(),
-                origins: config
-                    .origins()
-                    .filter(|origin| origin.external.is_none())
-                    .map(|origin| origin.name.clone())
-                    .collect(),
-                retention: config.retention,
-                restore_id: config.metadata.get(META_RESTORE).cloned(),
-            })
+    async fn inventory(&self) -> Result<Inventory, UnreadableConfig> {
+        let streams = self.meta.scan_streams(|catalog, entry| {
+            Some(catalog.config_in(entry).map(|config| {
+                InventoryEntry {
+                    account: entry.key.account.clone(),
+                    name: entry.key.name.clone(),
+                    origins: config
+                        .api
+                        .origins()
+                        .filter(|origin| origin.external.is_none())
+                        .map(|origin| origin.name.clone())
+                        .collect(),
+                    retention: config.api.retention,
+                    restore_id: config.api.metadata.get(META_RESTORE).cloned(),
+                }
+            }))
         });
         // The nodes of a new cluster may not all have registered yet.
         let nodes =
             self.meta.read(|c| c.active_nodes().count() + self.nodes.seed_count().saturating_sub(c.nodes().count()));
         let cluster = self.meta.read(|c| c.cluster_id().unwrap_or_default().to_owned());
-        Inventory { cluster, nodes, streams: streams.await }
+        Ok(Inventory { cluster, nodes, streams: streams.await.into_iter().collect::<Result<_, _>>()? })
     }
 }
 

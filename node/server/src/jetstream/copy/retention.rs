@@ -147,6 +147,10 @@ pub(super) fn abandoned(streams: &LocalStreams, replica: &Replica) -> Vec<Consum
     });
     let is_used = |config: &ConsumerConfig| {
         let id = streams.routes().id_of(&Account::new(&replica.spec().account), config.metadata.get(COPIER_KEY)?)?;
+        if streams.copies().has_unknown_origins(id) {
+            // Deleting the consumer would release messages that may not have been copied.
+            return Some(true);
+        }
         let copier = streams.copies().get(id)?;
         let mut origins = copier.feeds.iter().map(|feed| &feed.origin).filter(|o| o.source.name == replica.spec().name);
         Some(origins.any(|origin| {

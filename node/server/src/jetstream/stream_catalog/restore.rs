@@ -80,7 +80,7 @@ impl StreamCatalog {
         let account = Account::new(&key.account);
         self.admit_replication(config)?;
         self.check_origin_access(&account, config)?;
-        stream_rules::check_restored_origins(config, |name| self.config_named(&account, name))?;
+        self.check_with_others(&account, |find| stream_rules::check_restored_origins(config, find))?;
         self.meta.read(|catalog| {
             catalog.check_vacant(key, &config.subjects).map_err(refusal)?;
             self.budget.admit_stream(catalog.stream_count())?;
