@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use headwater_core::cluster::bootstrap::Move;
 use headwater_core::cluster::membership::META_VOTERS_MAX;
-use headwater_core::cluster::routes::{RouteGraph, seeds};
+use headwater_core::cluster::routes::{RouteGraph, Wait, seeds};
 use headwater_transport::{NodeId, Rejection, RequestError, Transport};
 
 use super::follow::{dial_targets, update_targets};
@@ -28,6 +28,19 @@ const POLL: Duration = Duration::from_secs(1);
 /// How long a cluster of one or two seeds waits before it bootstraps. The seeds may be members that have lost their
 /// stores, so this is longer than the pause between two dials of a running cluster.
 const FEW_SEEDS_DELAY: Duration = Duration::from_secs(3);
+
+/// Why a node with an empty store can neither join nor bootstrap a cluster yet.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Blocked {
+    #[error("{peer} has the cluster name {other:?}, not {own:?}; correct the name or the routes")]
+    OtherName { peer: String, other: String, own: String },
+    #[error("the route {0} has several addresses; give each node a route of its own")]
+    SharedRoute(String),
+    #[error(transparent)]
+    Seeds(Arc<Wait>),
+    #[error("members of an existing cluster may still connect")]
+    TooEarly,
+}
 
 pub(crate) struct Discovery {
     config: Arc<NodeConfig>,
@@ -115,15 +128,13 @@ impl Discovery {
     }
 
     /// What this node must do next while its store is empty, or why it must wait.
-    pub(super) async fn next_move(&self, routes: &Routes) -> Result<Move, String> {
+    pub(super) async fn next_move(&self, routes: &Routes) -> Result<Move, Blocked> {
         let replies = self.survey(routes).await;
         for (peer, (_, reply)) in &replies {
             if let (Some(own), Some(other)) = (&self.config.nats.cluster_name, &reply.cluster_name)
                 && own != other
             {
-                return Err(format!(
-                    "{peer} has the cluster name {other:?}, not {own:?}; correct the name or the routes"
-                ));
+                return Err(Blocked::OtherName { peer: peer.clone(), other: other.clone(), own: own.clone() });
             }
         }
         let clusters: BTreeSet<_> = replies.values().filter_map(|(_, reply)| reply.cluster_id.clone()).collect();
@@ -133,19 +144,19 @@ impl Discovery {
             None => {}
         }
         if let Some(route) = shared_name(routes).await {
-            return Err(format!("the route {route} has several addresses; give each node a route of its own"));
+            return Err(Blocked::SharedRoute(route));
         }
         let own = self.nodes.own_name();
         let known = dial_targets(&self.config, &self.meta, &self.transport);
         let mut graph: RouteGraph = known.into_iter().map(|target| (target.name, None)).collect();
         graph.extend(replies.iter().map(|(name, (_, reply))| (name.clone(), reply.routes.clone())));
         graph.insert(own.to_owned(), routes.names());
-        let seeds = seeds(&graph).map_err(|wait| wait.to_string())?;
+        let seeds = seeds(&graph).map_err(|wait| Blocked::Seeds(Arc::new(wait)))?;
         if let Some(first) = seeds.first().filter(|first| **first != own) {
             return Ok(Move::AwaitFounder { founder: (*first).to_owned() });
         }
         if seeds.len() <= 2 && self.nodes.uptime() < FEW_SEEDS_DELAY {
-            return Err("members of an existing cluster may still connect".to_owned());
+            return Err(Blocked::TooEarly);
         }
         let others = replies.into_iter().map(|(name, (id, _))| (name, id));
         let voters = [(own.to_owned(), self.nodes.own_id())].into_iter().chain(others);

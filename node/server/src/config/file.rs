@@ -62,11 +62,8 @@ struct Unreadable {
 
 fn from_file(path: &Path) -> File {
     let mut file = File::default();
-    let text = expand_home(path.to_owned()).map_err(str::to_owned).and_then(|path| read_text(&path));
-    let table =
-        text.and_then(|text| text.parse::<toml::Table>().map_err(|e| toml_errors::describe(&e, &text) + advice(&text)));
     let shown = path.display();
-    let table = match table {
+    let table = match read_table(path) {
         Ok(table) => table,
         Err(why) => {
             file.problems.push(format!("--config {shown}: {why}"));
@@ -109,9 +106,27 @@ fn advice(text: &str) -> &'static str {
     }
 }
 
-pub(super) fn read_text(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::File::open(path).and_then(credential_file::read_limited).map_err(|why| why.to_string())?;
-    credential_file::decode(&bytes).map_err(|why| why.to_string())
+/// Why a settings file cannot be read at all.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("{0}")]
+    Home(&'static str),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Encoding(#[from] credential_file::Error),
+    #[error("{why}{advice}")]
+    Syntax { why: String, advice: &'static str },
+}
+
+fn read_table(path: &Path) -> Result<toml::Table, ReadError> {
+    let text = read_text(&expand_home(path.to_owned()).map_err(ReadError::Home)?)?;
+    text.parse().map_err(|e| ReadError::Syntax { why: toml_errors::describe(&e, &text), advice: advice(&text) })
+}
+
+pub(super) fn read_text(path: &Path) -> Result<String, ReadError> {
+    let bytes = std::fs::File::open(path).and_then(credential_file::read_limited)?;
+    Ok(credential_file::decode(&bytes)?)
 }
 
 /// Replaces a leading `~`. No shell does that in a file, in a variable or after `=`.

@@ -16,10 +16,28 @@ use crate::runtime::blocking;
 /// A node that takes longer is shown as unreachable.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Why a node sent no sample.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum NoSample {
+    #[error("not connected")]
+    NotConnected,
+    /// The reason why its link was refused.
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Call(Arc<PeerError>),
+}
+
+impl From<PeerError> for NoSample {
+    fn from(error: PeerError) -> Self {
+        Self::Call(Arc::new(error))
+    }
+}
+
 /// A node's part in a survey.
 pub(super) struct Surveyed {
     pub(super) node: NodeReport,
-    pub(super) summary: Result<Summary, String>,
+    pub(super) summary: Result<Summary, NoSample>,
     /// A release without a console can only report everything at once, so its pages are cut from that report.
     full_report: Option<(Usage, HashMap<u64, ReplicaSample>)>,
 }
@@ -36,24 +54,24 @@ impl Gatherer {
         let summary = if id == self.own {
             Ok(self.sampler.summary().await)
         } else if !node.up {
-            Err(node.refused.clone().unwrap_or_else(|| "not connected".to_owned()))
+            Err(node.refused.clone().map_or(NoSample::NotConnected, NoSample::Refused))
         } else {
             match self.relay.get(id, "/ui/api/sample", TIMEOUT).await {
                 Err(PeerError::Refused(_) | PeerError::Malformed(_)) => {
                     match self.relay.get(id, "/v1/recovery", TIMEOUT).await {
                         Ok(report) => return blocking(|| from_full_report(node, report)).await,
-                        Err(error) => Err(error.to_string()),
+                        Err(error) => Err(error.into()),
                     }
                 }
-                answer => answer.map_err(|error| error.to_string()),
+                answer => answer.map_err(NoSample::from),
             }
         };
         Surveyed { node, summary, full_report: None }
     }
 
     /// A node that missed the survey is not asked, so that it does not delay every page.
-    pub(super) async fn details(&self, surveyed: &Surveyed, groups: &[Group]) -> Result<Details, String> {
-        surveyed.summary.as_ref().map_err(String::clone)?;
+    pub(super) async fn details(&self, surveyed: &Surveyed, groups: &[Group]) -> Result<Details, NoSample> {
+        surveyed.summary.as_ref().map_err(NoSample::clone)?;
         if let Some((usage, all)) = &surveyed.full_report {
             let replicas = groups.iter().filter_map(|group| all.get(&group.id)).cloned().collect();
             return Ok(Details { usage: *usage, replicas });
@@ -64,7 +82,7 @@ impl Gatherer {
             return Ok(self.sampler.details(&streams).await);
         }
         let list = streams.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
-        self.relay.get(id, &format!("/ui/api/sample?streams={list}"), TIMEOUT).await.map_err(|error| error.to_string())
+        self.relay.get(id, &format!("/ui/api/sample?streams={list}"), TIMEOUT).await.map_err(NoSample::from)
     }
 }
 

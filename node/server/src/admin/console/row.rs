@@ -9,12 +9,13 @@ use headwater_admin::{
 };
 use serde::Serialize;
 
+use super::gather::NoSample;
 use super::lag::Lag;
 use super::sample::{Details, ReplicaSample};
 use super::status::{Group, Status};
 
 /// Each node with its details of the page, or the reason why it sent none.
-pub(super) type Answers<'a> = [(&'a NodeReport, Result<Details, String>)];
+pub(super) type Answers<'a> = [(&'a NodeReport, Result<Details, NoSample>)];
 
 #[derive(Serialize)]
 pub(super) struct Row<'a> {
@@ -145,16 +146,27 @@ impl From<&ReplicaSample> for ReplicaState {
     }
 }
 
-fn find<'a>(answers: &'a Answers<'a>, node: &str, group: u64) -> Result<&'a ReplicaSample, &'a str> {
-    let (_, details) = answers.iter().find(|(each, _)| each.name == node).ok_or("not a member of the cluster")?;
-    let details = details.as_ref().map_err(String::as_str)?;
-    details.replicas.iter().find(|sample| sample.report.group == group).ok_or("has not opened its replica")
+/// Why a node has no sample of its replica.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum Missing<'a> {
+    #[error("not a member of the cluster")]
+    NotAMember,
+    #[error("{0}")]
+    NoAnswer(&'a NoSample),
+    #[error("has not opened its replica")]
+    Unopened,
 }
 
-fn problems(group: &Group, sample: Result<&ReplicaSample, &str>) -> Vec<String> {
+fn find<'a>(answers: &'a Answers<'a>, node: &str, group: u64) -> Result<&'a ReplicaSample, Missing<'a>> {
+    let (_, details) = answers.iter().find(|(each, _)| each.name == node).ok_or(Missing::NotAMember)?;
+    let details = details.as_ref().map_err(Missing::NoAnswer)?;
+    details.replicas.iter().find(|sample| sample.report.group == group).ok_or(Missing::Unopened)
+}
+
+fn problems(group: &Group, sample: Result<&ReplicaSample, Missing<'_>>) -> Vec<String> {
     let sample = match sample {
         Ok(sample) => sample,
-        Err(why) => return vec![why.to_owned()],
+        Err(why) => return vec![why.to_string()],
     };
     let losses = sample.report.losses.iter().map(|loss| format!("data loss: {loss}"));
     let lagging = group.is_lagging(&sample.brief()).then(|| "lags behind the leader".to_owned());
@@ -162,7 +174,7 @@ fn problems(group: &Group, sample: Result<&ReplicaSample, &str>) -> Vec<String> 
 }
 
 fn planner_input(node: &NodeReport, answers: &Answers<'_>, group: u64, at: Now) -> NodeAnswer {
-    let report = find(answers, &node.name, group).map_err(str::to_owned).map(|sample| RecoveryReport {
+    let report = find(answers, &node.name, group).map_err(|why| why.to_string()).map(|sample| RecoveryReport {
         cluster_id: String::new(),
         node: node.name.clone(),
         node_id: node.node_id,

@@ -12,7 +12,7 @@ use headwater_transport::NodeId;
 use serde::Serialize;
 use tokio::sync::Mutex;
 
-use super::gather::Gatherer;
+use super::gather::{Gatherer, NoSample};
 use super::recoveries::Recovery;
 use super::row::{Planning, Row};
 use super::sample::{Details, Usage};
@@ -65,7 +65,7 @@ struct NodeView<'a> {
     node: &'a NodeReport,
     #[serde(flatten)]
     usage: Usage,
-    error: Option<&'a String>,
+    error: Option<String>,
     leaders: usize,
     stored_bytes: Option<u64>,
     recoveries: &'a [Recovery],
@@ -125,7 +125,7 @@ impl Console {
         survey: &mut Survey,
         page: &[usize],
         paging: Paging,
-        details: Vec<Result<Details, String>>,
+        details: Vec<Result<Details, NoSample>>,
     ) -> Bytes {
         let answers: Vec<_> = survey.nodes.iter().map(|each| &each.node).zip(details).collect();
         let groups: Vec<_> =
@@ -143,7 +143,7 @@ impl Console {
         let nodes = survey.nodes.iter().zip(&answers).map(|(surveyed, (node, details))| NodeView {
             node,
             usage: details.as_ref().map(|details| details.usage).unwrap_or_default(),
-            error: details.as_ref().err(),
+            error: details.as_ref().err().map(NoSample::to_string),
             leaders: survey.streams.iter().filter(|entry| entry.is_led_by(&node.name)).count(),
             stored_bytes: surveyed.summary.as_ref().ok().and_then(|summary| summary.stored_bytes),
             recoveries: surveyed.summary.as_ref().map(|summary| summary.recoveries.as_slice()).unwrap_or_default(),

@@ -133,7 +133,7 @@ impl Inner {
         let (path, options) =
             match Options::parse(msg.payload).and_then(|options| Ok((options.path(&target)?, options))) {
                 Ok(parsed) => parsed,
-                Err(why) => return self.fail(from, reply, 400, &why),
+                Err(why) => return self.fail(from, reply, 400, &why.to_string()),
             };
         let mut nodes = self.members();
         // Release 0.1.0 (level 2) ignores the account in a query, and would answer with the connections of `$G`.
@@ -160,14 +160,14 @@ impl Inner {
     }
 
     /// `None` if the node does not answer.
-    async fn fetch(&self, node: &NodeEntry, path: &str) -> Option<Result<AdminReply, String>> {
+    async fn fetch(&self, node: &NodeEntry, path: &str) -> Option<Result<AdminReply, FetchError>> {
         let call = AdminCall { method: "GET".to_owned(), path: path.to_owned(), body: String::new() };
         if node.incarnation == self.nodes.own_id() {
-            return Some(relay::serve(self.routes.clone(), call).await.map_err(|why| why.to_string()));
+            return Some(relay::serve(self.routes.clone(), call).await.map_err(FetchError::Here));
         }
         match peer::call(&self.transport, node.incarnation, &call, PEER_TIMEOUT).await {
             Err(_) if !self.nodes.is_up(node.incarnation) => None,
-            fetched => Some(fetched.map_err(|why| why.to_string())),
+            fetched => Some(fetched.map_err(FetchError::There)),
         }
     }
 
@@ -183,18 +183,27 @@ impl Inner {
     }
 }
 
+/// Why a node's page could not be fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Here(relay::BadCall),
+    #[error(transparent)]
+    There(peer::CallError),
+}
+
 fn server_id(node: &NodeEntry) -> String {
     format!("HW{:X}", node.incarnation)
 }
 
 /// Wraps one node's page as nats-server would. `None` if no reply is to be sent for that node.
-fn envelope(server: Value, page: Page, is_scoped: bool, fetched: Result<AdminReply, String>) -> Option<Value> {
+fn envelope(server: Value, page: Page, is_scoped: bool, fetched: Result<AdminReply, FetchError>) -> Option<Value> {
     let failure = |code: u16, why: &Value| Some(json!({"server": server, "error": {"code": code, "description": why}}));
     let (status, mut data) = match fetched {
         Ok(AdminReply { status, body }) => {
             (status, serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object)?)
         }
-        Err(why) => return failure(500, &why.into()),
+        Err(why) => return failure(500, &why.to_string().into()),
     };
     match page {
         Page::Healthz if data["status"].is_string() => data["status_code"] = status.into(),

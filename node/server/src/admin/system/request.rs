@@ -72,16 +72,25 @@ impl<'a> Target<'a> {
     }
 }
 
+/// Why the body of a request is rejected.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadOptions {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{0:?} is not supported in this request")]
+    Unsupported(String),
+}
+
 /// The body of a request.
 pub(super) struct Options(Map<String, Value>);
 
 impl Options {
     /// Fields that have Go's zero value are dropped.
-    pub(super) fn parse(body: &[u8]) -> Result<Self, String> {
+    pub(super) fn parse(body: &[u8]) -> Result<Self, BadOptions> {
         if body.trim_ascii().is_empty() {
             return Ok(Self(Map::new()));
         }
-        let fields: Option<Map<String, Value>> = serde_json::from_slice(body).map_err(|why| why.to_string())?;
+        let fields: Option<Map<String, Value>> = serde_json::from_slice(body)?;
         let is_set = |(_, value): &(String, Value)| {
             !(value.is_null() || *value == false || *value == 0 || *value == "" || *value == Value::Array(Vec::new()))
         };
@@ -105,7 +114,7 @@ impl Options {
     }
 
     /// The path and query of the page.
-    pub(super) fn path(&self, target: &Target<'_>) -> Result<String, String> {
+    pub(super) fn path(&self, target: &Target<'_>) -> Result<String, BadOptions> {
         let (path, known) = match target.page {
             Page::Idz | Page::Statsz | Page::Varz => ("/varz", ""),
             Page::Connz => {
@@ -129,7 +138,7 @@ impl Options {
                 continue;
             }
             if !known.split(' ').any(|known| known == key) {
-                return Err(format!("{key:?} is not supported in this request"));
+                return Err(BadOptions::Unsupported(key.clone()));
             }
             let (name, value) = parameter(target.page, key, value);
             query.insert(name, value);
@@ -190,7 +199,8 @@ mod tests {
 
     fn path(own: &str, subject: &str, body: &str) -> Option<Result<String, String>> {
         let subject = format!("$SYS.REQ.{subject}");
-        Target::parse(own, &subject).map(|target| Options::parse(body.as_bytes())?.path(&target))
+        let path = Target::parse(own, &subject).map(|target| Options::parse(body.as_bytes())?.path(&target))?;
+        Some(path.map_err(|why| why.to_string()))
     }
 
     #[test]

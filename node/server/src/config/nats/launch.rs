@@ -64,9 +64,9 @@ impl Launch {
             let left = auth_file::retain_listed(in_force.as_ref()?, new.listed_logins()?)?;
             (left.has_logins || new.auth_file.is_some()).then(|| valid_auth_file(left))
         });
-        let logins = logins
-            .filter(|_| in_force.is_some())
-            .and_then(|text| Some((super::credentials(&text).map_err(|why| report.errors.push(why)).ok()?, text)));
+        let logins = logins.filter(|_| in_force.is_some()).and_then(|text| {
+            Some((super::credentials(&text).map_err(|why| report.errors.push(why.to_string())).ok()?, text))
+        });
         let applied = match (logins.is_some(), is_valid) {
             (true, true) if is_whole => "logins and store limits",
             (true, true) => "removals of users, and store limits",

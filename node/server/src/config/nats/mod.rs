@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use headwater_broker::ClientLimits;
 use headwater_broker::client::credentials::Credentials;
-use headwater_host::watched_files::Watched;
+use headwater_host::watched_files::{Unusable, Watched};
 use headwater_nats_config::{Flags, Given, Report, Settings, Sources};
-use headwater_transport::{ClusterSecret, Timing};
+use headwater_transport::{ClusterSecret, InvalidSecret, Timing};
 
 pub(crate) use self::launch::Launch;
 use super::{AdminTokens, NodeArgs, NodeConfig, Routes, StoreLimit};
@@ -56,7 +56,7 @@ struct Host;
 
 impl Sources for Host {
     fn file(&self, path: &Path) -> Result<String, String> {
-        super::file::read_text(path)
+        super::file::read_text(path).map_err(|why| why.to_string())
     }
 
     fn variable(&self, name: &str) -> Option<String> {
@@ -95,7 +95,7 @@ pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
     };
     let launch = Launch::new(flags, settings.clone(), disposable_store);
     config.nats = NatsSettings { launch: Some(Arc::new(launch)), no_http, ..NatsSettings::of(&settings, &config) };
-    protect(&mut config, &settings, has_peer_port, &mut report).map_err(|why| vec![why])?;
+    protect(&mut config, &settings, has_peer_port, &mut report).map_err(|why| vec![why.to_string()])?;
     if settings.get("jetstream").is_none() {
         report.warnings.push("JetStream is on although it was not asked for: it cannot be turned off".to_owned());
     }
@@ -173,8 +173,17 @@ fn reject_conflicts(settings: &Settings, report: &mut Report) {
     }
 }
 
-fn credentials(auth_file: &str) -> Result<Credentials, String> {
-    Credentials::parse(auth_file).map(Credentials::with_shortened_subjects).map_err(|unusable| unusable.why)
+/// Why the credentials in the settings cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum BadCredentials {
+    #[error("{}", .0.why)]
+    Clients(Unusable),
+    #[error(transparent)]
+    Cluster(#[from] InvalidSecret),
+}
+
+fn credentials(auth_file: &str) -> Result<Credentials, BadCredentials> {
+    Credentials::parse(auth_file).map(Credentials::with_shortened_subjects).map_err(BadCredentials::Clients)
 }
 
 /// Installs the credentials, and locks the admin API and the cluster port unless they were configured.
@@ -183,14 +192,14 @@ fn protect(
     settings: &Settings,
     has_peer_port: bool,
     report: &mut Report,
-) -> Result<(), String> {
+) -> Result<(), BadCredentials> {
     if let Some(text) = &settings.auth_file {
         config.credentials = Some(Watched::given("-c", credentials(text)?));
     }
     config.admin_tokens.get_or_insert_with(|| Watched::given("--admin-token-file", AdminTokens::none()));
     let unguessable = (!has_peer_port).then(super::revocations::unguessable);
     if let Some(secret) = settings.text("cluster-secret").or(unguessable.as_deref()) {
-        let secret = ClusterSecret::parse(secret).map_err(|why| why.to_string())?;
+        let secret = ClusterSecret::parse(secret)?;
         config.cluster_secret.get_or_insert_with(|| Watched::given("--cluster", secret));
     }
     if config.cluster_secret.is_none() && config.peer_tls.is_none() && !config.cluster_listen.ip().is_loopback() {
