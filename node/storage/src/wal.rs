@@ -12,7 +12,7 @@
 //!   group that does not wait for syncs can have them on a timer ([`Wal::set_interval`]).
 //! * The records of one group reach the disk in the order of the calls. A vote is always synced, together with
 //!   everything that the group appended before it.
-//! * A failed write or sync is final: see [`WalFailure`].
+//! * A failed write or sync is final, and so is a panic: see [`WalFailure`].
 //! * The WAL is a sequence of preallocated files, called segments. A third thread, the *keeper*, prepares the next
 //!   segment and recycles the oldest one, once no group needs its records and the records that made them obsolete are
 //!   synced. A group that still needs an old segment *pins* it.
@@ -126,7 +126,10 @@ impl Wal {
     /// Appends entries. They can be read as soon as this returns. Accepts them even if the queue is full, so check
     /// [`has_room`](Self::has_room) first.
     pub fn append(&self, batch: AppendBatch) {
-        let AppendBatch { group, entries, need, done } = batch;
+        self.shared.fail_on_panic(|| self.enqueue(batch));
+    }
+
+    fn enqueue(&self, AppendBatch { group, entries, need, done }: AppendBatch) {
         let mut state = self.shared.state.lock();
         let refused = state.refusal().or_else(|| {
             let mut expected = entries.first()?.index;
@@ -175,6 +178,7 @@ impl Wal {
             drop(state);
             return done(Ok(()));
         }
+        debug_assert!(lsn <= state.enqueued, "a caller waits only for a record that is enqueued");
         state.write_wanted |= lsn > state.written;
         match need {
             Need::Synced => state.when_synced(lsn, done),
@@ -240,13 +244,15 @@ impl Wal {
     }
 
     fn change(&self, change: impl FnOnce(&mut state::State) -> Lsn) -> Result<(), WalFailure> {
-        let mut state = self.shared.state.lock();
-        if let Some(failure) = state.refusal() {
-            return Err(failure);
-        }
-        change(&mut state);
-        self.shared.work.notify_one();
-        Ok(())
+        self.shared.fail_on_panic(|| {
+            let mut state = self.shared.state.lock();
+            if let Some(failure) = state.refusal() {
+                return Err(failure);
+            }
+            change(&mut state);
+            self.shared.work.notify_one();
+            Ok(())
+        })
     }
 
     /// Sets the longest time that the group's written records stay unsynced. `None` turns the timer off.

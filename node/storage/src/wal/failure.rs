@@ -13,7 +13,7 @@ use super::segment::SegmentSeq;
 /// caller gets the same failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WalFailure {
-    /// A write, a sync or the creation of a segment failed.
+    /// A write, a sync or the creation of a segment failed, or a change to the WAL panicked.
     #[error("{op} of {} failed: {message}", path.display())]
     Io {
         /// The operation.

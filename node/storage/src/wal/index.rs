@@ -110,7 +110,8 @@ impl GroupLog {
         if self.slots.is_empty() {
             self.first = index;
         }
-        debug_assert_eq!(self.nth(self.slots.len()), index, "entries of a group are contiguous");
+        assert_eq!(self.nth(self.slots.len()), index, "entries of a group are contiguous");
+        debug_assert!(self.slots.back().is_none_or(|last| last.lsn <= slot.lsn), "entries are in queue order");
         self.slots.push_back(slot);
     }
 
@@ -149,9 +150,14 @@ impl GroupLog {
         self.slots.range(skip.min(self.slots.len())..).enumerate().map(move |(nth, slot)| (self.nth(skip + nth), slot))
     }
 
+    /// The number of entries whose record is at or before the watermark `reached`.
+    pub(crate) fn count_reached(&self, reached: Lsn) -> usize {
+        self.slots.partition_point(|slot| slot.lsn <= reached)
+    }
+
     /// The highest index whose record is at or before the watermark `reached`.
     pub(crate) fn reached(&self, reached: Lsn) -> Option<LogIndex> {
-        let count = self.slots.partition_point(|slot| slot.lsn <= reached);
+        let count = self.count_reached(reached);
         if count > 0 {
             return Some(self.nth(count - 1));
         }

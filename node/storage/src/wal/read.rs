@@ -104,8 +104,8 @@ impl Shared {
         }
         for (index, slot) in log.entries_from(range.start).take_while(|(index, _)| *index < range.end) {
             if slot.payload.is_none() {
-                let Some(place) = slot.place else { break };
-                let Some(segment) = state.segment(place.segment) else { break };
+                let place = slot.place.expect("a live entry is in memory or on disk");
+                let segment = state.segment(place.segment);
                 let source = Source { file: Arc::clone(&segment.file), salt: segment.header.salt, place };
                 cold.push(Cold { nth: entries.len(), len: slot.len, source });
             }

@@ -207,13 +207,17 @@ impl Segment {
     /// Drops references; `by` is the LSN of the record that made them obsolete.
     pub(crate) fn release(&mut self, group: GroupId, refs: LiveRefs, by: u64) {
         self.obsoleted_by = self.obsoleted_by.max(by);
-        if let Some(live) = self.live.get_mut(&group) {
-            live.entries = live.entries.saturating_sub(refs.entries);
-            live.entry_bytes = live.entry_bytes.saturating_sub(refs.entry_bytes);
-            live.states = live.states.saturating_sub(refs.states);
-            if live.entries == 0 && live.states == 0 {
-                self.live.remove(&group);
-            }
+        // A count that is too low would let the segment be retired with live records in it.
+        let live = self.live.get_mut(&group).expect("a group pins the segments of its live records");
+        assert!(
+            refs.entries <= live.entries && refs.entry_bytes <= live.entry_bytes && refs.states <= live.states,
+            "a record is released once"
+        );
+        live.entries -= refs.entries;
+        live.entry_bytes -= refs.entry_bytes;
+        live.states -= refs.states;
+        if live.entries == 0 && live.states == 0 {
+            self.live.remove(&group);
         }
     }
 

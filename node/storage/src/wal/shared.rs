@@ -6,7 +6,8 @@
 //! The writer appends to the *active* segment. When that is full it *rolls*: it seals the segment with an `End` record,
 //! waits for the sync, and continues in the segment that the keeper thread has prepared.
 
-use std::io::IoSlice;
+use std::io::{self, IoSlice};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -121,6 +122,15 @@ impl Shared {
         ready.run();
     }
 
+    /// Runs work that changes the WAL, and fails the WAL if it panics. The state may then be half updated, and if the
+    /// process survives the panic, callers would wait forever for records that are never written.
+    pub(super) fn fail_on_panic<T>(&self, work: impl FnOnce() -> T) -> T {
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+            self.fail(WalFailure::io("update", &self.dir, &io::Error::other("it panicked")));
+            resume_unwind(panic)
+        })
+    }
+
     pub(crate) fn wake_all(&self) {
         self.work.notify_all();
         self.sync.notify_all();
@@ -156,7 +166,7 @@ impl Shared {
     pub(super) fn write_if_quick(&self) -> Written<'_> {
         if let Some(mut scratch) = self.writer.try_lock() {
             let begun = Instant::now();
-            if let Some(ready) = self.write_queued(&mut scratch, |state| self.is_quick(state)) {
+            if let Some(ready) = self.fail_on_panic(|| self.write_queued(&mut scratch, |state| self.is_quick(state))) {
                 let took = begun.elapsed();
                 if took > WRITE_HERE_TIME_MAX {
                     let backoff = WRITE_HERE_BACKOFF_MAX.min(took * WRITE_HERE_BACKOFF);
@@ -290,6 +300,15 @@ impl Shared {
             .map_err(|error| WalFailure::io("write", &self.path(active.seq), &error))?;
 
         let mut state = self.state.lock();
+        assert!(
+            state.is_active(active.seq) && state.active_end == active.end && state.seal == Seal::Open,
+            "one writer appends at the end of the open segment"
+        );
+        // The watermark stands for all records up to it (I-3).
+        assert!(
+            run.first().is_some_and(|first| first.lsn.0 == state.written.0 + 1),
+            "records are written in queue order, without a gap"
+        );
         let mut delay: Option<Duration> = None;
         for queued in run {
             state.place(
@@ -353,6 +372,11 @@ impl Shared {
         let Some(Prepared { header, file, capacity }) = state.prepared.take() else {
             return Err(WalFailure::ShutDown);
         };
+        assert!(
+            state.synced == state.written && state.active_synced == state.active_end,
+            "a segment is synced to its end before the next one is used"
+        );
+        assert_eq!(header.seq, active.seq.next(), "segment numbers are contiguous");
         state.segments.push_back(Segment { header, file, capacity, live: hashbrown::HashMap::new(), obsoleted_by: 0 });
         state.seal = Seal::Open;
         state.active_end = HEADER_PAGE;
@@ -416,7 +440,7 @@ impl Shared {
         }
         state.counters.syncs += 1;
         state.counters.syncing += begun.elapsed();
-        // The writer cannot have moved on to the next segment before a sealing sync was reported.
+        assert!(state.is_active(seq), "the writer stays in a segment until its last sync is reported");
         state.active_synced = state.active_synced.max(end);
         if sealing {
             state.seal = Seal::Synced;

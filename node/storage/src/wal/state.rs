@@ -350,16 +350,21 @@ impl State {
         lsn
     }
 
-    fn segment_mut(&mut self, seq: SegmentSeq) -> Option<&mut Segment> {
-        let first = self.segments.front()?.header.seq.get();
-        let nth = usize::try_from(seq.get().checked_sub(first)?).ok()?;
-        self.segments.get_mut(nth)
+    /// The position in `segments` of the segment of a live record.
+    fn position_of(&self, seq: SegmentSeq) -> usize {
+        let nth = self.segments.front().and_then(|oldest| seq.get().checked_sub(oldest.header.seq.get()));
+        let nth = nth.and_then(|nth| usize::try_from(nth).ok()).filter(|nth| *nth < self.segments.len());
+        nth.expect("the segment of a live record is not retired")
     }
 
-    pub(crate) fn segment(&self, seq: SegmentSeq) -> Option<&Segment> {
-        let first = self.segments.front()?.header.seq.get();
-        let nth = usize::try_from(seq.get().checked_sub(first)?).ok()?;
-        self.segments.get(nth)
+    fn segment_mut(&mut self, seq: SegmentSeq) -> &mut Segment {
+        let nth = self.position_of(seq);
+        &mut self.segments[nth]
+    }
+
+    /// The segment of a live record.
+    pub(crate) fn segment(&self, seq: SegmentSeq) -> &Segment {
+        &self.segments[self.position_of(seq)]
     }
 
     fn release_slots(&mut self, group: GroupId, slots: &[Slot], by: Lsn) {
@@ -369,16 +374,13 @@ impl State {
                 self.cached_bytes -= slot.len as usize;
                 self.cached_count -= 1;
             }
-            let refs = entry_refs(slot.len);
-            if let Some(segment) = self.segment_mut(place.segment) {
-                segment.release(group, refs, by.0);
-            }
+            self.segment_mut(place.segment).release(group, entry_refs(slot.len), by.0);
         }
     }
 
     fn release_state(&mut self, group: GroupId, segment: Option<SegmentSeq>, by: Lsn) {
-        if let Some(segment) = segment.and_then(|seq| self.segment_mut(seq)) {
-            segment.release(group, LiveRefs { states: 1, ..LiveRefs::default() }, by.0);
+        if let Some(segment) = segment {
+            self.segment_mut(segment).release(group, LiveRefs { states: 1, ..LiveRefs::default() }, by.0);
         }
     }
 
@@ -410,12 +412,10 @@ impl State {
                 };
                 let refs = entry_refs(payload_len);
                 let first_time = old.is_none();
-                if let Some(segment) = old.and_then(|old| self.segment_mut(old.segment)) {
-                    segment.release(group, refs, lsn.0);
+                if let Some(old) = old {
+                    self.segment_mut(old.segment).release(group, refs, lsn.0);
                 }
-                if let Some(segment) = self.segment_mut(place.segment) {
-                    segment.retain(group, refs);
-                }
+                self.segment_mut(place.segment).retain(group, refs);
                 if first_time {
                     self.cache(group, head.index.unwrap_or_default(), lsn, payload_len as usize);
                 }
@@ -427,9 +427,7 @@ impl State {
                 }
                 let old = record.segment.replace(place.segment);
                 self.release_state(group, old, lsn);
-                if let Some(segment) = self.segment_mut(place.segment) {
-                    segment.retain(group, LiveRefs { states: 1, ..LiveRefs::default() });
-                }
+                self.segment_mut(place.segment).retain(group, LiveRefs { states: 1, ..LiveRefs::default() });
             }
             RecordType::Committed => log.committed_segment = Some(place.segment),
             RecordType::TruncateAfter | RecordType::GroupDrop | RecordType::Mark | RecordType::End => {}
@@ -457,6 +455,7 @@ impl State {
             };
             let slot = self.groups.get_mut(&oldest.group).and_then(|log| log.slot_mut(oldest.index));
             if let Some(slot) = slot.filter(|slot| slot.lsn == oldest.lsn) {
+                assert!(slot.place.is_some(), "a payload leaves memory only after it is written");
                 slot.payload = None;
                 self.cached_bytes -= slot.len as usize;
                 self.cached_count -= 1;
@@ -481,6 +480,7 @@ impl State {
         now: Option<Instant>,
         delay: Option<Duration>,
     ) -> Ready {
+        assert!(self.written < upto && upto <= self.enqueued, "written moves forward, and never past enqueued");
         self.written = upto;
         self.queued_bytes = self.queued_bytes.saturating_sub(bytes);
         if let (Some(now), Some(delay)) = (now, delay) {
@@ -499,6 +499,7 @@ impl State {
 
     /// Records that everything up to `upto` is synced.
     pub(crate) fn note_synced(&mut self, upto: Lsn) -> Ready {
+        assert!(upto <= self.written, "only written records are reported as synced");
         self.synced = self.synced.max(upto);
         let later = self.on_synced.split_off(&(Lsn(self.synced.0 + 1), 0));
         let now = std::mem::replace(&mut self.on_synced, later);
@@ -568,6 +569,9 @@ impl State {
         if !self.oldest_is_dead() {
             return None;
         }
+        if cfg!(debug_assertions) {
+            self.check_invariants();
+        }
         let oldest = self.segments.pop_front()?;
         let lost: Vec<GroupId> = self
             .groups
@@ -582,8 +586,29 @@ impl State {
         Some(oldest)
     }
 
+    /// Checks the pins, which decide when a segment is retired, against the index. It reads no entries.
+    fn check_invariants(&self) {
+        for (group, log) in &self.groups {
+            let pins = || self.segments.iter().filter_map(|segment| segment.live.get(group));
+            debug_assert_eq!(
+                pins().map(|live| live.entries).sum::<u64>(),
+                log.count_reached(self.written) as u64,
+                "each written entry of group {group} pins one segment"
+            );
+            debug_assert_eq!(
+                pins().map(|live| live.states).sum::<u32>(),
+                u32::from(log.vote_record.segment.is_some()) + u32::from(log.purge_record.segment.is_some()),
+                "the vote and the purge marker of group {group} pin one segment each"
+            );
+        }
+    }
+
     pub(crate) fn active(&self) -> Option<&Segment> {
         self.segments.back()
+    }
+
+    pub(crate) fn is_active(&self, seq: SegmentSeq) -> bool {
+        self.active().is_some_and(|active| active.header.seq == seq)
     }
 
     pub(crate) fn active_file(&self) -> Option<(SegmentSeq, Arc<dyn DiskFile>)> {

@@ -17,6 +17,7 @@ mod damage;
 mod erasure;
 mod model;
 mod non_blocking;
+mod panics;
 mod tail;
 mod threads;
 

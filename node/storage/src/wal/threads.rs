@@ -46,7 +46,7 @@ impl Threads {
 
     fn spawn(&self, name: &str, run: fn(&Shared)) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let handle = thread::Builder::new().name(name.into()).spawn(move || run(&shared))?;
+        let handle = thread::Builder::new().name(name.into()).spawn(move || shared.fail_on_panic(|| run(&shared)))?;
         self.handles.lock().push(handle);
         Ok(())
     }
