@@ -156,10 +156,12 @@ impl ConsumerPump {
     fn take_message(&mut self, seq: StreamSeq, source: Source) {
         match source {
             Source::Returned(_) => {
-                self.redelivery.returned.remove(&seq);
+                let taken = self.redelivery.returned.remove(&seq);
+                debug_assert!(taken.is_some(), "a returned delivery is assigned once");
             }
             Source::Redelivery => {
-                self.redelivery.ready.pop_front();
+                let taken = self.redelivery.ready.pop_front();
+                debug_assert_eq!(taken, Some(seq), "the redelivered message is the first that is ready");
             }
             Source::New => self.cursor.advance(seq),
         }

@@ -179,7 +179,8 @@ impl Cursor {
             self.backfill_next = seq.next();
             return;
         }
-        self.ahead.pop_front();
+        let peeked = self.ahead.pop_front();
+        debug_assert_eq!(peeked, Some(seq), "the cursor passes only the message that it has peeked");
         self.next = seq.next();
         if let Some(initial) = &mut self.initial {
             initial.left = initial.left.saturating_sub(1);

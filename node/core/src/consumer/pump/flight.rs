@@ -4,11 +4,28 @@
 use super::super::op::{ConsumerOp, DeliveredRun};
 use super::super::state::ConsumerState;
 use super::turn::{Decided, IN_FLIGHT_MAX};
-use super::{Assigned, ConsumerPump, Delivery, Proposal, PumpAction, Token, Tracking};
+use super::{Assigned, ConsumerPump, Delivery, InFlight, Proposal, PumpAction, Token, Tracking};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
 /// How long a push consumer waits after a delivery failed although its subject has a subscriber.
 const REBIND_PAUSE_NS: u64 = 20_000_000;
+
+impl InFlight {
+    /// Checks the totals against the proposals, between turns. A wrong one would stall messages or exceed
+    /// `max_ack_pending`.
+    pub(super) fn check_invariants(&self) {
+        let total = |count: fn(&Proposal) -> usize| self.proposals.iter().map(count).sum::<usize>();
+        debug_assert_eq!(self.new_count, total(|flight| flight.new_count), "each first delivery is counted once");
+        debug_assert!(
+            self.settling.len() <= total(|flight| flight.settling.len()),
+            "a message is settling only while its proposal is in flight"
+        );
+        debug_assert!(
+            self.redelivering.len() <= total(|flight| flight.redelivering.len()),
+            "a message is being redelivered only while its proposal is in flight"
+        );
+    }
+}
 
 impl ConsumerPump {
     /// The newest proposal that is neither applied nor refused.
@@ -122,6 +139,8 @@ impl ConsumerPump {
             skip: _,
             delete,
         } = decided;
+        // A delivery from a stale cursor would move the logged position past messages that no client has received.
+        assert!(deliveries.is_empty() || !self.resync, "nothing is delivered until the pump is resynchronized");
         self.in_flight.last_token += 1;
         let token = Token(self.in_flight.last_token);
         let new_count = deliveries.iter().filter(|assigned| assigned.is_new()).count();

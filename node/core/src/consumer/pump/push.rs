@@ -46,6 +46,7 @@ impl ConsumerPump {
         if let Some(binding) = &mut self.push.binding
             && let Some((_, bytes)) = binding.asked.take_if(|(asked, _)| *asked == id)
         {
+            debug_assert!(bytes <= binding.unanswered_bytes, "a flow control request covers only unanswered bytes");
             binding.unanswered_bytes -= bytes;
             binding.window = (binding.window * 2).min(WINDOW_MAX);
         }

@@ -186,6 +186,8 @@ impl Requests {
         let Some(waiting) = self.open.get_mut(&id) else {
             return;
         };
+        debug_assert!(waiting.remaining > 0 && waiting.ending.is_none(), "a request that is served wants messages");
+        debug_assert!(waiting.bytes_left.is_none_or(|left| bytes <= left), "an assigned message fits its request");
         waiting.remaining -= u32::from(!waiting.is_endless);
         waiting.unsent += 1;
         if let Some(left) = &mut waiting.bytes_left {
@@ -204,6 +206,7 @@ impl Requests {
         let Some(waiting) = self.open.get_mut(&id) else {
             return;
         };
+        debug_assert!(waiting.unsent > 0, "a message that is given back was assigned to its request");
         waiting.unsent -= 1;
         waiting.remaining += u32::from(!waiting.is_endless);
         if let Some(left) = &mut waiting.bytes_left {
@@ -217,6 +220,7 @@ impl Requests {
     /// Records that an assigned message is sent now. Returns the inbox, or `None` if the request is gone.
     pub(super) fn sent(&mut self, id: u64, now: Timestamp) -> Option<Bytes> {
         let waiting = self.open.get_mut(&id)?;
+        debug_assert!(waiting.unsent > 0, "a message that is sent was assigned to its request");
         waiting.unsent -= 1;
         waiting.sent_any = true;
         waiting.last_sent = now;

@@ -102,6 +102,7 @@ impl ConsumerPump {
         now: Timestamp,
         out: &mut Vec<PumpAction>,
     ) {
+        self.in_flight.check_invariants();
         self.suspended_until = self.suspended_until.filter(|until| *until > now);
         self.paced_until = None;
         self.update_binding(listeners, now);
@@ -147,11 +148,15 @@ impl ConsumerPump {
         }
         let ops = decided.ops(self, now);
         if ops.is_empty() {
+            assert!(
+                decided.acks.is_empty() && decided.replies.is_empty() && decided.deliveries.is_empty(),
+                "every ack and delivery of a turn is in its proposal"
+            );
             self.send_control(current, now);
             self.local = local;
-            out.extend(decided.replies.into_iter().map(|to| PumpAction::AckReply { to }));
             return;
         }
+        assert_eq!(local.is_some(), self.tracking == Tracking::Local, "only a local consumer bypasses the log");
         let token = self.enter_flight(decided, now, out);
         match &mut local {
             Some(local) => {
@@ -181,6 +186,7 @@ impl ConsumerPump {
     }
 
     fn resynchronize(&mut self, state: &ConsumerState) {
+        assert!(self.in_flight.proposals.is_empty(), "the pump restarts from a state that no proposal will change");
         self.cursor = Cursor::at(state);
         self.redelivery.timers = Timers::of(state);
         self.next_cseq = state.delivered().consumer.next();

@@ -73,8 +73,9 @@ impl Ring {
         let (Ok(mut at) | Err(mut at)) = self.find(first);
         while let Some(slot) = self.slots.get_mut(at).filter(|slot| slot.seq <= last) {
             if slot.deliveries != TOMBSTONE {
-                let before = slot.deliveries > 1;
+                let (seq, before) = (slot.seq, slot.deliveries > 1);
                 change(slot);
+                debug_assert!(slot.seq == seq && slot.deliveries != TOMBSTONE, "a changed entry keeps its place");
                 self.redelivered += usize::from(slot.deliveries > 1);
                 self.redelivered -= usize::from(before);
             }
@@ -93,6 +94,7 @@ impl Ring {
             at += 1;
         }
         self.tidy();
+        debug_assert_eq!(self.live == 0, self.slots.is_empty(), "a ring without entries has no slots");
     }
 
     /// Frees capacity if most of it is unused.
