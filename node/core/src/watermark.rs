@@ -52,7 +52,8 @@ pub struct Violation {
 }
 
 impl Watermarks {
-    /// Checks the order. A node calls this when it reports status, and only logs a violation.
+    /// Checks the order. A node calls this when it reports status, and only logs a violation, because a client can ask
+    /// for status at any time. The code that moves a watermark asserts the order that it relies on.
     pub fn check(&self) -> Result<(), Violation> {
         ordered("purged", self.purged, "persisted", self.persisted)?;
         ordered("persisted", self.persisted, "stored", self.stored)?;

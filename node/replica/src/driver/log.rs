@@ -87,7 +87,12 @@ impl Driver {
         let (mut term, mut until) = *member.lease.lock();
         if now >= until {
             let Some(state) = self.log.state() else { return false };
-            (term, until) = (state.term, now.saturating_add(contact(&state).lease_left_ms(lease_ms())));
+            let lease = lease_ms();
+            let left = contact(&state).lease_left_ms(lease);
+            // The result is trusted until it expires, whatever happens to the role meanwhile.
+            debug_assert!(left == 0 || state.role == Role::Leader, "only a leader has a lease");
+            debug_assert!(left <= lease, "a lease ends before the followers accept another candidate");
+            (term, until) = (state.term, now.saturating_add(left));
             *member.lease.lock() = (term, until);
         }
         now < until && member.group.lock().as_ref().is_some_and(|group| !group.has_given_up_lease(term))

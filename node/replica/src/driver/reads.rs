@@ -36,7 +36,11 @@ impl Driver {
         let asks = self.env.catalog.format_level() >= FormatLevel::STREAM_FEATURES;
         let renewal = if asks { self.ask_read_index().await } else { self.last_heartbeat() };
         if let Some((at, index)) = renewal {
-            self.turn(|machine, _| machine.reads.lease.renew(at, index));
+            debug_assert!(at <= self.env.node.started.elapsed(), "a read lease counts from a time in the past");
+            self.turn(|machine, _| {
+                debug_assert!(machine.reads.is_renewing, "one renewal of a read lease runs at a time");
+                machine.reads.lease.renew(at, index);
+            });
             self.env.routing.progressed(self.spec.stream);
         }
         if renewal.is_none() || !asks {

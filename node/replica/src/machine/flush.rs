@@ -191,6 +191,7 @@ impl FlushState {
     }
 
     pub(super) fn installed(&mut self, head: SnapshotHead) {
+        debug_assert!(self.backlog.is_suspended, "no job starts while a snapshot replaces the files");
         self.installed_at = Some(head.at.index);
         self.head = Some(head);
         self.backlog = Backlog::default();
@@ -355,6 +356,14 @@ impl Machine {
             FlushWant::Sync => (blocks::FlushWant::Sync, None),
             FlushWant::Checkpoint => (blocks::FlushWant::Checkpoint, Some(self.head())),
         };
+        assert!(
+            !self.flush.backlog.is_writing && !self.flush.backlog.is_suspended && !self.lifecycle.has_ended(),
+            "one job at a time writes, and none after a failure or during an install"
+        );
+        assert!(
+            head.is_none() || !(self.state.is_applying() || self.flush.backlog.is_checkpointing),
+            "checkpoints are taken one at a time, and between entries"
+        );
         // Write through the page cache if consumers are about to read the data, or acks wait for the write.
         let has_consumers = self.leader.is_some() && !self.state.consumers().is_empty();
         let is_cached = has_consumers || self.acting_mode().flush == FlushMode::Sync;
@@ -405,6 +414,9 @@ impl Machine {
                 self.flush.backlog.is_checkpointing = false;
                 if let Some(head) = head {
                     assert!(head.at.index >= self.flush.persisted(), "persisted never moves back");
+                    // The Raft log may now be purged up to here (I-4).
+                    assert!(head.at.index <= self.applied(), "persisted never passes applied");
+                    debug_assert!(head.at.index <= self.store_progress().stored, "persisted never passes stored");
                     self.flush.head = Some(head.clone());
                     self.flush.barrier.take_if(|barrier| *barrier <= head.at.index);
                     if let Log::Raft(log) = &mut self.log {
@@ -414,6 +426,10 @@ impl Machine {
             }
         }
         self.store.complete(done);
+        // The gate releases answers by these two (I-5).
+        let progress = self.store_progress();
+        assert!(progress.synced <= progress.stored, "the store syncs only what it has written");
+        debug_assert!(progress.stored <= self.applied(), "stored never passes applied");
         self.open_gate(fx);
         fx.push(Effect::WakeWaiters);
         fx.push(Effect::WakeLog);

@@ -33,6 +33,12 @@ impl Machine {
     }
 
     pub(crate) fn start_leading(&mut self, term: Term, capacity: Capacity, now: Timestamp, fx: &mut Effects) {
+        // The sequencer continues from the applied state. From any other, it would assign sequences twice.
+        assert!(self.leader.is_none(), "a replica has one sequencer");
+        assert!(
+            !self.state.is_applying() && (!self.log.has_peers() || self.state.applied().term == term),
+            "a leader has applied every entry of earlier terms"
+        );
         self.budget.set_peer_pressure(capacity.peer_pressure);
         let pumps = Pumps::start(&self.state, &self.budget, self.log.has_peers(), now, fx);
         let leader = self.leader.insert(Leader::new(&self.state, term, pumps, capacity));

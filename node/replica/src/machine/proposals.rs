@@ -49,6 +49,7 @@ impl Machine {
     pub(crate) fn seal_local(&mut self) -> Option<(LogPosition, Bytes)> {
         let leader = self.leader.as_mut()?;
         let (_, frame) = leader.admission.seal()?;
+        debug_assert!(!self.state.is_applying(), "the next index follows an entry that is fully applied");
         Some((LogPosition { term: leader.term, index: self.state.applied().index.next() }, frame))
     }
 
