@@ -13,7 +13,7 @@
 //! - It grants and requests votes only for a log that reaches its *floor*. That is the last entry that it may have lost
 //!   or the start of the new term, whichever is lower. If only a vote was lost, the floor is zero.
 //! - It polls the other voters for the ends of their logs. Whenever all answer, the floor becomes the lower of its
-//!   first value and the most up-to-date of those logs.
+//!   first value and the most up-to-date of those logs. `doubt_poll` does that.
 //!
 //! The doubt ends when the member's own log has reached the floor and is fsynced.
 //!
@@ -21,40 +21,31 @@
 //! still ahead. The member can then vote twice in that term, which could give the term two leaders. That takes corrupt
 //! tails on two nodes within one election.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use futures::future::join_all;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::wal::{Done, Doubt, Wal};
-use headwater_transport::Kind;
-use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::codec;
-use super::group::GroupKind;
-use super::receiver::Member;
 use super::timing::Timing;
 use super::types::*;
 
 /// How many terms a member in doubt skips. An election advances the term by one, so a forgotten vote is assumed to be
 /// less far ahead than this, unless a peer has just skipped terms too.
 const SKIPPED_TERMS: u64 = 1000;
-const POLL: Duration = Duration::from_millis(200);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The position that a candidate's log must reach for this member to vote for it, or to be that candidate.
 #[derive(Default)]
 pub(super) struct Floor {
     /// `None` unless the member is in doubt.
-    least: Mutex<Option<LogPos>>,
+    pub(super) least: Mutex<Option<LogPos>>,
     /// The member takes part in no election until then. It may have promised its last leader not to vote for an
     /// election timeout, and that leader's lease relies on it. openraft forgets the promise when the member skips
     /// terms.
@@ -104,70 +95,19 @@ impl Floor {
 
 /// A vote request for term 0, which is always rejected and changes nothing. The response says where the voter's log
 /// ends.
-fn inquiry() -> VoteRequest<TypeConfig> {
+pub(super) fn inquiry() -> VoteRequest<TypeConfig> {
     VoteRequest::new(Vote::new(0, 0), None)
 }
 
-fn last_of(wal: &Wal, group: GroupId) -> LogPos {
+pub(super) fn last_of(wal: &Wal, group: GroupId) -> LogPos {
     wal.group(group).and_then(|log| log.last).unwrap_or_default()
 }
 
 /// Starts a WAL operation and waits for its callback.
-async fn synced(start: impl FnOnce(Done)) -> io::Result<()> {
+pub(super) async fn synced(start: impl FnOnce(Done)) -> io::Result<()> {
     let (done, result) = oneshot::channel();
     start(Box::new(move |synced| {
         let _cancelled = done.send(synced);
     }));
     result.await.map_err(|_| io::Error::other("the WAL stopped"))?.map_err(io::Error::other)
-}
-
-/// Ends the doubt once the member's own log has reached its floor. Returns early if the member stops.
-///
-/// The truncated entries may exist nowhere else, and then no candidate could reach the floor. So each poll that all
-/// other voters answer recomputes it, never above its first value. That is safe because a committed entry that survives
-/// on any voter is in one of those logs or in this member's own, which openraft compares as usual. A log that is at
-/// least as up to date as all of them holds that entry too. A silent voter might hold the only surviving copy, so a
-/// majority of answers is not enough.
-pub(super) async fn resolve(member: Member, wal: Wal, group: GroupId) {
-    let floor = &member.shared.floor.least;
-    let Some(raised) = *floor.lock() else { return };
-    let (mut needed, mut logged) = (raised, BTreeSet::new());
-    while last_of(&wal, group) < needed {
-        tokio::time::sleep(POLL).await;
-        let voters: Vec<u64> =
-            member.raft.metrics().borrow_watched().membership_config.membership().voter_ids().collect();
-        let others = voters.iter().copied().filter(|id| *id != member.id.get()).map(RaftNodeId::new);
-        let ends = join_all(others.map(|id| ask(&member, group, id))).await;
-        if member.shared.is_removed() {
-            return;
-        }
-        let silent: BTreeSet<RaftNodeId> = ends.iter().filter_map(|end| end.err()).collect();
-        if silent.is_empty() && !voters.is_empty() {
-            needed = raised.min(ends.into_iter().flatten().max().unwrap_or_default());
-            *floor.lock() = Some(needed);
-        } else if silent != logged {
-            tracing::warn!(%group, ?silent, "waiting for a leader that has the truncated entries, or for all voters");
-            logged = silent;
-        }
-    }
-    // The fsync comes first, so that no crash can lose the entries after the doubt is cleared.
-    if synced(|done| wal.sync_all(done)).await.is_err() || member.shared.is_removed() {
-        return;
-    }
-    *floor.lock() = None;
-    let settled = tokio::task::spawn_blocking(move || wal.settle_doubt(group)).await;
-    match settled.map_err(io::Error::other).flatten() {
-        Ok(()) => tracing::info!(%group, "the Raft log again has everything that its group may have acknowledged"),
-        Err(error) => tracing::warn!(%group, %error, "cannot record that the Raft log is complete again"),
-    }
-}
-
-/// Where the log of `voter` ends, or its id if it does not answer or returns an error.
-async fn ask(member: &Member, group: GroupId, voter: RaftNodeId) -> Result<LogPos, RaftNodeId> {
-    let node = member.net.directory.node_of(group, voter).ok_or(voter)?;
-    let mut request = BytesMut::from(&[group.get(), voter.get()].map(u64::to_le_bytes).concat()[..]);
-    codec::put_vote_request(&mut request, &inquiry());
-    let answer = member.net.transport.request(node, Kind::PreVote, &[request.freeze()], ANSWER_TIMEOUT).await;
-    let response = codec::read_vote_response(&mut SharedReader::new(answer.map_err(|_| voter)?)).map_err(|_| voter)?;
-    Ok(response.last_log_id.as_ref().map(from_log_id).unwrap_or_default())
 }

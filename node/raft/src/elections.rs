@@ -1,4 +1,4 @@
-//! Decides when a member's election timer runs, and slows elections down on a slow disk.
+//! Slows elections down on a slow disk.
 //!
 //! An election takes three fsyncs in a row: the candidate's vote, a voter's, and the winner's, which openraft saves
 //! again once a quorum has granted it. If they outlast the election timeout, each election is overtaken by the next and
@@ -10,11 +10,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use super::group::GroupKind;
-use super::pace::ELECTION_TIMER_AFTER;
-use super::receiver::MemberState;
-use super::types::Raft;
 
 /// An fsync counts as slow from this duration on. Three faster ones fit into the shortest election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(200);
@@ -47,6 +42,16 @@ impl VoteSyncs {
         *self.0.lock() = VoteSync::Running { since };
         Syncing(self.clone(), since)
     }
+
+    /// Whether the election of the last vote may still be waiting for a disk.
+    pub(super) fn is_election_slow(&self, heard_leader_within: impl FnOnce(Duration) -> bool) -> bool {
+        let sync = *self.0.lock();
+        match sync {
+            VoteSync::Fast => false,
+            VoteSync::Running { since } => since.elapsed() >= SLOW_SYNC,
+            VoteSync::Slow { ended, pause } => ended.elapsed() < pause && !heard_leader_within(ended.elapsed()),
+        }
+    }
 }
 
 impl Drop for Syncing {
@@ -59,45 +64,5 @@ impl Drop for Syncing {
             let percent = 200 + (tokio::random() % 200) as u32;
             VoteSync::Slow { ended: Instant::now(), pause: took * percent / 100 }
         };
-    }
-}
-
-/// One member's election settings.
-#[derive(Default)]
-pub(super) struct Elections {
-    /// Keeps the election timer off: see `RaftGroup::stand_for_election`. The lock is held while the timer is switched.
-    is_disabled: Mutex<bool>,
-    pub(super) syncs: VoteSyncs,
-}
-
-impl MemberState {
-    /// Whether the election in which this member last voted may still be waiting for a disk.
-    pub(super) fn awaits_slow_election(&self) -> bool {
-        let sync = *self.elections.syncs.0.lock();
-        match sync {
-            VoteSync::Fast => false,
-            VoteSync::Running { since } => since.elapsed() >= SLOW_SYNC,
-            VoteSync::Slow { ended, pause } => ended.elapsed() < pause && !self.heard_leader_within(ended.elapsed()),
-        }
-    }
-
-    pub(super) fn allow_elections(&self, raft: &Raft, kind: GroupKind, is_allowed: bool) {
-        *self.elections.is_disabled.lock() = !is_allowed;
-        self.set_election_timer(raft, kind);
-    }
-
-    /// Switches openraft's election timer on or off.
-    ///
-    /// A stream's timer is off while its leader is heard, to save resetting it on each append. It must be off while the
-    /// group sleeps (see `sleep`), because openraft then sees no heartbeats and would campaign against a live leader.
-    pub(super) fn set_election_timer(&self, raft: &Raft, kind: GroupKind) {
-        let is_disabled = self.elections.is_disabled.lock();
-        let is_needed =
-            kind == GroupKind::Meta || (self.sleep.is_awake() && !self.heard_leader_within(ELECTION_TIMER_AFTER));
-        let is_on = is_needed && !*is_disabled && !self.awaits_slow_election();
-        // Setting it wakes the group's task.
-        if raft.runtime_config().is_elect_enabled() != is_on {
-            raft.runtime_config().elect(is_on);
-        }
     }
 }

@@ -6,7 +6,6 @@
 //! stream's supervisor reopens the member, and the catalog's restarts the node.
 
 use std::collections::BTreeSet;
-use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,27 +25,14 @@ use tokio::sync::oneshot;
 use super::containment::{Containment, uncontained};
 use super::elections::VoteSyncs;
 use super::log_store::{EffectiveSync, LogStore};
-use super::machine::{Machine, Replica, SnapshotBody};
+use super::machine::{Machine, Raft, Replica, SnapshotBody};
+use super::member::{Incoming, Member};
+use super::member_state::MemberState;
 use super::network::{Factory, RaftNet};
-use super::receiver::{Incoming, Member, MemberState, Receiver};
-use super::sleep::Contact;
+use super::receiver::Receiver;
+use super::sleep_state::Contact;
 use super::timing::Timing;
 use super::types::*;
-
-/// Whether a group replicates the catalog (`Meta`) or a stream. The catalog has shorter timeouts, because it must fail
-/// over before the streams that wait for it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupKind {
-    Meta,
-    Stream,
-}
-
-/// Log entries kept before `persisted`, so that a follower that was briefly away catches up from the log. A follower
-/// that was away for longer gets a snapshot with the blocks that it lacks.
-///
-/// A frame is at most 256 KiB unless a single message is larger, so this is normally at most 64 MiB. The entries are
-/// purged early if they pin segments of the shared WAL.
-pub(super) const LOG_ENTRIES_TO_KEEP: u64 = 256;
 
 /// After all nodes have restarted, no group has a leader. Instead of waiting for an election timeout, the members of a
 /// group campaign one after the other, this far apart.
@@ -141,26 +127,6 @@ pub enum WriteError {
     NotLeader,
     #[error("outcome unknown: {0}")]
     Unknown(String),
-}
-
-/// Why a change of members or of the leader failed.
-#[derive(Debug, thiserror::Error)]
-pub enum GroupError {
-    /// The group is running, but this member does not lead it or another change is in progress.
-    #[error("{0}")]
-    Rejected(Box<dyn Error + Send + Sync>),
-    /// The group's task has ended.
-    #[error("{0}")]
-    Stopped(Box<dyn Error + Send + Sync>),
-}
-
-impl<E: Error + Send + Sync + 'static> From<RaftError<TypeConfig, E>> for GroupError {
-    fn from(error: RaftError<TypeConfig, E>) -> Self {
-        match error {
-            RaftError::APIError(error) => Self::Rejected(error.into()),
-            RaftError::Fatal(error) => Self::Stopped(error.into()),
-        }
-    }
 }
 
 /// The log and the state machine that one member's openraft instance runs on.
@@ -282,7 +248,7 @@ impl RaftGroup {
             replica,
             closed: Arc::clone(&closed),
             log_entries_to_keep: net.log_entries_to_keep,
-            vote_syncs: shared.elections.syncs.clone(),
+            vote_syncs: shared.vote_syncs.clone(),
         };
         let containment = Containment::default();
         let opened = containment.clone().run(open_raft(storage, factory)).await;
@@ -307,7 +273,7 @@ impl RaftGroup {
             },
         );
         if let Some((member, wal)) = receiver.member(group, raft_id).zip(wal_in_doubt) {
-            spawn(super::doubt::resolve(member, wal, group));
+            spawn(super::doubt_poll::resolve(member, wal, group));
         }
         let was_rejected = Arc::default();
         Ok(Self { raft, receiver, kind, group, raft_id, shared, closed, was_rejected, containment })

@@ -4,42 +4,55 @@
 //! this node's member of one group, and runs on its stream's thread. It stores its log in the node's shared WAL and
 //! drives a [`Replica`], which owns the state and the files.
 //!
-//! | modules | job |
+//! The modules are layers, and each uses only those listed before it. `tests/tidy/tests/cycles.rs` enforces that.
+//!
+//! | Layer | Holds |
 //! |---|---|
-//! | `group` | Starts a member, proposes entries, changes the membership and reports the state. |
-//! | `log_store`, `machine` | openraft's log and state machine, on top of the WAL and the replica. |
-//! | `network`, `receiver`, `codec` | Send, receive and encode Raft messages. |
-//! | `window`, `notices` | Flow control for appends, and when followers learn of commits. |
-//! | [`pace`], `heartbeats`, `sleep` | Keep thousands of idle groups cheap. |
-//! | [`timing`], `elections` | Timeouts, leases and the election timer. |
-//! | [`transfer`] | Sends and stages snapshots. |
-//! | `doubt` | Limits the votes of a member that may have lost acknowledged entries. |
-//! | [`force_recovery`] | Restarts a group from one member's log, without a quorum. |
-//! | `runtime`, `mpsc`, `watch`, `containment` | The tasks and channels that openraft runs on. |
+//! | `poll`, `registration`, `mpsc`, `watch`, `containment`, `runtime` | The tasks and channels that openraft runs on |
+//! | `types`, `codec` | The types of this crate, and the encoding of Raft messages |
+//! | [`timing`], `elections` | Timeouts and leases, and elections on a slow disk |
+//! | [`transfer`] | Sending and staging snapshots |
+//! | `log_store`, `machine` | openraft's log and state machine, on top of the WAL and the replica |
+//! | [`force_recovery`], `refound` | Restarting a group from one member's log, without a quorum |
+//! | `doubt` | The limit on the votes of a member that may have lost acknowledged entries |
+//! | `sleep_state`, `member_state` | What a member knows beyond openraft's state, and its election timer |
+//! | `window`, `notices`, `heartbeats`, `network` | Sending: flow control, commit notices and batched heartbeats |
+//! | `member`, `append`, `doubt_poll` | A running member: checks of requests, appends, and the end of a doubt |
+//! | `sleep` | Keepalives in place of the heartbeats of idle groups |
+//! | `receiver` | Finding the member that a message is for |
+//! | [`pace`] | One timer for all groups of the node |
+//! | `group` | Starting a member, proposing entries, changing the membership and reporting the state |
+//! | `decode_any` | The entry point for fuzzing |
 //!
 //! The comments use the watermarks that `docs/ARCHITECTURE.md` defines. The main one is `persisted`: the last entry
 //! that is in the replica's fsynced files and covered by a checkpoint. A leader's *lease* is the time in which no other
 //! leader can be elected, because a follower that hears its leader promises not to vote for an election timeout. I-n
 //! names an invariant on the same page.
 
+mod append;
 mod codec;
 mod containment;
 mod decode_any;
 mod doubt;
+mod doubt_poll;
 mod elections;
 pub mod force_recovery;
 mod group;
 mod heartbeats;
 mod log_store;
 mod machine;
+mod member;
+mod member_state;
 mod mpsc;
 mod network;
 mod notices;
 pub mod pace;
+mod poll;
 mod receiver;
 mod registration;
 mod runtime;
 mod sleep;
+mod sleep_state;
 #[cfg(test)]
 mod suite;
 #[cfg(test)]
@@ -59,12 +72,12 @@ pub const LOG_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 #[doc(hidden)]
 pub use containment::{is_in_group_task, panic_message};
 pub use decode_any::decode_any;
-pub use group::{GroupError, GroupKind, GroupParams, Proposed, RaftGroup, StartError, WriteError};
+pub use group::{GroupParams, Proposed, RaftGroup, StartError, WriteError};
 pub use log_store::EffectiveSync;
-pub use machine::{Committed, Replica, SnapshotHead};
+pub use machine::{Committed, Replica};
 pub use network::{Directory, RaftNet};
 pub use receiver::Receiver;
-pub use types::{GroupState, LogPos, Members, QUORUM_SILENT_MS, Role, RoleState};
+pub use types::{GroupError, GroupKind, GroupState, LogPos, Members, QUORUM_SILENT_MS, Role, RoleState, SnapshotHead};
 
 /// The released name of [`RoleState`].
 #[doc(hidden)]

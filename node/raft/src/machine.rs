@@ -23,6 +23,8 @@ const TURN_BYTES: usize = 256 << 10;
 /// The fixed cost that each entry counts in addition to its payload.
 const ENTRY_BYTES: usize = 1 << 10;
 
+pub(super) type Raft = openraft::Raft<TypeConfig, Machine>;
+
 /// A committed entry, as the replica sees it.
 #[derive(Debug)]
 pub enum Committed<'a> {
@@ -40,13 +42,6 @@ impl Committed<'_> {
             Self::Blank | Self::Members(_) => 0,
         }
     }
-}
-
-/// The position and membership of a snapshot. A snapshot that is sent to a peer is always the state at `persisted`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotHead {
-    pub at: LogPos,
-    pub members: Members,
 }
 
 /// The data of a snapshot.

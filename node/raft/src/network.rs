@@ -31,11 +31,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::codec;
-use super::group::GroupKind;
 use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
+use super::member_state::MemberState;
 use super::notices::Notices;
-use super::receiver::MemberState;
 use super::transfer;
 use super::types::*;
 use super::window::{InFlight, Windows};
@@ -52,6 +51,13 @@ const FIRST_VOTE_RETRIES: u32 = 7;
 const STREAM_WINDOW: usize = 128;
 /// Bytes that a stream reads from the log and sends before other tasks run.
 const TURN_BYTES: usize = 1 << 20;
+
+/// Log entries kept before `persisted`, so that a follower that was briefly away catches up from the log. A follower
+/// that was away for longer gets a snapshot with the blocks that it lacks.
+///
+/// A frame is at most 256 KiB unless a single message is larger, so this is normally at most 64 MiB. The entries are
+/// purged early if they pin segments of the shared WAL.
+const LOG_ENTRIES_TO_KEEP: u64 = 256;
 
 /// Finds the node that hosts a group member, according to the catalog.
 pub trait Directory: Send + Sync + 'static {
@@ -81,7 +87,7 @@ impl RaftNet {
         Self {
             transport,
             directory,
-            log_entries_to_keep: super::group::LOG_ENTRIES_TO_KEEP,
+            log_entries_to_keep: LOG_ENTRIES_TO_KEEP,
             heartbeats: Heartbeats::default(),
             windows: Arc::default(),
             transfers: Arc::default(),

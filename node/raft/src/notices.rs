@@ -17,9 +17,8 @@ use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::group::GroupKind;
-use super::receiver::MemberState;
-use super::types::{Entry, LogId, TypeConfig};
+use super::member_state::MemberState;
+use super::types::{Entry, GroupKind, LogId, TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 

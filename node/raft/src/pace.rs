@@ -8,24 +8,17 @@
 
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use headwater_core::ids::GroupId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio_util::sync::CancellationToken;
 
-use super::group::GroupKind;
-use super::receiver::{Member, Receiver};
+use super::member::Member;
+use super::poll::poll_once;
+use super::receiver::Receiver;
 use super::sleep::Sleepers;
-use super::timing::Timing;
-
-/// Heartbeats are spread by group id over up to this many turns, so that a thousand groups do not all need the data
-/// thread at once.
-const TURNS: u64 = 4;
-const TURN_MS: u64 = 100;
-/// A stream's member enables its election timer when it has heard no leader for this long. That is one and a half
-/// default heartbeat intervals, so the timer is running well before an election may begin.
-pub(super) const ELECTION_TIMER_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
+use super::timing::{TURN_MS, TURNS, Timing};
+use super::types::GroupKind;
 
 /// Drives the groups of `receiver` until `stopping` is cancelled.
 pub async fn keep(receiver: Receiver, stopping: CancellationToken) {
@@ -64,28 +57,5 @@ fn pace(sleepers: &Sleepers, group: GroupId, member: &Member, turns_since_due: u
     if leads && turns_since_due == 0 {
         // Never waits: a group whose queue is full has other messages on their way to its followers.
         let _stopped = poll_once(member.raft.trigger().heartbeat());
-    }
-}
-
-/// Polls `future` once, and returns its output if it is ready.
-///
-/// This bypasses tokio's cooperative budget, which makes every operation wait once a task has performed about a hundred
-/// without yielding. A caller that never awaits would lose those operations.
-pub(super) fn poll_once<F: Future>(future: F) -> Option<F::Output> {
-    tokio::task::unconstrained(future).now_or_never()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_thousand_sends_succeed_without_yielding() {
-        let (sender, mut receiver) = tokio::sync::mpsc::channel(1000);
-        for group in 0..1000 {
-            assert!(matches!(poll_once(sender.send(group)), Some(Ok(()))), "group {group}");
-        }
-        assert!(poll_once(sender.send(1000)).is_none(), "it is full");
-        assert_eq!(receiver.recv().await, Some(0));
     }
 }

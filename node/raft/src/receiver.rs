@@ -14,207 +14,33 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::blocks::passes;
 use headwater_storage::disk::{Disk, RealDisk};
-use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use openraft::rt::mpsc::{Mpsc as _, MpscReceiver as _, SendError};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::task::unconstrained;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::codec::{self, AppendResult};
-use super::elections::Elections;
-use super::group::{GroupError, GroupKind};
+use super::append::Append;
+use super::codec;
 use super::heartbeats;
-use super::machine::Replica;
+use super::member::{Incoming, Member, NotServed};
+use super::member_state::MemberState;
 use super::mpsc::{self, Mpsc};
-use super::network::RaftNet;
-use super::sleep::{Sleep, Sleepers};
-use super::timing::Timing;
+use super::sleep::Sleepers;
+use super::timing::HEARTBEAT_ANSWER_MAX;
 use super::transfer;
 use super::types::*;
 use headwater_transport::{Kind, NodeId, Rejection, Respond, Socket};
 
 /// Requests of one replication stream that may wait for openraft. The sender keeps at most half as many in flight.
 const STREAM_WINDOW: usize = 256;
-
-/// How long one group may take to answer a heartbeat that shares its frame with others.
-pub(super) const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(100);
-
-/// Why a Raft request was not served.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum NotServed {
-    #[error(transparent)]
-    Malformed(#[from] codec::BadMessage),
-    #[error(transparent)]
-    Group(#[from] GroupError),
-    #[error("member {target} of group {group} is not here")]
-    NoMember { group: GroupId, target: RaftNodeId },
-    #[error("the member has committed other entries")]
-    Diverged,
-    #[error("the replication stream has ended on this node")]
-    StreamEnded,
-    #[error("the replication stream has ended on this node, or its queue is full")]
-    StreamFull,
-    #[error("the group is slow to answer")]
-    Slow,
-    #[error("the keepalive session has ended on this node")]
-    SessionEnded,
-    #[error("this member leads, and holds its lease")]
-    Leased,
-    #[error("an election is waiting for a slow disk")]
-    SlowElection,
-    #[error("unknown raft request {}", *.0 as u8)]
-    NotARequest(Kind),
-}
-
-/// This node's member of one open group.
-#[derive(Clone)]
-pub(super) struct Member {
-    pub(super) id: RaftNodeId,
-    pub(super) kind: GroupKind,
-    pub(super) raft: Raft,
-    pub(super) replica: Arc<dyn Replica>,
-    pub(super) shared: Arc<MemberState>,
-    pub(super) incoming: Arc<Incoming>,
-    pub(super) net: Arc<RaftNet>,
-}
-
-impl Member {
-    /// Decodes a vote request. One that `doubt` forbids is replaced by a request that openraft rejects.
-    fn read_vote_request(&self, r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, codec::BadMessage> {
-        let own = self.raft.metrics().borrow_watched().vote;
-        Ok(self.shared.floor.screen(codec::read_vote_request(r, &own)?))
-    }
-
-    /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of. The leader's own
-    /// vote could otherwise elect a rival during that lease. A leadership transfer is exempt, because its sender has
-    /// given up the lease.
-    fn check_lease(&self, request: &VoteRequest<TypeConfig>) -> Result<(), NotServed> {
-        let (contact, promised) =
-            (self.shared.sleep.contact(), Duration::from_millis(Timing::of(self.kind).election_max));
-        let is_leased = contact.quorum_acked.is_some_and(|at| at.elapsed() < promised)
-            && self.raft.metrics().borrow_watched().current_term == contact.term.get();
-        if is_leased && request.leadership_transfer_from.is_none() { Err(NotServed::Leased) } else { Ok(()) }
-    }
-
-    /// Fails, and notifies the replica, if one of the `ids` from a current leader conflicts with the entries that this
-    /// member has committed. openraft would panic on such a request.
-    fn check_history(&self, vote: &Vote, ids: impl IntoIterator<Item = LogId>) -> Result<(), NotServed> {
-        let (term, committed) = {
-            let watch = self.raft.metrics();
-            let metrics = watch.borrow_watched();
-            (metrics.current_term, metrics.local_committed.max(metrics.last_applied))
-        };
-        let Some(committed) = committed.filter(|_| vote.leader_id().term >= term) else { return Ok(()) };
-        // Log ids order by term first. An id at or below the committed index is greater only if its term is later,
-        // which no committed entry at that index can have.
-        if ids.into_iter().take_while(|id| id.index() <= committed.index()).any(|id| id > committed) {
-            self.replica.diverged();
-            return Err(NotServed::Diverged);
-        }
-        Ok(())
-    }
-}
-
-/// The state that a member keeps outside openraft, shared by its handle, its senders and the receiver. It is not
-/// persisted.
-#[derive(Default)]
-pub(super) struct MemberState {
-    /// The highest commit index that a leader has proven. See [`proven_commit`].
-    leader_commit: AtomicU64,
-    /// When an append from a leader was last accepted.
-    leader_heard: Mutex<Option<Instant>>,
-    pub(super) sleep: Sleep,
-    pub(super) elections: Elections,
-    pub(super) floor: super::doubt::Floor,
-    /// At a leader: until when its followers may be serving reads.
-    pub(super) followers_read_until: Mutex<Option<Instant>>,
-    /// The last term in which this member has sent a leadership transfer.
-    pub(super) transferred_term: AtomicU64,
-    is_removed: AtomicBool,
-}
-
-impl MemberState {
-    /// Records that an append from a leader was accepted. `commit` is its [`proven_commit`].
-    fn record_leader_contact(&self, commit: u64) {
-        self.leader_commit.fetch_max(commit, Ordering::Release);
-        *self.leader_heard.lock() = Some(Instant::now());
-    }
-
-    /// The highest commit index that a leader has proven, or 0 if none has.
-    pub(super) fn leader_commit(&self) -> u64 {
-        self.leader_commit.load(Ordering::Acquire)
-    }
-
-    /// How long ago a leader was last heard, by an append or a keepalive.
-    pub(super) fn since_leader_heard(&self) -> Option<Duration> {
-        let heard = *self.leader_heard.lock();
-        heard.max(self.sleep.contact().leader_heard).map(|at| at.elapsed())
-    }
-
-    pub(super) fn is_removed(&self) -> bool {
-        self.is_removed.load(Ordering::Acquire)
-    }
-
-    /// Whether a leader was heard within this time.
-    pub(super) fn heard_leader_within(&self, time: Duration) -> bool {
-        self.since_leader_heard().is_some_and(|ago| ago < time)
-    }
-}
-
-/// A member's incoming snapshots. They share one staging directory, so only one is received at a time, and a newer
-/// transfer cancels the one before it.
-pub(super) struct Incoming {
-    /// The directory in which they are assembled.
-    staging: std::path::PathBuf,
-    /// The directory of the replica that they replace, if its blocks may be reused.
-    own_files: Option<std::path::PathBuf>,
-    /// Cancels the newest transfer.
-    newest: Mutex<CancellationToken>,
-    /// Held by the transfer that is using the staging directory.
-    turn: tokio::sync::Mutex<transfer::Reuse>,
-}
-
-impl Incoming {
-    pub(super) fn new(staging: std::path::PathBuf, own_files: Option<std::path::PathBuf>) -> Arc<Self> {
-        Arc::new(Self { staging, own_files, newest: Mutex::default(), turn: tokio::sync::Mutex::default() })
-    }
-
-    /// Removes the files of an incomplete transfer.
-    async fn clear(&self, disk: Arc<dyn Disk>, removals: &Semaphore) -> io::Result<()> {
-        let _turn = self.turn.lock().await;
-        let _permit = removals.acquire().await.map_err(io::Error::other)?;
-        // The member was closed during the wait, and its successor may be using the directory.
-        if self.newest.lock().is_cancelled() {
-            return Ok(());
-        }
-        let staging = self.staging.clone();
-        tokio::task::spawn_blocking(move || disk.remove_dir_all(&staging)).await.map_err(io::Error::other)?
-    }
-}
-
-/// The commit index that an append proves to cover all earlier terms, or 0. A leader knows what its predecessors
-/// committed only after it has committed an entry of its own term.
-fn proven_commit(request: &AppendEntriesRequest<TypeConfig>) -> u64 {
-    match &request.leader_commit {
-        Some(id) if id.committed_leader_id().term == request.vote.leader_id().term => id.index(),
-        _ => 0,
-    }
-}
 
 /// Whether the member's log already contains the entry `at` which the leader's snapshot ends. If so, the member also
 /// learns that this entry is committed.
@@ -226,45 +52,6 @@ async fn log_contains(member: &Member, vote: Vote, at: LogPos) -> io::Result<boo
     member.check_history(&vote, at).map_err(io::Error::other)?;
     let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
     Ok(matches!(member.raft.append_entries(request).await, Ok(Ok(_))))
-}
-
-/// An append that has been submitted to openraft.
-pub(super) struct Append {
-    /// See [`proven_commit`].
-    commit: u64,
-    response: BoxFuture<'static, Result<AppendResult, RaftError<TypeConfig>>>,
-}
-
-impl Append {
-    /// Hands the request to openraft before it returns, so that requests stay in order.
-    pub(super) fn new(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Result<Self, NotServed> {
-        let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
-        member.check_history(&request.vote, ids)?;
-        Ok(Self::submit(member, request))
-    }
-
-    /// As [`new`](Self::new), for a request that was checked before.
-    pub(super) fn submit(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Self {
-        let commit = proven_commit(&request);
-        let raft = member.raft.clone();
-        // Without `unconstrained`, tokio's budget could make the first poll do nothing, and a later request overtake
-        // this one.
-        let mut response = Box::pin(unconstrained(async move { raft.append_entries(request).await }));
-        let response = match response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(response) => std::future::ready(response).boxed(),
-            Poll::Pending => response as BoxFuture<'static, _>,
-        };
-        Self { commit, response }
-    }
-
-    /// Waits for openraft's result. If the append was accepted, records the leader contact in `shared`.
-    pub(super) async fn result(self, shared: Option<&MemberState>) -> Result<AppendResult, NotServed> {
-        let result = self.response.await.map_err(GroupError::from)?;
-        if let Some(shared) = shared.filter(|_| result.is_ok()) {
-            shared.record_leader_contact(self.commit);
-        }
-        Ok(result)
-    }
 }
 
 /// An append and its responder. Dropping it answers with an error, which ends the stream at the sender.
@@ -322,7 +109,7 @@ impl Receiver {
         let removed = self.members.lock().remove(&group);
         if let Some(member) = removed {
             member.incoming.newest.lock().cancel();
-            member.shared.is_removed.store(true, Ordering::Release);
+            member.shared.set_removed();
             self.sleepers.remove(group, &member);
         }
     }
@@ -432,7 +219,7 @@ impl Receiver {
         let this = self.clone();
         spawn(async move {
             let answer = match kind {
-                Kind::Keepalive => this.sleepers.answer(&this, from, body).await,
+                Kind::Keepalive => this.sleepers.answer(|group, id| this.member(group, id), from, body).await,
                 Kind::Heartbeats => this.answer_heartbeats(body).await,
                 Kind::AppendUnary => this.answer_append(SharedReader::new(body)).await,
                 _ => this.answer(kind, SharedReader::new(body)).await,
@@ -568,25 +355,5 @@ async fn serve_stream(shared: &MemberState, mut requests: mpsc::Receiver<Request
         if result.is_err() {
             return;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_leader_proves_only_commits_of_its_own_term() {
-        let proven = |leader_commit: Option<LogPos>| {
-            proven_commit(&AppendEntriesRequest {
-                vote: Vote::new_committed(7, 2),
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: leader_commit.map(to_log_id),
-            })
-        };
-        assert_eq!(proven(None), 0);
-        assert_eq!(proven(Some(log_pos(6, 40))), 0, "its predecessors may have committed more");
-        assert_eq!(proven(Some(log_pos(7, 41))), 41);
     }
 }

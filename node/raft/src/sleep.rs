@@ -19,101 +19,14 @@ pub(super) mod wire;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use headwater_core::ids::{GroupId, RaftNodeId, Term};
+use headwater_core::ids::GroupId;
 use headwater_transport::NodeId;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::receiver::Member;
-
-const AWAKE: u8 = 0;
-const ASLEEP: u8 = 1;
-/// The member has woken, but openraft's own lease has not been renewed yet.
-const WAKING: u8 = 2;
-
-/// The number and time of a session's last keepalive. At a follower, that is when it arrived. At a leader, it is when
-/// the last answered keepalive was sent.
-type Pulse = Arc<Mutex<Option<(u64, Instant)>>>;
-
-/// One member's sleep state. Reading it takes no lock that other groups share.
-#[derive(Default)]
-pub(super) struct Sleep {
-    phase: AtomicU8,
-    /// A caller is waiting for the next heartbeat, so that one is not batched.
-    is_urgent: AtomicBool,
-    state: Mutex<State>,
-}
-
-#[derive(Default)]
-struct State {
-    role: Option<Sleeper>,
-    /// The contact by keepalives as of the last wakeup.
-    contact: Contact,
-    /// The last log index, and the time from which the group may sleep if its log has not grown.
-    idle: Option<(Option<u64>, Instant)>,
-}
-
-enum Sleeper {
-    Leader(leader::Asleep),
-    Follower(follower::Asleep),
-}
-
-/// When a member last had contact with its peers through keepalives, which replace heartbeats during sleep.
-#[derive(Clone, Default)]
-pub(super) struct Contact {
-    /// At a follower: when the last keepalive arrived.
-    pub(super) leader_heard: Option<Instant>,
-    /// At a leader: the term to which the following fields apply.
-    pub(super) term: Term,
-    pub(super) quorum_acked: Option<Instant>,
-    pub(super) followers_acked: Vec<(RaftNodeId, Instant)>,
-}
-
-impl Sleep {
-    pub(super) fn is_asleep(&self) -> bool {
-        self.phase.load(Ordering::Acquire) == ASLEEP
-    }
-
-    /// Whether openraft's timers and leases are up to date.
-    pub(super) fn is_awake(&self) -> bool {
-        self.phase.load(Ordering::Acquire) == AWAKE
-    }
-
-    pub(super) fn is_urgent(&self) -> bool {
-        self.is_urgent.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn contact(&self) -> Contact {
-        let state = self.state.lock();
-        match &state.role {
-            None => state.contact.clone(),
-            Some(Sleeper::Leader(asleep)) => asleep.contact(),
-            Some(Sleeper::Follower(asleep)) => asleep.contact(),
-        }
-    }
-
-    fn begin(&self, role: Sleeper) {
-        self.state.lock().role = Some(role);
-        self.phase.store(ASLEEP, Ordering::Release);
-    }
-
-    /// Starts to wake the member. Later keepalives no longer count for it. The lock of [`Sleepers`] must be held.
-    fn end(&self) -> Option<Sleeper> {
-        let contact = self.contact();
-        let mut state = self.state.lock();
-        let role = state.role.take()?;
-        state.contact = contact;
-        self.phase.store(WAKING, Ordering::Release);
-        Some(role)
-    }
-
-    fn finish_waking(&self) {
-        let _asleep_again = self.phase.compare_exchange(WAKING, AWAKE, Ordering::AcqRel, Ordering::Acquire);
-        self.is_urgent.store(false, Ordering::Relaxed);
-    }
-}
+use super::member::Member;
+use super::sleep_state::Sleeper;
 
 /// The sleeping members of a node, by the peer that they exchange keepalives with.
 #[derive(Clone, Default)]

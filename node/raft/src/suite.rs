@@ -24,9 +24,9 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use super::codec;
-use super::group::{GroupError, GroupKind, GroupParams, RaftGroup, StartError};
+use super::group::{GroupParams, RaftGroup, StartError};
 use super::log_store::{EffectiveSync, LogStore};
-use super::machine::{Committed, Machine, Replica, SnapshotBody, SnapshotHead};
+use super::machine::{Committed, Machine, Replica, SnapshotBody};
 use super::network::{Directory, RaftNet};
 use super::receiver::Receiver;
 use super::transfer::{FileEntry, Outgoing, Staged};

@@ -5,11 +5,23 @@
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use super::GroupKind;
+use super::types::GroupKind;
 
 /// The allowed values of `--max-round-trip`. The default is the lowest.
 pub const ROUND_TRIP_MS: RangeInclusive<u64> = 200..=500;
+
+/// Heartbeats are spread by group id over up to this many turns of `pace`, so that a thousand groups do not all need
+/// the data thread at once.
+pub(super) const TURNS: u64 = 4;
+pub(super) const TURN_MS: u64 = 100;
+/// A stream's member enables its election timer when it has heard no leader for this long. That is one and a half
+/// default heartbeat intervals, so the timer is running well before an election may begin.
+pub(super) const ELECTION_TIMER_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
+
+/// How long one group may take to answer a heartbeat that shares its frame with others.
+pub(super) const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(100);
 
 /// By how much this process's setting exceeds the default.
 static EXTRA_MS: AtomicU64 = AtomicU64::new(0);

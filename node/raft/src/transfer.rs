@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(super) use self::reuse::Reuse;
 pub(super) use self::staging::Staging;
-use super::machine::SnapshotHead;
+use super::types::{LogPos, Members, SnapshotHead};
 
 /// Concurrent transfers to one node. On both sides, each takes two file descriptors and a chunk of memory.
 pub(super) const PER_PEER_MAX: usize = 4;
@@ -84,7 +84,7 @@ pub(super) struct Header {
     pub(super) target: RaftNodeId,
     /// The sender's vote: its term, its id, and whether a quorum has granted it.
     pub(super) vote: (u64, u64, bool),
-    pub(super) head: (super::LogPos, super::Members),
+    pub(super) head: (LogPos, Members),
     pub(super) files: Vec<FileEntry>,
 }
 

@@ -2,11 +2,13 @@
 //! two.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::fmt;
 
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, RaftNodeId, Term};
 pub use headwater_core::rejoin::QUORUM_SILENT_MS;
+use openraft::errors::RaftError;
 use openraft::impls::leader_id_std;
 use openraft::raft::responder::Responder;
 use serde::{Deserialize, Serialize};
@@ -92,7 +94,6 @@ pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     drop(<<TypeConfig as openraft::RaftTypeConfig>::AsyncRuntime as openraft::rt::AsyncRuntime>::spawn(task));
 }
 
-pub(super) type Raft = openraft::Raft<TypeConfig, super::machine::Machine>;
 pub(super) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(super) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(super) type Entry = openraft::alias::EntryOf<TypeConfig>;
@@ -128,6 +129,41 @@ impl Members {
 
     pub fn is_joint(&self) -> bool {
         self.configs.len() > 1
+    }
+}
+
+/// The position and membership of a snapshot. A snapshot that is sent to a peer is always the state at `persisted`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotHead {
+    pub at: LogPos,
+    pub members: Members,
+}
+
+/// Whether a group replicates the catalog (`Meta`) or a stream. The catalog has shorter timeouts, because it must fail
+/// over before the streams that wait for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupKind {
+    Meta,
+    Stream,
+}
+
+/// Why a change of members or of the leader failed.
+#[derive(Debug, thiserror::Error)]
+pub enum GroupError {
+    /// The group is running, but this member does not lead it or another change is in progress.
+    #[error("{0}")]
+    Rejected(Box<dyn Error + Send + Sync>),
+    /// The group's task has ended.
+    #[error("{0}")]
+    Stopped(Box<dyn Error + Send + Sync>),
+}
+
+impl<E: Error + Send + Sync + 'static> From<RaftError<TypeConfig, E>> for GroupError {
+    fn from(error: RaftError<TypeConfig, E>) -> Self {
+        match error {
+            RaftError::APIError(error) => Self::Rejected(error.into()),
+            RaftError::Fatal(error) => Self::Stopped(error.into()),
+        }
     }
 }
 

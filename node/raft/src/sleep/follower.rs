@@ -10,30 +10,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use headwater_core::codec::SharedReader;
-use headwater_core::ids::GroupId;
+use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_transport::NodeId;
-use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, timeout};
 
 use super::wire::{self, Keepalive};
-use super::{Contact, Pulse, Sessions, Sleeper, Sleepers};
+use super::{Sessions, Sleepers};
+use crate::append::Append;
 use crate::codec;
-use crate::group::GroupKind;
-use crate::receiver::{Append, HEARTBEAT_ANSWER_MAX, Member, NotServed, Receiver};
-use crate::timing::Timing;
-use crate::types::{TypeConfig, spawn};
-
-pub(super) struct Asleep {
-    leader: NodeId,
-    pulse: Pulse,
-    heartbeat: AppendEntriesRequest<TypeConfig>,
-}
-
-impl Asleep {
-    pub(super) fn contact(&self) -> Contact {
-        Contact { leader_heard: self.pulse.lock().map(|(_, at)| at), ..Contact::default() }
-    }
-}
+use crate::member::{Member, NotServed};
+use crate::sleep_state::{Pulse, Sleeper, SleepingFollower};
+use crate::timing::{HEARTBEAT_ANSWER_MAX, Timing};
+use crate::types::{GroupKind, spawn};
 
 /// The members that sleep under one node's leadership.
 pub(super) struct Session {
@@ -45,7 +33,7 @@ pub(super) struct Session {
 }
 
 impl Sessions {
-    pub(super) fn follower_woke(&mut self, group: GroupId, member: &Member, asleep: Asleep) {
+    pub(super) fn follower_woke(&mut self, group: GroupId, member: &Member, asleep: SleepingFollower) {
         if let Some(session) = self.following.get_mut(&asleep.leader) {
             session.members.remove(&group);
             session.woken.push(group);
@@ -98,7 +86,12 @@ impl Sessions {
 impl Sleepers {
     /// Answers a keepalive with the groups that have woken or did not fall asleep. For all other groups of the session,
     /// the answer renews the promise not to vote.
-    pub(crate) async fn answer(&self, receiver: &Receiver, from: NodeId, body: Bytes) -> Result<Bytes, NotServed> {
+    pub(crate) async fn answer(
+        &self,
+        find_member: impl Fn(GroupId, RaftNodeId) -> Option<Member>,
+        from: NodeId,
+        body: Bytes,
+    ) -> Result<Bytes, NotServed> {
         let keepalive = Keepalive::decode(body)?;
         let pulse = self.0.lock().hear(from, &keepalive)?;
         let (mut awake, mut submitted) = (Vec::new(), Vec::new());
@@ -109,7 +102,7 @@ impl Sleepers {
             let sessions = &mut *self.0.lock();
             let session = sessions.session(from, keepalive.session)?;
             // Under the lock, so that a member that is being removed is either not found or woken.
-            let Some(member) = receiver.member(group, target).filter(|member| member.shared.sleep.is_awake()) else {
+            let Some(member) = find_member(group, target).filter(|member| member.shared.sleep.is_awake()) else {
                 awake.push(group);
                 continue;
             };
@@ -119,7 +112,7 @@ impl Sleepers {
             };
             // The member sleeps before openraft has answered the heartbeat. A concurrent vote request then either makes
             // openraft reject the heartbeat, or finds the member asleep and wakes it.
-            let asleep = Asleep { leader: from, pulse: Arc::clone(&pulse), heartbeat };
+            let asleep = SleepingFollower { leader: from, pulse: Arc::clone(&pulse), heartbeat };
             member.shared.sleep.begin(Sleeper::Follower(asleep));
             member.shared.set_election_timer(&member.raft, member.kind);
             session.members.insert(group, member.clone());

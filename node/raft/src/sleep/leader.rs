@@ -19,13 +19,13 @@ use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::Instant;
 
 use super::wire::{self, Keepalive};
-use super::{Contact, Pulse, Sessions, Sleeper, Sleepers};
+use super::{Sessions, Sleepers};
 use crate::codec;
-use crate::group::GroupKind;
-use crate::pace::poll_once;
-use crate::receiver::Member;
+use crate::member::Member;
+use crate::poll::poll_once;
+use crate::sleep_state::{Follower, Pulse, Sleeper, SleepingLeader};
 use crate::timing::Timing;
-use crate::types::{TypeConfig, spawn};
+use crate::types::{GroupKind, TypeConfig, spawn};
 
 /// A group sleeps when its log has not grown for this long.
 const IDLE: Duration = Duration::from_secs(3);
@@ -33,33 +33,6 @@ const IDLE: Duration = Duration::from_secs(3);
 const AWAKE_MIN: Duration = Duration::from_secs(1);
 /// The most groups that one keepalive puts to sleep. The peer's answer waits for all of them.
 const FALLING_ASLEEP_MAX: usize = 512;
-
-pub(super) struct Asleep {
-    term: Term,
-    followers: Vec<Follower>,
-}
-
-struct Follower {
-    id: RaftNodeId,
-    node: NodeId,
-    pulse: Pulse,
-    /// The number of the keepalive that puts this follower to sleep. Earlier ones do not count for it.
-    first_number: u64,
-}
-
-impl Asleep {
-    pub(super) fn contact(&self) -> Contact {
-        let acked = |follower: &Follower| {
-            let (_, at) = follower.pulse.lock().filter(|(number, _)| *number >= follower.first_number)?;
-            Some((follower.id, at))
-        };
-        let mut followers_acked: Vec<_> = self.followers.iter().filter_map(acked).collect();
-        followers_acked.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
-        // All followers are voters, and the leader itself completes the majority.
-        let quorum_acked = followers_acked.get(self.followers.len().div_ceil(2) - 1).map(|(_, at)| *at);
-        Contact { leader_heard: None, term: self.term, quorum_acked, followers_acked }
-    }
-}
 
 /// The groups that sleep with a follower on one node. One keepalive is in flight at a time.
 pub(super) struct Session {
@@ -91,7 +64,7 @@ impl Session {
 }
 
 impl Sessions {
-    pub(super) fn leader_woke(&mut self, group: GroupId, member: &Member, asleep: &Asleep) {
+    pub(super) fn leader_woke(&mut self, group: GroupId, member: &Member, asleep: &SleepingLeader) {
         for follower in &asleep.followers {
             let Some(session) = self.leading.get_mut(&follower.node) else { continue };
             session.members.remove(&group);
@@ -161,7 +134,7 @@ impl Sleepers {
         member
             .shared
             .sleep
-            .begin(Sleeper::Leader(Asleep { term: Term::new(heartbeat.vote.leader_id().term), followers }));
+            .begin(Sleeper::Leader(SleepingLeader { term: Term::new(heartbeat.vote.leader_id().term), followers }));
     }
 
     pub(super) fn send_keepalives(&self) {

@@ -1,0 +1,91 @@
+//! What a member knows beyond openraft's state, and when its election timer runs.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::doubt::Floor;
+use super::elections::VoteSyncs;
+use super::machine::Raft;
+use super::sleep_state::Sleep;
+use super::timing::ELECTION_TIMER_AFTER;
+use super::types::GroupKind;
+
+/// The state that a member keeps outside openraft, shared by its handle, its senders and the receiver. It is not
+/// persisted.
+#[derive(Default)]
+pub(super) struct MemberState {
+    /// The highest commit index that a leader has proven. See `append::proven_commit`.
+    leader_commit: AtomicU64,
+    /// When an append from a leader was last accepted.
+    leader_heard: Mutex<Option<Instant>>,
+    pub(super) sleep: Sleep,
+    /// Keeps the election timer off: see `RaftGroup::stand_for_election`. The lock is held while the timer is switched.
+    is_election_disabled: Mutex<bool>,
+    pub(super) vote_syncs: VoteSyncs,
+    pub(super) floor: Floor,
+    /// At a leader: until when its followers may be serving reads.
+    pub(super) followers_read_until: Mutex<Option<Instant>>,
+    /// The last term in which this member has sent a leadership transfer.
+    pub(super) transferred_term: AtomicU64,
+    is_removed: AtomicBool,
+}
+
+impl MemberState {
+    /// Records that an append from a leader was accepted. `commit` is the commit index that it proves.
+    pub(super) fn record_leader_contact(&self, commit: u64) {
+        self.leader_commit.fetch_max(commit, Ordering::Release);
+        *self.leader_heard.lock() = Some(Instant::now());
+    }
+
+    /// The highest commit index that a leader has proven, or 0 if none has.
+    pub(super) fn leader_commit(&self) -> u64 {
+        self.leader_commit.load(Ordering::Acquire)
+    }
+
+    /// How long ago a leader was last heard, by an append or a keepalive.
+    pub(super) fn since_leader_heard(&self) -> Option<Duration> {
+        let heard = *self.leader_heard.lock();
+        heard.max(self.sleep.contact().leader_heard).map(|at| at.elapsed())
+    }
+
+    pub(super) fn set_removed(&self) {
+        self.is_removed.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::Acquire)
+    }
+
+    /// Whether a leader was heard within this time.
+    pub(super) fn heard_leader_within(&self, time: Duration) -> bool {
+        self.since_leader_heard().is_some_and(|ago| ago < time)
+    }
+
+    /// Whether the election in which this member last voted may still be waiting for a disk.
+    pub(super) fn awaits_slow_election(&self) -> bool {
+        self.vote_syncs.is_election_slow(|time| self.heard_leader_within(time))
+    }
+
+    pub(super) fn allow_elections(&self, raft: &Raft, kind: GroupKind, is_allowed: bool) {
+        *self.is_election_disabled.lock() = !is_allowed;
+        self.set_election_timer(raft, kind);
+    }
+
+    /// Switches openraft's election timer on or off.
+    ///
+    /// A stream's timer is off while its leader is heard, to save resetting it on each append. It must be off while the
+    /// group sleeps (see `sleep`), because openraft then sees no heartbeats and would campaign against a live leader.
+    pub(super) fn set_election_timer(&self, raft: &Raft, kind: GroupKind) {
+        let is_disabled = self.is_election_disabled.lock();
+        let is_needed =
+            kind == GroupKind::Meta || (self.sleep.is_awake() && !self.heard_leader_within(ELECTION_TIMER_AFTER));
+        let is_on = is_needed && !*is_disabled && !self.awaits_slow_election();
+        // Setting it wakes the group's task.
+        if raft.runtime_config().is_elect_enabled() != is_on {
+            raft.runtime_config().elect(is_on);
+        }
+    }
+}
