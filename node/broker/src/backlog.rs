@@ -3,73 +3,23 @@
 //! A later message waits behind them only if it matches one of the same filters. So every subscription gets its
 //! messages in order, and other subjects are not delayed.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::table::Map;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use crate::Inbound;
-use crate::fanout::{Cursor, Envelope, Fanout, Outcome, Source};
-use crate::interest::Interest;
-use crate::memory::{Held, Use};
-use crate::route::Lagging;
-use crate::router::Routes;
+use crate::fanout::{Fanout, Lagging, Outcome};
+use crate::memory::Use;
+use crate::message::{Envelope, Inbound, Source};
+use crate::state::interest::Interest;
+use crate::state::interest::backlog::{Cursor, Queued, TURN_UNITS};
+use crate::state::router::Routes;
 
-/// Units of [`Fanout`] work in one turn: about 2 ms, or 8 MiB of output.
-pub(crate) const TURN_UNITS: usize = 32 << 10;
 /// Units for matching a queued message again.
 const RESUME_UNITS: usize = 8;
 /// How long a turn waits for subscribers to read while the node is short of memory for output.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
-
-pub(crate) struct Backlog {
-    /// Units that publishers may still spend on large fan-outs. Each turn of the backlog's task renews it.
-    pub(crate) credit: usize,
-    messages: VecDeque<Queued>,
-    /// The number of queued messages that match each filter.
-    filters: Map<u64, usize>,
-    dropped: u64,
-}
-
-impl Default for Backlog {
-    fn default() -> Self {
-        Self { credit: TURN_UNITS, messages: VecDeque::new(), filters: Map::default(), dropped: 0 }
-    }
-}
-
-struct Queued {
-    /// Destination, queue groups, subject, headers and payload.
-    parts: [Box<[u8]>; 5],
-    reply: Option<Box<[u8]>>,
-    source: Source,
-    serial_end: u64,
-    cursor: Cursor,
-    filters: SmallVec<[u64; 2]>,
-    /// Dropping it resumes the publisher's session.
-    _done: Option<oneshot::Sender<()>>,
-    _memory: Held,
-}
-
-impl Backlog {
-    /// Whether a queued message matches this filter.
-    pub(crate) fn blocks(&self, filter: u64) -> bool {
-        !self.filters.is_empty() && self.filters.contains_key(&filter)
-    }
-
-    fn finish(&mut self, queued: &Queued) {
-        for filter in &queued.filters {
-            match self.filters.get_mut(filter) {
-                Some(count @ 2..) => *count -= 1,
-                _ => {
-                    self.filters.remove(filter);
-                }
-            }
-        }
-    }
-}
 
 impl Routes {
     /// Queues the rest of a fan-out. A client must wait for the returned receiver before it publishes again. A peer's

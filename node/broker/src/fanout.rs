@@ -2,17 +2,22 @@
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
+use std::time::Duration;
 
 use headwater_core::ids::Account;
 use headwater_transport::{Kind, NodeId};
 use smallvec::SmallVec;
 
-use crate::interest::index::{Group, Subscribers};
-use crate::peers::Peers;
-use crate::route::{Lagging, Reach};
-use crate::router::Routes;
-use crate::subscription::Subscription;
-use crate::{ConnHandle, Inbound, Inner, peer_wire};
+use crate::message::{Envelope, Source};
+use crate::peer_wire;
+use crate::state::conn::ConnHandle;
+use crate::state::interest::Interest;
+use crate::state::interest::backlog::Cursor;
+use crate::state::interest::index::{Group, Subscribers};
+use crate::state::interest::peers::Peers;
+use crate::state::node::Node;
+use crate::state::router::Routes;
+use crate::state::subscription::Subscription;
 
 /// A unit of work is one small delivery, or copying this many bytes: about 50 ns.
 const UNIT_BYTES: usize = 256;
@@ -23,35 +28,37 @@ const REMOVAL_UNITS: usize = 64;
 /// The wire format counts a message's queue groups in one byte.
 const ROUTED_QUEUES_MAX: usize = 255;
 
-/// Where a message came from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
-    /// `muted` is its connection if it has turned echo off.
-    Client {
-        muted: Option<u64>,
-    },
-    Node,
-    /// The peer has chosen which subscribers this node serves.
-    Peer {
-        plain: bool,
-    },
+/// The outcome of routing a message.
+#[derive(Debug, Default)]
+pub struct Reach {
+    /// At least one subscriber, peer or stream received it.
+    pub any: bool,
+    /// Bytes that wait in the fullest queue it was put into.
+    pub pending_bytes: usize,
+    /// A receiver is close to its limit, so the sender should pause.
+    pub crowded: bool,
 }
 
-/// A message and where it goes.
-#[derive(Clone, Copy)]
-pub(crate) struct Envelope<'a> {
-    pub(crate) to: &'a [u8],
-    pub(crate) msg: &'a Inbound<'a>,
-    pub(crate) source: Source,
-    /// The queue groups that a peer chose, in wire format.
-    pub(crate) queues: &'a [u8],
+/// A receiver that is so far behind that publishers should pause for it.
+pub(crate) enum Lagging {
+    Client(ConnHandle),
+    Peer(NodeId),
 }
 
-/// Where a fan-out continues. It holds keys, so it stays valid while subscriptions come and go.
-pub(crate) enum Cursor {
-    Start,
-    Plain { filter: u64, next: Arc<Subscription> },
-    Queue(Box<[u8]>),
+impl Lagging {
+    /// Waits until it has caught up. After `timeout` the publisher continues, and the receiver may reach its limit.
+    pub(crate) async fn wait(self, node: &Node, timeout: Duration) {
+        match self {
+            Lagging::Client(conn) => {
+                let _timed_out = tokio::time::timeout(timeout, conn.until_drained()).await;
+            }
+            Lagging::Peer(peer) => {
+                if let Some(Ok(ping)) = node.transport.get().map(|transport| transport.ping(peer)) {
+                    let _timed_out = ping.answer(timeout).await;
+                }
+            }
+        }
+    }
 }
 
 /// What a fan-out has done.
@@ -63,6 +70,15 @@ pub(crate) struct Outcome {
     pub(crate) ended: Vec<Arc<Subscription>>,
     /// A peer wanted the message, but a subject of it is too long to be sent there.
     pub(crate) is_unroutable: bool,
+}
+
+impl Routes {
+    pub(crate) fn remove_ended(self: &Arc<Self>, interest: &mut Interest, outcome: &mut Outcome) {
+        while let Some(subscription) = outcome.ended.pop() {
+            self.remove(interest, &subscription);
+            self.touch(interest);
+        }
+    }
 }
 
 /// What one peer is asked to deliver.
@@ -83,7 +99,7 @@ fn node_of_member(mut nodes: impl Iterator<Item = (NodeId, usize)>, position: us
 
 /// One slice of a fan-out, under the interest lock.
 pub(crate) struct Fanout<'a> {
-    node: &'a Inner,
+    node: &'a Node,
     account: &'a Account,
     peers: &'a Peers,
     envelope: Envelope<'a>,

@@ -18,10 +18,10 @@ const KEPT_BYTES: usize = 1 << 10;
 /// A client with less than this waiting does not count as lagging when the node is short of memory.
 const LAGGING_BYTES_MIN: usize = 32 << 10;
 
-/// Output of one connection.
+/// Output of one connection. `S` is a handle to a subscription, which its [`ReplyCache`] holds.
 #[derive(Debug)]
-pub(super) struct Outbox {
-    state: Mutex<OutState>,
+pub(super) struct Outbox<S> {
+    state: Mutex<OutState<S>>,
     memory: Arc<Memory>,
     pending_bytes_max: usize,
     wake: Notify,
@@ -30,7 +30,7 @@ pub(super) struct Outbox {
 
 /// What the lock of an [`Outbox`] guards.
 #[derive(Debug)]
-pub(super) struct OutState {
+pub(super) struct OutState<S> {
     /// Written before `tail`.
     full: VecDeque<Vec<u8>>,
     tail: Vec<u8>,
@@ -43,10 +43,10 @@ pub(super) struct OutState {
     finished: bool,
     pub(super) messages: u64,
     pub(super) message_bytes: u64,
-    pub(super) replies: ReplyCache,
+    pub(super) replies: ReplyCache<S>,
 }
 
-impl OutState {
+impl<S> OutState<S> {
     pub(super) fn is_finished(&self) -> bool {
         self.finished
     }
@@ -102,8 +102,8 @@ pub(crate) enum Taken {
     End,
 }
 
-impl Outbox {
-    pub(super) fn new(pending_bytes_max: usize, memory: &Arc<Memory>) -> Outbox {
+impl<S> Outbox<S> {
+    pub(super) fn new(pending_bytes_max: usize, memory: &Arc<Memory>) -> Self {
         let state = Mutex::new(OutState {
             full: VecDeque::new(),
             tail: Vec::new(),
@@ -113,17 +113,17 @@ impl Outbox {
             finished: false,
             messages: 0,
             message_bytes: 0,
-            replies: ReplyCache::default(),
+            replies: ReplyCache::new(),
         });
         Outbox { state, memory: Arc::clone(memory), pending_bytes_max, wake: Notify::new(), drained: Notify::new() }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, OutState> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, OutState<S>> {
         self.state.lock()
     }
 
     /// Appends about `size` bytes with `write` while the lock is held.
-    pub(super) fn push_locked(&self, state: &mut OutState, size: usize, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
+    pub(super) fn push_locked(&self, state: &mut OutState<S>, size: usize, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
         if state.finished {
             return Pushed::Closed;
         }
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn batches_gather_and_overflow_ends_the_outbox() {
-        let out = Outbox::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
+        let out = Outbox::<()>::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
         let mut batch = Vec::new();
         assert_eq!(out.take(&mut batch), Taken::Nothing);
         assert_eq!(out.push_control(|to| to.extend([1; 40])), Pushed::Waiting(40));
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn finish_still_writes_what_is_there() {
-        let out = Outbox::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
+        let out = Outbox::<()>::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
         out.push_control(|to| to.extend(*b"bye"));
         out.finish();
         let mut batch = Vec::new();

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use headwater_core::codec::Reader;
 use headwater_protocol::subject::ROUTED_BYTES_MAX;
 
-use super::Inbound;
+use crate::message::Inbound;
 
 const NONE: u16 = u16::MAX;
 const PLAIN: u8 = 1;

@@ -3,25 +3,22 @@
 //! Clients keep one `<inbox>.*` subscription for all their replies, so the answer found for one reply holds for the
 //! next, as long as no subscription changes anywhere.
 
-use std::sync::Arc;
-
-use super::subscription::Subscription;
-
 /// Inboxes remembered per connection; clients use one for requests and perhaps one per pull subscription.
 const ENTRIES_MAX: usize = 4;
 
-#[derive(Debug, Default)]
-pub(super) struct ReplyCache {
-    entries: Vec<Entry>,
+/// `S` is a handle to a subscription.
+#[derive(Debug)]
+pub(super) struct ReplyCache<S> {
+    entries: Vec<Entry<S>>,
     next: usize,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct Entry<S> {
     generation: u64,
     /// The reply subject up to and including its last dot.
     parent: Box<[u8]>,
-    to: Arc<Subscription>,
+    to: S,
 }
 
 /// A subject up to and including its last dot.
@@ -29,9 +26,13 @@ pub(super) fn parent(subject: &[u8]) -> Option<&[u8]> {
     subject.iter().rposition(|byte| *byte == b'.').map(|dot| &subject[..=dot])
 }
 
-impl ReplyCache {
-    pub(super) fn get(&self, reply: &[u8], generation: u64) -> Option<&Arc<Subscription>> {
-        let hit = |entry: &&Entry| {
+impl<S> ReplyCache<S> {
+    pub(super) fn new() -> Self {
+        Self { entries: Vec::new(), next: 0 }
+    }
+
+    pub(super) fn get(&self, reply: &[u8], generation: u64) -> Option<&S> {
+        let hit = |entry: &&Entry<S>| {
             let token = reply.strip_prefix(&*entry.parent);
             entry.generation == generation && token.is_some_and(|token| !token.contains(&b'.'))
         };
@@ -39,7 +40,7 @@ impl ReplyCache {
     }
 
     /// Remembers that every `parent.<token>` goes to `to` alone.
-    pub(super) fn put(&mut self, parent: &[u8], generation: u64, to: Arc<Subscription>) {
+    pub(super) fn put(&mut self, parent: &[u8], generation: u64, to: S) {
         let entry = Entry { generation, parent: parent.into(), to };
         if let Some(same) = self.entries.iter_mut().find(|entry| *entry.parent == *parent) {
             *same = entry;

@@ -2,27 +2,28 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use headwater_core::ids::StreamId;
 use headwater_protocol::headers::name::STREAM_SOURCE;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::wire_error::WireError;
 use headwater_protocol::{status, subject};
-use headwater_transport::NodeId;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use crate::conn::{Conn, ConnHandle};
-use crate::fanout::{Cursor, Envelope, Fanout, Outcome, Source};
-use crate::interest::Interest;
-pub use crate::interest::watch::Watch;
+pub use crate::fanout::Reach;
+use crate::fanout::{Fanout, Lagging, Outcome};
 use crate::memory::Use;
+use crate::message::{Envelope, Inbound, Source};
 use crate::peer_wire::Routed;
 use crate::reply_cache::parent;
-use crate::router::Routes;
-use crate::subscription::Subscription;
-use crate::{Inbound, Inner, Router, Turn};
+use crate::state::conn::{Conn, ConnHandle};
+use crate::state::handlers::Turn;
+use crate::state::interest::Interest;
+use crate::state::interest::backlog::Cursor;
+use crate::state::router::{Router, Routes};
+use crate::state::subscription::Subscription;
+pub use crate::subscribe::watch::Watch;
 
 /// A fan-out up to this size needs no credit, as the publisher's own turn bounds it.
 const SMALL_FANOUT: usize = 8;
@@ -30,17 +31,6 @@ const SMALL_FANOUT: usize = 8;
 const GROUPS_SEARCHED_MAX: usize = 1024;
 const API_PREFIX: &[u8] = b"$JS.";
 const SYSTEM_PREFIX: &[u8] = b"$SYS.REQ.";
-
-/// The outcome of routing a message.
-#[derive(Debug, Default)]
-pub struct Reach {
-    /// At least one subscriber, peer or stream received it.
-    pub any: bool,
-    /// Bytes that wait in the fullest queue it was put into.
-    pub pending_bytes: usize,
-    /// A receiver is close to its limit, so the sender should pause.
-    pub crowded: bool,
-}
 
 /// The last subject that a connection published to, if one stream is its only subscriber. A hit avoids the interest
 /// lock.
@@ -78,28 +68,6 @@ impl RouteCache {
     }
 }
 
-/// A receiver that is so far behind that publishers should pause for it.
-pub(crate) enum Lagging {
-    Client(ConnHandle),
-    Peer(NodeId),
-}
-
-impl Lagging {
-    /// Waits until it has caught up. After `timeout` the publisher continues, and the receiver may reach its limit.
-    pub(crate) async fn wait(self, node: &Inner, timeout: Duration) {
-        match self {
-            Lagging::Client(conn) => {
-                let _timed_out = tokio::time::timeout(timeout, conn.until_drained()).await;
-            }
-            Lagging::Peer(peer) => {
-                if let Some(Ok(ping)) = node.transport.get().map(|transport| transport.ping(peer)) {
-                    let _timed_out = ping.answer(timeout).await;
-                }
-            }
-        }
-    }
-}
-
 /// What a session keeps between its publishes.
 #[derive(Default)]
 pub(crate) struct Publisher {
@@ -118,14 +86,6 @@ struct After {
     streams: SmallVec<[StreamId; 2]>,
     has_subscribers: bool,
     generation: u64,
-}
-
-/// The only subscription that matches a subject.
-pub(crate) struct SoleSubscriber<'a> {
-    pub(crate) subscription: Arc<Subscription>,
-    pub(crate) generation: u64,
-    /// Set when all subjects below this parent go the same way.
-    pub(crate) parent: Option<&'a [u8]>,
 }
 
 impl Routes {
@@ -174,27 +134,6 @@ impl Routes {
         after
     }
 
-    pub(crate) fn remove_ended(self: &Arc<Self>, interest: &mut Interest, outcome: &mut Outcome) {
-        while let Some(subscription) = outcome.ended.pop() {
-            self.remove(interest, &subscription);
-            self.touch(interest);
-        }
-    }
-
-    /// The subscription of `conn` that matches `to`, if no other does.
-    pub(crate) fn sole_subscriber<'a>(&self, conn: &Conn, to: &'a [u8]) -> Option<SoleSubscriber<'a>> {
-        let interest = self.interest.lock();
-        let [all] = interest.index.filters.matches(to)[..] else { return None };
-        let subscription =
-            all.sole_client().filter(|only| only.key.conn == conn.id && !only.is_filtered.load(Ordering::Relaxed))?;
-        if interest.backlog.blocks(all.id) {
-            return None;
-        }
-        let generation = self.generation.load(Ordering::Acquire);
-        let parent = parent(to).filter(|parent| !subscription.is_limited() && interest.index.is_uniform_below(parent));
-        Some(SoleSubscriber { subscription: Arc::clone(subscription), generation, parent })
-    }
-
     /// A subscription of `conn` that matches `subject`.
     fn own_subscription(interest: &Interest, conn: &Conn, subject: &[u8]) -> Option<Arc<Subscription>> {
         let groups =
@@ -215,17 +154,6 @@ impl Routes {
             let clients = group.map_or(1, |group| group.clients.len());
             self.announce(interest, clients, &own.filter, own.queue.as_deref());
         }
-    }
-}
-
-impl Inner {
-    /// A number below `bound`, well enough spread to share work among queue members.
-    pub(crate) fn random(&self, bound: usize) -> usize {
-        // splitmix64: a counter, scrambled.
-        let mut z = self.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((z ^ (z >> 31)) % (bound.max(1) as u64)) as usize
     }
 }
 

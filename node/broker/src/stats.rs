@@ -4,16 +4,15 @@ mod connections;
 mod subscriptions;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use headwater_core::ids::Account;
 use headwater_protocol::info::Info;
 use serde::Serialize;
 
-use super::conn::Conn;
-use super::{Broker, Router};
-pub(crate) use connections::Closed;
+use crate::broker::Broker;
+use crate::state::router::Router;
 pub use connections::{ConnOrder, ConnSelection, ConnState, Subs};
 
 /// The part of a list that a monitoring page returns.
@@ -47,34 +46,6 @@ pub struct BrokerStats {
     pub out_msgs: u64,
     pub out_bytes: u64,
     pub slow_consumers: u64,
-}
-
-/// The totals of an account's closed connections.
-#[derive(Debug, Default)]
-pub(super) struct Retired {
-    pub(super) slow_consumers: AtomicU64,
-    connections: AtomicU64,
-    subscriptions: AtomicU64,
-    in_messages: AtomicU64,
-    in_bytes: AtomicU64,
-    out_messages: AtomicU64,
-    out_bytes: AtomicU64,
-}
-
-impl Retired {
-    pub(super) fn add(&self, conn: &Conn) {
-        let out = conn.out.lock();
-        for (total, count) in [
-            (&self.connections, 1),
-            (&self.subscriptions, conn.total_subscriptions.load(Ordering::Relaxed)),
-            (&self.out_messages, out.messages),
-            (&self.out_bytes, out.message_bytes),
-            (&self.in_messages, conn.in_messages.load(Ordering::Relaxed)),
-            (&self.in_bytes, conn.in_bytes.load(Ordering::Relaxed)),
-        ] {
-            total.fetch_add(count, Ordering::Relaxed);
-        }
-    }
 }
 
 impl Broker {

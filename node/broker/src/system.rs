@@ -1,4 +1,4 @@
-//! Connection events for the system account, and the interface to the handler of `$SYS.REQ`.
+//! Connection events for the system account.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,13 +7,10 @@ use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::rfc3339::ApiTime;
 use serde_json::{Value, json};
 
-use crate::{Broker, ConnHandle, Inbound};
-
-/// Answers subjects that start with `$SYS.REQ.`. Called on any data thread, with no lock of the broker held.
-pub trait SystemRequests: Send + Sync + 'static {
-    /// False if nothing will answer.
-    fn serve(&self, from: &ConnHandle, msg: &Inbound<'_>) -> bool;
-}
+use crate::broker::Broker;
+use crate::message::Inbound;
+use crate::state::conn::{AUTHENTICATION_FAILURE, ConnHandle};
+use crate::state::handlers::SystemRequests;
 
 fn now() -> Value {
     json!(ApiTime::from_ns(headwater_host::clock::now().get()))
@@ -67,7 +64,7 @@ impl Broker {
         };
         if conn.0.is_logged_in() {
             self.announce(|| format!("$SYS.ACCOUNT.{}.DISCONNECT", conn.account()), "client_disconnect", fields);
-        } else if reason == crate::conn::AUTHENTICATION_FAILURE {
+        } else if reason == AUTHENTICATION_FAILURE {
             let subject = || format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", self.inner.info.lock().server_id);
             self.announce(subject, "client_disconnect", fields);
         }

@@ -3,10 +3,13 @@
 mod memory;
 mod turns;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::Account;
 
 use super::*;
 use crate::client::tests::{Client, Server, server};

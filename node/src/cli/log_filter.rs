@@ -4,7 +4,7 @@
 const TARGETS: &[(&str, &[&str])] = &[
     ("balance", &["server::cluster::balance"]),
     ("broker", &["broker"]),
-    ("client", &["broker::client"]),
+    ("client", &["broker::client", "broker::tls"]),
     ("format_level", &["server::meta::formats", "server::cluster::level_raiser"]),
     ("identity", &["server::store::open"]),
     ("jetstream", &["server::jetstream", "server::shard::forwards", "server::shard::held"]),

@@ -10,8 +10,8 @@ use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
 use super::buffer::ReadBuffer;
-use super::credentials::{Credentials, Login};
-use super::tls::PeerCertificate;
+use crate::credentials::{Credentials, Login};
+use crate::tls::PeerCertificate;
 use crate::{Broker, ConnHandle};
 
 /// What a client's CONNECT is checked against.

@@ -7,7 +7,7 @@ use headwater_core::ids::Account;
 use headwater_host::watched_files::Watched;
 use headwater_protocol::wire_error::WireError;
 
-use super::credentials::{Credentials, Identity, Login};
+use crate::credentials::{Credentials, Identity, Login};
 use crate::{Broker, ConnHandle};
 
 impl Broker {

@@ -16,10 +16,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::buffer::{BufferPool, ReadBuffer};
 use super::login::Challenge;
-use super::tls::PeerCertificate;
 use super::writer;
+use crate::broker::Greeting;
 use crate::route::Publisher;
-use crate::{Broker, ConnHandle, Greeting, Inbound};
+use crate::tls::PeerCertificate;
+use crate::{Broker, ConnHandle, Inbound};
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
 const CROWD_PAUSE_MAX: Duration = Duration::from_millis(10);

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use crate::{ClientLimits, ConnHandle, Taken};
+use crate::outbox::Taken;
+use crate::{ClientLimits, ConnHandle};
 
 /// How often a connection with nothing to write frees its spare buffer.
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);

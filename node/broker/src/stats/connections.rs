@@ -2,22 +2,21 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use headwater_core::ids::Account;
 use headwater_protocol::duration;
 use headwater_protocol::rfc3339::ApiTime;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::subscriptions::{PageSpace, subscriptions_of};
 use super::{Paging, uptime};
-use crate::conn::{ClientNames, Conn};
-use crate::subscription::SubscriptionDetail;
-use crate::{Broker, ConnHandle};
+use crate::broker::Broker;
+use crate::state::closed::Snapshot;
+use crate::state::conn::{Conn, ConnHandle};
+use crate::state::subscription::SubscriptionDetail;
 
 const CLOSED_MAX: usize = 1024;
 /// A closed connection keeps as many of its subscriptions as fit in this.
@@ -79,35 +78,6 @@ pub struct ConnSelection {
     pub paging: Paging,
     pub subs: Subs,
     pub show_user: bool,
-}
-
-/// The most recently closed connections, oldest first.
-#[derive(Debug, Default)]
-pub(crate) struct Closed(Mutex<VecDeque<Arc<Snapshot>>>);
-
-/// A connection at one instant: now, or when it closed.
-#[derive(Debug)]
-struct Snapshot {
-    cid: u64,
-    remote: Option<SocketAddr>,
-    client: ClientNames,
-    /// `None` while it has not logged in.
-    account: Option<Account>,
-    user: String,
-    started_ns: u64,
-    started: Instant,
-    last_active: Instant,
-    taken: Instant,
-    rtt: Option<Duration>,
-    pending_bytes: usize,
-    in_msgs: u64,
-    in_bytes: u64,
-    out_msgs: u64,
-    out_bytes: u64,
-    subscriptions: usize,
-    close_reason: Option<&'static str>,
-    /// Filled in when it closes. An open connection's are read only if they are listed.
-    last_subscriptions: Vec<SubscriptionDetail>,
 }
 
 impl Snapshot {

@@ -11,11 +11,12 @@ use headwater_transport::NodeId;
 use parking_lot::MutexGuard;
 
 use super::Paging;
-use crate::conn::Conn;
-use crate::interest::Interest;
+use crate::broker::Broker;
 use crate::peer_wire::InterestKey;
-use crate::subscription::{Subscription, SubscriptionDetail, SubscriptionKey};
-use crate::{Broker, Router};
+use crate::state::conn::Conn;
+use crate::state::interest::Interest;
+use crate::state::router::Router;
+use crate::state::subscription::{Subscription, SubscriptionDetail, SubscriptionKey};
 
 const SLICE: usize = 256;
 

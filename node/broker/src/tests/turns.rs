@@ -77,7 +77,7 @@ async fn a_peer_learns_and_forgets_interest_in_slices_while_it_changes() {
     let before = bytes();
     far.peer_down(nodes[0].id);
     assert!(!far.global.has_interest(b"a.19999"), "it stops counting at once");
-    assert!(largest_step(before, 0, bytes).await < 3 * upkeep::SLICE_BYTES);
+    assert!(largest_step(before, 0, bytes).await < 3 * subscribe::upkeep::SLICE_BYTES);
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn a_huge_fanout_is_sliced_keeps_its_order_and_delays_no_other_subject() {
     broker.global.publish(&message("small.a", b""));
     broker.global.publish(&message("other", b""));
     subscribe(&conn, "big.a", None, MANY);
-    assert!(largest_step(0, 10 * MANY, delivered).await <= backlog::TURN_UNITS);
+    assert!(largest_step(0, 10 * MANY, delivered).await <= state::interest::backlog::TURN_UNITS);
     let big: String = (0..10).map(|n| format!("MSG big.a 1 1\r\n{n}\r\n")).collect();
     client.expect(&format!("MSG other 2 0\r\n\r\n{big}MSG small.a 1 0\r\n\r\n")).await;
     // A client's next operation waits for its fan-out.

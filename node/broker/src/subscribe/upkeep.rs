@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use crate::conn::Conn;
-use crate::interest::Interest;
-use crate::interest::index::{Subscriber, cost_bytes};
-use crate::router::Routes;
+use crate::state::conn::Conn;
+use crate::state::interest::Interest;
+use crate::state::interest::index::{Subscriber, cost_bytes};
+use crate::state::router::Routes;
 
 /// The [`cost_bytes`] of one slice: about 500 subscriptions, or a millisecond.
 pub(crate) const SLICE_BYTES: usize = 256 << 10;

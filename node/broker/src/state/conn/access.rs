@@ -9,8 +9,8 @@ use headwater_core::ids::Account;
 use parking_lot::Mutex;
 
 use super::{Conn, ConnHandle};
-use crate::Router;
-use crate::client::credentials::{Identity, Login};
+use crate::credentials::{Identity, Login};
+use crate::state::router::Router;
 
 /// Empty until the client has logged in, and on a node without an auth file.
 #[derive(Default)]

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::singled_out::SingledOut;
 use super::watch::Watches;
-use crate::subscription::Subscription;
+use crate::state::subscription::Subscription;
 
 /// A peer's interest as of one sync. A new epoch invalidates all older entries at once; they are removed later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub(crate) struct Index {
     /// Entries that see requests to the JetStream API.
     pub(crate) api_watchers: usize,
     singled_out: SingledOut,
-    pub(super) watches: Watches,
+    pub(crate) watches: Watches,
 }
 
 impl Index {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::Inner;
-use crate::conn::SLOW_PENDING;
+use super::conn::SLOW_PENDING;
+use super::node::Node;
 use crate::memory::Use;
 
 /// Healthy clients get this long to read a burst.
 const GRACE: Duration = Duration::from_millis(20);
 
-impl Inner {
+impl Node {
     pub(crate) fn schedule_eviction(self: &Arc<Self>) {
         if !self.evicting.swap(true, Relaxed) {
             self.runtime.spawn(Arc::clone(self).evict());

@@ -1,25 +1,12 @@
 //! Tells a push consumer when a subscription to its deliver subject begins or ends, on any node.
 
-use headwater_core::ids::StreamId;
-use headwater_core::table::Map;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::Router;
+use headwater_core::ids::StreamId;
 
-/// Called under the interest lock, so it must not call the broker.
-type OnChange = Arc<dyn Fn() + Send + Sync>;
-
-#[derive(Default)]
-pub(super) struct Watches(Map<Box<[u8]>, Vec<OnChange>>);
-
-impl Watches {
-    pub(super) fn changed(&self, filter: &[u8]) {
-        for on_change in self.0.get(filter).into_iter().flatten() {
-            on_change();
-        }
-    }
-}
+use crate::state::interest::watch::OnChange;
+use crate::state::router::Router;
 
 /// Ends the watch when dropped.
 pub struct Watch {
@@ -30,26 +17,14 @@ pub struct Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let watches = &mut self.router.inner.interest.lock().index.watches.0;
-        let Some(watching) = watches.get_mut(&self.subject) else { return };
-        watching.retain(|other| !Arc::ptr_eq(other, &self.on_change));
-        if watching.is_empty() {
-            watches.remove(&self.subject);
-        }
+        self.router.inner.interest.lock().index.watches.remove(&self.subject, &self.on_change);
     }
 }
 
 impl Router {
     /// Calls `on_change` whenever a subscription to exactly `subject` begins or ends.
     pub fn watch(&self, subject: &[u8], on_change: OnChange) -> Watch {
-        self.inner
-            .interest
-            .lock()
-            .index
-            .watches
-            .0
-            .get_or_insert_with(subject.into(), Vec::new)
-            .push(Arc::clone(&on_change));
+        self.inner.interest.lock().index.watches.add(subject, Arc::clone(&on_change));
         Watch { router: self.clone(), subject: subject.into(), on_change }
     }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::backlog::Backlog;
 use super::index::Subscribers;
-use crate::backlog::Backlog;
-use crate::subscription::Subscription;
+use crate::state::subscription::Subscription;
 
 /// Valid until the index changes.
 #[derive(Default)]

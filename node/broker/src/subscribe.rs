@@ -1,66 +1,26 @@
-//! The subject namespace of one account.
+//! Changes an account's interest. Clients and streams do that here, and other nodes in `peers`.
+
+mod peers;
+pub(crate) mod upkeep;
+pub(crate) mod watch;
 
 use std::collections::btree_map::Entry;
 use std::ops::Bound::{Excluded, Included};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
-use headwater_core::ids::{Account, StreamId};
+use headwater_core::ids::StreamId;
 use headwater_protocol::subject;
 use headwater_protocol::wire_error::WireError;
-use parking_lot::Mutex;
 
-use crate::interest::Interest;
-use crate::interest::index::{Subscriber, cost_bytes};
 use crate::memory::Admission;
-use crate::stats::Retired;
-use crate::subscription::{Subscription, SubscriptionKey};
-use crate::{ConnHandle, Inner};
-
-/// Routes messages among one account's clients, streams and peers. Clones share it.
-#[derive(Clone)]
-pub struct Router {
-    pub(crate) inner: Arc<Routes>,
-}
-
-pub(crate) struct Routes {
-    pub(crate) account: Account,
-    pub(crate) node: Arc<Inner>,
-    pub(crate) interest: Mutex<Interest>,
-    /// Changes with the index, under its lock.
-    pub(crate) generation: AtomicU64,
-    pub(crate) api_watchers: AtomicUsize,
-    /// Some peer has not been sent all interest yet.
-    pub(crate) syncing: AtomicBool,
-    /// The cost of the changes to interest since [`Routes::pace`] last ran.
-    pub(crate) unpaced_bytes: AtomicUsize,
-    pub(crate) pacing: tokio::sync::Mutex<()>,
-    /// Clients that are logged in, here and on other nodes.
-    pub(crate) connections: AtomicU64,
-    pub(crate) remote_connections: AtomicU64,
-    pub(crate) retired: Retired,
-}
+use crate::state::conn::ConnHandle;
+use crate::state::interest::Interest;
+use crate::state::interest::index::{Subscriber, cost_bytes};
+use crate::state::router::{Router, Routes};
+use crate::state::subscription::{Subscription, SubscriptionKey};
 
 impl Router {
-    pub(crate) fn new(account: Account, node: Arc<Inner>) -> Router {
-        let (generation, api_watchers) = (AtomicU64::new(1), AtomicUsize::new(0));
-        Router {
-            inner: Arc::new(Routes {
-                account,
-                node,
-                interest: Mutex::default(),
-                generation,
-                api_watchers,
-                syncing: AtomicBool::new(false),
-                unpaced_bytes: AtomicUsize::new(0),
-                pacing: tokio::sync::Mutex::default(),
-                connections: AtomicU64::new(0),
-                remote_connections: AtomicU64::new(0),
-                retired: Retired::default(),
-            }),
-        }
-    }
-
     /// Lets messages to `subjects` be stored by `stream`, in place of the subjects it had. Invalid ones are skipped.
     pub fn add_stream(&self, stream: StreamId, subjects: &[String]) {
         let mut interest = self.inner.interest.lock();

@@ -10,17 +10,17 @@ use super::conn::Conn;
 
 /// A client's subscription. Subscriptions are compared by their key.
 #[derive(Debug)]
-pub(super) struct Subscription {
-    pub(super) conn: Arc<Conn>,
-    pub(super) key: SubscriptionKey,
-    pub(super) filter: Box<[u8]>,
-    pub(super) queue: Option<Box<[u8]>>,
+pub(crate) struct Subscription {
+    pub(crate) conn: Arc<Conn>,
+    pub(crate) key: SubscriptionKey,
+    pub(crate) filter: Box<[u8]>,
+    pub(crate) queue: Option<Box<[u8]>>,
     /// How many entries had been added to the index before this one.
-    pub(super) serial: u64,
+    pub(crate) serial: u64,
     /// It was admitted from the reserve.
-    pub(super) reserved: bool,
+    pub(crate) reserved: bool,
     /// It matches subjects that its user may not receive.
-    pub(super) is_filtered: AtomicBool,
+    pub(crate) is_filtered: AtomicBool,
     delivered: AtomicU64,
     /// Deliveries after which it ends; zero for none.
     max: AtomicU64,
@@ -28,14 +28,14 @@ pub(super) struct Subscription {
 
 /// Ordered by connection first, so that one connection's subscriptions are adjacent.
 #[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SubscriptionKey {
-    pub(super) conn: u64,
+pub(crate) struct SubscriptionKey {
+    pub(crate) conn: u64,
     /// The client's name for the subscription.
-    pub(super) sid: SmallVec<[u8; 8]>,
+    pub(crate) sid: SmallVec<[u8; 8]>,
 }
 
 impl SubscriptionKey {
-    pub(super) fn new(conn: u64, sid: &[u8]) -> Self {
+    pub(crate) fn new(conn: u64, sid: &[u8]) -> Self {
         Self { conn, sid: SmallVec::from_slice(sid) }
     }
 }
@@ -63,7 +63,7 @@ impl Eq for Subscription {}
 /// A subscription as the monitoring pages list it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct SubscriptionDetail {
-    pub(super) subject: String,
+    pub(crate) subject: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     qgroup: String,
     sid: String,
@@ -74,13 +74,13 @@ pub struct SubscriptionDetail {
 }
 
 impl SubscriptionDetail {
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.subject.len() + self.qgroup.len() + self.sid.len()
     }
 }
 
 impl Subscription {
-    pub(super) fn new(
+    pub(crate) fn new(
         conn: Arc<Conn>,
         filter: &[u8],
         queue: Option<&[u8]>,
@@ -102,11 +102,11 @@ impl Subscription {
         }
     }
 
-    pub(super) fn cost_bytes(&self) -> usize {
+    pub(crate) fn cost_bytes(&self) -> usize {
         super::interest::index::cost_bytes(&self.filter, self.queue.as_deref())
     }
 
-    pub(super) fn detail(&self) -> SubscriptionDetail {
+    pub(crate) fn detail(&self) -> SubscriptionDetail {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         SubscriptionDetail {
             subject: text(&self.filter),
@@ -120,7 +120,7 @@ impl Subscription {
 
     /// Whether its user may receive a message that is sent `to` a subject which it matches. A consumer's delivery has
     /// another `subject` of its own.
-    pub(super) fn admits(&self, to: &[u8], subject: &[u8]) -> bool {
+    pub(crate) fn admits(&self, to: &[u8], subject: &[u8]) -> bool {
         let queue = self.queue.as_deref();
         !self.is_filtered.load(Ordering::Relaxed)
             || self.conn.permissions().is_none_or(|permissions| {
@@ -130,7 +130,7 @@ impl Subscription {
     }
 
     /// Claims one delivery. `None` when its maximum is reached already, `Some(true)` when this is the last one.
-    pub(super) fn claim(&self) -> Option<bool> {
+    pub(crate) fn claim(&self) -> Option<bool> {
         let max = self.max.load(Ordering::Relaxed);
         let delivered = self.delivered.fetch_add(1, Ordering::Relaxed) + 1;
         if max == 0 || delivered < max {
@@ -140,12 +140,12 @@ impl Subscription {
     }
 
     /// Whether it may end by a maximum.
-    pub(super) fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         self.max.load(Ordering::Relaxed) != 0
     }
 
     /// Sets the maximum, counted from its start; false when that many were delivered already.
-    pub(super) fn limit(&self, max: u64) -> bool {
+    pub(crate) fn limit(&self, max: u64) -> bool {
         self.max.store(max, Ordering::Relaxed);
         self.delivered.load(Ordering::Relaxed) < max
     }

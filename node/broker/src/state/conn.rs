@@ -3,7 +3,6 @@
 mod access;
 mod activity;
 
-use std::any::Any;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,10 +16,11 @@ use headwater_protocol::wire_error::WireError;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::outbox::{LINE_BYTES, OutState, Outbox, Pushed, Taken};
+use super::router::Router;
 use super::subscription::Subscription;
-use super::{Inbound, Router};
 use crate::memory::Admission;
+use crate::message::Inbound;
+use crate::outbox::{LINE_BYTES, OutState, Outbox, Pushed, Taken};
 
 const HEADERS: u8 = 1;
 const NO_RESPONDERS: u8 = 2;
@@ -34,25 +34,25 @@ pub(crate) const AUTHENTICATION_FAILURE: &str = "Authentication Failure";
 const SLOW_WRITE: &str = "Slow Consumer (Write Deadline)";
 
 /// Shared state of one client connection.
-pub(super) struct Conn {
-    pub(super) id: u64,
-    pub(super) remote: Option<SocketAddr>,
-    pub(super) started: Instant,
+pub(crate) struct Conn {
+    pub(crate) id: u64,
+    pub(crate) remote: Option<SocketAddr>,
+    pub(crate) started: Instant,
     /// `started` on the wall clock.
-    pub(super) started_ns: u64,
+    pub(crate) started_ns: u64,
     /// No other lock is taken while this one is held.
-    pub(super) activity: Mutex<activity::Activity>,
-    pub(super) total_subscriptions: AtomicU64,
-    pub(super) out: Outbox,
+    pub(crate) activity: Mutex<activity::Activity>,
+    pub(crate) total_subscriptions: AtomicU64,
+    pub(crate) out: Outbox<Arc<Subscription>>,
     flags: AtomicU8,
-    pub(super) client: Mutex<ClientNames>,
+    pub(crate) client: Mutex<ClientNames>,
     access: access::Access,
-    pub(super) subscriptions: AtomicUsize,
-    pub(super) admission: Admission,
-    pub(super) in_messages: AtomicU64,
-    pub(super) in_bytes: AtomicU64,
+    pub(crate) subscriptions: AtomicUsize,
+    pub(crate) admission: Admission,
+    pub(crate) in_messages: AtomicU64,
+    pub(crate) in_bytes: AtomicU64,
     /// Cancelled when the connection must end now.
-    pub(super) stop: CancellationToken,
+    pub(crate) stop: CancellationToken,
     /// See [`Conn::router`].
     global: Router,
 }
@@ -66,14 +66,14 @@ impl fmt::Debug for Conn {
 
 /// The name, language and version from the client's CONNECT.
 #[derive(Debug, Default, Clone)]
-pub(super) struct ClientNames {
-    pub(super) name: String,
-    pub(super) lang: String,
-    pub(super) version: String,
+pub(crate) struct ClientNames {
+    pub(crate) name: String,
+    pub(crate) lang: String,
+    pub(crate) version: String,
 }
 
 impl Conn {
-    pub(super) fn new(
+    pub(crate) fn new(
         id: u64,
         remote: Option<SocketAddr>,
         admission: Admission,
@@ -104,22 +104,27 @@ impl Conn {
         self.flags.load(Ordering::Relaxed) & flag != 0
     }
 
-    pub(super) fn echoes(&self) -> bool {
+    pub(crate) fn echoes(&self) -> bool {
         self.has(ECHO)
     }
 
-    pub(super) fn accepts_info(&self) -> bool {
+    pub(crate) fn accepts_info(&self) -> bool {
         self.has(ASYNC_INFO) && self.has(GREETED)
     }
 
     /// Queues one message for `to`, a subscription of this connection. Returns the bytes pending, or `None` if the
     /// connection is closing.
-    pub(super) fn deliver(&self, to: &Subscription, msg: &Inbound<'_>) -> Option<usize> {
+    pub(crate) fn deliver(&self, to: &Subscription, msg: &Inbound<'_>) -> Option<usize> {
         let mut state = self.out.lock();
         self.deliver_locked(&mut state, to, msg)
     }
 
-    pub(super) fn deliver_locked(&self, state: &mut OutState, to: &Subscription, msg: &Inbound<'_>) -> Option<usize> {
+    pub(crate) fn deliver_locked(
+        &self,
+        state: &mut OutState<Arc<Subscription>>,
+        to: &Subscription,
+        msg: &Inbound<'_>,
+    ) -> Option<usize> {
         let address = Address { subject: msg.subject, sid: &to.key.sid, reply: msg.reply };
         if let Some(reply) = msg.reply {
             self.grant_response(reply);
@@ -152,7 +157,7 @@ impl Conn {
     }
 
     /// Ends a connection that does not read its messages fast enough.
-    pub(super) fn slow(&self, why: &'static str) {
+    pub(crate) fn slow(&self, why: &'static str) {
         self.router().inner.retired.slow_consumers.fetch_add(1, Ordering::Relaxed);
         self.closing(why);
         tracing::info!(client = self.id, why, "slow consumer closed");
@@ -162,7 +167,7 @@ impl Conn {
 
 /// Handle to a client connection; clones share it.
 #[derive(Debug, Clone)]
-pub struct ConnHandle(pub(super) Arc<Conn>);
+pub struct ConnHandle(pub(crate) Arc<Conn>);
 
 impl ConnHandle {
     /// Unique on this node until it restarts.
@@ -183,33 +188,6 @@ impl ConnHandle {
     /// Whether the client asked for a 503 status when a request has no responders.
     pub fn wants_no_responders(&self) -> bool {
         self.0.has(NO_RESPONDERS)
-    }
-
-    /// Writes a message to this connection's own subscription that matches `reply`. False when that subscription is not
-    /// the only subscriber to `reply`; the caller must then use [`super::Router::publish`].
-    pub fn reply_direct(&self, reply: &[u8], headers: &[u8], payload: &[u8]) -> bool {
-        self.deliver_direct(reply, &Inbound { subject: reply, reply: None, headers, payload })
-    }
-
-    /// The connection as an opaque token, for crates that do not depend on the broker. Does not allocate.
-    pub fn erase(&self) -> Arc<dyn Any + Send + Sync> {
-        Arc::<Conn>::clone(&self.0)
-    }
-
-    /// As [`ConnHandle::reply_direct`], for a token from [`ConnHandle::erase`].
-    pub fn reply_erased(conn: &(dyn Any + Send + Sync), reply: &[u8], headers: &[u8], payload: &[u8]) -> bool {
-        let msg = Inbound { subject: reply, reply: None, headers, payload };
-        conn.downcast_ref().is_some_and(|conn| Batch { conn, state: None }.deliver(reply, &msg))
-    }
-
-    /// As [`ConnHandle::reply_direct`], for a message whose subject differs from the inbox `to` that it is sent to.
-    pub(crate) fn deliver_direct(&self, to: &[u8], msg: &Inbound<'_>) -> bool {
-        self.batch().deliver(to, msg)
-    }
-
-    /// Locks the output for several messages in a row. No other broker method may be called while the batch is held.
-    pub(crate) fn batch(&self) -> Batch<'_> {
-        Batch { conn: &self.0, state: Some(self.0.out.lock()) }
     }
 
     pub(crate) fn set_options(&self, options: &ConnectOptions) {
@@ -283,41 +261,5 @@ impl ConnHandle {
     /// Returns once the client has read enough of its pending output for publishers to continue.
     pub(crate) async fn until_drained(&self) {
         self.0.out.until_drained().await;
-    }
-}
-
-/// The output of one connection, locked for several messages in a row.
-pub(crate) struct Batch<'a> {
-    conn: &'a Conn,
-    state: Option<parking_lot::MutexGuard<'a, OutState>>,
-}
-
-impl Batch<'_> {
-    /// As [`ConnHandle::deliver_direct`].
-    pub(crate) fn deliver(&mut self, to: &[u8], msg: &Inbound<'_>) -> bool {
-        let broker = &self.conn.router().inner;
-        let state = self.state.get_or_insert_with(|| self.conn.out.lock());
-        // Under the output lock, so that nothing is written after the PONG that follows an UNSUB.
-        let generation = broker.generation.load(Ordering::Acquire);
-        if let Some(subscription) = state.replies.get(to, generation).cloned() {
-            return subscription.claim().is_some() && self.conn.deliver_locked(state, &subscription, msg).is_some();
-        }
-        // The interest lock comes before the output lock everywhere.
-        self.state = None;
-        let Some(found) = broker.sole_subscriber(self.conn, to) else { return false };
-        let state = self.state.get_or_insert_with(|| self.conn.out.lock());
-        if broker.generation.load(Ordering::Acquire) != found.generation {
-            return false;
-        }
-        if let Some(parent) = found.parent.filter(|_| !state.is_finished()) {
-            state.replies.put(parent, found.generation, Arc::clone(&found.subscription));
-        }
-        let Some(last) = found.subscription.claim() else { return false };
-        let delivered = self.conn.deliver_locked(state, &found.subscription, msg).is_some();
-        if last {
-            self.state = None;
-            broker.unsubscribe(&found.subscription);
-        }
-        delivered
     }
 }

@@ -1,7 +1,9 @@
 //! Everything that an account's interest lock guards.
 
+pub(crate) mod backlog;
 pub(crate) mod index;
 mod last_delivery;
+pub(crate) mod peers;
 mod singled_out;
 pub(crate) mod watch;
 
@@ -10,13 +12,13 @@ use std::sync::Arc;
 
 use headwater_core::ids::StreamId;
 
+use self::backlog::Backlog;
 use self::index::{Index, Remote};
 use self::last_delivery::LastDelivery;
-use crate::backlog::Backlog;
-use crate::conn::Conn;
+use self::peers::Peers;
+use super::conn::Conn;
+use super::subscription::{Subscription, SubscriptionKey};
 use crate::peer_wire::InterestKey;
-use crate::peers::Peers;
-use crate::subscription::{Subscription, SubscriptionKey};
 
 /// The lock is taken before any output lock. The large tables are ordered, so that work on them can stop and resume.
 #[derive(Default)]

@@ -1,10 +1,11 @@
-//! How the broker reaches streams.
+//! How the broker reaches streams and the handler of system requests.
 
 use futures::future::BoxFuture;
 use headwater_core::ids::{Account, StreamId};
 use headwater_transport::NodeId;
 
-use crate::{ConnHandle, Inbound};
+use super::conn::ConnHandle;
+use crate::message::Inbound;
 
 /// What the broker asks of JetStream. Called on any data thread, with no lock of the broker held.
 pub trait JetStream: Send + Sync + 'static {
@@ -45,4 +46,10 @@ pub enum Bottleneck {
     HeldPublishes(StreamId),
     HeldReads(StreamId),
     HeldConsumerInput(StreamId),
+}
+
+/// Answers subjects that start with `$SYS.REQ.`. Called on any data thread, with no lock of the broker held.
+pub trait SystemRequests: Send + Sync + 'static {
+    /// False if nothing will answer.
+    fn serve(&self, from: &ConnHandle, msg: &Inbound<'_>) -> bool;
 }

@@ -9,8 +9,10 @@ use headwater_core::ids::Account;
 use headwater_protocol::wire_error::WireError;
 use headwater_transport::NodeId;
 
-use crate::client::credentials::{Identity, Login};
-use crate::{Broker, ConnHandle, Router};
+use super::Broker;
+use crate::credentials::{Identity, Login};
+use crate::state::conn::ConnHandle;
+use crate::state::router::Router;
 
 /// The routers besides the global one. The lock is taken before any interest lock.
 #[derive(Default)]

@@ -1,0 +1,235 @@
+//! [`Broker`]: builds the shared state, registers connections and keeps their INFO up to date.
+
+mod accounts;
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use headwater_core::ids::Account;
+use headwater_core::memory::Limit;
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
+use headwater_host::watched_files::Watched;
+use headwater_protocol::encode;
+use headwater_protocol::info::Info;
+use headwater_transport::Transport;
+use parking_lot::{Mutex, RwLock};
+
+use crate::credentials::Credentials;
+use crate::emitted::Emitted;
+use crate::memory::{Admission, Memory};
+use crate::settings::{ClientLimits, ServerInfo};
+use crate::state::closed::Closed;
+use crate::state::conn::{Conn, ConnHandle};
+use crate::state::handlers::JetStream;
+use crate::state::node::Node;
+use crate::state::router::Router;
+use crate::tls::{ClientTls, Handshake};
+
+/// Handle to the broker; clones share it.
+#[derive(Clone)]
+pub struct Broker {
+    pub(crate) inner: Arc<Node>,
+    pub(crate) global: Router,
+    pub(crate) accounts: Arc<RwLock<accounts::Accounts>>,
+}
+
+/// Which INFO a client is sent.
+#[derive(Clone, Copy)]
+pub(crate) enum Greeting<'a> {
+    First {
+        nonce: &'a str,
+    },
+    /// After its first PING.
+    Connected,
+    Update,
+}
+
+impl Broker {
+    /// Must be called on the runtime that will run its background work.
+    pub fn new(server: ServerInfo) -> Broker {
+        let (mut host, mut port) = (server.host, server.port);
+        if let Some((advertised_host, advertised_port)) =
+            server.client_advertise.as_deref().and_then(|advertised| advertised.rsplit_once(':'))
+        {
+            advertised_host.trim_matches(['[', ']']).clone_into(&mut host);
+            port = advertised_port.parse().unwrap_or(port);
+        }
+        let info = Info {
+            server_id: server.server_id,
+            server_name: server.server_name,
+            version: server.version,
+            git_commit: server.git_commit,
+            host,
+            port,
+            max_payload: server.limits.payload_bytes_max,
+            jetstream: server.jetstream,
+            cluster: server.cluster,
+            domain: server.domain,
+            tls_required: server.tls.is_some(),
+            tls_verify: server.tls.as_ref().is_some_and(|tls| tls.now().asks_for_certificates),
+            ..Info::default()
+        };
+        let mut limits = server.limits;
+        limits.connections_max = limits.connections_max.min(server.budget.limits().max(Limit::Connections));
+        if server.tls.is_some() {
+            // The login deadline starts before the TLS handshake, so it must cover that too.
+            limits.login_deadline += limits.tls_deadline;
+            if let Handshake::FirstWithin(delay) = server.handshake {
+                limits.login_deadline += delay;
+            }
+        }
+        let memory = Memory::new(server.budget);
+        let inner = Node {
+            limits,
+            credentials: server.credentials,
+            tls: server.tls,
+            handshake: server.handshake,
+            info: Mutex::new(info),
+            jetstream: OnceLock::new(),
+            system: OnceLock::new(),
+            transport: OnceLock::new(),
+            limited_connections: Default::default(),
+            conns: Mutex::default(),
+            last_conn: AtomicU64::new(0),
+            random: AtomicU64::new(rand::random()),
+            last_event: AtomicU64::new(0),
+            closed: Closed::default(),
+            emitted: Emitted::new(&memory),
+            memory,
+            runtime: tokio::runtime::Handle::current(),
+            evicting: AtomicBool::new(false),
+        };
+        let inner = Arc::new(inner);
+        Broker { global: Router::new(Account::GLOBAL, Arc::clone(&inner)), inner, accounts: Arc::default() }
+    }
+
+    /// Sets the JetStream implementation. Only the first call has an effect.
+    pub fn set_jetstream(&self, jetstream: Arc<dyn JetStream>) {
+        if self.inner.jetstream.set(jetstream).is_err() {
+            tracing::error!("jetstream was set twice, the first stays");
+        }
+    }
+
+    /// Sets the transport to the peers. Only the first call has an effect.
+    pub fn set_transport(&self, transport: Transport) {
+        if self.inner.transport.set(transport).is_err() {
+            tracing::error!("transport was set twice, the first stays");
+        }
+    }
+
+    pub fn limits(&self) -> &ClientLimits {
+        &self.inner.limits
+    }
+
+    /// The accepted credentials, if the node has an auth file.
+    pub fn credentials(&self) -> Option<&Watched<Credentials>> {
+        self.inner.credentials.as_ref()
+    }
+
+    /// The TLS configuration, if clients must use TLS.
+    pub fn tls(&self) -> Option<&Watched<ClientTls>> {
+        self.inner.tls.as_ref()
+    }
+
+    pub(crate) fn jetstream(&self) -> Option<&Arc<dyn JetStream>> {
+        self.inner.jetstream.get()
+    }
+
+    /// Registers a client connection; `None` when there are too many.
+    pub(crate) fn connect(
+        &self,
+        remote: Option<SocketAddr>,
+        stop: tokio_util::sync::CancellationToken,
+    ) -> Option<ConnHandle> {
+        let mut conns = self.inner.conns.lock();
+        let admission = self.inner.memory.admit_connection(conns.len(), self.inner.limits.connections_max)?;
+        let id = self.inner.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
+        let conn = Arc::new(Conn::new(id, remote, admission, stop, self.global.clone()));
+        conns.insert(id, Arc::clone(&conn));
+        Some(ConnHandle(conn))
+    }
+
+    /// Forgets a connection and all it subscribed to.
+    pub(crate) fn disconnect(&self, conn: &ConnHandle) {
+        conn.close();
+        conn.finish();
+        conn.0.router().inner.unsubscribe_all(&conn.0);
+        if self.inner.conns.lock().remove(&conn.0.id).is_some() {
+            conn.0.router().inner.retired.add(&conn.0);
+            self.log_out(conn);
+            if conn.0.admission == Admission::Reserve {
+                self.inner.memory.release_reserved_connection();
+            }
+        }
+    }
+
+    /// Sends INFO as `conn` should see it. The lock is held meanwhile, so an older one cannot follow a newer one.
+    pub(crate) fn send_info(&self, conn: &ConnHandle, greeting: Greeting<'_>) {
+        let current = self.inner.info.lock();
+        let mut info = Info { auth_required: self.requires_credentials(), ..current.clone() };
+        info.client_id = conn.id();
+        info.client_ip = conn.0.remote.map(|remote| remote.ip().to_string()).unwrap_or_default();
+        match greeting {
+            Greeting::First { nonce } => nonce.clone_into(&mut info.nonce),
+            Greeting::Connected => {
+                info.connect_info = true;
+                conn.account().as_str().clone_into(&mut info.remote_account);
+                info.acc_is_sys = info.remote_account == SYSTEM_ACCOUNT;
+            }
+            Greeting::Update => {}
+        }
+        conn.send_control(|bytes| encode::info(bytes, &info));
+    }
+
+    pub(crate) fn requires_credentials(&self) -> bool {
+        self.credentials().is_some_and(|credentials| credentials.now().are_required())
+    }
+
+    /// Sets the addresses of the other nodes. If they changed, clients that accept asynchronous INFO are sent the new
+    /// list.
+    pub fn set_connect_urls(&self, urls: Vec<String>) {
+        {
+            let mut info = self.inner.info.lock();
+            if info.connect_urls == urls {
+                return;
+            }
+            info.connect_urls = urls;
+        }
+        self.push_info();
+    }
+
+    fn push_info(&self) {
+        self.push_info_to(self.inner.all_conns());
+    }
+
+    /// Sends INFO to some of `conns` now, and to the rest after other tasks have run.
+    fn push_info_to(&self, mut conns: Vec<Arc<Conn>>) {
+        const SLICE: usize = 256;
+        for conn in conns.drain(conns.len().saturating_sub(SLICE)..).filter(|conn| conn.accepts_info()).map(ConnHandle)
+        {
+            self.send_info(&conn, Greeting::Update);
+        }
+        if !conns.is_empty() {
+            let broker = self.clone();
+            self.inner.runtime.spawn(async move {
+                tokio::task::yield_now().await;
+                broker.push_info_to(conns);
+            });
+        }
+    }
+
+    /// Tells clients that this node will leave.
+    pub fn lame_duck(&self) {
+        self.inner.info.lock().ldm = true;
+        self.push_info();
+    }
+
+    /// Closes every client after its pending output is written.
+    pub fn close_clients(&self) {
+        let conns = self.inner.all_conns();
+        for conn in conns {
+            ConnHandle(conn).finish();
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! What an account's router knows of the other nodes, and what it has told them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use headwater_transport::NodeId;
+
+use super::index::{Group, Remote};
+use crate::peer_wire::InterestKey;
+use crate::state::subscription::SubscriptionKey;
+
+/// What is known of the other nodes.
+#[derive(Default)]
+pub(crate) struct Peers {
+    pub(crate) by_node: BTreeMap<NodeId, Peer>,
+    pub(crate) last_epoch: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Peer {
+    pub(crate) is_up: bool,
+    pub(crate) sent: Sent,
+    /// Set once the peer has begun to send its interest.
+    pub(crate) epoch: Option<u64>,
+    pub(crate) wants: BTreeSet<InterestKey>,
+}
+
+/// How much of this node's interest a peer has been sent. It gets every change from the start of a sync.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) enum Sent {
+    #[default]
+    Nothing,
+    Before(SubscriptionKey),
+    All,
+}
+
+impl Peers {
+    pub(crate) fn up(&self) -> impl Iterator<Item = NodeId> {
+        self.by_node.iter().filter(|(_, peer)| peer.is_up).map(|(node, _)| *node)
+    }
+
+    pub(crate) fn unsynced(&self) -> impl Iterator<Item = NodeId> {
+        self.up().filter(|node| self.by_node[node].sent != Sent::All)
+    }
+
+    /// The peers in `group` that have a link and whose entry is current.
+    pub(crate) fn reachable(&self, group: &Group) -> impl Iterator<Item = NodeId> {
+        self.members(group).map(|(node, _)| node)
+    }
+
+    /// As [`Self::reachable`], with the number of members on each.
+    pub(crate) fn members(&self, group: &Group) -> impl Iterator<Item = (NodeId, usize)> {
+        let is_current = |(remote, _): &&(Remote, u32)| {
+            self.by_node.get(&remote.node).is_some_and(|peer| peer.is_up && peer.epoch == Some(remote.epoch))
+        };
+        group.peers.iter().filter(is_current).map(|(remote, members)| (remote.node, *members as usize))
+    }
+
+    /// Whether `group` has a member here or on a reachable peer.
+    pub(crate) fn can_reach(&self, group: &Group) -> bool {
+        !group.clients.is_empty() || self.reachable(group).next().is_some()
+    }
+
+    pub(crate) fn wants(&self, node: NodeId) -> Option<&BTreeSet<InterestKey>> {
+        self.by_node.get(&node).map(|peer| &peer.wants)
+    }
+}

@@ -1,0 +1,58 @@
+//! What all accounts and connections of a broker share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use headwater_core::ids::Account;
+use headwater_host::watched_files::Watched;
+use headwater_protocol::info::Info;
+use headwater_transport::Transport;
+use parking_lot::Mutex;
+
+use super::closed::Closed;
+use super::conn::Conn;
+use super::handlers::{JetStream, SystemRequests};
+use crate::credentials::Credentials;
+use crate::emitted::Emitted;
+use crate::memory::Memory;
+use crate::settings::ClientLimits;
+use crate::tls::{ClientTls, Handshake};
+
+pub(crate) struct Node {
+    pub(crate) memory: Arc<Memory>,
+    pub(crate) runtime: tokio::runtime::Handle,
+    pub(crate) evicting: AtomicBool,
+    pub(crate) limits: ClientLimits,
+    pub(crate) credentials: Option<Watched<Credentials>>,
+    pub(crate) tls: Option<Watched<ClientTls>>,
+    pub(crate) handshake: Handshake,
+    /// The INFO template. Each connection's own fields are filled in when it is sent.
+    pub(crate) info: Mutex<Info>,
+    pub(crate) jetstream: OnceLock<Arc<dyn JetStream>>,
+    pub(crate) system: OnceLock<Box<dyn SystemRequests>>,
+    pub(crate) transport: OnceLock<Transport>,
+    /// The accounts with `max_connections` whose count has changed, and the signal for the task that waits for them.
+    pub(crate) limited_connections: (Mutex<BTreeSet<Account>>, tokio::sync::Notify),
+    pub(crate) conns: Mutex<BTreeMap<u64, Arc<Conn>>>,
+    pub(crate) last_conn: AtomicU64,
+    pub(crate) random: AtomicU64,
+    pub(crate) last_event: AtomicU64,
+    pub(crate) closed: Closed,
+    pub(crate) emitted: Emitted,
+}
+
+impl Node {
+    pub(crate) fn all_conns(&self) -> Vec<Arc<Conn>> {
+        self.conns.lock().values().cloned().collect()
+    }
+
+    /// A number below `bound`, well enough spread to share work among queue members.
+    pub(crate) fn random(&self, bound: usize) -> usize {
+        // splitmix64: a counter, scrambled.
+        let mut z = self.random.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        ((z ^ (z >> 31)) % (bound.max(1) as u64)) as usize
+    }
+}
