@@ -14,10 +14,11 @@ use headwater_plan::cluster::Problem;
 
 use super::passwords::Passwords;
 use super::secrets::{Edit, Error, readable, split, value};
-use crate::cluster::ownership::is_ours;
-use crate::cluster::resources::CLUSTER_LABEL;
-use crate::observer::{ClusterKey, now};
+use crate::clock::now;
+use crate::observer::ClusterKey;
+use crate::ownership::is_ours;
 use crate::reconciler::context::Context;
+use crate::resources::CLUSTER_LABEL;
 
 const LISTING_TIMEOUT: Duration = Duration::from_secs(5);
 const LISTING_POLL: Duration = Duration::from_millis(100);
@@ -73,7 +74,7 @@ pub(super) async fn store(
     let passwords = Passwords::load(&api, &key).await?;
     let base = base(&api, cluster, found.as_ref(), &passwords).await?;
 
-    let objects = context.access.of(&key).map_err(Error::Refused)?;
+    let objects = context.access.of(&key).map_err(|why| Error::Refused(why.to_string()))?;
     let (accounts, users) = (objects.all(), objects.all());
     let rendered = render(&Sources {
         settings,

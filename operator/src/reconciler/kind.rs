@@ -14,7 +14,7 @@ use headwater_plan::events::Reason;
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Problems, Step, StreamView, WaitingOn};
 
-use crate::observer::Observation;
+use crate::observer::{Freshness, Observation};
 use crate::reconciler::context::Context;
 use crate::telemetry::metrics::Kind;
 
@@ -33,14 +33,6 @@ pub(crate) trait Object:
 
 pub(crate) type StatusOf<K> = <<K as Object>::Target as Target>::Status;
 
-/// How old an observation may be.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Freshness {
-    /// Enough to confirm that nothing has to be done.
-    Cached,
-    Current,
-}
-
 /// A validated stream or consumer: how it is observed, planned, changed and reported.
 pub(crate) trait Target: Send + Sync + 'static {
     type Observed: Send + Sync;
@@ -49,6 +41,8 @@ pub(crate) trait Target: Send + Sync + 'static {
     const DELETED: Reason;
     /// Whether steps must not overlap a pod restart, so that the cached StreamCluster is not recent enough.
     const WAITS_FOR_ROLLS: bool;
+    /// Whether a creation that fails with "not found" lacks its account, as opposed to following a stale observation.
+    const CREATION_AWAITS_ACCOUNT: bool;
 
     /// Its name, owner and policies.
     fn object(&self) -> &Desired;

@@ -9,7 +9,8 @@ use headwater_plan::cluster::node_status::full;
 use headwater_plan::{Now, Plan, Step, WaitingOn, status};
 
 use super::{ACTIVE_POLL, AFTER_STEP, Pass, REFUSED_PAUSE, explains_refusal};
-use crate::observer::{Observation, now};
+use crate::clock::now;
+use crate::observer::Observation;
 use crate::reconciler::context::Refusal;
 use crate::reconciler::kind::{Object, Status as _, Target};
 use crate::reconciler::requeue::Next;
@@ -85,7 +86,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         self.context.metrics.step(K::KIND, name, false);
         let full = full(&observation.answers);
         let (waiting, next) = match class {
-            FailureClass::NotFound if name == "CreateStream" => {
+            FailureClass::NotFound if T::CREATION_AWAITS_ACCOUNT && matches!(step, Step::CreateStream { .. }) => {
                 return self.await_account(&target.object().account).await;
             }
             // The plan was based on stale state, so observe again before reporting anything.

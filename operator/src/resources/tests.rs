@@ -1,0 +1,179 @@
+//! The objects of a cluster, as YAML and as Kubernetes reads them.
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{ConfigMap, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use headwater_plan::roll::Budget;
+
+use super::*;
+
+fn spec(yaml: &str) -> StreamClusterSpec {
+    serde_yaml::from_str(yaml).unwrap()
+}
+
+fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
+    Blueprint {
+        namespace: "shop",
+        name: "headwater",
+        uid: "0b1c",
+        spec,
+        default_image: "headwater:0.1.0",
+        bootstrap_size: 3,
+        replicas: spec.replicas(),
+        pvc_size: None,
+        security: SecurityPlan::default(),
+    }
+}
+
+fn yaml(manifests: &[Manifest]) -> String {
+    let documents: Vec<String> =
+        manifests.iter().map(|manifest| serde_yaml::to_string(&manifest.object).unwrap()).collect();
+    documents.join("---\n")
+}
+
+const EVERYTHING: &str = r#"
+replicas: 5
+image: registry.example/headwater:2@sha256:0123
+imagePullPolicy: Always
+imagePullSecrets: [{name: registry}]
+storage: {size: 1Ti, storageClassName: fast}
+resources: {requests: {cpu: 2}, limits: {memory: 4Gi}}
+affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: []}}
+nodeSelector: {disk: nvme}
+tolerations: [{key: streams, operator: Exists, effect: NoSchedule}]
+topologySpreadConstraints: [{maxSkew: 1, topologyKey: rack, whenUnsatisfiable: DoNotSchedule}]
+podLabels: {team: shop}
+podAnnotations: {note: kept}
+config: {maxPayload: 8Mi, minFreeSpace: 1Gi, scrubRate: 0, scrubEvery: 12h, formatLevel: 1}
+tls: {secretName: shop-tls, clientCertificates: true}
+auth: {secretName: shop-users}
+networkPolicy: {enabled: false}
+"#;
+
+#[test]
+fn an_empty_spec_is_a_cluster_of_three() {
+    insta::assert_snapshot!("defaults", yaml(&blueprint(&spec("{}")).manifests().unwrap()));
+}
+
+#[test]
+fn every_field_of_the_spec_is_in_the_objects() {
+    insta::assert_snapshot!("everything", yaml(&blueprint(&spec(EVERYTHING)).manifests().unwrap()));
+}
+
+/// Kubernetes would either drop a misspelled field silently or reject it.
+#[test]
+fn kubernetes_reads_every_field() {
+    fn reads<K: Serialize + DeserializeOwned>(object: &Value) {
+        let read: K = serde_json::from_value(object.clone()).unwrap();
+        assert_eq!(&serde_json::to_value(read).unwrap(), object);
+    }
+    for text in ["{}", EVERYTHING] {
+        let spec = spec(text);
+        let budgets = [Budget::One, Budget::Unready, Budget::Nobody].map(|b| blueprint(&spec).disruption_budget(b));
+        for manifest in blueprint(&spec).manifests().unwrap().into_iter().chain(budgets) {
+            match manifest.resource.kind.as_str() {
+                "ServiceAccount" => reads::<ServiceAccount>(&manifest.object),
+                "ConfigMap" => reads::<ConfigMap>(&manifest.object),
+                "Service" => reads::<Service>(&manifest.object),
+                "NetworkPolicy" => reads::<NetworkPolicy>(&manifest.object),
+                "PodDisruptionBudget" => reads::<PodDisruptionBudget>(&manifest.object),
+                "StatefulSet" => reads::<StatefulSet>(&manifest.object),
+                other => panic!("{other} is not checked"),
+            }
+        }
+    }
+}
+
+/// The pod template. A change of it restarts the pods.
+fn template(blueprint: &Blueprint<'_>) -> Value {
+    let manifests = blueprint.manifests().unwrap();
+    manifests.last().unwrap().object["spec"]["template"].clone()
+}
+
+#[test]
+fn scaling_restarts_no_pod_and_new_settings_do() {
+    let (three, five) = (spec("{}"), spec("{replicas: 5, storage: {size: 20Gi}, rollout: {paused: true}}"));
+    assert_eq!(template(&blueprint(&three)), template(&blueprint(&five)));
+    for changed in ["{config: {maxPayload: 2Mi}}", "{image: other}", "{resources: {requests: {cpu: 1}}}"] {
+        assert_ne!(template(&blueprint(&three)), template(&blueprint(&spec(changed))), "{changed}");
+    }
+}
+
+#[test]
+fn a_larger_volume_size_changes_the_manifest_but_not_the_pvc_template() {
+    let (old, new) = (spec("{storage: {size: 10Gi}}"), spec("{storage: {size: 20Gi}}"));
+    let set = |spec| {
+        let blueprint = Blueprint { pvc_size: Some("10Gi"), ..blueprint(spec) };
+        blueprint.manifests().unwrap().pop().unwrap()
+    };
+    assert_eq!(set(&old).object["spec"], set(&new).object["spec"]);
+    assert_ne!(set(&old), set(&new));
+}
+
+#[test]
+fn each_budget_maps_to_its_disruption_settings() {
+    let spec = spec("{}");
+    let says = |budget| {
+        let spec = &blueprint(&spec).disruption_budget(budget).object["spec"];
+        (spec["maxUnavailable"].as_i64(), spec["unhealthyPodEvictionPolicy"].as_str().unwrap().to_owned())
+    };
+    assert_eq!(says(Budget::One), (Some(1), "IfHealthyBudget".to_owned()));
+    assert_eq!(says(Budget::Unready), (Some(0), "AlwaysAllow".to_owned()));
+    assert_eq!(says(Budget::Nobody), (Some(0), "IfHealthyBudget".to_owned()));
+}
+
+#[test]
+fn count_limits_reach_the_nodes() {
+    let spec = spec("{config: {limits: {streams: 7, messageIds: 8}}}");
+    let settings = config::settings(&blueprint(&spec)).unwrap();
+    let limits: Vec<&str> = settings.lines().filter(|line| line.starts_with("max-")).collect();
+    assert!(limits.len() == 2 && limits.contains(&"max-streams = 7") && limits.contains(&"max-message-ids = 8"));
+}
+
+#[test]
+fn an_invalid_byte_size_names_its_setting() {
+    let spec = spec("{config: {scrubRate: 100m}}");
+    let problem = blueprint(&spec).manifests().unwrap_err();
+    assert_eq!(
+        problem.to_string(),
+        r#"config.scrubRate: "100m" is not a number of bytes; write one such as 1048576, 1Mi or 1M"#
+    );
+}
+
+#[test]
+fn generated_secrets_are_random_and_have_no_owner() {
+    let [admin, peers] = generated_secrets("headwater");
+    assert_eq!((admin.name.as_str(), peers.name.as_str()), ("headwater-admin", "headwater-peers"));
+    let (first, second) = (admin.generate("shop", "headwater"), admin.generate("shop", "headwater"));
+    let token = |secret: &k8s_openapi::api::core::v1::Secret| secret.string_data.as_ref().unwrap()["token"].clone();
+    assert_eq!(token(&first).len(), 64);
+    assert_ne!(token(&first), token(&second));
+    assert_eq!(first.metadata.owner_references, None);
+}
+
+#[test]
+fn nodes_get_a_max_round_trip_only_if_the_spec_has_one() {
+    let objects = |text: &str| yaml(&blueprint(&spec(text)).manifests().unwrap());
+    assert!(objects("{config: {maxRoundTrip: 450ms}}").contains(r#"max-round-trip = "450ms""#));
+    assert!(!objects("{}").contains("max-round-trip"));
+}
+
+#[test]
+fn the_source_and_lifetime_of_a_certificate_restart_no_pod() {
+    let of = |yaml: &str| template(&blueprint(&spec(yaml)));
+    let https = of("security: {adminTLS: {enabled: true}}");
+    assert_eq!(https, of("security: {adminTLS: {secretName: own}, certificateDuration: 30d}"));
+    assert_eq!(https.to_string().matches(r#""scheme":"HTTPS""#).count(), 3);
+    assert_eq!(of("{}"), of("security: {adminTLS: {enabled: false}, tokenForReads: false}"));
+}
+
+#[test]
+fn an_override_cannot_contradict_the_security_settings() {
+    let spec = spec("podTemplate: {spec: {containers: [{name: node, env: [{name: HEADWATER_CLUSTER_TLS_MODE}]}]}}");
+    let error = check_overrides(&spec).unwrap_err().to_string();
+    assert!(error.ends_with("TLS_MODE] cannot be overridden: set spec.security"));
+}
