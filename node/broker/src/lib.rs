@@ -47,7 +47,6 @@ mod system;
 mod test_support;
 #[cfg(test)]
 mod tests;
-#[path = "client/tls.rs"]
 mod tls;
 
 pub use broker::Broker;

@@ -91,7 +91,6 @@ impl Source {
                 Item::Mod(child) => {
                     let inner = directory.join(child.ident.to_string());
                     let file = Some(inner.with_extension("rs")).filter(|file| file.exists());
-                    let file = path_attribute(&child.attrs).map(|path| directory.join(path)).or(file);
                     let items = match child.content.take() {
                         Some((_, items)) => items,
                         None => parse(&file.unwrap_or_else(|| inner.join("mod.rs")))?,
@@ -141,15 +140,6 @@ pub(super) fn has(attributes: &[Attribute], name: &str) -> bool {
 pub(super) fn arguments<'a>(attributes: &'a [Attribute], name: &'a str) -> impl Iterator<Item = &'a TokenStream> {
     let named = attributes.iter().filter(move |attribute| attribute.path().is_ident(name));
     named.filter_map(|attribute| Some(&attribute.meta.require_list().ok()?.tokens))
-}
-
-/// The value of `#[path = "..."]`.
-fn path_attribute(attributes: &[Attribute]) -> Option<String> {
-    let attribute = attributes.iter().find(|attribute| attribute.path().is_ident("path"))?;
-    match &attribute.meta.require_name_value().ok()?.value {
-        syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Str(path), .. }) => Some(path.value()),
-        _ => None,
-    }
 }
 
 pub(super) fn is_for_tests(attributes: &[Attribute]) -> bool {
