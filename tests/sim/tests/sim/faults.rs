@@ -18,6 +18,9 @@ use crate::client::Client;
 use crate::stream::Stream;
 use crate::world::{Crash, HEAL_MS, World, name_of};
 
+/// How long an administrator gives a node to repair its store by itself.
+const REPLACE_AFTER_MS: u64 = 20_000;
+
 /// One kind of fault or change.
 #[derive(Clone, Copy)]
 pub(crate) struct Fault {
@@ -159,7 +162,11 @@ impl Nemesis {
             }
         }
         let healthy_from_ms = world.now_ms() + self.damage.time_to_find_ms();
+        let replace_at_ms = world.now_ms() + REPLACE_AFTER_MS;
         let is_healed = || {
+            if world.now_ms() >= replace_at_ms {
+                self.damage.replace_refused_store();
+            }
             world.start_all();
             world.now_ms() >= healthy_from_ms
                 && world.hosts().all(|host| world.is_member(host) && world.node(host).is_some_and(|n| !n.is_stopping()))
@@ -167,6 +174,21 @@ impl Nemesis {
         };
         world.until(HEAL_MS, "the cluster heals", is_healed).await
     }
+}
+
+/// Crashes nodes while they form a cluster.
+pub(crate) async fn disturb_bootstrap(world: &Arc<World>) -> Result<()> {
+    for _ in 0..=random::below(4) {
+        world.start_all();
+        let host = random::index(world.hosts().len());
+        if random::one_in(2) {
+            world.faulty_disk(host).stop_after(random::below(60));
+        }
+        world.run_for(random::below(300)).await?;
+        world.crash(host, random::pick(&[Crash::Kill, Crash::Power]));
+        world.journal.event("bootstrap-disturbed", name_of(host));
+    }
+    Ok(())
 }
 
 /// Cuts the links out of `side`, and those into it unless the partition `is_one_way`.

@@ -39,6 +39,9 @@ fn run(
         });
         let world = World::new(net, settings());
         let outcome = async {
+            if world.settings.disturbs_bootstrap {
+                faults::disturb_bootstrap(&world).await?;
+            }
             world.bootstrap().await?;
             test(&world).await?;
             world.audit().await

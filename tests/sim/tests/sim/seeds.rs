@@ -13,7 +13,8 @@ const SEEDS: u64 = 100;
 const FAULTS_MS: u64 = 30_000;
 
 /// What a full run must have exercised, besides every kind of fault and the effects of every workload.
-const EFFECTS: [&str; 10] = [
+const EFFECTS: &[&str] = &[
+    "bootstrap-disturbed",
     "voter-struck",
     "seen-between-slices",
     "write-lost",
@@ -28,7 +29,7 @@ const EFFECTS: [&str; 10] = [
 
 fn settings() -> Settings {
     let hosts = random::pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
-    Settings { balances: random::one_in(2), scrub_every_s: 10, ..Settings::quiet(hosts) }
+    Settings { balances: random::one_in(2), disturbs_bootstrap: random::one_in(3), scrub_every_s: 10, ..Settings::quiet(hosts) }
 }
 
 /// One to three workloads. `HEADWATER_SIM_WORKLOADS=a,b` names them instead.
@@ -88,7 +89,7 @@ fn invariants_hold_under_random_faults() {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // A replay of a few seeds need not meet every fault, nor need each of the many batches of `make sim`.
     if first == 1 && count >= SEEDS && std::env::var_os("HEADWATER_SIM_WORKLOADS").is_none() {
-        let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(&EFFECTS);
+        let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(EFFECTS);
         let expected = FAULTS.iter().map(|fault| &fault.name).chain(effects);
         let rare: Vec<_> = expected.filter(|kind| total.get(*kind).is_none_or(|n| (*n as u64) < count / 30)).collect();
         assert!(rare.is_empty(), "these were too rare: {rare:?}");

@@ -38,6 +38,7 @@ pub(crate) struct Settings {
     pub(crate) hosts: usize,
     /// Whether the nodes move leaders and replicas by themselves.
     pub(crate) balances: bool,
+    pub(crate) disturbs_bootstrap: bool,
     pub(crate) format_level: FormatLevel,
     pub(crate) scrub_every_s: u64,
     /// With few entries kept, lagging followers need snapshots.
@@ -50,6 +51,7 @@ impl Settings {
         Self {
             hosts,
             balances: false,
+            disturbs_bootstrap: false,
             format_level: FormatLevel::NEWEST,
             scrub_every_s: 86_400,
             log_entries_to_keep: random::pick(&[1, 8, 64, 256]),
@@ -341,7 +343,10 @@ impl World {
     /// Starts every node, and waits until they have formed a cluster at their highest format level.
     pub(crate) async fn bootstrap(self: &Arc<Self>) -> Result<()> {
         self.start_all();
-        let is_raised = || self.catalog.lock().format_level() == self.settings.format_level;
+        let is_raised = || {
+            let catalog = self.catalog.lock();
+            catalog.cluster_id().is_some() && catalog.format_level() == self.settings.format_level
+        };
         self.until(HEAL_MS, "a cluster forms", || is_raised() && self.hosts().all(|host| self.is_member(host))).await
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use crate::disk::store_path;
 use crate::stream::Stream;
-use crate::world::World;
+use crate::world::{World, name_of};
 
 /// The header of a block or a WAL segment.
 const HEADER_BYTES: u64 = 4096;
@@ -72,6 +72,18 @@ impl Damage {
             self.has_hit_store = true;
             world.wipe(self.victim);
         })
+    }
+
+    /// Follows the runbook for a node that may not repair its store, or whose peers have banned it.
+    pub(super) fn replace_refused_store(&self) {
+        let world = &self.world;
+        let is_quarantined = || world.node(self.victim).is_some_and(|node| node.parts().is_some_and(|parts| parts.catalog.failure().is_some()));
+        let is_damaged = world.host(self.victim).is_damaged;
+        if is_damaged && (!world.is_member(self.victim) || is_quarantined()) {
+            world.journal.event("store-replaced", name_of(self.victim));
+            world.streams().iter().for_each(|stream| stream.distrust(self.victim));
+            world.wipe(self.victim);
+        }
     }
 
     /// Corrupts a message that a checkpoint covers. Nothing notices until the block is read.
