@@ -5,9 +5,13 @@ import re
 import time
 import unittest
 
-from client import Closed
-from servers import find_headwater
-from world import Nodes, eventually, first_answer, replace, run, scratch, until_routed, user
+from lib.client import first_answer, until_routed
+from lib.connection import Closed
+from lib.files import replace, scratch
+from lib.logins import Nodes, user
+from lib.processes import run
+from lib.programs import find_headwater
+from lib.waiting import eventually
 
 AUTH = "".join(
     [

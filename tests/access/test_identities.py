@@ -8,9 +8,13 @@ import unittest
 import urllib.error
 import urllib.request
 
-from client import Closed
-from servers import find_headwater
-from world import Authority, Nodes, eventually, run, scratch, tls_flags, user
+from lib.certificates import Authority, tls_flags
+from lib.connection import Closed
+from lib.files import scratch
+from lib.logins import Nodes, user
+from lib.processes import run
+from lib.programs import find_headwater
+from lib.waiting import eventually
 
 
 def whoami(client):

@@ -3,8 +3,11 @@
 import contextlib
 import unittest
 
-from client import Closed
-from world import Nodes, eventually, first_answer, scratch, until_routed, user
+from lib.client import first_answer, until_routed
+from lib.connection import Closed
+from lib.files import scratch
+from lib.logins import Nodes, user
+from lib.waiting import eventually
 
 HEADWATER = "".join(
     [

@@ -11,8 +11,12 @@ import time
 import unittest
 import urllib.request
 
-from client import Client, Closed
-from world import PEER_NAME, Authority, Nodes, eventually, replace, scratch, tls_flags, user
+from lib.certificates import PEER_NAME, Authority, tls_flags
+from lib.client import Client
+from lib.connection import Closed
+from lib.files import replace, scratch
+from lib.logins import Nodes, user
+from lib.waiting import eventually
 
 # Long enough not to occur in ciphertext by chance.
 ACCOUNT = "ONLINE_SHOP"

@@ -6,8 +6,12 @@ import signal
 import subprocess
 import unittest
 
-from client import Closed
-from world import Nodes, eventually, run, scratch, until_routed, user
+from lib.client import until_routed
+from lib.connection import Closed
+from lib.files import scratch
+from lib.logins import Nodes, user
+from lib.processes import run
+from lib.waiting import eventually
 
 AUTH = user("sys", 'account = "$SYS"') + user("shop", 'account = "SHOP"') + user("mail", 'account = "MAIL"')
 

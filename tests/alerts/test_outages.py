@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import time
 import unittest
 from contextlib import ExitStack
@@ -11,6 +10,8 @@ from urllib.parse import quote
 
 import yaml
 from common import ROOT
+from lib.ports import free_port
+from lib.processes import Process
 from servers import HOST, NotYet, Servers, nats_request, request
 
 CHART = ROOT / "charts/headwater-operator"
@@ -84,13 +85,11 @@ class Prometheus(Servers):
         job = {"job_name": "nodes", "scrape_interval": interval, "static_configs": targets}
         config = {"rule_files": [str(CHART / "files/alerts.yaml")], "scrape_configs": [job]}
         (self.directory / "prometheus.yml").write_text(json.dumps(config))
-        self.http = self.port()
-        with (self.directory / "prometheus.log").open("w") as log:
-            command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data"]
-            command.append(f"--web.listen-address={HOST}:{self.http}")
-            process = self.enter_context(subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log))
-        self.callback(process.kill)
-        self.running["prometheus"] = process
+        self.http = free_port()
+        command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data"]
+        command.append(f"--web.listen-address={HOST}:{self.http}")
+        process = Process(command, self.directory / "prometheus.log", cwd=self.directory)
+        self.running["prometheus"] = self.enter_context(process)
         self.wait(lambda: require(len(self.query("up == 1")) == len(targets), "not every node was scraped"))
 
     def query(self, expression: str) -> list[dict[str, str]]:

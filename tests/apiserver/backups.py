@@ -1,16 +1,14 @@
 """Backups and Restores, with the real Job controller and the real command."""
 
-import importlib
-import sys
 from typing import Any
 
 from cases import create, js, publish, shard, stream_info
-from harness import ROOT, TIMEOUT, World, expect, get, kubectl, told, wait_until
+from harness import World
 from kinds import apply_all, converged, counted, manifest, patch, poke, reaches, resource, typed_case
 from kubelet import run_job
-
-sys.path += [str(ROOT / "tests" / tier) for tier in ("backup", "access", "conformance")]
-s3 = importlib.import_module("s3")
+from lib import s3
+from lib.kube import TIMEOUT, get, kubectl, told
+from lib.waiting import expect, wait_until
 
 VOLUME = {"persistentVolumeClaim": {"claimName": "backups"}}
 

@@ -11,8 +11,11 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from console import check_console
-from harness import BEFORE_RESYNC, ROOT, TIMEOUT, Failed, Node, Watch, apply, condition, expect, get, helm_template, kubectl, told, wait_until, with_ports
+from lib.kube_console import check_console
+from harness import BEFORE_RESYNC, Node, apply, helm_template, with_ports
+from lib.kube import TIMEOUT, Watch, condition, get, kubectl, told
+from lib.programs import ROOT
+from lib.waiting import Failed, expect, wait_until
 from manifests import REFUSED, REFUSED_CHANGES, REFUSED_CLUSTER_CHANGES, cluster, pods, stream
 
 CASES = []
@@ -263,7 +266,7 @@ def one_leader_and_a_ready_standby(world):
     held = lease()
     second = world.start_operator()
     for operator in (first, second):
-        wait_until(TIMEOUT, f"{operator.name} is ready", lambda: world.http(operator.port, "/readyz") == "ok\n")
+        wait_until(TIMEOUT, f"{operator.log.name} is ready", lambda: world.http(operator.port, "/readyz") == "ok\n")
     wait_until(TIMEOUT, "the first has the leader metric", lambda: "headwater_operator_leader 1" in world.http(first.port, "/metrics"))
     expect("headwater_operator_leader 0" in world.http(second.port, "/metrics"), "the second claims to lead")
     with Watch("lease", "headwater-operator") as watch:
@@ -786,7 +789,7 @@ def an_unreachable_cluster_blocks_deletion_with_a_reason(world):
     took = []
     # One that refuses connections, and one that takes them and never answers.
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        for name, port in (("silent", silent.getsockname()[1]), ("dead", world.ports.refusing)):
+        for name, port in (("silent", silent.getsockname()[1]), ("dead", world.refusing_port)):
             apply(cluster(name, clientURL=f"nats://127.0.0.1:{port}", adminURLs=[f"http://127.0.0.1:{port}"]))
             took.append(f"{name}: {says_why(name, 'Unreachable', '0 of 1 nodes answer', condition_='Reconciling')}")
         kubectl("delete", CLUSTERS, "silent")
@@ -837,11 +840,11 @@ def pausing_the_operator_never_makes_two(world):
     second = world.start_operator()
     wait_until(TIMEOUT, "the second is ready", lambda: world.http(second.port, "/readyz") == "ok\n")
     first = lease()["holderIdentity"]
-    world.operator.signal(signal.SIGSTOP)
+    world.operator.send_signal(signal.SIGSTOP)
     wait_until(TIMEOUT, "the second leads", lambda: lease()["holderIdentity"] not in ("", first))
-    world.operator.signal(signal.SIGCONT)
+    world.operator.send_signal(signal.SIGCONT)
     wait_until(TIMEOUT, "the first ends", lambda: not world.operator.running())
-    expect(world.operator.child.returncode != 0, "losing the lease is not a success")
+    expect(world.operator.returncode != 0, "losing the lease is not a success")
     world.operator = second
 
 
@@ -863,7 +866,7 @@ def the_api_server_goes_away(world):
     expect(lease()["holderIdentity"] == held and world.operator.running(), "five seconds cost the first its lease")
     away(13)
     wait_until(TIMEOUT, "the first ends", lambda: not world.operator.running())
-    expect(world.operator.child.returncode != 0, "losing the lease is not a success")
+    expect(world.operator.returncode != 0, "losing the lease is not a success")
     begun = time.monotonic()
     wait_until(TIMEOUT, "the second leads", lambda: lease()["holderIdentity"] not in ("", held))
     took = time.monotonic() - begun

@@ -11,7 +11,9 @@ from typing import Any
 
 from cases import CLUSTERS, case, container_says, is_condition, pods_say, shard
 from generated_objects import change, manifest, stalls
-from harness import TIMEOUT, Node, World, apply, expect, get, kubectl, wait_until
+from harness import Node, World, apply
+from lib.kube import TIMEOUT, get, kubectl
+from lib.waiting import expect, wait_until
 from manifests import pods
 
 

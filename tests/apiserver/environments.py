@@ -9,12 +9,18 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from cases import CLUSTERS, STREAMS, case, is_condition, pods_say, ready, shard
 from generated_objects import change, manifest, read
-from harness import ROOT, TIMEOUT, Failed, Node, Process, World, apply, expect, get, helm_template, kubectl, wait_until
+from harness import Node, World, apply, helm_template
+from lib.kube import TIMEOUT, get, kubectl
+from lib.ports import free_port
+from lib.processes import Process
+from lib.programs import ROOT
+from lib.waiting import Failed, expect, wait_until
 from manifests import cluster, pods, stream
 from relay import ApiRelay, Tunnel, serving
 
@@ -41,7 +47,7 @@ def other_operator(world: Any, config: Path, *flags: str, **env: str) -> Iterato
     world.operator.stop()
     name = f"operator-{len(world.operators)}"
     command = [world.operator_binary, "run", *flags]
-    operator = Process(name, command, world.dir / "log" / name, {"KUBECONFIG": str(config), "RUST_LOG": "info", **env})
+    operator = world.spawn(name, command, {"KUBECONFIG": str(config), "RUST_LOG": "info", **env})
     world.operators.append(operator)
     try:
         yield operator
@@ -71,7 +77,7 @@ def an_operator_of_one_namespace_leads(world: World) -> None:
     kubectl("create", "namespace", "team")
     install("serviceaccount.yaml", "rbac-namespaced.yaml", "deployment.yaml")
     arguments = read("deployment/team")["spec"]["template"]["spec"]["containers"][0]["args"][1:]
-    port = world.ports.take()
+    port = free_port()
     flags = [f"--http=127.0.0.1:{port}" if flag.startswith("--http=") else flag for flag in arguments]
     with other_operator(world, kubeconfig(world, kubectl("create", "token", "team")[0].strip()), *flags) as operator:
         wait_until(TIMEOUT, "the Lease is refused", lambda: "cannot read or take the lease" in operator.tail())
@@ -99,7 +105,7 @@ def openshift_and_ipv6_are_detected(world: World) -> None:
     wait_until(TIMEOUT, "the API is served", lambda: group in kubectl("get", "--raw", "/apis")[0])
     kubectl("create", "namespace", "shift")
     kubectl("label", "namespace", "shift", "pod-security.kubernetes.io/enforce=restricted")
-    port = world.ports.take()
+    port = free_port()
     flags = (f"--http=0.0.0.0:{port}", "--lease-namespace=default")
     with other_operator(world, kubeconfig(world), *flags, POD_IPS="10.0.0.1,fd00::1"):
         own = pods("own", replicas=1, podTemplate={"spec": {"securityContext": {"fsGroup": 7}}})
@@ -126,7 +132,7 @@ def nodes_replicate_over_ipv6(world: World) -> None:
             ports = {"LISTEN": node.listen, "CLUSTER_LISTEN": node.cluster, "HTTP": node.http}
             env = {f"HEADWATER_{name}": f"[::1]:{port}" for name, port in ports.items()}
             command = [world.node_binary, "node", "--name", node.name, "--store-dir", node.store, "--peers", peers]
-            stack.callback(Process(node.name, command, world.dir / "log" / node.name, env).kill)
+            stack.callback(world.spawn(node.name, command, env).kill)
         wait_until(TIMEOUT, "all serve", lambda: all(node.serving() for node in nodes))
         url = f"nats://[::1]:{nodes[0].listen}"
         apply(cluster("six", clientURL=url, adminURLs=[node.url() for node in nodes]))
@@ -218,8 +224,12 @@ def dropped_watches_recover(world: World) -> str:
 def an_operator_stops_before_its_caches_are_synced(world: World) -> None:
     """on SIGTERM, an operator that is still listing its objects releases the Lease without waiting for them"""
     with relayed_operator(world, drops_lists=True) as (relay, operator):
+
+        def was_listed(path: bytes) -> bool:
+            return path in b"".join(relay.dropped_lists)
+
         for path in (b"/streams?", b"/statefulsets?"):
-            wait_until(TIMEOUT, f"it lists {path!r}", lambda path=path: path in b"".join(relay.dropped_lists))
+            wait_until(TIMEOUT, f"it lists {path!r}", partial(was_listed, path))
         code, log = operator.stop(), operator.tail()
         expect(code == 0 and "controllers stopped" in log and "lease released" in log, f"exit code {code}")
 

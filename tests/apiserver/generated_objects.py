@@ -5,7 +5,10 @@ import subprocess
 from typing import Any
 
 from cases import CLUSTERS, case, external, is_condition, shard
-from harness import ROOT, TIMEOUT, Node, World, apply, expect, get, helm_template, kubectl, wait_until
+from harness import Node, World, apply, helm_template
+from lib.kube import TIMEOUT, get, kubectl
+from lib.programs import ROOT
+from lib.waiting import expect, wait_until
 from manifests import pods
 
 

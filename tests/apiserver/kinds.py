@@ -23,7 +23,10 @@ from cases import (
     shard,
     stream_info,
 )
-from harness import ROOT, TIMEOUT, World, apply, expect, get, helm_template, kubectl, told, wait_until
+from harness import World, apply, helm_template
+from lib.kube import TIMEOUT, get, kubectl, told
+from lib.programs import ROOT
+from lib.waiting import expect, wait_until
 
 KINDS = ("Stream", "Consumer", "KeyValue", "ObjectStore")
 EVERY_KIND = ",".join(f"{kind.lower()}s.headwater.dev" for kind in KINDS)

@@ -7,7 +7,9 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from harness import TIMEOUT, World, get, kubectl, wait_until
+from harness import World
+from lib.kube import TIMEOUT, get, kubectl
+from lib.waiting import wait_until
 
 
 def _secret(name: str) -> dict[str, str]:

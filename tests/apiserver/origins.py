@@ -1,8 +1,10 @@
 """Mirrors and sources in manifests."""
 
 from cases import create, nats, publish, shard, stream_info
-from harness import TIMEOUT, World, expect, wait_until
+from harness import World
 from kinds import apply_all, converged, manifest, patch, poke, reaches, typed_case
+from lib.kube import TIMEOUT
+from lib.waiting import expect, wait_until
 
 shard("copies")
 

@@ -6,7 +6,9 @@ import shutil
 from typing import Any
 
 from cases import CLUSTERS, STREAMS, case, current, is_condition, js, nats, patch, publish, replicas, settled, shard
-from harness import TIMEOUT, Node, Watch, World, apply, condition, expect, get, kubectl, told, wait_until
+from harness import Node, World, apply
+from lib.kube import TIMEOUT, Watch, condition, get, kubectl, told
+from lib.waiting import expect, wait_until
 from manifests import stream
 
 
@@ -34,7 +36,7 @@ def a_recovery_is_recorded_once(world: World) -> None:
     wait_until(TIMEOUT, "an async snapshot", lambda: on_node(node, "CRASH").get("snapshot", {}).get("async"))
     node.process.kill()
     node.start()
-    reported = wait_until(TIMEOUT, "the node has a record", lambda: on_node(node, "CRASH").get("last_recovery"))
+    reported: Any = wait_until(TIMEOUT, "the node has a record", lambda: on_node(node, "CRASH").get("last_recovery"))
     world.operator = world.start_operator()
     record = wait_until(TIMEOUT, "the record is in status", lambda: in_status("crash", node))
     same = {key.lower(): value for key, value in record.items()} == {k.replace("_", ""): v for k, v in reported.items()}

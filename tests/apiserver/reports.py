@@ -5,7 +5,9 @@ import json
 import time
 
 from cases import CLUSTERS, STREAMS, case, create, current, is_condition, js, patch, publish, ready, replicas, settled, shard, stream_info
-from harness import TIMEOUT, apply, expect, get, kubectl, told, wait_until
+from harness import apply
+from lib.kube import TIMEOUT, get, kubectl, told
+from lib.waiting import expect, wait_until
 from manifests import cluster, stream
 
 
@@ -132,7 +134,7 @@ def a_stream_deleted_outside_the_operator_is_reported_as_lost(world):
 def an_unreachable_cluster_delays_no_other_cluster(world):
     """with 40 Streams on their way out of a cluster that does not answer, those of another one still come and go"""
     kubectl("create", "namespace", "dead")
-    dead = cluster("headwater", clientURL=f"nats://127.0.0.1:{world.ports.refusing}", adminURLs=[f"http://127.0.0.1:{world.ports.refusing}"])
+    dead = cluster("headwater", clientURL=f"nats://127.0.0.1:{world.refusing_port}", adminURLs=[f"http://127.0.0.1:{world.refusing_port}"])
     dead["metadata"]["namespace"] = "dead"
     apply(dead)
     many = [{**stream(deletionPolicy="Delete"), "metadata": {"name": f"dead-{number}", "namespace": "dead"}} for number in range(40)]

@@ -4,7 +4,8 @@ import asyncio
 import sys
 
 import nats
-from harness import TIMEOUT, expect
+from lib.kube import TIMEOUT
+from lib.waiting import expect
 
 
 async def main(port: int) -> None:

@@ -8,7 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from cases import IS_LONG, case, shard
-from harness import ROOT, World, condition, expect, get, kubectl, told
+from harness import World
+from lib.kube import condition, get, kubectl, told
+from lib.programs import ROOT
+from lib.waiting import expect
 from users_cluster import SPACE, Cluster, declare, is_at, put_secret, resource, secret
 
 LEGACY = {"user": "legacy", "password": "legacy-password"}

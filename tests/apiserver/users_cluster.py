@@ -10,7 +10,9 @@ import subprocess
 from collections.abc import Callable
 from typing import Any
 
-from harness import TIMEOUT, Failed, Node, World, condition, expect, get, kubectl, wait_until
+from harness import Node, World
+from lib.kube import TIMEOUT, condition, get, kubectl
+from lib.waiting import Failed, expect, wait_until
 
 SPACE = "shop"
 Login = dict[str, str]

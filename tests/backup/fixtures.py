@@ -12,10 +12,12 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from client import Client
-from s3 import KEYS
-from servers import find_headwater
-from world import Nodes, eventually, replace, scratch, user
+from lib.client import Client
+from lib.files import replace, scratch
+from lib.logins import Nodes, user
+from lib.programs import find_headwater
+from lib.s3 import KEYS
+from lib.waiting import eventually
 
 AUTH = "\n".join(
     [

@@ -8,7 +8,9 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from fixtures import MIB, Storage, cluster, consume, create, leader, ledger, names, outcome, publish
-from world import eventually, run, scratch
+from lib.files import scratch
+from lib.processes import run
+from lib.waiting import eventually
 
 
 class Clusters(unittest.TestCase):

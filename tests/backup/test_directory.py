@@ -7,7 +7,9 @@ import unittest
 from itertools import count
 
 from fixtures import MIB, Storage, cluster, consume, create, ledger, names, publish
-from world import eventually, run, scratch
+from lib.files import scratch
+from lib.processes import run
+from lib.waiting import eventually
 
 
 class Directory(unittest.TestCase):

@@ -14,8 +14,12 @@ from unittest import mock
 
 from extremes import Extremes
 from fixtures import Storage, leader, names
-from servers import find_headwater
-from world import Nodes, eventually, run, scratch, until_routed
+from lib.client import until_routed
+from lib.files import scratch
+from lib.logins import Nodes
+from lib.processes import run
+from lib.programs import find_headwater
+from lib.waiting import eventually
 
 SEEDS = range(40 if os.environ.get("HEADWATER_LONG") else 1)
 if "HEADWATER_SEED" in os.environ:

@@ -3,7 +3,10 @@
 import unittest
 
 from fixtures import cluster, consume, create, ledger, names
-from world import Nodes, eventually, run, scratch
+from lib.files import scratch
+from lib.logins import Nodes
+from lib.processes import run
+from lib.waiting import eventually
 
 
 class Archives(unittest.TestCase):

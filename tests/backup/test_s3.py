@@ -5,11 +5,12 @@ import contextlib
 import shutil
 import unittest
 
-import s3
 from fixtures import MIB, Storage, cluster, create, ledger, names, outcome
 from gate import Gate
-from servers import tools_path
-from world import eventually, scratch
+from lib import s3
+from lib.files import scratch
+from lib.programs import tools_path
+from lib.waiting import eventually
 
 WEED = shutil.which("weed", path=tools_path()) or shutil.which("weed")
 # More than a command has in flight, so that it cannot have read all of the stream when a gate stops it.

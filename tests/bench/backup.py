@@ -10,14 +10,16 @@ import json
 import os
 import re
 import shutil
-import socket
 import subprocess
 import tempfile
 import time
 from pathlib import Path
 
 import bench
-from servers import Cluster, find_headwater, js_api, stream_leader
+from lib.client import Client
+from lib.cluster import Cluster
+from lib.connection import js_api, stream_leader
+from lib.programs import find_headwater
 
 BATCH_BYTES = 4 << 20
 
@@ -25,15 +27,14 @@ BATCH_BYTES = 4 << 20
 def fill(port: int, count: int, size: int) -> None:
     """Publishes random payloads, and waits for the last of each batch."""
     batch = max(BATCH_BYTES // size, 1)
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection, connection.makefile("rb") as reader:
-        connection.sendall(b'CONNECT {"verbose":false}\r\nSUB ack 1\r\n')
+    with Client(port) as client:
+        client.timeout = 60
+        acks = client.subscribe("ack")
         for start in range(0, count, batch):
             replies = [b""] * (min(batch, count - start) - 1) + [b"ack"]
-            connection.sendall(b"".join(b"PUB B %s %d\r\n%s\r\n" % (to, size, os.urandom(size)) for to in replies))
-            while (line := reader.readline()) and not line.startswith(b"{"):
-                if line.startswith(b"PING"):
-                    connection.sendall(b"PONG\r\n")
-            assert json.loads(line).get("seq") == start + len(replies), line
+            client.send_bytes(b"".join(b"PUB B %s %d\r\n%s\r\n" % (to, size, os.urandom(size)) for to in replies))
+            ack = client.next(acks).payload
+            assert json.loads(ack).get("seq") == start + len(replies), ack
 
 
 def flush(directory: Path, evict: bool) -> None:

@@ -23,11 +23,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent / "conformance"))
-sys.dont_write_bytecode = True
-import payload  # noqa: E402
-from servers import Cluster, find_headwater, find_nats_cli, find_nats_server, js_api, stream_leader  # noqa: E402
+import payload
+from lib.cluster import Cluster
+from lib.connection import js_api, stream_leader
+from lib.programs import find_headwater, find_nats_cli, find_nats_server
 
 MAX_BYTES = 8 << 30
 FAMILIES = ("nats-server", "headwater")

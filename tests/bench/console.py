@@ -18,8 +18,8 @@ from functools import partial
 
 from feature_report import table
 from features import describe, find_binaries
-from harness import Conn
-from servers import Cluster
+from lib.cluster import Cluster
+from lib.connection import Conn
 
 # Whether each period has a viewer. Plain alternation would be in step with the upkeep that nodes do every 10 s.
 PERIODS = (False, False, True, True) * 2

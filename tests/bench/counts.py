@@ -18,7 +18,8 @@ import tempfile
 from pathlib import Path
 
 import bench
-from servers import Cluster, find_nats_cli
+from lib.cluster import Cluster
+from lib.programs import find_nats_cli
 
 EVENTS = ("raw_syscalls:sys_enter", "context-switches")
 

@@ -8,7 +8,6 @@ docs/benchmarks.md describes the method.
 import argparse
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -19,6 +18,8 @@ from pathlib import Path
 
 import bench
 from feature_report import Results, Sample, Steps, tables
+from lib.cluster import Cluster
+from lib.programs import find_headwater, find_nats_cli, find_nats_server, go
 from tls_cluster import TlsCluster
 
 HERE = Path(__file__).resolve().parent
@@ -72,10 +73,7 @@ class Meter:
 
 
 def build_client(directory: Path) -> Path:
-    if not shutil.which("go"):
-        sys.exit("Go 1.26 or newer is needed to build the load generator")
-    env = os.environ | {"GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0", "GOWORK": "off"}
-    subprocess.run(["go", "build", "-o", directory / "load"], cwd=HERE / "load", env=env, check=True)
+    go(HERE / "load", "build", "-o", directory / "load")
     return directory / "load"
 
 
@@ -87,7 +85,7 @@ def evict_from_page_cache(directory: Path) -> None:
 
 
 def measure_steps(
-    command: list[str], cluster: bench.Cluster, on_start: Callable[[], None] = lambda: None
+    command: list[str], cluster: Cluster, on_start: Callable[[], None] = lambda: None
 ) -> Generator[tuple[str, Sample], None, None]:
     """Yields each step's sample while the client waits. Raises CalledProcessError if the client fails."""
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
@@ -107,7 +105,7 @@ def measure_steps(
         raise subprocess.CalledProcessError(client.returncode, command)
 
 
-def run_client(command: list[str], cluster: bench.Cluster) -> Steps | None:
+def run_client(command: list[str], cluster: Cluster) -> Steps | None:
     """Returns the samples of each step, or None if the client failed."""
     steps: Steps = {}
     try:
@@ -128,14 +126,14 @@ def scenario_servers(
     binary: str,
     uses_tls: bool = False,
     flags: Sequence[str] = (),
-) -> Iterator[tuple[bench.Cluster, list[str]]]:
+) -> Iterator[tuple[Cluster, list[str]]]:
     """Starts fresh servers. Yields them and the client's command line, which lacks only the scenario."""
     # nats-server stores this metadata without acting on it.
     metadata = {"headwater.sync_mode": args.mode}
     if args.mode == "interval":
         metadata["headwater.sync_interval"] = "2m"
     metadata = getattr(args, "metadata", metadata)
-    cluster_type = TlsCluster if uses_tls else bench.Cluster
+    cluster_type = TlsCluster if uses_tls else Cluster
     with tempfile.TemporaryDirectory(dir=client.parent) as directory, ExitStack() as running:
         cluster = cluster_type(server, binary, nodes, directory, sync_always=args.mode == "always")
         cluster.flags = [list(flags)] * nodes
@@ -157,12 +155,12 @@ def run_scenario(args: argparse.Namespace, client: Path, scenario: str, server: 
 
 def find_binaries(only: str | None) -> dict[str, str]:
     servers = [only] if only else bench.FAMILIES
-    return {s: bench.find_headwater(("lto",)) if s == "headwater" else bench.find_nats_server() for s in servers}
+    return {s: find_headwater(("lto",)) if s == "headwater" else find_nats_server() for s in servers}
 
 
 def describe(binaries: dict[str, str]) -> list[str]:
     """The date, the machine and the servers' versions, as a Markdown list."""
-    lines = bench.describe(binaries, bench.find_nats_cli(), False, 1)
+    lines = bench.describe(binaries, find_nats_cli(), False, 1)
     return [f"- {line}" for line in lines if line.startswith(("date", "machine", *binaries))]
 
 

@@ -21,7 +21,9 @@ from collections import Counter
 from pathlib import Path
 
 import bench
-from servers import Cluster, find_headwater, find_nats_cli, stream_leader
+from lib.cluster import Cluster
+from lib.connection import stream_leader
+from lib.programs import find_headwater, find_nats_cli
 
 # Between the functions that say something.
 PLUMBING = re.compile(

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 import bench
 from feature_report import table
 from features import describe, find_binaries, scale_factor
-from harness import Conn
-from servers import Cluster, js_api
+from lib.cluster import Cluster
+from lib.connection import Conn, js_api
 
 WINDOW = 500
 TIMEOUT = 300

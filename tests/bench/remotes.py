@@ -19,9 +19,10 @@ from typing import Any
 import bench
 from feature_report import table
 from features import describe, find_binaries, scale_factor
-from harness import Conn
+from lib.cluster import Cluster
+from lib.connection import Conn
+from lib.ports import free_port
 from mirrors import TIMEOUT, WINDOW, api
-from servers import Cluster, free_port
 
 MESSAGES = 150_000
 SIZE = 256

@@ -24,12 +24,11 @@ import time
 from functools import partial
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent / "conformance"))
-sys.dont_write_bytecode = True
-import payload  # noqa: E402
-from servers import Cluster, find_headwater, find_nats_cli, js_api, stream_leader  # noqa: E402
-from bench import describe  # noqa: E402
+import payload
+from lib.cluster import Cluster
+from lib.connection import js_api, request_json, stream_leader
+from lib.programs import find_headwater, find_nats_cli
+from bench import describe
 
 BIG = "BIG"
 SMALL = [f"SMALL{n}" for n in range(8)]
@@ -112,20 +111,7 @@ def start_and_wait(cluster, expected_last):
 
 def publish(port):
     """Whether one message to the big stream is acknowledged within a second."""
-    import socket
-
-    with socket.create_connection(("127.0.0.1", port), timeout=1) as sock:
-        reader = sock.makefile("rb")
-        reader.readline()
-        sock.sendall(b'CONNECT {"verbose":false,"headers":true,"no_responders":true,"protocol":1}\r\nSUB _INBOX.x 1\r\nPUB BIG.s _INBOX.x 1\r\nx\r\n')
-        while True:
-            words = reader.readline().split()
-            if not words:
-                return False
-            if words[0] == b"MSG":
-                return b'"seq"' in reader.read(int(words[-1]) + 2)
-            if words[0] == b"HMSG":
-                return False
+    return "seq" in (request_json(port, "BIG.s", "x", timeout=1) or {})
 
 
 def replayed(cluster, offsets):

@@ -16,6 +16,8 @@ from typing import NamedTuple
 
 import bench
 from features import build_client, cpu_seconds, evict_from_page_cache, scale_factor, scenario_servers
+from lib.cluster import Cluster
+from lib.programs import find_headwater, find_nats_server
 
 SCENARIOS = ("purge", "cold", "history", "listing", "ids", "subscriptions", "interest")
 WAIT_GOAL_MS = 50
@@ -56,7 +58,7 @@ def wait_until_quiet(servers: list[int]) -> None:
             return
 
 
-def run_scenario(command: list[str], scenario: str, cluster: bench.Cluster) -> Iterator[Step]:
+def run_scenario(command: list[str], scenario: str, cluster: Cluster) -> Iterator[Step]:
     def start(name: str) -> subprocess.Popen[str]:
         return subprocess.Popen([*command, name], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
@@ -95,7 +97,7 @@ def main() -> int:
         for scenario in args.only or SCENARIOS:
             for server in [args.server] if args.server else bench.FAMILIES:
                 ours = server == "headwater"
-                binary = bench.find_headwater(("lto",)) if ours else bench.find_nats_server()
+                binary = find_headwater(("lto",)) if ours else find_nats_server()
                 with scenario_servers(args, client, args.replicas, server, binary) as (cluster, command):
                     try:
                         for name, size, seconds, seen in run_scenario(command, scenario, cluster):

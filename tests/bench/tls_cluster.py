@@ -1,15 +1,14 @@
 """Servers whose clients must use TLS."""
 
 import subprocess
-import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-import bench
+from lib.cluster import Cluster
+from lib.waiting import wait_until
 
 
-class TlsCluster(bench.Cluster):
+class TlsCluster(Cluster):
     """All nodes share one self-signed certificate. Traffic between them is not encrypted."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
@@ -26,14 +25,11 @@ class TlsCluster(bench.Cluster):
         command = super()._command(i, home, client, http, cluster)
         return [*command, certificate, str(self.certificate), key, str(self.key)]
 
-    def wait_ready(self, patience: int = 60) -> None:
+    def wait_ready(self, seconds: int = 60) -> None:
         """Asks only over HTTP, because the inherited check speaks NATS without TLS."""
-        deadline = time.monotonic() + patience
-        while time.monotonic() < deadline:
+
+        def is_healthy() -> bool:
             self.check_alive()
-            with suppress(OSError):
-                for node in range(len(self.ports)):
-                    self.get(node, "/healthz")
-                return
-            time.sleep(0.1)
-        raise TimeoutError(f"{self.kind} is not healthy after {patience} s")
+            return all(self.get(node, "/healthz") for node in range(len(self.ports)))
+
+        wait_until(seconds, f"{self.kind} is healthy", is_healthy, retry=(OSError,))

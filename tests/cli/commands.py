@@ -6,41 +6,21 @@ import re
 import shutil
 import signal
 import subprocess
-import time
 import traceback
+from functools import partial
 from pathlib import Path
 
-from servers import ROOT, js_api, reserve_port
+from lib import waiting
+from lib.connection import js_api
+from lib.ports import free_dev_port
+from lib.programs import ROOT
+from lib.waiting import Failed, expect
 
 COLUMNS = ["NODE", "STREAM", "ROLE", "PHASE", "APPLIED", "PERSISTED", "BEHIND", "SNAPSHOT", "FLUSH", "SYNC", "PROMISE"]
 MESSAGES = 100
 
 
-class Failed(Exception):
-    """What was expected and what was seen."""
-
-
-def expect(true, text):
-    if not true:
-        raise Failed(text)
-
-
-def wait_until(seconds, what, probe):
-    """Calls `probe` until it returns something true, and returns that. It may raise Failed to say what is missing."""
-    end, last = time.monotonic() + seconds, None
-    while True:
-        try:
-            value = probe()
-            if value:
-                return value
-            last = f"last seen: {value!r}"
-        except Failed as failed:
-            last = str(failed)
-        except (OSError, ValueError, LookupError) as error:
-            last = f"{type(error).__name__}: {error}"
-        if time.monotonic() > end:
-            raise Failed(f"not within {seconds} s: {what}; {last}")
-        time.sleep(0.1)
+wait_until = partial(waiting.wait_until, retry=(OSError, ValueError, LookupError))
 
 
 def attempt(t, name, step, output):
@@ -193,7 +173,7 @@ class Dev:
     def __init__(self, nats, binary, directory):
         self.nats, self.binary, self.directory = nats, binary, directory
         self.store, self.manifest, self.log = directory / "store", directory / "orders.yaml", directory / "log"
-        self.port = free_base(3)
+        self.port = free_dev_port(3)
         self.process = None
         self.example = (ROOT / "examples/orders.yaml").read_text()
 
@@ -315,12 +295,3 @@ def dev(t, binary, directory):
             ("dev keeps consumers and buckets", running.keeps_consumers_and_buckets),
             ("dev stops on Ctrl-C, with its nodes", running.stops_on_ctrl_c), ("dev has its messages again", running.has_its_messages_again),
         ], running.said)
-
-
-def free_base(count):
-    """A port from which dev can take its three runs of `count`; below the range systems take outgoing ports from."""
-    for step in range(500):
-        base = 12_000 + (os.getpid() * 16 + step * 16) % 2_000
-        if all(reserve_port(base + above + i) for above in (0, 2000, 4000) for i in range(count)):
-            return base
-    raise Failed("no free ports from 12000 to 17999")

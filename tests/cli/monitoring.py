@@ -2,14 +2,14 @@
 
 import json
 import re
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from harness import Transcript
-from servers import Cluster
+from lib.client import Client, first_answer
+from lib.cluster import Cluster
+from lib.waiting import eventually, poll
 
 
 def consumer_at(cluster: Cluster, node: int, stream: str) -> Any:
@@ -41,28 +41,45 @@ def series(cluster: Cluster, prefix: str) -> list[int]:
 
 
 def expect(checks: Any, name: str, read: Callable[[], object], wanted: object) -> None:
-    deadline = time.monotonic() + 20
-    while True:
-        try:
-            found = read()
-        except OSError as error:
-            found = error
-        if found == wanted or time.monotonic() > deadline:
-            break
-        time.sleep(0.1)
+    try:
+        found = poll(read, 20, lambda found: found == wanted, 0.1, (OSError,))
+    except OSError as error:
+        found = error
     checks.record(name, [] if found == wanted else [f"{found!r}, expected {wanted!r}"], "")
 
 
-def failover(checks: Any, cluster: Cluster, t: Transcript) -> None:
+class Streams(Client):
+    def create(self, stream: str, **config: object) -> None:
+        body = {"name": stream, "subjects": [f"{stream}.>"], **config}
+        eventually(lambda: self.api(f"STREAM.CREATE.{stream}", body))
+
+    def consumer(self, stream: str, name: str, **config: object) -> None:
+        body = {"stream_name": stream, "config": {"durable_name": name, "ack_policy": "explicit", **config}}
+        eventually(lambda: self.api(f"CONSUMER.CREATE.{stream}.{name}", body))
+
+    def fill(self, subject: str, count: int) -> None:
+        for _ in range(count):
+            assert "error" not in (ack := first_answer(self, subject, "m")), ack
+
+    def pull(self, stream: str, count: int) -> list[str]:
+        """The ack subjects of the next messages of consumer `c`."""
+        subject, inbox = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.c", f"pull.{stream}.{count}"
+        # The consumer rejects this request, once it exists on this node.
+        first_answer(self, subject, '{"batch":')
+        sid = self.subscribe(inbox)
+        self.publish(subject, json.dumps({"batch": count}), inbox)
+        return [self.next(sid).reply for _ in range(count)]
+
+
+def failover(checks: Any, cluster: Cluster, client: Streams) -> None:
     for stream, replicas in (("R1", 1), ("R3", 3)):
-        t.stream(stream, num_replicas=replicas)
-        t.consumer(stream, "c", filter_subject=f"{stream}.a")
-        t.fill(f"{stream}.a", 7)
-        t.fill(f"{stream}.b", 2)
-        first, second, _ = t.pull(stream, "c", {"batch": 3}, most=3)
-        t.ack(first)
-        t.ack(second, "-NAK")
-        t.pull(stream, "c", {"batch": 1}, most=1)
+        client.create(stream, num_replicas=replicas)
+        client.consumer(stream, "c", filter_subject=f"{stream}.a")
+        client.fill(f"{stream}.a", 7)
+        client.fill(f"{stream}.b", 2)
+        first, second, _ = client.pull(stream, 3)
+        assert [client.request(first, "+ACK"), client.request(second, "-NAK")] == ["", ""]
+        client.pull(stream, 1)
         for node in range(3):
             expect(checks, f"KEDA finds {stream} from n{node + 1}", partial(keda_lag, cluster, node, stream), 6)
     expect(checks, "followers report the same lag", lambda: [local_lag(cluster, n, "R3") for n in range(3)], [6] * 3)
@@ -79,15 +96,16 @@ def failover(checks: Any, cluster: Cluster, t: Transcript) -> None:
     expect(checks, "KEDA finds the new leader", partial(keda_lag, cluster, survivor, "R3"), 6)
 
 
-def cardinality(checks: Any, cluster: Cluster, t: Transcript) -> None:
+def cardinality(checks: Any, cluster: Cluster, client: Streams) -> None:
     for stream in ("MANY", "FEW"):
-        t.stream(stream, storage="memory")
-        t.fill(f"{stream}.a", 2)
+        client.create(stream, storage="memory")
+        client.fill(f"{stream}.a", 2)
     for n in range(1005):
-        t.consumer("MANY", f"c{n}")
-    t.consumer("FEW", 'a"\x1b', deliver_policy="new")
-    t.must("CONSUMER.CREATE.FEW", {"stream_name": "FEW", "config": {"inactive_threshold": 600 * 10**9}})
-    t.c.pub('$JS.API.CONSUMER.MSG.NEXT.FEW.a"\x1b', "1", t.c.new_reply())
+        client.consumer("MANY", f"c{n}")
+    client.consumer("FEW", 'a"\x1b', deliver_policy="new")
+    client.api("CONSUMER.CREATE.FEW", {"stream_name": "FEW", "config": {"inactive_threshold": 600 * 10**9}})
+    client.subscribe("waiting")
+    client.publish('$JS.API.CONSUMER.MSG.NEXT.FEW.a"\x1b', "1", "waiting")
     for name, prefix, wanted in (
         ("series are limited", 'consumer_pending_messages{stream="MANY"', [2] * 999),
         ("the newest consumer is omitted", 'consumer_pending_messages{stream="MANY",consumer="c1004"', []),
@@ -101,7 +119,8 @@ def cardinality(checks: Any, cluster: Cluster, t: Transcript) -> None:
 
 
 def monitoring(checks: Any, binary: str, directory: Path) -> None:
-    for scenario, nodes, mode in ((failover, 3, "cluster"), (cardinality, 1, "single")):
+    for scenario, nodes in ((failover, 3), (cardinality, 1)):
         with Cluster("headwater", binary, nodes, directory / scenario.__name__) as cluster:
             cluster.wait_ready()
-            scenario(checks, cluster, Transcript("", [("127.0.0.1", cluster.client_ports[0])], mode))
+            with Streams(cluster.client_ports[0]) as client:
+                scenario(checks, cluster, client)

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import re
 import socket
 import ssl
@@ -11,16 +10,10 @@ import time
 import urllib.error
 
 from commands import Failed, attempt_in_order, command, expect, wait_until
-from servers import Cluster
+from lib.cluster import Cluster
+from lib.files import replace
 
 SECRETS = ["first-secret-0123456789", "other-secret-0123456789"]
-
-
-def replace(path, text):
-    """In one go, so that nobody reads half of it."""
-    new = path.with_suffix(".new")
-    new.write_text(text)
-    os.replace(new, path)
 
 
 class Authority:

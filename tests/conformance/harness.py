@@ -1,4 +1,4 @@
-"""Sockets, transcripts and masks for the conformance cases.
+"""Transcripts and masks for the conformance cases.
 
 A case talks to a server over plain sockets and writes what it sent and what came back, line by
 line, with everything masked that rightly differs between two servers or two runs: times, ids,
@@ -8,11 +8,11 @@ equal.
 
 import json
 import re
-import socket
 import time
 import traceback
-import uuid
 
+from lib.connection import Conn, Timeout
+from lib.masks import mask_text
 from verdict import CLEANUP, EXCEPTION, UNMET
 
 CASES = []
@@ -30,171 +30,11 @@ def case(name, modes=("single", "cluster")):
     return register
 
 
-class Timeout(Exception):
-    """Nothing came in time."""
-
-
-class Closed(Exception):
-    """The server closed the connection."""
-
-
-class Conn:
-    """A client connection: bytes out, parsed operations in."""
-
-    def __init__(self, address, connect=None, handshake=True):
-        self.sock = socket.create_connection(address, timeout=5)
-        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.buffer = b""
-        self.sids = 0
-        self.inbox = f"_INBOX.{uuid.uuid4().hex}"
-        self.replies = 0
-        self.mux = None
-        self.info = None
-        if handshake:
-            self.op(5)
-            options = {"verbose": False, "pedantic": False, "headers": True, "no_responders": True, "protocol": 1, "lang": "test", "version": "1"}
-            options.update(connect or {})
-            self.send(b"CONNECT %s\r\nPING\r\n" % json.dumps(options).encode())
-            self.until_pong()
-
-    def send(self, data):
-        self.sock.sendall(data if isinstance(data, bytes) else data.encode())
-
-    def close(self):
-        self.sock.close()
-
-    def _fill(self, deadline):
-        left = deadline - time.monotonic()
-        if left <= 0:
-            raise Timeout()
-        self.sock.settimeout(left)
-        try:
-            data = self.sock.recv(65536)
-        except (TimeoutError, socket.timeout):
-            raise Timeout() from None
-        except ConnectionError:
-            raise Closed() from None
-        if not data:
-            raise Closed()
-        self.buffer += data
-
-    def _line(self, deadline):
-        while b"\r\n" not in self.buffer:
-            self._fill(deadline)
-        line, self.buffer = self.buffer.split(b"\r\n", 1)
-        return line.decode("utf-8", "backslashreplace")
-
-    def _bytes(self, n, deadline):
-        while len(self.buffer) < n + 2:
-            self._fill(deadline)
-        data, self.buffer = self.buffer[:n], self.buffer[n + 2:]
-        return data
-
-    def op(self, timeout=5.0):
-        """The next operation, PINGs answered: (verb, rest) or, for messages,
-        (verb, subject, sid, reply, headers, payload)."""
-        deadline = time.monotonic() + timeout
-        while True:
-            line = self._line(deadline)
-            verb, _, rest = line.partition(" ")
-            verb = verb.upper()
-            if verb == "PING":
-                self.send(b"PONG\r\n")
-            elif verb == "INFO":
-                # The first one greets; later ones tell of topology, whenever it changes.
-                greeting, self.info = self.info is None, json.loads(rest)
-                if greeting:
-                    return verb, rest
-            elif verb == "MSG":
-                parts = rest.split()
-                payload = self._bytes(int(parts[-1]), deadline)
-                return verb, parts[0], parts[1], parts[2] if len(parts) == 4 else "", b"", payload
-            elif verb == "HMSG":
-                parts = rest.split()
-                data = self._bytes(int(parts[-1]), deadline)
-                cut = int(parts[-2])
-                return verb, parts[0], parts[1], parts[2] if len(parts) == 5 else "", data[:cut], data[cut:]
-            else:
-                return verb, rest
-
-    def until_pong(self, timeout=5.0):
-        """Every operation up to the next PONG (excluded)."""
-        ops = []
-        while (op := self.op(timeout))[0] != "PONG":
-            ops.append(op)
-        return ops
-
-    def sub(self, subject, queue=""):
-        self.sids += 1
-        self.send(f"SUB {subject} {queue} {self.sids}\r\n")
-        return str(self.sids)
-
-    def flush(self):
-        self.send(b"PING\r\n")
-        return self.until_pong()
-
-    def pub(self, subject, payload=b"", reply="", headers=None):
-        payload = payload if isinstance(payload, bytes) else payload.encode()
-        if headers is None:
-            self.send(f"PUB {subject} {reply} {len(payload)}\r\n".encode() + payload + b"\r\n")
-        else:
-            block = header_block(headers)
-            self.send(f"HPUB {subject} {reply} {len(block)} {len(block) + len(payload)}\r\n".encode() + block + payload + b"\r\n")
-
-    def new_reply(self):
-        if self.mux is None:
-            self.mux = self.sub(self.inbox + ".*")
-        self.replies += 1
-        return f"{self.inbox}.{self.replies}"
-
-    def request(self, subject, payload=b"", headers=None, timeout=6.0):
-        """One request, its one answer. Other messages that come meanwhile are an error of the case."""
-        reply = self.new_reply()
-        self.pub(subject, payload, reply, headers)
-        deadline = time.monotonic() + timeout
-        while True:
-            op = self.op(max(0.0, deadline - time.monotonic()))
-            if op[0] in ("MSG", "HMSG") and op[1] == reply:
-                return op
-            if op[0] == "-ERR":
-                raise Closed(op[1])
-
-    def collect(self, timeout, stop=None, most=10_000):
-        """Messages until `timeout` passes without one, `stop(op)` is true (that one included), or `most` came."""
-        ops = []
-        try:
-            while len(ops) < most:
-                op = self.op(timeout)
-                ops.append(op)
-                if stop and stop(op):
-                    break
-        except Timeout:
-            pass
-        return ops
-
-
-def header_block(headers):
-    pairs = headers.items() if isinstance(headers, dict) else headers
-    return b"NATS/1.0\r\n" + b"".join(f"{k}: {v}\r\n".encode() for k, v in pairs) + b"\r\n"
-
-
 # ---------------------------------------------------------------- masks
 
-TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)")
-ZERO = "0001-01-01T00:00:00Z"
 MASKED_KEYS = {"leader", "raft_group", "leader_since", "traffic_account", "server_id", "server_name", "git_commit", "client_id", "xkey", "nonce"}
 # What only one server family has, and what plain clients do not read: advice of versions.
 DROPPED_METADATA = {"_nats.ver", "_nats.level", "_nats.req.level"}
-
-
-def mask_text(text):
-    text = TIME.sub(lambda m: "<zero time>" if m.group(0) == ZERO else "<time>", text)
-    text = re.sub(r"_INBOX\.[A-Za-z0-9]+", "<inbox>", text)
-    # What exactly is wrong with JSON is told in the words of each server's own decoder.
-    text = re.sub(r"(invalid JSON: ).+", r"\1<detail>", text)
-    # $JS.ACK.<stream>.<consumer>.<delivered>.<sseq>.<cseq>.<time>.<pending>
-    text = re.sub(r"(\$JS\.ACK(?:\.[^.\s]+){5})\.\d{16,}\.", r"\1.<ns>.", text)
-    return text
 
 
 def mask(value, key=""):

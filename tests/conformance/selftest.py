@@ -1,11 +1,12 @@
 """Checks that the harness fails cases that prove nothing. `run` runs these first; they need no server."""
 
+import socket
 import time
 import unittest
 from collections.abc import Callable
 
 from harness import Transcript
-from servers import free_port, reserve_port
+from lib.ports import free_port, release_ports, reserve_port
 from verdict import CLEANUP, problems
 
 
@@ -44,3 +45,10 @@ class Harness(unittest.TestCase):
 
     def test_a_port_is_reserved_before_a_server_binds_it(self) -> None:
         self.assertFalse(reserve_port(free_port()))
+
+    def test_a_port_that_a_rust_test_has_reserved_is_taken(self) -> None:
+        release_ports([port := free_port()])
+        # As in tests/cluster/src/ports.rs. A stream socket of the same name would not conflict with it.
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as rust:
+            rust.bind(f"\0headwater-test-port-{port}")
+            self.assertFalse(reserve_port(port))

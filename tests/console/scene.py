@@ -5,9 +5,10 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from client import Client
-from servers import Cluster, find_headwater
-from world import eventually
+from lib.client import Client
+from lib.cluster import Cluster
+from lib.programs import find_headwater
+from lib.waiting import eventually
 
 RELAXED = {"headwater.sync_mode": "interval", "headwater.sync_interval": "1s"}
 STRICT = {"headwater.sync_mode": "always"}

@@ -10,10 +10,12 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from browser import chromium
-from client import Client
+from lib.client import Client
+from lib.files import replace, scratch
+from lib.logins import user
+from lib.waiting import eventually
 from playwright.sync_api import expect
 from scene import RELAXED, Scene
-from world import eventually, replace, scratch, user
 
 
 def setUpModule():

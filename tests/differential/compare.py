@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Any, Protocol
 
-from harness import Closed, Timeout
 from ledger import Ledger
+from lib.connection import Closed, Timeout
 from programs import Json, Program
 
 # For each path, such as `stream.messages`: the value on nats-server and on Headwater. An absent one is `None`.

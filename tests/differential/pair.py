@@ -5,15 +5,16 @@ import os
 import re
 import shutil
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from itertools import count
 from pathlib import Path
 
 from compare import Recording, Result, compare
+from lib.cluster import Cluster
+from lib.programs import find_headwater, find_nats_server
+from lib.waiting import wait_until
 from programs import Program
-from servers import Cluster, find_headwater, find_nats_server
 from session import Session
 from shrink import shrink
 from tolerated import TOLERANCES
@@ -95,15 +96,12 @@ def describe(program: Program, result: Result) -> str:
 
 def await_newest_format(cluster: Cluster) -> None:
     """Some rules depend on the format level, which a new cluster raises once its nodes have met."""
-    deadline = time.monotonic() + 60
-    for node in range(len(cluster.ports)):
-        while True:
-            supported = {peer["format_level"] for peer in json.loads(cluster.get(node, "/v1/nodes", 30))["nodes"]}
-            if supported == {json.loads(cluster.get(node, "/v1/config", 30))["format_level"]}:
-                break
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"n{node + 1} does not reach format level {supported}")
-            time.sleep(0.05)
+
+    def is_at_newest_level(node: int) -> bool:
+        supported = {peer["format_level"] for peer in json.loads(cluster.get(node, "/v1/nodes", 30))["nodes"]}
+        return supported == {json.loads(cluster.get(node, "/v1/config", 30))["format_level"]}
+
+    wait_until(60, "the newest format level", lambda: all(map(is_at_newest_level, range(len(cluster.ports)))))
 
 
 @contextmanager

@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from harness import Conn, Timeout, header_block, mask_text
+from lib.connection import Conn, Timeout, header_block
+from lib.masks import mask_text
 from programs import HOUR, Json
 
 # Only a server that does not answer takes this long.

@@ -5,8 +5,8 @@ import unittest
 from pathlib import Path
 
 from compare import Recording, Tolerance, compare, mismatches
-from harness import Timeout
 from ledger import Ledger
+from lib.connection import Timeout
 from programs import generate
 from shrink import shrink
 from tolerated import TOLERANCES, burst, publish, stream

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 from compare import Observation, Tolerance
-from harness import header_block
 from ledger import Ledger, filters, is_filtered, matches, publishes, stored
+from lib.connection import header_block
 from programs import HOUR, Json
 
 Explains = Callable[[Observation], list[str]]

@@ -8,8 +8,9 @@ import unittest
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from servers import ROOT, find_headwater, tools_path
-from world import eventually, run
+from lib.processes import run
+from lib.programs import ROOT, find_headwater, tools_path
+from lib.waiting import eventually
 
 BINARIES = Path(find_headwater()).resolve().parent
 HEADWATER = BINARIES / "headwater"

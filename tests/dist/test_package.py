@@ -7,9 +7,11 @@ import subprocess
 import tomllib
 import unittest
 
+from lib.files import scratch
+from lib.processes import run
+from lib.programs import ROOT
+from lib.waiting import eventually
 from programs import BINARIES, PACKAGING, PATH, serving, tool
-from servers import ROOT
-from world import eventually, run, scratch
 
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 SUBCOMMANDS = {"headwater": "node", "headwater-operator": "run", "kubectl-headwater": "why-blocked"}

@@ -8,9 +8,13 @@ import signal
 import unittest
 from unittest import mock
 
+from lib.client import first_answer
+from lib.files import scratch
+from lib.logins import Nodes
+from lib.ports import free_port
+from lib.processes import run
+from lib.waiting import eventually
 from programs import HEADWATER, serving, stores_messages
-from servers import free_port
-from world import Nodes, eventually, first_answer, run, scratch
 
 MODES = {"always": {}, "interval": {"headwater.sync_mode": "interval", "headwater.sync_interval": "5m"}}
 PORTABLE = {"HEADWATER_PLATFORM": "portable"}

@@ -5,9 +5,11 @@ import json
 import re
 import unittest
 
+from lib.files import scratch
+from lib.ports import free_port
+from lib.processes import run
+from lib.waiting import eventually
 from programs import HEADWATER, PACKAGING, serving, stores_messages, tool
-from servers import free_port
-from world import eventually, run, scratch
 
 
 class Services(unittest.TestCase):

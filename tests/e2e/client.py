@@ -1,11 +1,11 @@
 """Clients of one node, with no more than it takes to see its certificate, log in, and stay, or to be let in as its administrator."""
 
-import json
-import socket
 import ssl
 import subprocess
 import urllib.error
 import urllib.request
+
+from lib.connection import Conn
 
 
 class LoginRefused(Exception):
@@ -35,37 +35,24 @@ class Client:
     """Connects over TLS, trusting one certificate only, and logs in. ssl.SSLError if the node shows another one."""
 
     def __init__(self, port, trusted, host, user, password):
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=10)
-        first = self.line()
-        if not first.startswith("INFO "):
+        self.conn = Conn(("127.0.0.1", port), handshake=False, timeout=10)
+        first = self.conn.op(10)
+        if first[0] != "INFO":
             raise ConnectionError(f"not a greeting: {first!r}")
-        self.socket = ssl.create_default_context(cafile=trusted).wrap_socket(self.socket, server_hostname=host)
-        login = json.dumps({"user": user, "pass": password, "verbose": False, "tls_required": True, "lang": "python", "version": "0"})
-        self.socket.sendall(f"CONNECT {login}\r\n".encode())
-        self.ping()
-
-    def line(self):
-        """The next line, byte by byte: what comes after it may belong to TLS."""
-        found = b""
-        while not found.endswith(b"\r\n"):
-            byte = self.socket.recv(1)
-            if not byte:
-                raise ConnectionError(f"the node has hung up after {found!r}")
-            found += byte
-        return found.decode().strip()
+        self.conn.secure(ssl.create_default_context(cafile=trusted), host)
+        self.conn.login({"user": user, "pass": password, "verbose": False, "tls_required": True, "lang": "python", "version": "0"})
+        self.until_pong()
 
     def ping(self):
         """Returns once the node has answered."""
-        self.socket.sendall(b"PING\r\n")
-        while True:
-            answer = self.line()
-            if answer == "PONG":
-                return
-            if answer.startswith("-ERR"):
-                raise LoginRefused(answer)
-            if answer == "PING":
-                self.socket.sendall(b"PONG\r\n")
+        self.conn.send(b"PING\r\n")
+        self.until_pong()
+
+    def until_pong(self):
+        while (answer := self.conn.op(10))[0] != "PONG":
+            if answer[0] == "-ERR":
+                raise LoginRefused(" ".join(answer))
 
     def close(self):
         """Hangs up."""
-        self.socket.close()
+        self.conn.close()

@@ -2,15 +2,15 @@
 
 import contextlib
 import json
-import os
+import shutil
 import subprocess
-import sys
-import tempfile
 from collections.abc import Iterator
 from typing import Any
 
 from disaster import apply, nats, succeeded
-from world import ROOT, SPACE, World, expect, get, kubectl, target_binaries, wait_until
+from lib.files import scratch
+from lib.s3 import BUCKET, KEYS, serve
+from world import SPACE, World, expect, get, kubectl, target_binaries, wait_until
 
 # This process's address in the network of tests/e2e/cluster.
 CONTROL_PLANE = "10.250.0.1"
@@ -18,13 +18,10 @@ CONTROL_PLANE = "10.250.0.1"
 
 @contextlib.contextmanager
 def s3_server() -> Iterator[Any]:
-    env = {**os.environ, "PYTHONPATH": f"{ROOT}/tests/conformance:{ROOT}/tests/access"}
-    with tempfile.TemporaryDirectory() as directory:
-        command = [sys.executable, "-B", f"{ROOT}/tests/backup/s3.py", f"{directory}/s3", CONTROL_PLANE]
-        with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
-            line = server.stdout.readline() if server.stdout else b""
-            expect(line, "SeaweedFS did not start; tests/tools/install s3 installs it")
-            yield json.loads(line)
+    expect(shutil.which("weed"), "SeaweedFS is missing; tests/tools/install s3 installs it")
+    with scratch() as directory, serve("weed", directory / "s3", CONTROL_PLANE) as server:
+        endpoint = f"https://{CONTROL_PLANE}:{server.tls_port}"
+        yield {"endpoint": endpoint, "bucket": BUCKET, "ca": str(server.ca_file), "keys": KEYS}
 
 
 def stored_ids(s3: Any) -> list[str]:

@@ -1,10 +1,10 @@
 """Account and User objects, with real kubelets to deliver the auth file and a User's Secret."""
 
 import json
-import socket
 from typing import Any
 
 from encryption import ROLL_SECONDS, stored, uids
+from lib.connection import Conn
 from world import (
     CLUSTERS,
     NEXT_IMAGE,
@@ -77,16 +77,17 @@ def _roll_once(world: World, values: str) -> None:
 
 def _expect_publish_reply(world: World, login: dict[str, str], subject: str, wanted: str) -> None:
     """Publishes on every node, and checks the first line of its reply. `PONG` means that it raised no error."""
-    connect = json.dumps({"user": login["user"], "pass": login["password"], "verbose": False})
     for pod in world.pods():
         with (
             forwarded(f"pod/{pod}", SHARED_SPACE) as port,
-            socket.create_connection(("127.0.0.1", port), 10) as connection,
-            connection.makefile() as lines,
+            Conn(("127.0.0.1", port), handshake=False, timeout=10) as conn,
         ):
-            lines.readline()  # INFO
-            connection.sendall(f"CONNECT {connect}\r\nPUB {subject} 0\r\n\r\nPING\r\n".encode())
-            reply = next((line for line in lines if not line.startswith("INFO")), "")
+            conn.op(10)
+            conn.login({"user": login["user"], "pass": login["password"], "verbose": False})
+            if (answer := conn.op(10))[0] == "PONG":
+                conn.send(f"PUB {subject} 0\r\n\r\nPING\r\n")
+                answer = conn.op(10)
+        reply = " ".join(answer)
         expect(wanted in reply, f"{pod} answered a publish to {subject} with {reply!r}, not {wanted!r}")
 
 

@@ -6,17 +6,16 @@ import os
 import re
 import select
 import subprocess
-import sys
-import time
 import urllib.request
 from pathlib import Path
 
+from lib.kube_console import check_console  # noqa: F401
+from lib.kube import TIMEOUT, Watch, condition, get, kubectl, told  # noqa: F401
+from lib.tier import say
+from lib.waiting import Failed, expect, wait_until  # noqa: F401
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-sys.path.insert(1, str(ROOT / "tests/apiserver"))  # after this directory: both have a `cases`
-
-from console import check_console  # noqa: E402, F401
-from harness import TIMEOUT, Failed, Watch, condition, expect, get, kubectl, say, told, wait_until  # noqa: E402
 
 CLUSTER_TOOL = HERE / "cluster"
 CLUSTERS = "streamclusters.headwater.dev"

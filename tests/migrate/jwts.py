@@ -4,8 +4,8 @@ import base64
 import json
 from pathlib import Path
 
-from servers import find_nats_cli
-from world import run
+from lib.processes import run
+from lib.programs import find_nats_cli
 
 
 def encoded(data: bytes) -> str:

@@ -8,9 +8,11 @@ import uuid
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from client import Client, Message
-from servers import find_headwater
-from world import Nodes, eventually, scratch
+from lib.client import Client, Message
+from lib.files import scratch
+from lib.logins import Nodes
+from lib.programs import find_headwater
+from lib.waiting import eventually
 
 WINDOW = 256
 
@@ -27,7 +29,7 @@ def headers(*lines: bytes) -> bytes:
 
 class Streams(Client):
     def set_timeout(self, seconds: float) -> None:
-        self._socket.settimeout(seconds)
+        self.timeout = seconds
 
     def create(self, name: str, **config: object) -> None:
         subjects = [] if "mirror" in config or "sources" in config else [f"{name.lower()}.>"]
@@ -48,7 +50,7 @@ class Streams(Client):
             for index, (subject, payload, head) in enumerate(records[start : start + WINDOW], start):
                 verb, sizes = ("HPUB", f"{len(head)} {len(head + payload)}") if head else ("PUB", str(len(payload)))
                 frames.append(f"{verb} {subject} {inbox}.{index} {sizes}\r\n".encode() + head + payload + b"\r\n")
-            self._socket.sendall(b"".join(frames))
+            self.send_bytes(b"".join(frames))
             for _ in frames:
                 reply = self.next(sid)
                 answers[int(reply.subject.split(".")[-1])] = json.loads(reply.payload or b'{"error": {}}')

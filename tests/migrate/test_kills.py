@@ -8,9 +8,10 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
+from lib.processes import run
+from lib.waiting import eventually
 from proxy import proxy
 from streams import Record, Streams, assert_same, cluster, command, headers, migrate
-from world import eventually, run
 
 ORDERS = 100_000 if os.environ.get("HEADWATER_LONG") else 5000
 STREAMS = ["ORDERS", "JOBS", "LIVE", "KV_settings", "OBJ_files"]

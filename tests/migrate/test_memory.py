@@ -4,9 +4,10 @@ import os
 import random
 import unittest
 
+from lib.files import scratch
+from lib.waiting import eventually
 from streams import Record, Streams, cluster
 from test_remotes import origin, remote
-from world import eventually, scratch
 
 LONG = os.environ.get("HEADWATER_LONG")
 MIRRORS, LIMIT = (1000, 256 << 20) if LONG else (120, 128 << 20)

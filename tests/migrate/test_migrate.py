@@ -9,9 +9,11 @@ import struct
 import time
 import unittest
 
+from lib.logins import user
+from lib.processes import run
+from lib.waiting import eventually
 from proxy import proxy
 from streams import Record, Streams, assert_same, cluster, command, headers, migrate, until_same
-from world import eventually, run, user
 
 SECOND = 10**9
 

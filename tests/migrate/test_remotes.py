@@ -8,11 +8,15 @@ import unittest
 from unittest import mock
 
 from jwts import Key, operator_mode
+from lib.certificates import Authority
+from lib.files import replace, scratch
+from lib.logins import user
+from lib.processes import run
+from lib.programs import find_headwater
+from lib.waiting import eventually
 from proxy import proxy
-from servers import find_headwater
 from streams import Record, Streams, cluster, headers, migrate, until_same
 from test_migrate import with_created, with_times
-from world import Authority, eventually, replace, run, scratch, user
 
 
 def remote(urls, **settings):

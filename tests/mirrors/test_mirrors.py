@@ -7,8 +7,10 @@ import threading
 import time
 import unittest
 
-from harness import Closed, Conn, Timeout
-from servers import Cluster, find_headwater
+from lib.cluster import Cluster
+from lib.connection import Closed, Conn, Timeout
+from lib.programs import find_headwater
+from lib.waiting import poll
 
 LOST = (OSError, Closed, Timeout)
 KILLS = 30 if os.environ.get("HEADWATER_LONG") else 3
@@ -49,10 +51,7 @@ class Nodes(unittest.TestCase):
         return self.api(f"STREAM.INFO.{name}")
 
     def until(self, read, expected):
-        deadline = time.monotonic() + 60
-        while (found := read()) != expected and time.monotonic() < deadline:
-            time.sleep(0.05)
-        self.assertEqual(found, expected)
+        self.assertEqual(poll(read, 60, lambda found: found == expected), expected)
 
     def holds(self, name, count):
         self.until(lambda: self.info(name)["state"]["messages"], count)

@@ -10,13 +10,14 @@ import json
 import signal
 import subprocess
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import nats
 import nodes
+from lib.waiting import eventually_passes
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
@@ -80,15 +81,6 @@ def expect(what: str, found: object, wanted: object) -> None:
     assert found == wanted, f"{what}: found {found!r}, wanted {wanted!r}"
 
 
-async def eventually(check: Callable[[], Awaitable[None]]) -> None:
-    deadline = time.monotonic() + nodes.TIMEOUT
-    while time.monotonic() < deadline:
-        with contextlib.suppress(AssertionError):
-            return await check()
-        await asyncio.sleep(0.05)
-    await check()
-
-
 @dataclass
 class Account:
     client: Client
@@ -129,7 +121,7 @@ class Account:
         async def check() -> None:
             expect(f"messages in {stream}", (await self.api(f"STREAM.INFO.{stream}"))["state"]["messages"], count)
 
-        await eventually(check)
+        await eventually_passes(check)
 
 
 Accounts = dict[str, Account]
@@ -274,7 +266,7 @@ async def timers_have_fired(accounts: Accounts) -> None:
         subjects = sorted(message["subject"] for message in await accounts["$G"].messages("DUE"))
         expect("DUE", subjects, [f"DUE.{number}" for number in range(ROUNDS)])
 
-    await eventually(check)
+    await eventually_passes(check)
 
 
 def lasting(value: Any) -> Any:
@@ -326,4 +318,4 @@ async def audit(accounts: Accounts, ledger: dict[str, Any], is_restored: bool = 
         assert not lines, "\n".join(lines)
 
     # A stream that is still electing its leader answers with an error.
-    await eventually(check)
+    await eventually_passes(check)

@@ -5,12 +5,13 @@ import contextlib
 import json
 import os
 import signal
-import subprocess
-import time
 import urllib.request
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any
+
+from lib.processes import Process, node_command
+from lib.waiting import wait_until
 
 # A store remembers its peers' addresses, so these are fixed, and no other tier uses them.
 HOSTS = {f"n{number}": f"127.0.64.{number}" for number in (1, 2, 3)}
@@ -36,31 +37,17 @@ def has_settled() -> bool:
 
 
 async def until(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError):
-            if condition():
-                return
-        await asyncio.sleep(0.1)
-    raise TimeoutError(f"waited {TIMEOUT} s until {what}")
+    await asyncio.to_thread(wait_until, TIMEOUT, what, condition, retry=(OSError,))
 
 
-def start(binary: str, root: Path, name: str, level: int | None, more: Sequence[str]) -> subprocess.Popen[bytes]:
-    flags = {
-        "name": name,
-        "store-dir": name,
-        "listen": f"{HOSTS[name]}:{CLIENT_PORT}",
-        "http": f"{HOSTS[name]}:{HTTP_PORT}",
-        "cluster-listen": f"{HOSTS[name]}:{CLUSTER_PORT}",
-        "peers": ",".join(f"{peer}={host}:{CLUSTER_PORT}" for peer, host in HOSTS.items()),
-        "format-level": level,
-    }
-    arguments = [f"--{flag}={value}" for flag, value in flags.items() if value]
-    arguments += [flag.format(name=name) for flag in more]
+def start(binary: str, root: Path, name: str, level: int | None, more: Sequence[str]) -> Process:
+    listen, http, cluster = (f"{HOSTS[name]}:{port}" for port in (CLIENT_PORT, HTTP_PORT, CLUSTER_PORT))
+    peers = {peer: f"{host}:{CLUSTER_PORT}" for peer, host in HOSTS.items()}
+    command = node_command(Path(binary).resolve(), name, name, listen, http, cluster, peers)
+    command += [f"--format-level={level}"] if level else []
+    command += [flag.format(name=name) for flag in more]
     # openraft logs an error for any call that a clean shutdown interrupts. Its panics still reach the log.
-    env = os.environ | {"HEADWATER_LOG": "info,openraft=off"}
-    with (root / f"{name}.log").open("a") as log:
-        return subprocess.Popen([Path(binary).resolve(), "node", *arguments], cwd=root, env=env, stdout=log, stderr=log)
+    return Process(command, root / f"{name}.log", os.environ | {"HEADWATER_LOG": "info,openraft=off"}, root)
 
 
 @contextlib.asynccontextmanager
@@ -88,4 +75,3 @@ async def running(
     finally:
         for process in processes:
             process.kill()
-            process.wait()

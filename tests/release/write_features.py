@@ -18,6 +18,7 @@ from pathlib import Path
 
 import features
 import nodes
+from lib.waiting import eventually_passes
 
 # Longer than writing the fixture takes.
 TIMER_SECONDS = 90
@@ -37,7 +38,7 @@ async def leave_marker(account: features.Account, number: int) -> None:
     async def is_replaced() -> None:
         assert (await account.api("STREAM.MSG.GET.TTLS", last_by_subj=subject))["message"]["seq"] > seq
 
-    await features.eventually(is_replaced)
+    await eventually_passes(is_replaced)
 
 
 async def write(binary: str, level: int, root: Path) -> None:

@@ -9,7 +9,6 @@ import argparse
 import os
 import re
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections import Counter
@@ -17,11 +16,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import plan
-import sandbox
 import suite
 from execution import Executor, Result
-
-ROOT = suite.HERE.parents[1]
+from lib import sandbox
+from lib.programs import find_headwater, find_nats_server
+from lib.timings import record_time
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -44,19 +43,10 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def find_server(oracle: bool) -> Path:
-    variable = "NATS_SERVER_BIN" if oracle else "HEADWATER_BIN"
-    if os.environ.get(variable):
-        places = [Path(os.environ[variable])]
-    elif oracle:
-        tools = subprocess.check_output([ROOT / "tests/tools/install", "path"], text=True)
-        places = [Path(directory, "nats-server") for directory in tools.strip().split(":")]
-    else:
-        target = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target")
-        places = [target / profile / "headwater" for profile in ("debug", "release")]
-    found = [place.resolve() for place in places if place.is_file() and os.access(place, os.X_OK)]
-    if not found:
-        sys.exit(f"sdk: no executable at {', '.join(map(str, places))}; set {variable} to the server")
-    return max(found, key=lambda place: place.stat().st_mtime)
+    binary = Path(find_nats_server() if oracle else find_headwater()).resolve()
+    if not binary.is_file() or not os.access(binary, os.X_OK):
+        sys.exit(f"sdk: no executable at {binary}")
+    return binary
 
 
 def run_all(executor: Executor, entries: list[plan.Entry], jobs: int) -> list[tuple[plan.Entry, Result]]:
@@ -107,10 +97,8 @@ def main() -> int:
     results = run_all(executor, entries, args.jobs)
     sandbox.unmount(executor.stores)
 
-    if path := os.environ.get("TEST_TIMES"):
-        with open(path, "a", buffering=1, encoding="utf-8") as times:
-            for entry, result in results:
-                times.write(f"sdk\t{entry.test.name}\t{result.wall:.2f}\t{result.cpu:.2f}\n")
+    for entry, result in results:
+        record_time("sdk", entry.test.name, result.wall, result.cpu)
     if report(results):
         return 1
     if not args.keep:

@@ -2,7 +2,6 @@
 
 import contextlib
 import http.client
-import itertools
 import json
 import os
 import signal
@@ -15,12 +14,13 @@ from pathlib import Path
 from typing import Any
 
 from certificates import Tls
+from lib.ports import free_port, release_ports
+from lib.processes import Process
+from lib.waiting import poll
 
 CLUSTER_NAME = "sdk"
 START_TIMEOUT = 25
 STOP_TIMEOUT = 30
-# The network namespace is private and these are below the ephemeral range, so every one is free.
-_ports = itertools.cycle(range(10_000, 32_000))
 
 
 class RequestError(Exception):
@@ -45,15 +45,15 @@ def reap(process: subprocess.Popen[bytes]) -> float:
 class Node:
     def __init__(self, binary: Path, settings: Settings, directory: Path, log: Path) -> None:
         self.binary, self.settings, self.log = binary, settings, log
-        self.port, self.http_port, self.cluster_port = next(_ports), next(_ports), next(_ports)
-        self.named_ports = {"leafnode": next(_ports)} if "leafnode" in settings.snippets else {}
+        self.port, self.http_port, self.cluster_port = free_port(), free_port(), free_port()
+        self.named_ports = {"leafnode": free_port()} if "leafnode" in settings.snippets else {}
         self.name = f"n{self.port}"
         self.store = directory / self.name
         self.cluster: Sequence[Node] = [self]
         self.tls: Tls | None = None
         self.cpu = 0.0
         self.crash: str | None = None
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
 
     def command(self) -> list[str]:
         snippets = self.settings.snippets
@@ -92,8 +92,7 @@ class Node:
         checked = subprocess.run([*command, "-t"], env=env, capture_output=True, text=True)
         if checked.returncode:
             raise RequestError(" ".join(checked.stderr.split()))
-        with self.log.open("ab") as log:
-            self._process = subprocess.Popen(command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self._process = Process(command, self.log, env)
 
     def wait_listening(self) -> None:
         self._wait_until("start listening", lambda: self._probe() is not None)
@@ -118,16 +117,18 @@ class Node:
             self.crash = f"{self.name} exited by itself with status {self._process.returncode}"
         self._process = None
 
+    def close(self) -> None:
+        """Kills the server and gives up its ports."""
+        self.stop(signal.SIGKILL)
+        release_ports([self.port, self.http_port, self.cluster_port, *self.named_ports.values()])
+
     def _is_running(self) -> bool:
         peek = os.WEXITED | os.WNOHANG | os.WNOWAIT
         return self._process is not None and os.waitid(os.P_PID, self._process.pid, peek) is None
 
     def _wait_until(self, what: str, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + START_TIMEOUT
-        while not condition():
-            if not self._is_running() or time.monotonic() > deadline:
-                raise RequestError(f"{self.name} did not {what}; see {self.log}")
-            time.sleep(0.01)
+        if not poll(condition, START_TIMEOUT, lambda holds: holds or not self._is_running(), 0.01):
+            raise RequestError(f"{self.name} did not {what}; see {self.log}")
 
     def _page(self, path: str) -> Any:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=10)) as connection:

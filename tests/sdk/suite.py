@@ -5,10 +5,11 @@ import hashlib
 import os
 import re
 import shutil
-import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
+
+from lib.programs import go
 
 HERE = Path(__file__).resolve().parent
 MODULE = "github.com/nats-io/nats.go"
@@ -57,23 +58,13 @@ def discover(directory: Path) -> list[GoTest]:
 
 
 def _build(directory: Path) -> None:
-    if not shutil.which("go"):
-        sys.exit("sdk: Go 1.26 or newer is needed to build the nats.go tests")
     print("sdk: building the nats.go tests", file=sys.stderr)
     shutil.rmtree(directory, ignore_errors=True)
     for package, path in PACKAGES.items():
-        _go("test", "-c", "-vet=off", "-trimpath", "-o", str(directory / package / BINARY), f"{MODULE}/{path}")
+        go(HERE, "test", "-c", "-vet=off", "-trimpath", "-o", str(directory / package / BINARY), f"{MODULE}/{path}")
         # The tests read files beside their sources. Copy contents only: the module cache is read-only.
-        sources = Path(_go("list", "-m", "-f", "{{.Dir}}", MODULE)) / path
+        sources = Path(go(HERE, "list", "-m", "-f", "{{.Dir}}", MODULE)) / path
         for source in filter(Path.is_file, sources.rglob("*")):
             copy = directory / package / source.relative_to(sources)
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(source, copy)
-
-
-def _go(*args: str) -> str:
-    env = os.environ | {"GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0", "GOWORK": "off"}
-    done = subprocess.run(["go", *args], cwd=HERE, env=env, stdout=subprocess.PIPE, text=True)
-    if done.returncode:
-        sys.exit(f"sdk: `go {' '.join(args)}` exited with status {done.returncode}\n{done.stdout}")
-    return done.stdout.strip()

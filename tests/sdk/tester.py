@@ -57,7 +57,7 @@ class Tester:
         self._acceptor.join()
         self._listener.close()
         for node in self.nodes.values():
-            node.stop(signal.SIGKILL)
+            node.close()
 
     def _accept(self) -> None:
         connections = []

@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 import tempfile
 import unittest
 import urllib.error
@@ -10,8 +9,9 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from servers import find_headwater, find_nats_server
-from world import eventually
+from lib.processes import Process
+from lib.programs import find_headwater, find_nats_server
+from lib.waiting import eventually
 
 HEADWATER, NATS = os.path.abspath(find_headwater()), find_nats_server()
 _direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -37,7 +37,7 @@ class Server:
         env = {"HOME": str(directory / "home"), "TMPDIR": str(directory), **variables}
         with tempfile.NamedTemporaryFile(dir=directory, suffix=".log", delete=False) as log:
             self.log = Path(log.name)
-            self.process = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
+        self.process = Process(command, self.log, env, directory)
 
     def until(self, text: str = "Server is ready") -> str:
         """The log, once it has this text."""
@@ -53,7 +53,6 @@ class Server:
 
     def kill(self) -> None:
         self.process.kill()
-        self.process.wait()
 
 
 class Case(unittest.TestCase):

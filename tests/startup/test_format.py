@@ -1,7 +1,7 @@
 """The configuration format, beside nats-server."""
 
 from launch import HEADWATER, NATS, Case, page
-from world import Authority
+from lib.certificates import Authority
 
 VALID = [
     "port 4222;host=localhost,debug:OFF",

@@ -4,9 +4,13 @@ import resource
 import signal
 import subprocess
 
-from client import Client, Closed
 from launch import HEADWATER, NATS, Case, change, page
-from world import Authority, eventually, replace, user
+from lib.certificates import Authority
+from lib.client import Client
+from lib.connection import Closed
+from lib.files import replace
+from lib.logins import user
+from lib.waiting import eventually
 
 
 def admits(name="", **how):

@@ -3,9 +3,11 @@
 import json
 import signal
 
-from client import Client, Closed
 from launch import HEADWATER, NATS, Case, change, page
-from world import Authority, eventually
+from lib.certificates import Authority
+from lib.client import Client
+from lib.connection import Closed
+from lib.waiting import eventually
 
 
 def rights(name="", **how):

@@ -4,9 +4,10 @@ import os
 import shutil
 import time
 
-from client import Client
 from launch import Case, page
-from world import PEER_NAME, Authority, eventually
+from lib.certificates import PEER_NAME, Authority
+from lib.client import Client
+from lib.waiting import eventually
 
 LONG, RELEASED = os.environ.get("HEADWATER_LONG"), os.environ.get("HEADWATER_FORMER_BIN")
 

@@ -5,7 +5,8 @@ import ssl
 from pathlib import Path
 
 from launch import Case, change, page
-from world import Authority, eventually
+from lib.certificates import Authority
+from lib.waiting import eventually
 
 
 class Settings(Case):

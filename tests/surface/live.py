@@ -5,14 +5,15 @@ Every observation waits for a defined cluster state, so the result does not depe
 
 import json
 import re
-import socket
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import metrics
-from common import SurfaceError, execute, output, rust
+from common import TIMEOUT, SurfaceError, execute, output, rust
+from lib.connection import Conn
+from lib.ports import free_port
 from schemas import shape
 from servers import HOST, NotYet, Servers, nats_request, request
 
@@ -173,10 +174,13 @@ class Probe:
         raise NotYet("no node reports both consumer lag and free space")
 
     def clients(self) -> None:
-        with socket.create_connection((HOST, self.client)) as client, client.makefile() as replies:
-            self.sample("nats info", lambda: json.loads(replies.readline().removeprefix("INFO ")))
-            client.sendall(b'CONNECT {"verbose":false}\r\nSUB a q 1\r\nUNSUB 1 9\r\nPING\r\n')
-            replies.readline()
+        with Conn((HOST, self.client), handshake=False, timeout=TIMEOUT) as conn:
+            conn.op(TIMEOUT)
+            self.sample("nats info", lambda: conn.info)
+            conn.login({"verbose": False})
+            conn.until_pong(TIMEOUT)
+            conn.send("SUB a q 1\r\nUNSUB 1 9\r\nPING\r\n")
+            conn.until_pong(TIMEOUT)
             for query in ("?subs=1&auth=1", "?subs=detail", "?state=closed"):
                 self.get("/connz", query)
             self.get("/subsz", "?subs=1")
@@ -200,7 +204,7 @@ class Probe:
         reply("jetstream-error", "$JS.API.STREAM.DELETE.absent", "Nats-Msg-Id: 2", error=True)
 
     def cli(self) -> None:
-        url, closed = (f"--url=http://{HOST}:{port}" for port in (self.http, self.servers.port()))
+        url, closed = (f"--url=http://{HOST}:{port}" for port in (self.http, free_port()))
 
         def recovery() -> Any:
             nodes = json.loads(execute("headwater", "recovery", "--json", url, closed).stdout)

@@ -3,16 +3,17 @@
 import http.client
 import json
 import os
-import socket
-import subprocess
 import tempfile
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, TypeVar
 
 from common import TIMEOUT, SurfaceError, binary
+from lib.connection import request_json
+from lib.ports import free_port
+from lib.processes import Process, node_command
+from lib.waiting import poll
 
 T = TypeVar("T")
 HOST = "127.0.0.1"
@@ -31,46 +32,31 @@ def request(port: int, method: str, path: str, body: Any = None) -> tuple[http.c
 
 def nats_request(port: int, subject: str, header: str, body: str = "") -> Any:
     """Sends a message with one header and returns the JSON reply."""
-    headers = f"NATS/1.0\r\n{header}\r\n\r\n"
-    publish = f"HPUB {subject} reply {len(headers)} {len(headers + body)}\r\n{headers}{body}\r\n"
-    with socket.create_connection((HOST, port), timeout=10) as client, client.makefile("rb") as replies:
-        client.sendall(f'CONNECT {{"headers":true,"no_responders":true}}\r\nSUB reply 1\r\n{publish}'.encode())
-        for line in replies:
-            if line.startswith(b"{"):
-                return json.loads(line)
-            if line.startswith(b"NATS/1.0 503"):
-                break
-    raise NotYet(f"no responder on {subject}")
+    name, _, value = header.partition(": ")
+    if (reply := request_json(port, subject, body, {name: value}, timeout=10)) is None:
+        raise NotYet(f"no responder on {subject}")
+    return reply
 
 
 class Servers(ExitStack):
     def __init__(self) -> None:
         super().__init__()
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="headwater-surface-")))
-        self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self.running: dict[str, Process] = {}
         self.commands: dict[str, tuple[str, list[str], dict[str, str]]] = {}
 
-    def port(self) -> int:
-        """Reserves a port: while it is bound here, the kernel assigns it to nobody, but a server can listen on it."""
-        reserved = self.enter_context(socket.socket())
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind((HOST, 0))
-        return int(reserved.getsockname()[1])
-
     def start(self, name: str, program: str, args: list[str], env: dict[str, str]) -> None:
-        with (self.directory / f"{name}.log").open("w") as log:
-            process = self.enter_context(subprocess.Popen([binary(program), *args], env=env, stdout=log, stderr=log))
-        self.callback(process.kill)
-        self.running[name] = process
+        command = [binary(program), *args]
+        self.running[name] = self.enter_context(Process(command, self.directory / f"{name}.log", env))
         self.commands[name] = (program, args, env)
 
     def start_nodes(self, environments: dict[str, dict[str, str]]) -> dict[str, dict[str, int]]:
         """Returns each node's ports by flag."""
-        ports = {name: {flag: self.port() for flag in ("listen", "http", "cluster-listen")} for name in environments}
-        peers = ",".join(f"{name}={HOST}:{own['cluster-listen']}" for name, own in ports.items())
+        ports = {name: {flag: free_port() for flag in ("listen", "http", "cluster-listen")} for name in environments}
+        peers = {name: f"{HOST}:{own['cluster-listen']}" for name, own in ports.items()}
         for name, env in environments.items():
-            args = ["node", f"--name={name}", f"--peers={peers}", f"--store-dir={self.directory / name}"]
-            args += [f"--{flag}={HOST}:{port}" for flag, port in ports[name].items()]
+            listen, admin, cluster = (f"{HOST}:{port}" for port in ports[name].values())
+            _, *args = node_command("headwater", name, self.directory / name, listen, admin, cluster, peers)
             self.start(name, "headwater", args, env | {"HEADWATER_PARENT": str(os.getpid())})
         return ports
 
@@ -79,16 +65,15 @@ class Servers(ExitStack):
         config = {
             "current-context": "test",
             "contexts": [{"name": "test", "context": {"cluster": "test"}}],
-            "clusters": [{"name": "test", "cluster": {"server": f"http://{HOST}:{self.port()}"}}],
+            "clusters": [{"name": "test", "cluster": {"server": f"http://{HOST}:{free_port()}"}}],
         }
-        path, port = self.directory / "kubeconfig", self.port()
+        path, port = self.directory / "kubeconfig", free_port()
         path.write_text(json.dumps(config))
         self.start("operator", "headwater-operator", ["run", f"--http={HOST}:{port}"], env | {"KUBECONFIG": str(path)})
         return port
 
     def stop(self, name: str) -> None:
-        self.running[name].kill()
-        self.running.pop(name).wait()
+        self.running.pop(name).kill()
 
     def restart(self, name: str) -> None:
         self.stop(name)
@@ -97,15 +82,19 @@ class Servers(ExitStack):
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()
 
-    def wait(self, poll: Callable[[], T]) -> T:
-        deadline = time.monotonic() + TIMEOUT
-        while True:
+    def wait(self, read: Callable[[], T]) -> T:
+        transient = (NotYet, ConnectionError, TimeoutError)
+
+        def read_unless_exited() -> T:
             try:
-                return poll()
-            except (NotYet, ConnectionError, TimeoutError) as error:
+                return read()
+            except transient as error:
                 for name, process in self.running.items():
-                    if process.poll() is not None:
+                    if not process.running():
                         raise SurfaceError(f"{name} exited with {process.returncode}: {self.log(name)}") from error
-                if time.monotonic() > deadline:
-                    raise SurfaceError(f"timed out after {TIMEOUT} s: {error}") from error
-            time.sleep(0.1)
+                raise
+
+        try:
+            return poll(read_unless_exited, TIMEOUT, lambda _: True, 0.1, transient)
+        except transient as error:
+            raise SurfaceError(f"timed out after {TIMEOUT} s: {error}") from error

@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from servers import find_headwater
+from lib.programs import find_headwater
 
 HEADWATER = Path(find_headwater())
 PLUGIN = HEADWATER.with_name("kubectl-headwater")

@@ -8,7 +8,8 @@ import unittest
 from pathlib import Path
 
 from binaries import HEADWATER, PLUGIN, run
-from servers import reserve_port, tools_path
+from lib.ports import free_dev_port
+from lib.programs import tools_path
 
 OURS, NACK = "headwater.dev/v1alpha1", "jetstream.nats.io/v1beta2"
 KUBECTL = shutil.which("kubectl", path=tools_path())
@@ -249,7 +250,7 @@ class Manifests(unittest.TestCase):
             HEADWATER,
             "dev",
             "--nodes=1",
-            f"--port={dev_port()}",
+            f"--port={free_dev_port()}",
             "--dir",
             self.dir,
             "-f",
@@ -268,7 +269,3 @@ class Manifests(unittest.TestCase):
             finally:
                 dev.terminate()
         self.assertEqual(dev.returncode, 0, "it stops cleanly although its output is closed")
-
-
-def dev_port():
-    return next(port for port in range(12_000, 14_000) if all(reserve_port(port + above) for above in (0, 2000, 4000)))

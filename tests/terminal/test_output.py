@@ -9,7 +9,10 @@ from pathlib import Path
 
 from api_server import api_server
 from binaries import HEADWATER, OPERATOR, PLUGIN, run
-from servers import ROOT, Cluster, free_port, js_api
+from lib.cluster import Cluster
+from lib.connection import js_api
+from lib.ports import free_port
+from lib.programs import ROOT
 
 ESCAPES = "a\x1b[2J\x9bb\u202ec"
 NACK = "{apiVersion: jetstream.nats.io/v1beta2, kind: Stream, metadata: {name: a}, spec: {}}"

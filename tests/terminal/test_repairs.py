@@ -6,8 +6,10 @@ import unittest
 
 from api_server import api_server
 from binaries import HEADWATER, PLUGIN, run
-from servers import Cluster, js_api
-from world import eventually, scratch
+from lib.cluster import Cluster
+from lib.connection import js_api
+from lib.files import scratch
+from lib.waiting import eventually
 
 
 def named(name, **spec):

@@ -1,12 +1,14 @@
 """Helpers for the consumer cases. They wait for conditions, so that transcripts do not depend on timing."""
 
 import json
-import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import harness
-from harness import Conn, Transcript
+from harness import Transcript
+from lib.connection import Conn, Op, Timeout
+from lib.waiting import poll
 
 MS = 1_000_000
 SECOND = 1000 * MS
@@ -23,10 +25,12 @@ case: Callable[..., Callable[[Case], Case]] = harness.case
 
 def eventually(t: Transcript, what: str, read: Callable[[], object], expected: object) -> None:
     """Polls `read` until it returns `expected`. Logs the last value, as an unmet condition if it differs."""
-    deadline = time.monotonic() + TIMEOUT
-    while (value := read()) != expected and time.monotonic() < deadline:
-        time.sleep(0.02)
+    value = poll(read, TIMEOUT, lambda value: value == expected, 0.02)
     t.check(f"{what}: {value}", value == expected)
+
+
+def _is_on(subject: str, op: Op) -> bool:
+    return bool(op[1] == subject)
 
 
 def propagate(t: Transcript, conn: Conn) -> None:
@@ -38,10 +42,10 @@ def propagate(t: Transcript, conn: Conn) -> None:
         sender, subject = t.connect(node), f"{marker}.{node}"
         for _ in range(int(TIMEOUT / 0.02)):
             sender.pub(subject)
-            if any(op[1] == subject for op in conn.collect(0.02, lambda op, wanted=subject: op[1] == wanted)):
+            if any(op[1] == subject for op in conn.collect(0.02, partial(_is_on, subject))):
                 break
         else:
-            raise harness.Timeout(f"node {node} does not learn of a subscription")
+            raise Timeout(f"node {node} does not learn of a subscription")
     conn.send(f"UNSUB {conn.sids}\r\n")
     conn.flush()
 
@@ -65,7 +69,7 @@ def receive(t: Transcript, conn: Conn, count: int, log: bool = True) -> list[Mes
     if log:
         t.all(messages)
     if len(messages) < count:
-        raise harness.Timeout(f"received {len(messages)} of {count} messages")
+        raise Timeout(f"received {len(messages)} of {count} messages")
     return messages
 
 

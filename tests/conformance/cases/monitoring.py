@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from harness import Transcript
+from lib.waiting import poll
 
 from .consuming import case
 
@@ -28,11 +29,8 @@ def pick(value: dict[str, Any], keys: str) -> dict[str, Any]:
     return {key: value[key] for key in keys.split() if key in value}
 
 
-def until(poll: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + 10
-    while not (value := poll()) and time.monotonic() < deadline:
-        time.sleep(0.05)
-    return value
+def until(read: Callable[[], Any]) -> Any:
+    return poll(read, 10)
 
 
 def stream_in(page: dict[str, Any], name: str) -> dict[str, Any]:

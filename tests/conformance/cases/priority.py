@@ -3,7 +3,8 @@
 import json
 import time
 
-from harness import Conn, Transcript
+from harness import Transcript
+from lib.connection import Conn
 
 from .consuming import (
     MS,

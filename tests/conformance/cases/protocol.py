@@ -4,7 +4,8 @@ import json
 import re
 import time
 
-from harness import Closed, Timeout, case, header_block
+from harness import case
+from lib.connection import Closed, Timeout, header_block
 
 
 @case("protocol/info")

@@ -5,7 +5,8 @@ import json
 import time
 from typing import Any
 
-from harness import Timeout, Transcript
+from harness import Transcript
+from lib.connection import Timeout
 
 from .consuming import case
 

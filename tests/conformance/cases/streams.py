@@ -3,7 +3,8 @@
 import json
 import time
 
-from harness import Timeout, case
+from harness import case
+from lib.connection import Timeout
 
 PICK = ("type", "config", "state", "did_create")
 

@@ -17,17 +17,22 @@ def cpu_seconds(pids: Iterable[int] = ()) -> float:
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
+def record_time(tier: str, test: str, seconds: float, cpu: float | None = None) -> None:
+    """`cpu` is None where tests share their servers."""
+    if path := os.environ.get("TEST_TIMES"):
+        used = "-" if cpu is None else f"{cpu:.2f}"
+        with open(path, "a", encoding="utf-8") as times:
+            times.write(f"{tier}\t{test}\t{seconds:.2f}\t{used}\n")
+
+
 @contextlib.contextmanager
 def timed(tier: str, case: str, cpu: Callable[[], float] | None = cpu_seconds) -> Iterator[None]:
     """Records the block, whether it passes or fails. `cpu` is None where CPU time cannot be attributed."""
-    path = os.environ.get("TEST_TIMES")
-    if not path:
+    if not os.environ.get("TEST_TIMES"):
         yield
         return
     begun, before = time.monotonic(), cpu() if cpu else 0.0
     try:
         yield
     finally:
-        used = f"{cpu() - before:.2f}" if cpu else "-"
-        with open(path, "a") as out:
-            out.write(f"{tier}\t{case}\t{time.monotonic() - begun:.2f}\t{used}\n")
+        record_time(tier, case, time.monotonic() - begun, cpu() - before if cpu else None)

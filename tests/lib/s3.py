@@ -2,15 +2,15 @@
 
 import contextlib
 import json
-import subprocess
-import sys
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from servers import free_port
-from world import Authority, eventually
+from .certificates import Authority
+from .ports import free_port
+from .processes import Process
+from .waiting import eventually
 
 KEYS = {"AWS_ACCESS_KEY_ID": "test-key-id", "AWS_SECRET_ACCESS_KEY": "test-secret-key"}
 BUCKET = "backups"
@@ -59,10 +59,7 @@ def serve(weed: str, directory: Path, host: str = "127.0.0.1") -> Iterator[S3]:
         "s3.port.iceberg": 0,
     }
     command = [weed, "-logtostderr", "server", "-s3", *(f"-{flag}={value}" for flag, value in flags.items())]
-    with (
-        (directory / "log").open("w") as log,
-        subprocess.Popen(command, cwd=directory, stdout=log, stderr=log) as server,
-    ):
+    with Process(command, directory / "log", cwd=directory) as server:
         try:
             s3 = S3(ports["s3.port"], ports["filer.port"], ports["s3.port.https"], authority.certificate)
             eventually(lambda: s3.file("PUT", "ready", b"ready"), 60)
@@ -72,13 +69,3 @@ def serve(weed: str, directory: Path, host: str = "127.0.0.1") -> Iterator[S3]:
             server.kill()
             for part in parts:
                 Path(f"/tmp/seaweedfs-{part}-grpc-{ports[f'{part}.port.grpc']}.sock").unlink(missing_ok=True)
-
-
-if __name__ == "__main__":
-    # s3.py DIRECTORY HOST serves until stdin closes. The e2e tier cannot import this file: it has its own `world`.
-    with serve("weed", Path(sys.argv[1]), sys.argv[2]) as running:
-        endpoint = f"https://{sys.argv[2]}:{running.tls_port}"
-        print(
-            json.dumps({"endpoint": endpoint, "bucket": BUCKET, "ca": str(running.ca_file), "keys": KEYS}), flush=True
-        )
-        sys.stdin.read()

@@ -2,17 +2,16 @@
 
 import itertools
 import json
-import socket
 import ssl
+import time
 from dataclasses import dataclass
 from typing import Any, Self
 
+from .connection import OPTIONS, Closed, Conn
+from .waiting import eventually
+
 TIMEOUT = 15
 _inboxes = itertools.count()
-
-
-class Closed(Exception):
-    """The server closed the connection. The argument lists its errors."""
 
 
 @dataclass(frozen=True)
@@ -25,7 +24,10 @@ class Message:
 
 
 class Client:
-    """Logs in as `name` with the password `pw-NAME`, or without credentials."""
+    """Logs in as `name` with the password `pw-NAME`, or without credentials.
+
+    When the server closes the connection, the argument of `Closed` lists its errors.
+    """
 
     def __init__(
         self, port: int, name: str = "", tls: ssl.SSLContext | None = None, tls_first: bool = False, **connect: object
@@ -33,19 +35,18 @@ class Client:
         self.errors: list[str] = []
         self._messages: list[Message] = []
         self._sids = itertools.count(1)
-        self._socket = socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._reader = self._socket.makefile("rb")
+        self.timeout: float = TIMEOUT
+        self._conn = Conn(("127.0.0.1", port), handshake=False, timeout=TIMEOUT)
         try:
             if tls and tls_first:
-                self._secure(tls)
-            self.info = json.loads(self._line()[5:])
+                self._conn.secure(tls)
+            self._read()
+            self.info = self._conn.info
             if tls and not tls_first:
-                self._secure(tls)
+                self._conn.secure(tls)
             login = {"user": name, "pass": f"pw-{name}"} if name else {}
-            options = {"verbose": False, "pedantic": False, "headers": True, "no_responders": True, **login, **connect}
-            self.send(f"CONNECT {json.dumps(options)}")
-            self.flush()
+            self._conn.login({**OPTIONS, **login, **connect})
+            self._until_pong()
         except BaseException:
             self.close()
             raise
@@ -57,11 +58,14 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        self._reader.close()
-        self._socket.close()
+        self._conn.close()
 
     def send(self, line: str) -> None:
-        self._socket.sendall(line.encode() + b"\r\n")
+        self.send_bytes(line.encode() + b"\r\n")
+
+    def send_bytes(self, data: bytes) -> None:
+        self._conn.sock.settimeout(self.timeout)
+        self._conn.send(data)
 
     def publish(self, subject: str, payload: str = "", reply: str = "") -> None:
         self.send(f"PUB {subject} {reply} {len(payload.encode())}\r\n{payload}")
@@ -73,8 +77,7 @@ class Client:
 
     def flush(self) -> None:
         self.send("PING")
-        while self._read() != "PONG":
-            pass
+        self._until_pong()
 
     def take_errors(self) -> list[str]:
         """The errors since the last call, up to a round trip from now."""
@@ -118,29 +121,38 @@ class Client:
         at = next((at for at, message in enumerate(self._messages) if message.sid == sid), None)
         return None if at is None else self._messages.pop(at)
 
-    def _secure(self, tls: ssl.SSLContext) -> None:
-        self._reader.close()
-        self._socket = tls.wrap_socket(self._socket, server_hostname="127.0.0.1")
-        self._reader = self._socket.makefile("rb")
-
-    def _line(self) -> str:
-        try:
-            line = self._reader.readline()
-        except ConnectionResetError:
-            line = b""
-        if not line:
-            raise Closed(self.errors)
-        return line.decode().strip()
+    def _until_pong(self) -> None:
+        while self._read() != "PONG":
+            pass
 
     def _read(self) -> str:
-        line = self._line()
-        verb, *words = line.split()
-        if verb == "PING":
-            self.send("PONG")
-        elif verb == "-ERR":
-            self.errors.append(line[6:-1])
+        try:
+            verb, *fields = self._conn.op(self.timeout)
+        except Closed:
+            raise Closed(self.errors) from None
+        if verb == "-ERR":
+            self.errors.append(fields[0].strip()[1:-1])
         elif verb in ("MSG", "HMSG"):
-            data = self._reader.read(int(words.pop()) + 2)[:-2]
-            split = int(words.pop()) if verb == "HMSG" else 0
-            self._messages.append(Message(words[0], words[1], "".join(words[2:]), data[:split], data[split:]))
-        return verb
+            self._messages.append(Message(*fields))
+        return str(verb)
+
+
+def first_answer(client: Client, subject: str, payload: str) -> Any:
+    """Repeats a request until the client's node knows a responder, such as a stream created through another node."""
+    return eventually(lambda: (answer := client.request(subject, payload)) != "NATS/1.0 503" and answer)
+
+
+def until_routed(sender: Client, receiver: Client) -> None:
+    """Waits until the sender's node knows all subscriptions that the receiver has made so far."""
+    subject = f"sync.{time.monotonic_ns()}"
+    # A queue subscription gets the probe only once it is routed itself, even if the receiver also subscribes to `>`.
+    sid = receiver.subscribe(f"{subject} sync")
+
+    def arrives() -> bool:
+        sender.publish(subject)
+        sender.flush()
+        return any(message.sid == sid for message in receiver.take_messages())
+
+    eventually(arrives)
+    receiver.send(f"UNSUB {sid}")
+    receiver.take_messages()

@@ -6,7 +6,7 @@ import subprocess
 import urllib.error
 import urllib.request
 
-from harness import expect
+from .waiting import expect
 
 
 def status_of(url: str, method: str = "GET") -> int:

@@ -6,14 +6,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-
-def report(tier: str, passed: int, failed: int) -> int:
-    """Prints the totals and returns the exit code. Running no case is a failure."""
-    if not passed and not failed:
-        print("FAILED  no case ran")
-        failed = 1
-    print(f"{tier}: {passed} passed, {failed} failed", flush=True)
-    return 1 if failed else 0
+from .tier import report
 
 
 def _follow(tier: str, name: str, child: subprocess.Popen[str]) -> tuple[int, int]:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 SIOCGIFFLAGS, SIOCSIFFLAGS, IFF_UP = 0x8913, 0x8914, 1
 IFREQ = struct.Struct("16sH22x")
-REEXECUTED = "SDK_TESTS_SANDBOXED"
+REEXECUTED = "TESTS_SANDBOXED"
 
 
 def enter() -> None:
@@ -23,7 +23,7 @@ def enter() -> None:
         for _, name in socket.if_nameindex():
             _, flags = IFREQ.unpack(fcntl.ioctl(sock, SIOCGIFFLAGS, IFREQ.pack(name.encode(), 0)))
             if flags & IFF_UP:
-                sys.exit(f"sdk: {name} is up, so this is not a new network namespace; unset {REEXECUTED}")
+                sys.exit(f"sandbox: {name} is up, so this is not a new network namespace; unset {REEXECUTED}")
         fcntl.ioctl(sock, SIOCSIFFLAGS, IFREQ.pack(b"lo", IFF_UP))
     # PID 1 ignores signals that it has no handler for. When it exits, the kernel kills the other processes.
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
@@ -45,11 +45,11 @@ def unmount(directory: Path) -> None:
 
 def _reexecute() -> None:
     if not shutil.which("unshare"):
-        sys.exit("sdk: unshare (util-linux) is needed to keep the tests off the network")
+        sys.exit("sandbox: unshare (util-linux) is needed to keep the tests off the network")
     unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
     if os.geteuid() != 0:
         unshare.append("--map-root-user")
     probe = subprocess.run([*unshare, "true"], stderr=subprocess.PIPE, text=True)
     if probe.returncode:
-        sys.exit(f"sdk: root or unprivileged user namespaces are needed: {probe.stderr.strip()}")
+        sys.exit(f"sandbox: root or unprivileged user namespaces are needed: {probe.stderr.strip()}")
     os.execvpe("unshare", [*unshare, sys.executable, *sys.argv], os.environ | {REEXECUTED: "1"})
