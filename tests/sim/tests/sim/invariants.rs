@@ -1,6 +1,7 @@
 //! The audit of one stream. It sees every entry that any replica applies and every answer that a client gets.
 
 mod consumers;
+mod effects;
 mod history;
 mod ledger;
 mod retention;
@@ -15,6 +16,7 @@ use headwater_core::stream::{Command, StreamState};
 use headwater_replica::ReplicaSpec;
 
 pub(crate) use self::consumers::CONSUMERS;
+use self::effects::Effects;
 use self::history::{Fingerprint, History};
 use self::ledger::Ledger;
 use crate::journal::Journal;
@@ -25,12 +27,14 @@ pub(crate) struct Audit {
     /// Whether the ledger follows the stream, which needs the subjects and consumers of `workloads::messages`.
     pub(crate) has_ledger: bool,
     pub(crate) ledger: Ledger,
+    pub(crate) effects: Effects,
     leaders: BTreeMap<(GroupId, Term), RaftNodeId>,
 }
 
 impl Audit {
     pub(crate) fn new(journal: Arc<Journal>, has_ledger: bool) -> Self {
-        Self { journal, history: History::default(), has_ledger, ledger: Ledger::default(), leaders: BTreeMap::new() }
+        let (history, ledger, effects, leaders) = Default::default();
+        Self { journal, history, has_ledger, ledger, effects, leaders }
     }
 
     /// I-10: an index holds the same entry, with the same result, on every replica and in every boot.
@@ -43,16 +47,19 @@ impl Audit {
     ) -> Result<()> {
         let (index, fingerprint) = (state.applied().index.get(), Fingerprint::of(frame, state));
         self.journal.trace(spec.raft_id.get() ^ index ^ state.digest());
+        self.effects.reached(spec, state, 1, &self.journal);
         if self.history.is_repeat(index, fingerprint, spec.is_replicated)? {
             return Ok(());
         }
         self.truncate(index)?;
+        self.effects.extended(state, &self.journal);
         self.history.push(fingerprint, state, spec.is_replicated, self.journal.now_ms());
         if self.has_ledger { self.ledger.apply(frame, state, clock, &self.journal) } else { Ok(()) }
     }
 
     /// A replica's files hold a state of the history. An R1 stream continues from there.
     pub(crate) fn opened(&mut self, spec: &ReplicaSpec, state: &StreamState) -> Result<()> {
+        self.effects.opened(spec, state);
         if !(spec.is_replicated && self.history.is_lost(state)) {
             self.history.check_state(state)?;
         }

@@ -23,7 +23,7 @@ use headwater_sim::{Net, Process};
 use headwater_storage::disk::Disk;
 use headwater_storage::flusher::Flusher;
 use headwater_storage::resources::ReadPool;
-use headwater_storage::wal::{Wal, WalError, WalOptions, WalScan};
+use headwater_storage::wal::{Wal, WalError, WalFailure, WalOptions, WalScan};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -190,7 +190,13 @@ impl Machine for Node {
 
     /// Tiny segments make a light load roll, rewrite and recycle them.
     fn open_wal(&self, disk: Arc<dyn Disk>, dir: &Path, options: WalOptions) -> Result<(Wal, WalScan), WalError> {
+        let (journal, host, stop) = (Arc::clone(&self.world.journal), self.host, options.on_failure.clone());
+        let on_failure = move |failure: &WalFailure| {
+            journal.event("wal-failed", format_args!("n{host}, {failure}"));
+            stop.iter().for_each(|stop| stop(failure));
+        };
         let options = WalOptions {
+            on_failure: Some(Arc::new(on_failure)),
             segment_bytes: 32 << 10,
             segments_target: 3,
             spares_max: 1,

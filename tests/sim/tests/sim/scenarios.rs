@@ -14,15 +14,19 @@ mod removals;
 mod resize;
 mod sleep;
 mod slow_disks;
+mod unreadable_config;
 mod wal_tail;
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use anyhow::Result;
+use headwater_core::ids::RaftNodeId;
+use headwater_sim::random;
+use serde_json::json;
 
 use crate::stream::{Mode, Stream, config};
-use crate::world::{Crash, World};
+use crate::world::{Crash, Settings, World, name_of};
 
 /// A restarted node must have recovered within this time.
 const RECOVERED_MS: u64 = 10_000;
@@ -32,14 +36,22 @@ const REJOINED_MS: u64 = 30_000;
 const RESUMED_MS: u64 = 5_000;
 
 /// Runs `test` on a new cluster for each case. `HEADWATER_SIM_FIRST` varies the timing.
-fn each<C: Copy + Debug>(
+fn each<C: Copy + Debug + Sync>(
     hosts: usize,
     cases: impl IntoIterator<Item = C>,
-    test: impl AsyncFn(&Arc<World>, C) -> Result<()>,
+    test: impl AsyncFn(&Arc<World>, C) -> Result<()> + Sync,
+) {
+    each_with(|| Settings::quiet(hosts), cases, test);
+}
+
+fn each_with<C: Copy + Debug + Sync>(
+    settings: impl Fn() -> Settings + Sync,
+    cases: impl IntoIterator<Item = C>,
+    test: impl AsyncFn(&Arc<World>, C) -> Result<()> + Sync,
 ) {
     let mut failures = Vec::new();
     for (seed, case) in (crate::env_number("HEADWATER_SIM_FIRST", 1)..).zip(cases) {
-        if let Err(error) = crate::run(seed, hosts, async |world| test(world, case).await) {
+        if let Err(error) = crate::run(seed, &settings, async |world| test(world, case).await) {
             failures.push(format!("case {case:?}: {error}"));
         }
     }
@@ -53,9 +65,13 @@ fn pairs<A: Copy, B>(
     a.into_iter().flat_map(move |a| b.clone().into_iter().map(move |b| (a, b)))
 }
 
+fn random_id() -> RaftNodeId {
+    RaftNodeId::new(random::next() >> 12 | 1)
+}
+
 /// A healthy stream on the first hosts, with a publisher.
 async fn loaded(world: &Arc<World>, mode: Mode, replicas: usize) -> Result<Arc<Stream>> {
-    let stream = Stream::create(world, config(mode), 0..replicas);
+    let stream = Stream::create(world, config(mode), 0..replicas).await?;
     stream.start_publisher(100);
     world.until_healthy(RECOVERED_MS).await?;
     stream.until_progress(RESUMED_MS).await?;
@@ -65,7 +81,18 @@ async fn loaded(world: &Arc<World>, mode: Mode, replicas: usize) -> Result<Arc<S
 async fn crash_and_restart(world: &Arc<World>, host: usize, how: Crash) -> Result<()> {
     world.crash(host, how);
     world.run_for(500).await?;
-    world.start(host)
+    world.start(host);
+    Ok(())
+}
+
+/// Makes the replica on `host` the leader, as an administrator does.
+async fn transfer(stream: &Stream, host: usize) -> Result<()> {
+    let leads = || stream.leader().is_ok_and(|leader| leader == host);
+    if !leads() {
+        let request = json!({"placement": {"preferred": name_of(host)}});
+        stream.client.api_until_done(&format!("STREAM.LEADER.STEPDOWN.{}", stream.name), &request).await?;
+    }
+    stream.world.until(RESUMED_MS, "the preferred replica leads", leads).await
 }
 
 /// Waits until the replica on `host` has stopped and reports `cause`.

@@ -5,6 +5,7 @@ use headwater_sim::random;
 
 use crate::faults::{FAULTS, Nemesis, partition};
 use crate::journal::{Counts, Report};
+use crate::status::{self, Status};
 use crate::workloads::{WORKLOADS, Workload};
 use crate::world::{Crash, HEAL_MS, SKEW_MS, Settings};
 use crate::{env_number, run};
@@ -20,7 +21,10 @@ const EFFECTS: &[&str] = &[
     "write-lost",
     "write-duplicated",
     "log-purged",
+    "snapshot",
     "rejoined",
+    "resumed",
+    "durability-granted",
     "suffix-lost",
     "replicas-changed",
     "became-r1",
@@ -54,6 +58,7 @@ fn cluster(seed: u64) -> Result<Report> {
             world.journal.event("workload", workload.name);
             checks.push((workload.name, (workload.start)(world.clone()).await.context(workload.name)?));
         }
+        let status = Status::start(world);
         let mut nemesis = Nemesis::new(world);
         nemesis.run_for(FAULTS_MS).await?;
         nemesis.heal().await?;
@@ -65,6 +70,7 @@ fn cluster(seed: u64) -> Result<Report> {
         for (name, check) in checks {
             check.await.context(name)?;
         }
+        status.finish().await.context("status")?;
         world.audit().await?;
         // The final audit then reads what the disks hold.
         world.crash_all(Crash::Power);
@@ -89,7 +95,7 @@ fn invariants_hold_under_random_faults() {
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // A replay of a few seeds need not meet every fault, nor need each of the many batches of `make sim`.
     if first == 1 && count >= SEEDS && std::env::var_os("HEADWATER_SIM_WORKLOADS").is_none() {
-        let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(EFFECTS);
+        let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(EFFECTS).chain(status::EFFECTS);
         let expected = FAULTS.iter().map(|fault| &fault.name).chain(effects);
         let rare: Vec<_> = expected.filter(|kind| total.get(*kind).is_none_or(|n| (*n as u64) < count / 30)).collect();
         assert!(rare.is_empty(), "these were too rare: {rare:?}");

@@ -11,11 +11,12 @@ use headwater_core::ids::{GLOBAL_ACCOUNT, LogIndex, StreamId, StreamSeq};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_raft::Role;
 use headwater_replica::Replica;
+use headwater_sim::{random, sleep_ms};
 use headwater_storage::disk::Disk as _;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::Client;
+use crate::client::{Client, Connection};
 use crate::disk::store_path;
 use crate::invariants::{Audit, CONSUMERS};
 use crate::machine::SYNC_INTERVAL_MS;
@@ -72,6 +73,8 @@ pub(crate) struct Stream {
     /// Its newest record in the catalog.
     entry: Mutex<StreamEntry>,
     is_deleted: AtomicBool,
+    /// Whether its clients go straight to a leader, so that their waits measure only the stream.
+    seeks_leader: AtomicBool,
     changes: Mutex<Changes>,
     /// The number of publishes that were acknowledged through each host.
     pub(crate) acknowledged: Mutex<Vec<u64>>,
@@ -94,6 +97,7 @@ impl Stream {
             client: Client::new(world),
             entry: Mutex::new(entry.clone()),
             is_deleted: AtomicBool::new(false),
+            seeks_leader: AtomicBool::new(false),
             changes: Mutex::default(),
             acknowledged: Mutex::new(vec![0; world.hosts().len()]),
             next_message: AtomicU64::new(0),
@@ -111,7 +115,8 @@ impl Stream {
         world.stream_named(&config.name).context("a created stream is not in the catalog")
     }
 
-    /// Creates a stream with a ledger, and with a replica on each of `hosts`. The first one is asked to lead.
+    /// Creates a stream with a ledger, and with a replica on each of `hosts`. The first one is asked to lead. Its
+    /// clients go straight to a leader.
     pub(crate) async fn create(
         world: &Arc<World>,
         config: StreamConfig,
@@ -126,9 +131,29 @@ impl Stream {
         let create =
             CatalogCommand::CreateStream { key, subjects, config: serde_json::json!(config), replicas, owner: None };
         match world.commit(create).await? {
-            CatalogResponse::Created { id, .. } => world.stream(id).context("a created stream is not in the catalog"),
+            CatalogResponse::Created { id, .. } => {
+                let stream = world.stream(id).context("a created stream is not in the catalog")?;
+                stream.seeks_leader.store(true, Ordering::Relaxed);
+                Ok(stream)
+            }
             response => bail!("{}: {response:?}", config.name),
         }
+    }
+
+    /// A connection to any node or, after [`Stream::create`], to one that claims to lead, even if it is deposed.
+    pub(crate) async fn connection(&self) -> Arc<Connection> {
+        while self.seeks_leader.load(Ordering::Relaxed) {
+            let runs = |host: &usize| self.world.node(*host).is_some_and(|node| node.process.is_running());
+            let leaders = self.replicas().filter(|(_, replica)| replica.leads()).map(|(host, _)| host);
+            let leaders = Vec::from_iter(leaders.filter(runs));
+            if let Some(host) = leaders.get(random::index(leaders.len()))
+                && let Some(connection) = self.client.to(*host).await
+            {
+                return connection;
+            }
+            sleep_ms(50).await;
+        }
+        self.client.any().await
     }
 
     /// Changes the configuration as a client does.
@@ -143,15 +168,18 @@ impl Stream {
     }
 
     pub(crate) fn on_entry(&self, entry: &StreamEntry, is_newest: bool) {
-        self.audit.lock().ledger.configs.entry(entry.generation.get()).or_insert_with(|| {
-            let config = config_in(entry);
+        if is_newest {
+            self.entry.lock().clone_from(entry);
+        }
+        let (generation, configs) = (entry.generation.get(), &mut self.audit.lock().ledger.configs);
+        // No replica may adopt an unreadable configuration, so the ledger does not need it.
+        if !configs.contains_key(&generation)
+            && let Ok(config) = serde_json::from_value(entry.config.clone())
+        {
             let StreamConfig { name, num_replicas, retention, metadata, .. } = &config;
             let details = format_args!("{name}, R{num_replicas}, {retention:?}, {:?}", metadata.values());
             self.world.journal.event("configured", details);
-            config
-        });
-        if is_newest {
-            self.entry.lock().clone_from(entry);
+            configs.insert(generation, config);
         }
     }
 
@@ -243,6 +271,9 @@ impl Stream {
         self.exposed.lock().retain(|host, _| {
             let is_member = self.with_entry(|entry| entry.replica_on(name_of(*host).as_str()).is_some());
             let is_recovering = is_member && !self.replica(*host).is_some_and(|replica| replica.is_healthy());
+            if !is_recovering && let Some(replica) = self.replica(*host) {
+                self.audit.lock().effects.recovered(&replica, &self.world.journal);
+            }
             is_recovering || self.world.host(*host).is_faulty
         });
         self.update_exposure();
@@ -261,6 +292,7 @@ impl Stream {
             self.world.journal.count("learner-diverged", 1);
         } else {
             replica.read(|view| audit.history.check_state(view.state))?;
+            replica.read(|view| audit.effects.reached(spec, view.state, 0, &self.world.journal));
         }
         if let Some(raft_state) = replica.raft().map(|raft| raft.role_state()) {
             if raft_state.role == Role::Leader {

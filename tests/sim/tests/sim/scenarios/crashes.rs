@@ -6,7 +6,7 @@ use headwater_storage::disk::{Disk as _, Fault, read_file};
 
 use super::*;
 use crate::disk::{Effect, Op, Rule, store_path};
-use crate::node::SYNC_INTERVAL_MS;
+use crate::machine::SYNC_INTERVAL_MS;
 use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
 
 /// Checks the promise table of `docs/durability.md`. Each case runs the streams of only one sync mode, because a
@@ -27,7 +27,7 @@ fn every_mode_keeps_its_promise_under_every_fault() {
         pairs(faults, [SyncMode::Always, SyncMode::Interval, SyncMode::NoWait]),
         async |world, ((how, victims, has_laggard), sync)| {
             for (flush, hosts) in pairs([FlushMode::Async, FlushMode::Sync], [&[0][..], &[0, 1, 4], &[0, 1, 2, 3, 4]]) {
-                Stream::create(world, config((sync, flush)), hosts.iter().copied()).start_publisher(200);
+                Stream::create(world, config((sync, flush)), hosts.iter().copied()).await?.start_publisher(200);
             }
             world.until_healthy(RECOVERED_MS).await?;
             world.run_for(1000).await?;
@@ -38,9 +38,9 @@ fn every_mode_keeps_its_promise_under_every_fault() {
             let fault_ms = world.now_ms();
             (0..victims).for_each(|host| world.crash(host, how));
             world.streams().iter().for_each(|stream| stream.stop_load());
-            world.start(4)?;
+            world.start(4);
             world.run_for(500).await?;
-            world.start_all()?;
+            world.start_all();
             world.until_healthy(REJOINED_MS).await?;
             for stream in world.streams() {
                 ensure!(stream.acknowledged.lock().iter().sum::<u64>() > 15, "{} was idle", stream.name);
@@ -69,7 +69,7 @@ fn killed_nodes_recover_in_every_restart_order() {
         let (strict, weak) = (loaded(world, ALWAYS, 3).await?, loaded(world, NO_WAIT, 3).await?);
         world.crash_all(Crash::Kill);
         for host in order {
-            world.start(host)?;
+            world.start(host);
             world.run_for(300).await?;
         }
         world.until_healthy(REJOINED_MS).await?;
@@ -91,7 +91,7 @@ fn a_failed_replica_rejoins_only_if_it_may_have_lost_acknowledged_entries() {
             let victim = (stream.leader()? + offset) % 3;
             world.crash(victim, how);
             stream.until_progress(RESUMED_MS).await?;
-            world.start(victim)?;
+            world.start(victim);
             let rejoins = mode == NO_WAIT || (mode, how) == (INTERVAL, Crash::Power);
             world.until_healthy(if rejoins { REJOINED_MS } else { RECOVERED_MS }).await?;
             ensure!((world.journal.count_of("rejoined") > 0) == rejoins);
@@ -116,7 +116,7 @@ fn a_kill_inside_a_disk_operation_loses_nothing() {
         let victim = (loaded(world, ALWAYS, 3).await?.leader()? + offset) % 3;
         world.set_rule(victim, Some(Rule(op, dir, Effect::KillAfter(after))));
         world.until_down(victim).await?;
-        world.start(victim)?;
+        world.start(victim);
         world.until_healthy(RECOVERED_MS).await
     });
 }
@@ -139,7 +139,8 @@ fn a_wal_failure_causes_a_rejoin_only_if_entries_may_be_lost() {
         world.until_down(victim).await?;
         let cause = if fault == Fault::Eio { "Input/output error" } else { "No space left on device" };
         ensure!(world.journal.last_events().contains(cause), "the cause is not reported");
-        world.start(victim)?;
+        ensure!(world.journal.count_of("disk-failed") == 1, "it did not exit with 74");
+        world.start(victim);
         world.until_healthy(REJOINED_MS).await?;
         ensure!((world.journal.count_of("rejoined") > 0) == rejoins);
         Ok(())
@@ -165,7 +166,8 @@ fn a_vote_counts_once_it_is_synced() {
             );
         }
         world.host(slow).sync_ms = 0;
-        world.start(leader)
+        world.start(leader);
+        Ok(())
     });
 }
 
@@ -173,19 +175,20 @@ fn a_vote_counts_once_it_is_synced() {
 #[test]
 fn many_streams_survive_rolling_restarts_and_a_crash_loop() {
     each(3, [40], async |world, count| {
-        let streams: Vec<_> =
-            (0..count).map(|n| Stream::create(world, config(ALWAYS), (n..n + 3).map(|host| host % 3))).collect();
-        streams[..4].iter().for_each(|stream| stream.start_publisher(400));
+        for n in 0..count {
+            Stream::create(world, config(ALWAYS), (n..n + 3).map(|host| host % 3)).await?;
+        }
+        world.streams()[..4].iter().for_each(|stream| stream.start_publisher(400));
         world.until_healthy(RECOVERED_MS).await?;
         for host in [0, 1, 2, 2, 1, 0] {
             ensure!(world.stop(host).await?, "the stop was not clean");
-            world.start(host)?;
+            world.start(host);
             world.until_healthy(RECOVERED_MS).await?;
         }
         for round in 0..6 {
             world.run_for(150 * round).await?;
             world.crash(1, Crash::Kill);
-            world.start(1)?;
+            world.start(1);
         }
         world.until_healthy(RECOVERED_MS).await
     });
@@ -197,10 +200,11 @@ fn quarantined_replicas_stop_waiting_for_a_wiped_peer() {
     each(3, 0..3, async |world, wiped| {
         loaded(world, NO_WAIT, 3).await?;
         world.crash_all(Crash::Kill);
-        world.hosts().filter(|host| *host != wiped).try_for_each(|host| world.start(host))?;
+        world.hosts().filter(|host| *host != wiped).for_each(|host| world.start(host));
         world.run_for(2000).await?;
         world.wipe(wiped);
-        world.start(wiped)
+        world.start(wiped);
+        Ok(())
     });
 }
 
@@ -210,18 +214,18 @@ fn a_file_that_a_restart_has_read_survives_a_power_cut() {
     each(1, pairs([false, true], 0..6), async |world, (is_checkpoint, _luck)| {
         let stream = loaded(world, ALWAYS, 1).await?;
         stream.stop_load();
-        world.node(0).into_iter().for_each(|node| node.process.spawn(Arc::clone(&node).shut_down()));
-        world.until(RECOVERED_MS, "it stops with a checkpoint", || world.node(0).is_none()).await?;
+        ensure!(world.stop(0).await?, "it did not stop with a checkpoint");
         let id = stream.id;
         let name = if is_checkpoint { format!("streams/{id}/checkpoint") } else { format!("replicas/{id}.replica") };
         let (disk, path, aside) = (world.host(0).disk.clone(), store_path(&name), store_path(&format!("{name}.tmp")));
         disk.rename(&path, &aside)?;
         disk.sync_dir(path.parent().expect("it is in the store"))?;
         disk.rename(&aside, &path)?;
-        world.start(0)?;
+        world.start(0);
         world.until(RECOVERED_MS, "it opens", || stream.replica(0).is_some()).await?;
         world.crash(0, Crash::Power);
         ensure!(read_file(&disk, &path).is_ok(), "{name} is gone");
-        world.start(0)
+        world.start(0);
+        Ok(())
     });
 }

@@ -19,7 +19,7 @@ enum Damage {
 
 /// An idle stream of several blocks.
 async fn filled(world: &Arc<World>, replicas: usize) -> Result<Arc<Stream>> {
-    let stream = Stream::create(world, config(ALWAYS), 0..replicas);
+    let stream = Stream::create(world, config(ALWAYS), 0..replicas).await?;
     world.until_healthy(RECOVERED_MS).await?;
     fill(&stream, 20).await?;
     Ok(stream)
@@ -55,7 +55,7 @@ fn a_stream_does_not_shrink_to_a_corrupt_replica() {
     each(5, [(3, 1), (3, 2), (2, 1), (5, 3)], async |world, (from, to)| {
         let stream = filled(world, from).await?;
         corrupt_first_block(&stream, stream.leader()?);
-        stream.resize(to);
+        stream.resize(to).await?;
         world.until_healthy(2 * REJOINED_MS).await?;
         check_first_blocks(&stream)
     });
@@ -66,13 +66,14 @@ fn a_stream_without_an_intact_replica_keeps_them_all() {
     each(2, [()], async |world, ()| {
         let stream = filled(world, 2).await?;
         (0..2).for_each(|host| corrupt_first_block(&stream, host));
-        stream.resize(1);
+        stream.resize(1).await?;
         world.run_for(30_000).await?;
         ensure!(stream.replicas().count() == 2 && stream.entry().leaving.is_empty());
         // Undoes the corruption.
         (0..2).for_each(|host| corrupt_first_block(&stream, host));
         world.crash_all(Crash::Kill);
-        world.start_all()
+        world.start_all();
+        Ok(())
     });
 }
 
@@ -126,10 +127,10 @@ fn a_damaged_replica_is_repaired() {
             Damage::Remove => disk.remove(&path)?,
             Damage::RemoveDirectory => disk.remove_dir_all(&dir)?,
         }
-        world.start(host)?;
+        world.start(host);
         world.until_healthy(REJOINED_MS).await?;
         ensure!((world.journal.count_of("rejoined") > 0) == (suffix != ".idx"));
-        stream.transfer_to(host).await;
+        transfer(&stream, host).await?;
         stream.until_progress(RESUMED_MS).await
     });
 }

@@ -23,12 +23,13 @@ async fn until_in_force(stream: &Stream, mode: Mode) -> Result<()> {
 fn every_change_takes_effect_although_the_leader_is_killed() {
     each(3, pairs(MODES, MODES).filter(|(from, to)| from != to), async |world, (from, to)| {
         let stream = loaded(world, from, 3).await?;
-        stream.update(|config| set_mode(config, to));
-        world.run_for(headwater_sim::random::below(1000)).await?;
+        stream.update(|config| set_mode(config, to)).await?;
+        world.run_for(random::below(1000)).await?;
         crash_and_restart(world, stream.leader()?, Crash::Kill).await?;
         until_in_force(&stream, to).await?;
         world.crash_all(Crash::Power);
-        world.start_all()
+        world.start_all();
+        Ok(())
     });
 }
 
@@ -44,7 +45,7 @@ fn changes_take_effect_on_slow_and_failing_disks() {
             let stream = loaded(world, ALWAYS, 3).await?;
             world.hosts().for_each(|host| world.host(host).sync_ms = SYNC_MS);
             for (step, mode) in modes.into_iter().enumerate() {
-                stream.update(|config| set_mode(config, mode));
+                stream.update(|config| set_mode(config, mode)).await?;
                 if step == 1 {
                     let follower = (stream.leader()? + 1) % 3;
                     world.set_rule(follower, Some(Rule(Op::Sync, "streams", Effect::Fail(Fault::Eio))));

@@ -1,9 +1,9 @@
 //! A stream whose durability change is complete recovers like one that was created with the new settings.
 
 use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
 use headwater_core::durability::SyncMode;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::RaftNodeId;
 use headwater_storage::replica_file::ReplicaFile;
 
 use super::*;
@@ -26,10 +26,13 @@ fn reports_loss(stream: &Stream) -> bool {
 
 /// Loaded streams that were created in each of `from`, and have just finished changing to `to`.
 async fn changed(world: &Arc<World>, from: &[Mode], to: Mode, replicas: usize) -> Result<Vec<Arc<Stream>>> {
-    let streams: Vec<_> = from.iter().map(|mode| Stream::create(world, config(*mode), 0..replicas)).collect();
+    let mut streams = Vec::new();
+    for mode in from {
+        streams.push(Stream::create(world, config(*mode), 0..replicas).await?);
+    }
     streams.iter().for_each(|stream| stream.start_publisher(400));
     world.until_healthy(RECOVERED_MS).await?;
-    streams.iter().for_each(|stream| stream.update(|config| set_mode(config, to)));
+    try_join_all(streams.iter().map(|stream| stream.update(|config| set_mode(config, to)))).await?;
     // As `DurabilityInSync` does, this asks every replica.
     let agrees = |stream: &Arc<Stream>| {
         let mut reports = stream.replicas().map(|(_, replica)| replica.report());
@@ -43,7 +46,7 @@ async fn changed(world: &Arc<World>, from: &[Mode], to: Mode, replicas: usize) -
 async fn two_of_three_serve(world: &Arc<World>, streams: &[Arc<Stream>]) -> Result<()> {
     let third = world.node(2);
     third.iter().for_each(|node| node.process.pause());
-    (0..2).try_for_each(|host| world.start(host))?;
+    (0..2).for_each(|host| world.start(host));
     for stream in streams {
         stream.until_progress(RECOVERED_MS).await.with_context(|| stream.name.clone())?;
     }
@@ -62,7 +65,7 @@ fn a_changed_stream_recovers_like_a_new_one() {
         if !can_lose {
             two_of_three_serve(world, &streams).await?;
         }
-        world.start_all()?;
+        world.start_all();
         world.until_healthy(REJOINED_MS).await?;
         for ((stream, before), from) in streams.iter().zip(before).zip(MODES) {
             let (has_rejoined, reports_loss) = (members(stream) != before, reports_loss(stream));
@@ -98,12 +101,13 @@ fn a_crash_during_the_replay_of_a_change_costs_nothing() {
     each(3, [0, 50, 100, 200, 400], async |world, run_ms| {
         let streams = changed(world, &[NO_WAIT], ALWAYS, 3).await?;
         world.crash_all(Crash::Power);
-        world.start_all()?;
+        world.start_all();
         world.run_for(run_ms).await?;
         world.crash_all(Crash::Power);
         two_of_three_serve(world, &streams).await?;
         ensure!(!reports_loss(&streams[0]));
-        world.start_all()
+        world.start_all();
+        Ok(())
     });
 }
 
@@ -112,23 +116,25 @@ fn a_crash_during_the_replay_of_a_change_costs_nothing() {
 fn a_member_added_after_a_change_recovers_in_the_new_mode() {
     each(5, CRASHES, async |world, how| {
         let stream = changed(world, &[NO_WAIT], ALWAYS, 3).await?.remove(0);
-        stream.resize(5);
+        stream.resize(5).await?;
         let is_strict = |replica: headwater_replica::Replica| replica.report().effective == replica.report().desired;
         let has_grown = || stream.is_healthy() && stream.replicas().all(|(_, replica)| is_strict(replica));
         world.until(REJOINED_MS, "it has five strict replicas", has_grown).await?;
         world.crash_all(how);
-        (2..5).try_for_each(|host| world.start(host))?;
+        (2..5).for_each(|host| world.start(host));
         stream.until_progress(RECOVERED_MS).await?;
         ensure!(!reports_loss(&stream));
-        world.start_all()
+        world.start_all();
+        Ok(())
     });
 }
 
 /// Builds below format level 4 left the weak mode in the replica file.
 #[test]
 fn a_stale_weak_mode_is_corrected_only_if_the_log_shows_a_finished_change() {
-    each(3, pairs(pairs([ALWAYS, INTERVAL, NO_WAIT], CRASHES), [1, 3]), async |world, ((to, how), replicas)| {
-        *world.format_level_max.lock() = FormatLevel::STREAM_FEATURES;
+    let settings = || Settings { format_level: FormatLevel::STREAM_FEATURES, ..Settings::quiet(3) };
+    let cases = pairs(pairs([ALWAYS, INTERVAL, NO_WAIT], CRASHES), [1, 3]);
+    each_with(settings, cases, async |world, ((to, how), replicas)| {
         let stream = changed(world, &[NO_WAIT], to, replicas).await?.remove(0);
         world.run_for(2000).await?;
         world.crash_all(how);
@@ -142,7 +148,7 @@ fn a_stale_weak_mode_is_corrected_only_if_the_log_shows_a_finished_change() {
         if !can_lose(to, how) {
             two_of_three_serve(world, std::slice::from_ref(&stream)).await?;
         }
-        world.start_all()?;
+        world.start_all();
         world.until_healthy(REJOINED_MS).await?;
         ensure!(reports_loss(&stream) == can_lose(to, how));
         Ok(())

@@ -68,7 +68,8 @@ fn a_leader_without_a_quorum_does_not_spin_on_rejected_proposals() {
         let leader = loaded(world, ALWAYS, 3).await?.leader()?;
         world.hosts().filter(|host| *host != leader).for_each(|host| world.crash(host, Crash::Kill));
         world.run_for(cut_ms).await?;
-        world.start_all()
+        world.start_all();
+        Ok(())
     });
 }
 

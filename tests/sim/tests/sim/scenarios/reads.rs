@@ -19,7 +19,7 @@ fn a_follower_that_serves_reads_applies_each_write_at_once() {
         let (leader, follower) = leader.zip(follower).context("both run")?;
         world.until(RESUMED_MS, "the follower serves reads", || follower.read_from() == ReadFrom::Replica).await?;
         for _ in 0..20 {
-            Arc::clone(&stream).publish_now("a", 16).await?;
+            stream.publish_now("a", 16).await?;
             world.run_for(30).await?;
             let [written, readable] = [&leader, &follower].map(|replica| replica.read(|view| view.state.last_seq()));
             ensure!(readable == written, "the follower has {readable} of {written} messages");
@@ -43,11 +43,12 @@ fn followers_apply_a_purge_or_a_new_consumer_at_once() {
                 .collect::<Vec<_>>()
         };
         let before = applied();
-        if is_purge {
-            stream.remove(Command::Purge(Purge::default())).await;
+        let is_done = if is_purge {
+            stream.remove(Command::Purge(Purge::default())).await
         } else {
-            stream.create_consumer("a").await;
-        }
+            stream.create_consumer("a").await
+        };
+        ensure!(is_done, "the request failed");
         world.run_for(30).await?;
         let after = applied();
         ensure!(after.iter().min() > before.iter().max(), "applied went from {before:?} to {after:?}");

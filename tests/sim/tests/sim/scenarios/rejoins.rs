@@ -1,14 +1,18 @@
 //! Faults in the middle of a rejoin.
 
-use anyhow::Context as _;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use headwater_admin::wire::RecoveryReport;
 use headwater_core::catalog::CatalogCommand;
+use headwater_core::cluster::membership::META_VOTERS_MAX;
 use headwater_core::rejoin::Standing;
 use headwater_replica::ports::PeerRequest;
 
 use super::*;
+use crate::client::http;
 use crate::faults::partition;
 use crate::stream::{ALWAYS, NO_WAIT};
-use crate::world::{name_of, random_id};
 
 /// The node crashed just after it had asked for a new id, and starts with a catalog that lacks the answer.
 #[test]
@@ -20,7 +24,10 @@ fn a_replica_that_opened_under_its_former_id_takes_the_new_one() {
         crash_and_restart(world, host, Crash::Kill).await?;
         partition(world, &[host], false);
         world.run_for(3000).await?;
-        world.commit(CatalogCommand::RejoinReplica { id: entry.id, node: name_of(host), from, to: random_id() });
+        ensure!(stream.replica(host).is_some_and(|replica| replica.spec().raft_id == from), "it has not opened");
+        world
+            .commit(CatalogCommand::RejoinReplica { id: entry.id, node: name_of(host), from, to: random_id() })
+            .await?;
         world.heal();
         let is_new = || stream.replica(host).is_some_and(|replica| replica.spec().raft_id != from);
         world.until(REJOINED_MS, "it has its new id", is_new).await?;
@@ -49,28 +56,52 @@ fn a_second_replica_crashes_during_the_promotion_of_the_first() {
             .until(RESUMED_MS, "its promotion begins", || state().is_some_and(|state| state.members.is_joint()))
             .await?;
         world.run_for(2000).await?;
-        world.start(second)?;
+        world.start(second);
         world.until_healthy(REJOINED_MS).await
     });
 }
 
+/// The hosts that vote in the catalog's group, once it has its full number of voters.
+async fn catalog_voters(world: &World) -> Result<Vec<usize>> {
+    for _ in 0..RECOVERED_MS / 200 {
+        let report: RecoveryReport = serde_json::from_value(http::get(0, "/v1/recovery").await.context("down")?.body)?;
+        let voters = &report.groups.iter().find(|group| group.stream.is_empty()).context("no catalog")?.voters;
+        if voters.len() == META_VOTERS_MAX {
+            let votes = |host: &usize| voters.iter().any(|voter| voter.node == name_of(*host).as_str());
+            return Ok(world.hosts().filter(votes).collect());
+        }
+        world.run_for(200).await?;
+    }
+    Err(anyhow!("the catalog has too few voters"))
+}
+
 #[test]
 fn all_nodes_crash_before_they_learn_of_a_new_id() {
-    each(7, 0..3, async |world, host| {
-        let stream = loaded(world, NO_WAIT, 3).await?;
+    each(7, 0..3, async |world, member| {
+        // The catalog has a quorum without the stream's hosts, and they have none by themselves.
+        let voters = catalog_voters(world).await?;
+        let hosts = Vec::from_iter(world.hosts().filter(|host| !voters[1..].contains(host)));
+        let stream = Stream::create(world, config(NO_WAIT), hosts.clone()).await?;
+        stream.start_publisher(100);
+        world.until_healthy(RECOVERED_MS).await?;
+        stream.until_progress(RESUMED_MS).await?;
         stream.stop_load();
         world.run_for(2000).await?;
-        world.crash_all(Crash::Kill);
-        let entry = stream.entry();
+        hosts.iter().for_each(|host| world.crash(*host, Crash::Kill));
+        let (host, entry) = (hosts[member], stream.entry());
         let from = entry.replica_on(name_of(host).as_str()).context("no replica")?.raft_id;
-        world.commit(CatalogCommand::RejoinReplica { id: entry.id, node: name_of(host), from, to: random_id() });
+        world
+            .commit(CatalogCommand::RejoinReplica { id: entry.id, node: name_of(host), from, to: random_id() })
+            .await?;
+        world.crash_all(Crash::Kill);
         // These three cannot update their catalogs until the others start.
-        (0..3).try_for_each(|host| world.start(host))?;
+        hosts.iter().for_each(|host| world.start(*host));
         let has_resumed = || stream.replicas().any(|(_, replica)| replica.raft().is_some());
         let end_ms = world.now_ms() + 3000;
         world.until(4000, "the wait ends", || has_resumed() || world.now_ms() >= end_ms).await?;
-        anyhow::ensure!(!has_resumed(), "a replica resumed from an outdated catalog");
-        world.start_all()?;
+        ensure!(!has_resumed(), "a replica resumed from an outdated catalog");
+        ensure!(hosts.iter().all(|host| stream.replica(*host).is_some()), "a replica has not opened");
+        world.start_all();
         world.until_healthy(REJOINED_MS).await
     });
 }
@@ -79,13 +110,16 @@ fn all_nodes_crash_before_they_learn_of_a_new_id() {
 fn a_replica_does_not_answer_for_another_member() {
     each(3, [()], async |world, ()| {
         let stream = loaded(world, ALWAYS, 3).await?;
-        let (node, spec) = (world.node(0).context("down")?, stream.replica(0).context("closed")?.spec().clone());
+        let (asker, asked) = world.node(1).zip(world.id_of(0)).context("down")?;
+        let (peers, spec) =
+            (&asker.parts().context("closed")?.peers, stream.replica(0).context("closed")?.spec().clone());
         let (id, own) = (spec.stream.get(), spec.raft_id.get());
         for (numbers, answers) in [(vec![id], true), (vec![id, own], true), (vec![id, own + 1], false)] {
             let body: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
-            let json = node.replicas().serve(PeerRequest::Standing, body.into()).await?;
+            let json = peers.request(asked, PeerRequest::Standing, body.into(), Duration::from_secs(1)).await;
+            let json = json.map_err(|error| anyhow!("{error}"))?;
             let answer: Option<Standing> = serde_json::from_slice(&json)?;
-            anyhow::ensure!(answer.is_some() == answers, "asked for {numbers:?}: {answer:?}");
+            ensure!(answer.is_some() == answers, "asked for {numbers:?}: {answer:?}");
         }
         Ok(())
     });

@@ -1,13 +1,16 @@
 //! Crashes during removals.
 
-use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::ensure;
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Command, DeleteMessage, Purge};
-use headwater_replica::Replica;
+use serde_json::Value;
+use tokio::time::timeout;
 
 use super::*;
+use crate::client::TIMEOUT_MS;
 use crate::disk::{Effect, Op, Rule};
 use crate::stream::{ALWAYS, INTERVAL, NO_WAIT, set_max_age};
 
@@ -49,20 +52,23 @@ impl Removal {
             Self::Subject => Command::Purge(Purge { filter: Some(format!("{}.a.*", stream.name)), ..all }),
             Self::Delete => Command::DeleteMessage(DeleteMessage { seq: StreamSeq::new(last), erase: false }),
             Self::Limit | Self::SubjectLimit | Self::Age => {
-                stream.update(|config| match self {
+                let mut config = stream.config();
+                match self {
                     Self::Limit => config.max_msgs = 5,
                     Self::SubjectLimit => config.max_msgs_per_subject = 1,
-                    _ => set_max_age(config, 100),
-                });
+                    _ => set_max_age(&mut config, 100),
+                }
                 // The client sees the effect in the stream's info.
-                let left = self.leaves(last).len() as u64;
-                let seen = stream.request(async move |replica: Replica| {
-                    while replica.read(|view| view.state.messages()) > left {
-                        headwater_sim::sleep_ms(20).await;
+                let (connection, left) = (stream.client.any().await, self.leaves(last).len() as u64);
+                let mut info = connection.api(&format!("STREAM.UPDATE.{}", stream.name), &json!(config)).await;
+                while let Some(messages) = info.and_then(|info| info["state"]["messages"].as_u64()) {
+                    if messages <= left {
+                        return true;
                     }
-                    replica.settled().await
-                });
-                return seen.await == Some(true);
+                    headwater_sim::sleep_ms(20).await;
+                    info = connection.api(&format!("STREAM.INFO.{}", stream.name), &Value::Null).await;
+                }
+                return false;
             }
         };
         stream.remove(command).await
@@ -71,7 +77,7 @@ impl Removal {
 
 /// An idle stream with messages 1 to `last`, on three subjects in turn.
 async fn filled(world: &Arc<World>, mode: Mode, last: u64) -> Result<Arc<Stream>> {
-    let stream = Stream::create(world, config(mode), world.hosts());
+    let stream = Stream::create(world, config(mode), world.hosts()).await?;
     world.until_healthy(RECOVERED_MS).await?;
     let subjects: Vec<_> = ["a.0", "b.0", "c.0"].into_iter().cycle().take(last as usize).collect();
     for batch in subjects.chunks(30) {
@@ -93,16 +99,18 @@ fn a_removal_is_atomic_at_whichever_disk_operation_the_node_dies() {
     const LAST: u64 = 12;
     let removals = [All, Keep, UpTo, Subject, Delete, Limit, SubjectLimit, Age];
     for case in pairs(pairs(removals, [ALWAYS, INTERVAL, NO_WAIT]), [Crash::Kill, Crash::Power]) {
-        let has_survived = Cell::new(false);
+        let has_survived = AtomicBool::new(false);
         each(
             1,
-            (0..60).take_while(|_| !has_survived.get()).map(|after| (case, after)),
+            (0..60).take_while(|_| !has_survived.load(Ordering::Relaxed)).map(|after| (case, after)),
             async |world, (((removal, mode), how), after)| {
                 let stream = filled(world, mode, LAST).await?;
                 world.set_rule(0, Some(Rule(Op::Any, "streams", Effect::KillAfter(after))));
-                let is_acknowledged = removal.request(&stream, LAST).await;
-                has_survived.set(world.stop(0).await?);
-                ensure!(after > 3 || !has_survived.get(), "too few operations were tried");
+                let request = timeout(Duration::from_millis(TIMEOUT_MS), removal.request(&stream, LAST));
+                let is_acknowledged = request.await == Ok(true);
+                ensure!(is_acknowledged || world.node(0).is_none(), "a running node did not acknowledge it");
+                has_survived.store(world.stop(0).await?, Ordering::Relaxed);
+                ensure!(after > 3 || !has_survived.load(Ordering::Relaxed), "too few operations were tried");
                 crash_and_restart(world, 0, how).await?;
                 world.until(RECOVERED_MS, "the stream is idle", || stream.is_idle()).await?;
                 let (live, last) = content(&stream);
@@ -117,6 +125,6 @@ fn a_removal_is_atomic_at_whichever_disk_operation_the_node_dies() {
                 Ok(())
             },
         );
-        assert!(has_survived.get(), "{case:?} never finished");
+        assert!(has_survived.load(Ordering::Relaxed), "{case:?} never finished");
     }
 }

@@ -1,5 +1,7 @@
 //! Changes of the replica count under load.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use anyhow::ensure;
 use headwater_core::catalog::CatalogCommand;
 use headwater_storage::disk::Fault;
@@ -7,10 +9,10 @@ use headwater_storage::disk::Fault;
 use super::*;
 use crate::disk::{Effect, Op, Rule};
 use crate::stream::{ALWAYS, INTERVAL, NO_WAIT};
-use crate::world::{host_of, random_id};
+use crate::world::host_of;
 
 async fn resized(stream: &Stream, replicas: usize) -> Result<()> {
-    stream.resize(replicas);
+    stream.resize(replicas).await?;
     stream.world.until_healthy(REJOINED_MS).await?;
     stream.until_progress(RECOVERED_MS).await
 }
@@ -22,7 +24,7 @@ fn a_resize_completes_although_a_node_dies() {
         let stream = loaded(world, ALWAYS, 1).await?;
         for replicas in [3, 5, 3, 1, 3] {
             let victim = (stream.leader()? + offset) % 5;
-            stream.resize(replicas);
+            stream.resize(replicas).await?;
             world.run_for(after_ms).await?;
             crash_and_restart(world, victim, Crash::Kill).await?;
             resized(&stream, replicas).await?;
@@ -40,7 +42,7 @@ fn a_resize_loses_no_message_that_is_only_in_memory() {
             resized(&stream, replicas).await?;
         }
         for replicas in [3, 1, 2] {
-            stream.resize(replicas);
+            stream.resize(replicas).await?;
             world.run_for(pause_ms).await?;
         }
         resized(&stream, 3).await
@@ -51,10 +53,10 @@ fn a_resize_loses_no_message_that_is_only_in_memory() {
 #[test]
 fn a_growing_stream_recovers_from_a_kill_of_all_nodes() {
     each(3, (400..=4000).step_by(400), async |world, after_ms| {
-        loaded(world, NO_WAIT, 1).await?.resize(3);
+        loaded(world, NO_WAIT, 1).await?.resize(3).await?;
         world.run_for(after_ms).await?;
         world.crash_all(Crash::Kill);
-        world.start_all()?;
+        world.start_all();
         world.until_healthy(20_000).await
     });
 }
@@ -62,25 +64,25 @@ fn a_growing_stream_recovers_from_a_kill_of_all_nodes() {
 /// The only voter loses power while a learner has more of the log than its disk has.
 #[test]
 fn a_learner_that_holds_lost_entries_rejoins() {
-    let diverged = std::cell::Cell::new(0);
+    let diverged = AtomicBool::new(false);
     each(3, (0..8).map(|case| 3000 + 130 * case), async |world, after_ms| {
         let stream = loaded(world, INTERVAL, 1).await?;
-        stream.resize(3);
+        stream.resize(3).await?;
         world.until(RECOVERED_MS, "it is placed", || stream.entry().members().count() == 3).await?;
         // Learners are promoted together, so one that is down keeps the other a learner.
         world.crash(2, Crash::Kill);
         world.run_for(after_ms).await?;
         world.crash(0, Crash::Power);
-        world.start_all()?;
+        world.start_all();
         world.until(REJOINED_MS, "the voter leads again", || stream.leader().is_ok()).await?;
         // It stops at the leader's first append, and rejoins 5 s later.
         world.run_for(2000).await?;
         let reason = stream.replica(1).and_then(|learner| learner.report().phase_why);
-        diverged.set(diverged.get() + u32::from(reason.is_some_and(|why| why.contains("its group lost"))));
+        diverged.fetch_or(reason.is_some_and(|why| why.contains("its group lost")), Ordering::Relaxed);
         world.until_healthy(REJOINED_MS).await?;
         stream.until_progress(RESUMED_MS).await
     });
-    assert!(diverged.get() > 0, "no case lost an entry that a learner had applied");
+    assert!(diverged.into_inner(), "no case lost an entry that a learner had applied");
 }
 
 /// The new members need not vote for the restarted voter, because their logs are longer than what it has kept.
@@ -89,11 +91,12 @@ fn the_only_voter_is_killed_during_a_promotion() {
     each(3, pairs([2, 3], 12..15), async |world, (replicas, after_ms)| {
         let stream = loaded(world, NO_WAIT, 1).await?;
         (0..8).for_each(|_| stream.start_publisher(20));
-        stream.resize(replicas);
+        stream.resize(replicas).await?;
         let state = || stream.replica(0).and_then(|replica| replica.raft_state());
+        let deadline_ms = world.now_ms() + REJOINED_MS;
         // A promotion takes one round trip, which `until` would miss.
         while state().is_none_or(|state| state.members.voters().len() == 1) {
-            ensure!(world.now_ms() < REJOINED_MS, "the promotion has not begun");
+            ensure!(world.now_ms() < deadline_ms, "the promotion has not begun");
             headwater_sim::sleep_ms(1).await;
         }
         (1..3).for_each(|host| world.net.cut(host, 0));
@@ -101,7 +104,7 @@ fn the_only_voter_is_killed_during_a_promotion() {
         world.crash(0, Crash::Kill);
         stream.stop_load();
         world.heal();
-        world.start(0)?;
+        world.start(0);
         world.until_healthy(REJOINED_MS).await
     });
 }
@@ -114,7 +117,7 @@ fn the_last_replica_has_everything_on_disk_after_a_shrink() {
         let leader = stream.leader()?;
         if disk_fails {
             world.set_rule(leader, Some(Rule(Op::Sync, "streams", Effect::Fail(Fault::Eio))));
-            stream.resize(1);
+            stream.resize(1).await?;
             until_failed(&stream, leader, "Input/output error").await?;
             ensure!(stream.entry().members().count() > 1, "the failed replica is the only one");
             world.set_rule(leader, None);
@@ -122,11 +125,11 @@ fn the_last_replica_has_everything_on_disk_after_a_shrink() {
         } else {
             world.host(leader).sync_ms = 500;
         }
-        stream.resize(1);
+        stream.resize(1).await?;
         world.until(REJOINED_MS, "one replica is left", || stream.entry().members().count() == 1).await?;
         world.crash_all(how);
         world.host(leader).sync_ms = 0;
-        world.start_all()?;
+        world.start_all();
         resized(&stream, 1).await?;
         resized(&stream, 3).await
     });
@@ -139,18 +142,17 @@ fn a_leader_whose_vote_the_catalog_has_missed_can_shrink_its_stream() {
     each(3, [1, 2], async |world, offset| {
         let stream = loaded(world, NO_WAIT, 3).await?;
         let host = (stream.leader()? + offset) % 3;
-        world.catalog.lock().is_lost = Some(|command| matches!(command, CatalogCommand::MemberVotes { .. }));
+        *world.is_proposal_lost.lock() = Some(|command| matches!(command, CatalogCommand::MemberVotes { .. }));
         crash_and_restart(world, host, Crash::Kill).await?;
         world
             .until(REJOINED_MS, "it has rejoined", || stream.replica(host).is_some_and(|replica| replica.is_healthy()))
             .await?;
         stream.stop_load();
         world.run_for(200).await?;
-        stream.transfer_to(host).await;
-        world.until(RESUMED_MS, "it leads", || stream.leader().is_ok_and(|leader| leader == host)).await?;
-        stream.resize(1);
+        transfer(&stream, host).await?;
+        stream.resize(1).await?;
         world.run_for(2000).await?;
-        world.catalog.lock().is_lost = None;
+        *world.is_proposal_lost.lock() = None;
         world.until_healthy(REJOINED_MS).await
     });
 }
@@ -162,14 +164,14 @@ fn a_replica_that_stays_is_killed_while_another_leaves() {
         let stream = loaded(world, NO_WAIT, 3).await?;
         stream.stop_load();
         let leader = stream.leader()?;
-        stream.resize(2);
+        stream.resize(2).await?;
         world.until(RESUMED_MS, "one is to leave", || stream.entry().replicas.len() == 2).await?;
         let staying = stream.entry().replicas.iter().map(|replica| host_of(&replica.node)).find(|host| *host != leader);
         let victim = staying.expect("two stay");
         world.run_for(after_ms).await?;
         world.crash(victim, Crash::Kill);
         world.run_for(down_ms).await?;
-        world.start(victim)?;
+        world.start(victim);
         world.until_healthy(REJOINED_MS).await
     });
 }
@@ -179,23 +181,23 @@ fn a_replica_that_stays_is_killed_while_another_leaves() {
 fn a_leader_whose_vote_the_catalog_has_missed_resumes_during_a_promotion() {
     each(3, 0..3, async |world, _timing| {
         let stream = loaded(world, NO_WAIT, 1).await?;
-        world.catalog.lock().is_lost = Some(|command| matches!(command, CatalogCommand::MemberVotes { .. }));
-        stream.resize(2);
+        *world.is_proposal_lost.lock() = Some(|command| matches!(command, CatalogCommand::MemberVotes { .. }));
+        stream.resize(2).await?;
         world.until(REJOINED_MS, "it has two replicas", || stream.entry().replicas.len() == 2).await?;
         let second = stream.entry().replicas.iter().map(|replica| host_of(&replica.node)).max().expect("it has two");
         let state = || stream.replica(second).and_then(|replica| replica.raft_state());
         let votes = || state().is_some_and(|state| state.members.voters().len() == 2 && !state.members.is_joint());
         world.until(REJOINED_MS, "it votes", votes).await?;
         world.run_for(500).await?;
-        stream.transfer_to(second).await;
-        stream.resize(3);
+        transfer(&stream, second).await?;
+        stream.resize(3).await?;
         let learner_keeps_up = || state().is_some_and(|state| state.in_term.len() == 3);
         world.until(REJOINED_MS, "the learner has caught up", learner_keeps_up).await?;
         world.crash(0, Crash::Kill);
         let is_joint = || state().is_some_and(|state| state.members.is_joint());
         world.until(RESUMED_MS, "its promotion begins", is_joint).await?;
-        world.start(0)?;
-        world.catalog.lock().is_lost = None;
+        world.start(0);
+        *world.is_proposal_lost.lock() = None;
         world.until_healthy(REJOINED_MS).await
     });
 }
@@ -213,16 +215,23 @@ fn a_rejoining_member_stays_listed_while_its_predecessor_votes() {
         let (staying, replaced, to) = (member(1), member(2), random_id());
         [&staying, &replaced].iter().for_each(|member| world.crash(host_of(&member.node), Crash::Kill));
         world.run_for(4000).await?;
-        world.commit(CatalogCommand::RejoinReplica { id: entry.id, node: replaced.node, from: replaced.raft_id, to });
-        stream.resize(2);
-        world.commit(CatalogCommand::ResizeStream {
-            id: entry.id,
-            from: entry.group,
-            replicas: vec![member(0), staying],
-        });
+        // The leader would choose other replicas.
+        *world.is_proposal_lost.lock() = Some(|command| matches!(command, CatalogCommand::ResizeStream { .. }));
+        world
+            .commit(CatalogCommand::RejoinReplica { id: entry.id, node: replaced.node, from: replaced.raft_id, to })
+            .await?;
+        stream.resize(2).await?;
+        world
+            .commit(CatalogCommand::ResizeStream {
+                id: entry.id,
+                from: entry.group,
+                replicas: vec![member(0), staying],
+            })
+            .await?;
+        *world.is_proposal_lost.lock() = None;
         world.run_for(4000).await?;
         ensure!(stream.entry().leaving.iter().any(|member| member.raft_id == to), "the catalog has dropped it");
-        world.start_all()?;
+        world.start_all();
         world.until_healthy(REJOINED_MS).await
     });
 }

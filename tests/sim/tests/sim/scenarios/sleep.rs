@@ -1,7 +1,6 @@
 //! Faults in a sleeping Raft group: one that is idle and has stopped its own heartbeats.
 
 use anyhow::ensure;
-use headwater_sim::random;
 
 use super::*;
 use crate::stream::{ALWAYS, set_max_age};
@@ -50,10 +49,10 @@ fn a_sleeping_group_keeps_its_leader_and_lease_and_takes_the_first_publish() {
                 ensure!(replica.is_asleep() && replica.raft_state().is_some_and(|state| state.has_leader()));
                 ensure!(replica.has_leader_lease() == (host == leader));
             }
-            let (client, asked_ms) = (Arc::clone(&stream), world.now_ms());
-            client.publish_now("a", 16).await?;
-            // Two round trips and an fsync, but no timer.
-            ensure!(world.now_ms() - asked_ms < 60, "the publish waited {} ms", world.now_ms() - asked_ms);
+            let asked_ms = world.now_ms();
+            stream.publish_now("a", 16).await?;
+            // The client's round trip, two between the nodes and an fsync, but no timer.
+            ensure!(world.now_ms() - asked_ms < 75, "the publish waited {} ms", world.now_ms() - asked_ms);
             until_asleep(&stream).await?;
             world.run_for(2000).await?;
         }
@@ -119,7 +118,7 @@ fn short_random_cuts_and_restarts_never_leave_a_stale_lease() {
                 if random::one_in(4) {
                     let victim = host();
                     world.crash(victim, Crash::Kill);
-                    world.start(victim)?;
+                    world.start(victim);
                 }
                 watch_leases(&stream, random::below(4000)).await?;
                 world.heal();
@@ -139,7 +138,7 @@ fn restarted_followers_elect_nobody_while_their_leader_has_its_lease() {
             world.net.cut(leader, follower);
             world.net.cut(follower, leader);
             world.crash(follower, Crash::Kill);
-            world.start(follower)?;
+            world.start(follower);
         }
         watch_leases(&stream, RESUMED_MS).await?;
         ensure!(stream.replicas().any(|(host, replica)| host != leader && replica.leads()));
@@ -153,7 +152,7 @@ fn a_sleeping_stream_expires_its_messages_on_time() {
     each(3, 0..4, async |world, _| {
         let stream = sleeping(world).await?;
         let max_age_ms = 20_000 + random::below(2000);
-        stream.update(|config| set_max_age(config, max_age_ms.cast_signed()));
+        stream.update(|config| set_max_age(config, max_age_ms.cast_signed())).await?;
         stream.publish_now("a", 16).await?;
         let due_ms = world.now_ms() + max_age_ms;
         let is_empty = || stream.replicas().any(|(_, replica)| replica.read(|view| view.state.messages() == 0));

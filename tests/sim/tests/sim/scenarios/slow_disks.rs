@@ -15,7 +15,8 @@ fn a_leader_is_elected_although_an_fsync_outlasts_the_election_timeout() {
         let is_replaced = || stream.replicas().any(|(_, replica)| replica.leads());
         world.until(RESUMED_MS + 40 * sync_ms, "another member leads", is_replaced).await?;
         world.hosts().for_each(|host| world.host(host).sync_ms = 0);
-        world.start(leader)
+        world.start(leader);
+        Ok(())
     });
 }
 

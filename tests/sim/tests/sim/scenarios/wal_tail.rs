@@ -18,9 +18,9 @@ enum Harm {
     Tear,
 }
 
-/// Harms the newest entry in a WAL, and makes it the last record.
-fn harm_last_entry(world: &World, host: usize, harm: Harm) -> Result<()> {
-    let disk = world.host(host).disk.clone();
+/// Harms the newest entry in a WAL, which must be the stream's, and makes it the last record.
+fn harm_last_entry(stream: &Stream, host: usize, harm: Harm) -> Result<()> {
+    let disk = stream.world.host(host).disk.clone();
     let scan = Wal::scan(&disk, &store_path("wal"), LastStop::PowerLost)?;
     let newest = scan.segments.iter().rfind(|segment| segment.records > 0).context("the WAL is empty")?;
     let path = store_path(&format!("wal/{:010}.wal", newest.segment.get()));
@@ -29,6 +29,8 @@ fn harm_last_entry(world: &World, host: usize, harm: Harm) -> Result<()> {
     let records = std::iter::successors(Some(4096), |at| Some(at + len_at(*at).next_multiple_of(8)));
     let entries = records.take(newest.records as usize).filter(|at| bytes[*at as usize + 16] == 1);
     let at = entries.last().context("the segment has no entry")?;
+    let group = stream.entry().group.get().to_le_bytes();
+    ensure!(bytes[at as usize + 24..].starts_with(&group), "the newest entry is the catalog's");
     let end = at + if matches!(harm, Harm::Tear) { 100 } else { len_at(at) };
     file.write_at(end, &vec![0; (newest.end + 48 - end) as usize])?;
     match harm {
@@ -41,7 +43,7 @@ fn harm_last_entry(world: &World, host: usize, harm: Harm) -> Result<()> {
 
 /// A stream with a short log, and its leader and followers.
 async fn quiet(world: &Arc<World>) -> Result<(Arc<Stream>, [usize; 3])> {
-    let stream = Stream::create(world, config(ALWAYS), 0..3);
+    let stream = Stream::create(world, config(ALWAYS), 0..3).await?;
     world.until_healthy(RECOVERED_MS).await?;
     stream.publish_now("a.0", 0).await?;
     world.run_for(1000).await?;
@@ -66,21 +68,22 @@ fn a_replica_that_cut_a_corrupt_record_elects_no_leader_without_it() {
         world.crash(behind, Crash::Kill);
         stream.publish_now("a.1", 100).await?;
         world.crash_all(how);
-        harm_last_entry(world, hit, harm)?;
-        world.start(behind)?;
+        harm_last_entry(&stream, hit, harm)?;
+        world.start(behind);
         for _ in 0..2 {
             crash_and_restart(world, hit, how).await?;
             world.run_for(4000).await?;
             ensure!(stream.leader().is_err(), "a leader was elected without the message");
         }
-        world.start(intact)?;
+        world.start(intact);
         healthy_without_loss(&stream).await?;
         // The replica has refetched the lost entry, so its vote counts again.
         world.run_for(1000).await?;
         world.crash(intact, Crash::Kill);
         crash_and_restart(world, hit, Crash::Kill).await?;
         world.until(RECOVERED_MS, "two of three elect a leader", || stream.leader().is_ok()).await?;
-        world.start(intact)
+        world.start(intact);
+        Ok(())
     });
 }
 
@@ -92,14 +95,14 @@ fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
         world.crash(down, Crash::Kill);
         stream.publish_now("a.1", 100).await?;
         world.crash(hit, Crash::Kill);
-        harm_last_entry(world, hit, Harm::Flip(140))?;
+        harm_last_entry(&stream, hit, Harm::Flip(140))?;
         if is_leader_killed {
             world.crash(leader, Crash::Kill);
         }
-        [leader, hit].into_iter().try_for_each(|host| world.start(host))?;
+        [leader, hit].into_iter().for_each(|host| world.start(host));
         world.run_for(4000).await?;
         stream.publish_now("a.2", 0).await?;
-        world.start(down)?;
+        world.start(down);
         healthy_without_loss(&stream).await
     });
 }
@@ -113,11 +116,11 @@ fn a_record_that_nobody_acknowledged_is_given_up() {
         let unanswered = tokio::time::timeout(std::time::Duration::from_millis(300), stream.publish_now("a.1", 100));
         ensure!(unanswered.await.is_err());
         world.crash(hit, Crash::Kill);
-        harm_last_entry(world, hit, harm)?;
-        [hit, second].into_iter().try_for_each(|host| world.start(host))?;
+        harm_last_entry(&stream, hit, harm)?;
+        [hit, second].into_iter().for_each(|host| world.start(host));
         world.run_for(6000).await?;
         ensure!(stream.leader().is_ok() == matches!(harm, Harm::Tear));
-        world.start(third)?;
+        world.start(third);
         healthy_without_loss(&stream).await
     });
 }

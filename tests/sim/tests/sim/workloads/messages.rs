@@ -95,7 +95,7 @@ impl Stream {
             payload += &format!("{:x}", random::next());
         }
         loop {
-            let (connection, exchange) = (self.client.any().await, Exchange::begin(self));
+            let (connection, exchange) = (self.connection().await, Exchange::begin(self));
             let ack = connection.request(&subject, &[("Nats-Msg-Id", &id)], payload.as_bytes()).await;
             let ack = ack.and_then(|ack| ack.json()).filter(|ack| ack["error"].is_null());
             if let Some(seq) = ack.and_then(|ack| ack["seq"].as_u64()) {
@@ -156,7 +156,7 @@ impl Stream {
             }
             _ => panic!("{command:?} removes nothing"),
         };
-        let (connection, exchange) = (self.client.any().await, Exchange::begin(self));
+        let (connection, exchange) = (self.connection().await, Exchange::begin(self));
         let answer = connection.api(&format!("STREAM.{verb}.{}", self.name), &body).await;
         let is_done = answer.is_some_and(|answer| answer["success"] == true);
         if is_done {
@@ -192,7 +192,7 @@ impl Stream {
         });
         let (subject, request) =
             (format!("CONSUMER.CREATE.{}.{name}", self.name), json!({"stream_name": self.name, "config": config}));
-        self.client.any().await.api(&subject, &request).await.is_some_and(|answer| answer["error"].is_null())
+        self.connection().await.api(&subject, &request).await.is_some_and(|answer| answer["error"].is_null())
     }
 
     /// Pulls and acknowledges until the run ends. Recreates the consumer if a crash has lost it.
@@ -211,7 +211,7 @@ impl Stream {
 
     /// Returns whether the consumer has answered.
     async fn pull(self: &Arc<Self>, name: &'static str) -> bool {
-        let (connection, exchange, sent_ms) = (self.client.any().await, Exchange::begin(self), self.world.now_ms());
+        let (connection, exchange, sent_ms) = (self.connection().await, Exchange::begin(self), self.world.now_ms());
         let (mut inbox, batch) = (connection.subscribe(), random::pick(&[2, 10, 100]));
         let pull = json!({"batch": batch, "no_wait": random::one_in(2), "expires": PULL_EXPIRES_MS * 1_000_000});
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{name}", self.name);
