@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry, StreamKey};
-use headwater_core::durability::{ALLOW_ASYNC_FLUSH_KEY, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode};
+use headwater_core::durability::{
+    ALLOW_ASYNC_FLUSH_KEY, Durability, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode,
+};
 use headwater_core::ids::{GLOBAL_ACCOUNT, LogIndex, StreamId, StreamSeq};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_raft::Role;
@@ -322,10 +324,13 @@ impl Stream {
                     is_member
                         && replica.is_healthy()
                         && replica.read(|view| {
-                            let voters = view.voters();
+                            let (voters, change) = (view.voters(), view.state.durability());
+                            // A change without effect, such as that of an R1 stream's flush mode, is not rolled out.
+                            let acting = |mode: Durability| mode.effective(wanted > 1, view.state.settings().storage);
+                            let desired = acting(change.desired()).durability;
                             voters.len() == wanted
                                 && view.state.generation() == entry.generation
-                                && view.state.durability().in_sync(voters)
+                                && voters.iter().all(|voter| acting(change.effective(*voter)).durability == desired)
                         })
                 }),
                 None => self.world.host(host).disk.list(&store_path(&format!("streams/{}", self.id))).is_err(),
