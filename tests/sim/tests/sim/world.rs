@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use crate::disk::{Rule, store_path};
 use crate::journal::Journal;
 use crate::machine::Node;
+use crate::status::Witness;
 use crate::stream::Stream;
 
 /// The cluster must be healthy this long after the last fault.
@@ -88,6 +89,7 @@ pub(crate) struct World {
     pub(crate) settings: Settings,
     pub(crate) net: Net,
     pub(crate) journal: Arc<Journal>,
+    pub(crate) witness: Witness,
     /// The newest state that any node's catalog has had.
     pub(crate) catalog: Mutex<Catalog>,
     /// Selects proposals of replicas that never reach the catalog.
@@ -105,6 +107,7 @@ impl World {
             settings,
             net,
             journal: Arc::default(),
+            witness: Witness::default(),
             catalog: Mutex::default(),
             is_proposal_lost: Mutex::default(),
             streams: Mutex::default(),
@@ -226,7 +229,8 @@ impl World {
     pub(crate) fn crash(&self, host: usize, how: Crash) {
         self.journal.event("down", format_args!("n{host}, {how:?}"));
         let mut state = self.host(host);
-        match state.node.take() {
+        let (node, was_faulty) = (state.node.take(), state.is_faulty);
+        match &node {
             Some(node) if how == Crash::Power => node.process.unplug(),
             Some(node) => node.process.kill(),
             None => {}
@@ -242,13 +246,14 @@ impl World {
         if !self.has_stopped_cleanly(host) {
             self.expose(host, if how == Crash::Kill { SyncMode::NoWait } else { SyncMode::Interval });
         }
+        self.witness.on_down(self, host, node.as_deref(), how, was_faulty);
     }
 
     pub(crate) fn crash_all(&self, how: Crash) {
         self.hosts().for_each(|host| self.crash(host, how));
     }
 
-    fn has_stopped_cleanly(&self, host: usize) -> bool {
+    pub(crate) fn has_stopped_cleanly(&self, host: usize) -> bool {
         HardState::load(&self.host(host).disk, &store_path("")).is_ok_and(|state| state.is_some_and(|s| s.clean_stop))
     }
 
@@ -274,6 +279,7 @@ impl World {
     pub(crate) fn wipe(&self, host: usize) {
         self.crash(host, Crash::Power);
         self.expose(host, SyncMode::Interval);
+        self.witness.on_wiped(host);
         let mut state = self.host(host);
         (state.disk, state.is_damaged) = (SimDisk::new(), false);
     }

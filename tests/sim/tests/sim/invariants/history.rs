@@ -42,6 +42,8 @@ struct Entry {
     mode: SyncMode,
     /// How durable it must be. A committed entry is promised at once, and an R1 entry when it is revealed.
     promised: Option<SyncMode>,
+    /// Whether a client may know of it.
+    is_told: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +65,8 @@ pub(crate) struct History {
     pub(crate) synced: BTreeMap<RaftNodeId, u64>,
     /// Each suffix that was lost.
     pub(crate) losses: Vec<Loss>,
+    /// The first sequence of each lost suffix with a message that a client may know of, until the stream moves past it.
+    pub(crate) told_losses: Vec<u64>,
     /// When the oldest promised entry that was lost had been applied.
     pub(crate) lost_since_ms: Option<u64>,
 }
@@ -95,8 +99,9 @@ impl History {
             .map(|replica| replica.effective.sync)
             .fold(durability.desired().sync, Ord::max);
         let last_seq = state.last_seq().get();
-        let entry =
-            Entry { fingerprint, is_replicated, at_ms, last_seq, mode, promised: is_replicated.then_some(mode) };
+        let promised = is_replicated.then_some(mode);
+        let entry = Entry { fingerprint, is_replicated, at_ms, last_seq, mode, promised, is_told: is_replicated };
+        self.told_losses.retain(|first| *first >= state.first_seq().get());
         self.entries.insert(state.applied().index.get(), entry);
     }
 
@@ -120,6 +125,7 @@ impl History {
     pub(super) fn promise(&mut self, index: u64) {
         if let Some(mode) = self.entries.range(index..).map(|(_, entry)| entry.mode).max() {
             self.promise_as(index, mode);
+            self.entries.entry(index).and_modify(|entry| entry.is_told = true);
         }
     }
 
@@ -135,6 +141,8 @@ impl History {
         if let Some((_, last)) = lost.last_key_value() {
             let kept = self.entries.last_key_value().map_or(0, |(_, entry)| entry.last_seq);
             self.losses.push(Loss { at_ms, last_seq: (last.last_seq, kept) });
+            self.told_losses
+                .extend(lost.values().any(|entry| entry.is_told && entry.last_seq > kept).then_some(kept + 1));
         }
         for (index, entry) in &lost {
             if entry.is_replicated {

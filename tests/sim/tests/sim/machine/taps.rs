@@ -71,6 +71,7 @@ impl Host for Tap<dyn Host> {
     }
 
     fn applied(&self, spec: &ReplicaSpec, frame: &[u8], state: &StreamState) {
+        self.node.world.witness.on_applied(self.node.host, spec, state);
         self.node.audit(spec.stream, |audit| audit.applied(spec, frame, state, self.node.world.latest_clock()));
     }
 
@@ -123,6 +124,9 @@ impl Routing for Tap<dyn Routing> {
     fn replica_changed(&self, stream: StreamId, replica: Option<Replica>) {
         if let Some(replica) = replica.as_ref().filter(|replica| !replica.is_stopped()) {
             replica.read(|view| self.node.audit(stream, |audit| audit.opened(replica.spec(), view.state)));
+            if !self.node.process.is_killed() {
+                self.node.world.witness.on_opened(&self.node.world, self.node.host, replica);
+            }
         }
         let _replaced = match replica.clone() {
             Some(replica) => self.node.replicas.lock().insert(stream, replica),
@@ -162,6 +166,9 @@ impl CatalogAccess for Tap<dyn CatalogAccess> {
             if world.is_proposal_lost.lock().is_some_and(|is_lost| is_lost(&command)) {
                 sleep_ms(30).await;
                 return Err("the proposal was lost".into());
+            }
+            if let CatalogCommand::RejoinReplica { id, from, .. } = &command {
+                world.witness.on_rejoin(world, self.node.host, *id, *from);
             }
             let response = self.port.propose(command.clone()).await?;
             let kind = match command {

@@ -1,0 +1,216 @@
+//! Compares what the admin API reports with what really happened, during a random run and after it.
+
+mod losses;
+mod promise;
+mod recoveries;
+mod witness;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures::future::try_join_all;
+use headwater_admin::wire::{DetailedReport, StreamReport};
+use headwater_core::ids::{GLOBAL_ACCOUNT, StreamId};
+use headwater_sim::{random, sleep_ms};
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use self::promise::Moment;
+pub(crate) use self::witness::Witness;
+use crate::client::http;
+use crate::stream::{ALWAYS, Stream, config};
+use crate::world::{POLL_MS, World, name_of};
+
+/// Once the replicas are healthy, each probe must pass within this time.
+const SERVES_WITHIN: Duration = Duration::from_secs(10);
+
+pub(crate) const EFFECTS: &[&str] = &[
+    "promise-checked",
+    "promise-lagged-change",
+    "loss-reported",
+    "recorded-clean-stop",
+    "recorded-crash",
+    "recorded-power-loss",
+    "recorded-repair",
+    "quarantined",
+    "crashed-after-tightening",
+    "stream-route-checked",
+];
+
+pub(crate) struct Status {
+    poller: Arc<Poller>,
+    _polling: DropGuard,
+}
+
+struct Poller {
+    world: Arc<World>,
+    /// The highest generation that the stream route has shown for each stream.
+    generations: Mutex<BTreeMap<StreamId, u64>>,
+}
+
+impl Status {
+    pub(crate) fn start(world: &Arc<World>) -> Self {
+        let poller = Arc::new(Poller { world: Arc::clone(world), generations: Mutex::default() });
+        let polling = CancellationToken::new();
+        tokio::spawn(polling.clone().run_until_cancelled_owned(Arc::clone(&poller).run()));
+        Self { poller, _polling: polling.drop_guard() }
+    }
+
+    /// Asks every node of the healed cluster.
+    pub(crate) async fn finish(self) -> Result<()> {
+        let (poller, world) = (&self.poller, &self.poller.world);
+        for path in ["/readyz", "/healthz"] {
+            try_join_all(world.hosts().map(|host| eventually(world, async move || probe(host, path).await))).await?;
+        }
+        eventually(world, async || poller.check_settled().await).await?;
+        for host in world.hosts() {
+            poller.check_stream_route(host).await?;
+        }
+        publish_through_every_node(world).await
+    }
+}
+
+impl Poller {
+    async fn run(self: Arc<Self>) {
+        loop {
+            sleep_ms(POLL_MS).await;
+            self.world.journal.check(self.world.witness.sample(&self.world));
+            if random::one_in(1000 / POLL_MS) {
+                let (this, host) = (Arc::clone(&self), random::index(self.world.hosts().len()));
+                tokio::spawn(async move {
+                    this.world.journal.check(this.check_recovery(host).await.map(drop));
+                    this.world.journal.check(this.check_stream_route(host).await);
+                });
+            }
+        }
+    }
+
+    /// Judges one answer to `GET /v1/recovery`. `None` if there is none, or if its process has ended since.
+    async fn check_recovery(&self, host: usize) -> Result<Option<DetailedReport>> {
+        let world = &self.world;
+        let Some(node) = world.node(host) else { return Ok(None) };
+        let streams = Vec::from_iter(world.streams().into_iter().map(|stream| (Moment::of(&stream), stream)));
+        let answer = http::get(host, "/v1/recovery").await;
+        let Some(answer) = answer.filter(|answer| answer.status == 200 && !node.process.is_killed()) else {
+            return Ok(None);
+        };
+        let detailed: DetailedReport = serde_json::from_value(answer.body).context("/v1/recovery")?;
+        for group in &detailed.report.groups {
+            let record = detailed.details.get(&group.group).and_then(|details| details.last_recovery);
+            let describe = || format!("n{host} reports {group:?} and {record:?}");
+            // The group tells a stream from its predecessor of the same name.
+            let stream = streams.iter().find(|(_, stream)| stream.entry().group.get() == group.group);
+            if let Some((before, stream)) = stream {
+                promise::check(stream, before, group).with_context(describe)?;
+                losses::check_none_false(stream, host, group).with_context(describe)?;
+            }
+            if stream.is_some() || group.stream.is_empty() {
+                let stream = stream.map(|(_, stream)| &**stream);
+                recoveries::check(world, stream, host, group, record).with_context(describe)?;
+            }
+        }
+        Ok(Some(detailed))
+    }
+
+    /// Checks what holds only in a healthy cluster.
+    async fn check_settled(&self) -> Result<()> {
+        let (world, mut reports) = (&self.world, Vec::new());
+        for host in world.hosts() {
+            let report = self.check_recovery(host).await;
+            let report = report.unwrap_or_else(|violation| {
+                world.journal.check(Err(violation));
+                None
+            });
+            let report = report.with_context(|| format!("n{host} does not answer"))?;
+            recoveries::check_settled(world, host, &report).with_context(|| name_of(host))?;
+            reports.push(report.report);
+        }
+        let check = |stream: &Arc<Stream>| losses::check_none_missing(stream, &reports).context(stream.name.clone());
+        world.streams().iter().try_for_each(check)
+    }
+
+    /// The route shows a configuration that the stream has had, and never goes back to an earlier one.
+    async fn check_stream_route(&self, host: usize) -> Result<()> {
+        let streams = self.world.streams();
+        let Some(stream) = streams.get(random::index(streams.len())) else { return Ok(()) };
+        let shown = self.generations.lock().get(&stream.id).copied();
+        let path = format!("/v1/streams/{}/{}", stream.entry().key.account, stream.name);
+        let is_global = stream.entry().key.account == GLOBAL_ACCOUNT;
+        let Some(answer) = http::get(host, &path).await.filter(|_| is_global && !stream.is_deleted()) else {
+            return Ok(());
+        };
+        ensure!(answer.status != 404 || shown.is_none(), "n{host} does not find {path}, which was shown before");
+        if answer.status != 200 {
+            return Ok(());
+        }
+        let (report, entry) = (serde_json::from_value::<StreamReport>(answer.body)?, stream.entry());
+        if report.created != headwater_protocol::rfc3339::ApiTime::from_ns(entry.created.get()).to_string() {
+            ensure!(shown.is_none(), "n{host} shows a predecessor of {path}: {report:?}");
+            return Ok(());
+        }
+        let (generation, newest) = (report.generation, entry.generation.get());
+        ensure!(
+            (shown.unwrap_or(1)..=newest).contains(&generation)
+                && (generation < newest || report.config == entry.config),
+            "n{host} shows {report:?} after generation {shown:?}, and the catalog has {entry:?}"
+        );
+        let mut generations = self.generations.lock();
+        generations.entry(stream.id).and_modify(|known| *known = generation.max(*known)).or_insert(generation);
+        self.world.journal.count("stream-route-checked", 1);
+        Ok(())
+    }
+}
+
+/// Repeats `check` until it passes.
+async fn eventually(world: &World, check: impl AsyncFn() -> Result<()>) -> Result<()> {
+    let deadline = world.now_ms() + SERVES_WITHIN.as_millis() as u64;
+    while let Err(error) = check().await {
+        if world.now_ms() >= deadline {
+            return Err(error.context(format!("still after {SERVES_WITHIN:?}")));
+        }
+        world.run_for(500).await?;
+    }
+    Ok(())
+}
+
+async fn probe(host: usize, path: &str) -> Result<()> {
+    match http::get(host, path).await {
+        Some(answer) if answer.status == 200 => Ok(()),
+        answer => bail!("{path} of n{host} answers {answer:?}"),
+    }
+}
+
+/// Uses a stream with a ledger, because the other workloads own the messages of their streams.
+async fn publish_through_every_node(world: &Arc<World>) -> Result<()> {
+    let stream = match world.streams().into_iter().find(|stream| stream.has_ledger()) {
+        Some(stream) => stream,
+        None => {
+            let config = headwater_protocol::api::stream_config::StreamConfig {
+                name: "STATUS".into(),
+                subjects: vec!["STATUS.>".into()],
+                num_replicas: world.hosts().len().min(3) as i64,
+                ..config(ALWAYS)
+            };
+            Stream::create_by_api(world, &config).await?
+        }
+    };
+    let publish = async |host: usize| {
+        let (subject, id) = (format!("{}.c.status", stream.name), format!("status-{host}"));
+        loop {
+            if let Some(connection) = stream.client.to(host).await
+                && let Some(ack) = connection.request(&subject, &[("Nats-Msg-Id", &id)], id.as_bytes()).await
+                && ack.json().is_some_and(|ack| ack["error"].is_null())
+            {
+                return;
+            }
+            sleep_ms(100).await;
+        }
+    };
+    let in_time = async |host| {
+        timeout(SERVES_WITHIN, publish(host)).await.with_context(|| format!("no publish succeeds through n{host}"))
+    };
+    try_join_all(world.hosts().map(in_time)).await.map(drop)
+}
