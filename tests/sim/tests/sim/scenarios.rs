@@ -1,4 +1,4 @@
-//! Scripted faults in every permutation. `tests/cluster` runs one of each kind against real processes.
+//! Scripted faults in their permutations. `tests/cluster` runs one of each kind against real processes.
 //!
 //! The invariants hold throughout each scenario, and every stream is audited at its end.
 
@@ -56,6 +56,11 @@ fn each_with<C: Copy + Debug + Sync>(
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// Every `step`th case of a slow scenario, or all of them with `HEADWATER_LONG=1`.
+fn sample<C>(step: usize, cases: impl IntoIterator<Item = C>) -> impl Iterator<Item = C> {
+    cases.into_iter().step_by(if std::env::var_os("HEADWATER_LONG").is_some() { 1 } else { step })
 }
 
 fn pairs<A: Copy, B>(

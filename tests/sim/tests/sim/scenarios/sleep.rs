@@ -105,7 +105,7 @@ fn no_partition_of_a_sleeping_group_leaves_two_leases_or_deposes_a_leader_with_a
 #[test]
 fn short_random_cuts_and_restarts_never_leave_a_stale_lease() {
     for hosts in [3, 5] {
-        each(hosts, 0..8, async |world, _| {
+        each(hosts, sample(4, 0..8), async |world, _| {
             let stream = sleeping(world).await?;
             let host = || random::below(hosts as u64) as usize;
             for _ in 0..12 {

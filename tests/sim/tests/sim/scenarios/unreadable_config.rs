@@ -5,6 +5,7 @@ use headwater_core::catalog::CatalogCommand;
 use serde_json::Value;
 
 use super::*;
+use crate::client::Client;
 use crate::stream::ALWAYS;
 
 const UNKNOWN_FIELD: &str = "tiering";
@@ -29,7 +30,8 @@ async fn check_kept_and_reported(stream: &Stream, messages: u64) -> Result<()> {
         ensure!(kept == messages, "n{host} has {kept} of {messages} messages");
     }
     for host in world.hosts() {
-        let connection = stream.client.to(host).await.context("no connection")?;
+        // An old connection can stay silent for seconds after a power cut.
+        let connection = Client::new(world).to(host).await.context("no connection")?;
         let info = connection.api(&format!("STREAM.INFO.{}", stream.name), &Value::Null).await.context("no answer")?;
         let is_named = info["error"]["description"].as_str().is_some_and(names_field);
         ensure!(info["error"]["err_code"] == 10051 && is_named, "n{host} answers {info}");
