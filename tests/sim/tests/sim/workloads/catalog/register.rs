@@ -9,6 +9,7 @@ pub(super) type Tag = u64;
 pub(super) enum Action {
     Create(Tag),
     Update(Tag),
+    /// Requests that overlap may all succeed in deleting the same thing.
     Delete,
     /// An answer that shows the name to be absent, present, or present with this tag.
     Absent,
@@ -26,12 +27,20 @@ pub(super) struct Op {
 
 type State = Option<Tag>;
 
+impl Op {
+    /// A delete that succeeds has also found what it deletes.
+    fn with_lookup(self) -> impl Iterator<Item = Self> {
+        let has_found = self.action == Action::Delete && self.answered.is_some();
+        has_found.then_some(Self { action: Action::Present, ..self }).into_iter().chain([self])
+    }
+}
+
 impl Action {
     /// The next state, if the action can succeed in this one.
     fn apply(self, state: State) -> Option<State> {
         match (self, state) {
             (Self::Create(tag), None) | (Self::Update(tag), Some(_)) => Some(Some(tag)),
-            (Self::Delete, Some(_)) => Some(None),
+            (Self::Delete, _) => Some(None),
             (Self::Absent, None) | (Self::Present, Some(_)) => Some(state),
             (Self::Has(tag), Some(current)) if tag == current => Some(state),
             _ => None,
@@ -44,6 +53,7 @@ type Position = (State, BTreeSet<usize>);
 
 /// Returns the answered operation at which the best order gets stuck, or `None` if an order explains all answers.
 pub(super) fn unexplained(ops: &[Op]) -> Option<Op> {
+    let ops = Vec::from_iter(ops.iter().flat_map(|op| op.with_lookup()));
     let (mut todo, mut seen) = (vec![Position::default()], BTreeSet::new());
     let mut stuck: Option<Op> = None;
     while let Some((state, done)) = todo.pop() {
@@ -117,6 +127,7 @@ mod tests {
             (Absent, true)
         ]));
         assert!(!is_linearizable(&[(Create(1), true), (Absent, true)]));
+        assert!(!is_linearizable(&[(Create(1), true), (Delete, true), (Delete, true)]));
         assert!(!is_linearizable(&[(Create(1), true), (Create(2), true)]));
         assert!(!is_linearizable(&[(Create(1), true), (Update(2), true), (Has(1), true)]));
         assert!(!is_linearizable(&[(Create(1), true), (Delete, true), (Present, true)]));
@@ -134,6 +145,7 @@ mod tests {
     #[test]
     fn overlapping_requests_take_effect_in_either_order() {
         let op = |action, sent, answered| Op { action, sent, answered: Some(answered) };
+        assert!(unexplained(&[op(Create(1), 0, 1), op(Delete, 2, 5), op(Delete, 3, 4)]).is_none());
         assert!(unexplained(&[op(Create(1), 0, 9), op(Absent, 1, 2), op(Present, 3, 4)]).is_none());
         assert!(unexplained(&[op(Create(1), 0, 9), op(Present, 1, 2), op(Absent, 3, 4)]).is_some());
     }
