@@ -3,8 +3,9 @@
 
 mod damage;
 mod kinds;
+mod leaders;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -42,6 +43,9 @@ pub(crate) struct Nemesis {
     /// Each fault of this run, as often as its weight.
     faults: Vec<Fault>,
     strikes_voters: bool,
+    strikes_leaders: bool,
+    /// The terms in which one of two rival leaders was hit.
+    struck: BTreeSet<(StreamId, Term)>,
     downtime_ms_max: u64,
     restart_at_ms: BTreeMap<usize, u64>,
     terms: BTreeMap<(usize, StreamId), Term>,
@@ -61,6 +65,8 @@ impl Nemesis {
             client: Client::new(world),
             faults: enabled.into_iter().flat_map(|fault| std::iter::repeat_n(*fault, fault.weight)).collect(),
             strikes_voters: random::one_in(4),
+            strikes_leaders: random::one_in(2),
+            struck: BTreeSet::new(),
             downtime_ms_max: random::pick(&[500, 3000, 3000, 10_000]),
             restart_at_ms: BTreeMap::new(),
             terms: BTreeMap::new(),
@@ -78,6 +84,7 @@ impl Nemesis {
                 self.strike_voter(host);
                 self.restart_if_due(host);
             }
+            self.strike_rivals();
             if world.now_ms() >= next_fault {
                 // Bursts make one fault land in the middle of the recovery from another.
                 next_fault = world.now_ms() + random::below(random::pick(&[300, 2500]));
@@ -92,8 +99,13 @@ impl Nemesis {
         let Some(stream) = streams.get(random::index(streams.len())).cloned() else { return };
         let leader = stream.leader().ok().filter(|_| random::one_in(3));
         let host = leader.unwrap_or_else(|| random::index(self.world.hosts().len()));
-        let details = format!("n{host}, {}", stream.name);
-        if (fault.inject)(self, Target { stream, host }).is_some() {
+        self.inject_at(fault, Target { stream, host });
+        self.evacuate(fault, host);
+    }
+
+    fn inject_at(&mut self, fault: Fault, at: Target) {
+        let details = format!("n{}, {}", at.host, at.stream.name);
+        if (fault.inject)(self, at).is_some() {
             self.world.journal.event(fault.name, details);
         }
     }

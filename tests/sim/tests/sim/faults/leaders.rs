@@ -1,0 +1,48 @@
+//! Faults during a change of leader, which is over too soon for independent faults to meet in it.
+
+use std::sync::Arc;
+
+use headwater_sim::random;
+
+use super::{FAULTS, Fault, Nemesis, Target};
+
+/// Faults that end a process or its links.
+const INTERRUPTIONS: [&str; 5] = ["stop", "stop", "kill", "dials-refused", "partial-partition"];
+
+fn named(name: &str) -> Fault {
+    *FAULTS.iter().find(|fault| fault.name == name).expect("it is listed")
+}
+
+impl Nemesis {
+    /// Moves leadership off a node whose disk `fault` has just hit, as an administrator would.
+    pub(super) fn evacuate(&mut self, fault: Fault, host: usize) {
+        if !self.strikes_leaders || !fault.name.starts_with("disk-") {
+            return;
+        }
+        for stream in self.world.streams() {
+            if stream.leader().is_ok_and(|leader| leader == host) {
+                self.inject_at(named("step-down"), Target { stream, host: random::index(self.world.hosts().len()) });
+            }
+        }
+    }
+
+    /// Interrupts a leader of a stream whose former leader has not noticed its successor, once in each term.
+    pub(super) fn strike_rivals(&mut self) {
+        if !self.strikes_leaders {
+            return;
+        }
+        for stream in self.world.streams() {
+            let leaders = stream.replicas().filter(|(_, replica)| replica.leads());
+            let terms = leaders.filter_map(|(host, replica)| Some((replica.raft()?.role_state().term, host)));
+            let mut rivals = Vec::from_iter(terms);
+            rivals.sort_unstable();
+            if let [.., (_, former), (term, successor)] = rivals[..]
+                && self.struck.insert((stream.id, term))
+            {
+                self.world.journal.event("rival-struck", &stream.name);
+                let at = Target { stream: Arc::clone(&stream), host: random::pick(&[former, successor, successor]) };
+                self.inject_at(named(random::pick(&INTERRUPTIONS)), at);
+            }
+        }
+    }
+}
