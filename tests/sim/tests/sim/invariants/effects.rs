@@ -13,7 +13,7 @@ use crate::journal::Journal;
 pub(crate) struct Effects {
     /// The last index that each member has opened at or applied.
     applied: BTreeMap<RaftNodeId, u64>,
-    /// The voter that may change its durability now.
+    /// The voter that is switching to stricter durability. A weaker one leaves no grant in the state.
     granted: Option<RaftNodeId>,
     /// The first sequence of each loss that a resumed group has reported.
     resumed_at: BTreeSet<u64>,
