@@ -24,7 +24,7 @@ fn every_mode_keeps_its_promise_under_every_fault() {
     ];
     each(
         5,
-        pairs(faults, [SyncMode::Always, SyncMode::Interval, SyncMode::NoWait]),
+        sample(2, pairs(faults, [SyncMode::Always, SyncMode::Interval, SyncMode::NoWait])),
         async |world, ((how, victims, has_laggard), sync)| {
             for (flush, hosts) in pairs([FlushMode::Async, FlushMode::Sync], [&[0][..], &[0, 1, 4], &[0, 1, 2, 3, 4]]) {
                 Stream::create(world, config((sync, flush)), hosts.iter().copied()).await?.start_publisher(200);

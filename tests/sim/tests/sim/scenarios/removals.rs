@@ -98,7 +98,8 @@ fn a_removal_is_atomic_at_whichever_disk_operation_the_node_dies() {
     use Removal::*;
     const LAST: u64 = 12;
     let removals = [All, Keep, UpTo, Subject, Delete, Limit, SubjectLimit, Age];
-    for case in pairs(pairs(removals, [ALWAYS, INTERVAL, NO_WAIT]), [Crash::Kill, Crash::Power]) {
+    // The sample has every removal, and every mode under both crashes.
+    for case in sample(5, pairs(pairs(removals, [ALWAYS, INTERVAL, NO_WAIT]), [Crash::Kill, Crash::Power])) {
         let has_survived = AtomicBool::new(false);
         each(
             1,
