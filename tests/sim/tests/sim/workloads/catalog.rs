@@ -333,18 +333,17 @@ impl Churn {
         Ok(())
     }
 
-    /// A host that has a file of a deleted stream, and that stream.
-    fn leftover(&self) -> Option<(usize, StreamId)> {
+    /// A host that has a file of a deleted stream, and the file's name.
+    fn leftover(&self) -> Option<(usize, String)> {
         let streams = self.names.iter().flat_map(|name| Vec::from_iter(name.streams.lock().values().cloned()));
         streams.filter(|stream| stream.is_deleted()).find_map(|stream| {
             let id = stream.id.to_string();
-            let has_file = |host: &usize| {
-                let disk = self.world.host(*host).disk.clone();
+            self.world.hosts().find_map(|host| {
+                let disk = self.world.host(host).disk.clone();
                 let mut files =
                     ["streams", "replicas"].into_iter().flat_map(|dir| disk.list(&store_path(dir))).flatten();
-                files.any(|file| file.name.split('.').next() == Some(&id))
-            };
-            Some((self.world.hosts().find(has_file)?, stream.id))
+                Some((host, files.find(|file| file.name.split('.').next() == Some(&id))?.name))
+            })
         })
     }
 }
