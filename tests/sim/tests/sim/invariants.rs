@@ -63,7 +63,12 @@ impl Audit {
         if !(spec.is_replicated && self.history.is_lost(state)) {
             self.history.check_state(state)?;
         }
-        if spec.is_replicated { Ok(()) } else { self.truncate(state.applied().index.get() + 1) }
+        if spec.is_replicated {
+            return Ok(());
+        }
+        let next = state.applied().index.get() + 1;
+        self.history.forget_elections(next);
+        self.truncate(next)
     }
 
     fn truncate(&mut self, from: u64) -> Result<()> {

@@ -135,6 +135,15 @@ impl History {
         }
     }
 
+    /// Forgets the entries from `from` on if none has a frame. A group's last member can elect itself again after its
+    /// final checkpoint, and the R1 stream does not need the blank entry of that term.
+    pub(super) fn forget_elections(&mut self, from: u64) {
+        let is_blank = |entry: &Entry| entry.is_replicated && entry.fingerprint.frame == crc32c::crc32c(&[]);
+        if self.entries.range(from..).all(|(_, entry)| is_blank(entry)) {
+            self.entries.split_off(&from);
+        }
+    }
+
     /// Drops the entries from `from` on, if they may be lost. Returns their number.
     pub(super) fn truncate(&mut self, from: u64, at_ms: u64) -> Result<usize> {
         let lost = self.entries.split_off(&from);
