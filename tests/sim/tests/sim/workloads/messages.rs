@@ -50,6 +50,10 @@ async fn start(world: Arc<World>) -> Result<Check> {
     if random::one_in(5) {
         set_max_age(&mut config, 5000);
     }
+    // Its consumers keep an interest stream short, so only a low limit is reached when an unwanted message arrives.
+    if retention == Retention::Interest && random::one_in(2) {
+        config.max_msgs = 5;
+    }
     let num_replicas = super::random_replicas(&world);
     let config = StreamConfig { name: "S".into(), subjects: vec!["S.>".into()], retention, num_replicas, ..config };
     let stream = Stream::create_by_api(&world, &config).await?;
