@@ -1,6 +1,15 @@
 //! Applications that use the cluster during a random run, each with its own streams and its own judge.
 
+mod batches;
+mod calm;
+mod catalog;
+mod copies;
+mod durable;
+mod kv;
 mod messages;
+mod modes;
+mod operator;
+mod queue;
 
 use std::sync::Arc;
 
@@ -22,7 +31,7 @@ pub(crate) struct Workload {
     pub(crate) effects: &'static [&'static str],
 }
 
-pub(crate) const WORKLOADS: &[Workload] = &[messages::WORKLOAD];
+pub(crate) const WORKLOADS: &[Workload] = &[messages::WORKLOAD, kv::WORKLOAD, batches::WORKLOAD, catalog::WORKLOAD, modes::WORKLOAD, copies::WORKLOAD, queue::WORKLOAD, operator::WORKLOAD];
 
 /// Mostly three replicas.
 fn random_replicas(world: &World) -> i64 {
