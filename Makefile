@@ -82,12 +82,13 @@ mutants: ## known faults, put back into a copy, are noticed by the simulation an
 
 CYCLES ?= 500
 SEED ?= 1
-soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), the cluster tests with 1 and with 4 threads, `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and recreated a hundred times, and 1000 Streams at once; needs root
+soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), the cluster tests in their long form and with 1 and 4 threads, `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and recreated a hundred times, and 1000 Streams at once; needs root
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture soak
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
-	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads 1 applications:: balance::
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads 1 \
+	  $(patsubst %,--skip %,soak:: upgrade:: $(SWEEPS))
 	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster; done
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/histories/run
@@ -108,7 +109,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=logs_in_with_its_secret,users_are_enabled
 	@tests/apiserver/cost
 
-# The tests that have a long form: see `is_long` in tests/cluster/tests/cluster/main.rs.
+# The long forms that try every step of something. `make soak` runs the others: see tests/cluster/tests/cluster/main.rs.
 SWEEPS = matrix::every_mode removals::a_removal_is_atomic operations::requests_take_effect_once durability::durability_changes_under_load
 sweep: ## a node ends at each operation of its disk in turn, and at each change of durability; about 12 minutes
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q

@@ -60,14 +60,14 @@ fn survive_kill_of_each_leader() {
 }
 
 #[test]
-fn survive_kill_of_all_nodes() {
+fn survive_kill_of_all_nodes_long() {
     let settings = [sync_r3(Mode::Interval), async_r3(Mode::NoWait), r1(Mode::Interval)];
     run(async |cluster| survive(cluster, Cause::Kill, Victims::All, &settings).await);
 }
 
 /// No stream here is in `always`, because its fsyncs of the shared WAL would protect the others.
 #[test]
-fn survive_power_cut_of_each_leader() {
+fn survive_power_cut_of_each_leader_long() {
     let settings = [async_r3(Mode::Interval), async_r3(Mode::NoWait)];
     run_on(Cluster::on_power_disks(NODES, DISK_BYTES), async |cluster| {
         survive(cluster, Cause::Power, Victims::Leaders, &settings).await

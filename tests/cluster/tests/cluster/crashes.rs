@@ -11,7 +11,7 @@ use headwater_cluster_tests::{
 };
 use serde_json::json;
 
-use crate::{RECOVERED, resumed, run, sleep};
+use crate::{RECOVERED, permutations, resumed, run, sleep};
 
 /// The timeout for replicas that may have lost acknowledged entries. They wait for all their peers, and some refetch
 /// the whole stream.
@@ -64,7 +64,7 @@ async fn kill_follower_and_leader(cluster: &mut Cluster, config: Config) -> anyh
 
 /// `always` is the default sync mode.
 #[test]
-fn killing_a_follower_and_the_leader_loses_nothing_in_always() {
+fn killing_a_follower_and_the_leader_loses_nothing_in_always_long() {
     run(async |cluster| kill_follower_and_leader(cluster, Cluster::stream_config("KA", 3)).await);
 }
 
@@ -112,15 +112,15 @@ async fn expect_reported_loss(cluster: &Cluster, stream: &str) -> anyhow::Result
     Ok(())
 }
 
-/// All three nodes are killed under load within milliseconds, and restarted in two orders. One `always` stream and its
-/// ledger go through both rounds. A `noWait` stream loses at most a suffix, the same on every replica, because the
-/// longest log wins whichever node starts first. The simulator tries every order.
+/// All three nodes are killed under load within milliseconds, and restarted in turn. An `always` stream loses nothing.
+/// A `noWait` stream loses at most a suffix, the same on every replica, because the longest log wins whichever node
+/// starts first. The long form tries two orders, and the simulator all of them.
 #[test]
 fn killing_all_nodes_loses_nothing_in_always_and_at_most_a_suffix_in_no_wait() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("ORDERS", 3)).await?;
         let ledger = Ledger::new();
-        for order in [[0, 1, 2], [2, 1, 0]] {
+        for order in permutations(1, [[2, 1, 0], [0, 1, 2]]) {
             let weak = format!("WEAK{}{}{}", order[0], order[1], order[2]);
             let weak_ledger = Ledger::named(&weak);
             let durable = Durable { mode: Mode::NoWait, async_flush: true, replicas: 3 };
@@ -161,8 +161,8 @@ fn killing_all_nodes_loses_nothing_in_always_and_at_most_a_suffix_in_no_wait() {
     });
 }
 
-/// A replica with unsynced writes is paused for longer than its sync interval, resumed, and killed right after: first a
-/// follower, then the leader.
+/// A replica with unsynced writes is paused for longer than its sync interval, resumed, and killed right after: the
+/// leader, and in the long form also a follower.
 #[test]
 fn a_kill_right_after_a_long_pause_loses_nothing() {
     run(async |cluster| {
@@ -173,7 +173,7 @@ fn a_kill_right_after_a_long_pause_loses_nothing() {
         let ledger = Ledger::new();
         let load = Load::start(cluster, "PAUSE", &ledger, LoadOptions::on("PAUSE")).await?;
         sleep(500).await;
-        for offset in [1, 0] {
+        for offset in permutations(1, [0, 1]) {
             let victim = (cluster.leader_of("PAUSE").await? + offset) % 3;
             cluster.pause(victim)?;
             sleep(3000).await;
@@ -229,7 +229,7 @@ fn an_r1_stream_has_every_acknowledged_message_in_its_first_answer_after_a_kill(
 #[test]
 fn created_and_deleted_streams_survive_a_kill_of_all_nodes() {
     run(async |cluster| {
-        for (round, delay) in [0, 100, 1000].into_iter().enumerate() {
+        for (round, delay) in permutations(1, [0, 100, 1000]).enumerate() {
             let (name, gone) = (format!("META{round}"), format!("GONE{round}"));
             let ledger = Ledger::new();
             cluster.create_stream(Cluster::stream_config(&gone, 3)).await?;

@@ -135,7 +135,7 @@ fn a_leader_that_reads_a_corrupt_block_returns_an_error_and_is_repaired() {
 
 /// A scrub finds corruption that no client has read, and the replica is repaired from its peers.
 #[test]
-fn a_scrub_finds_a_corrupt_block_and_the_replica_is_repaired() {
+fn a_scrub_finds_a_corrupt_block_and_the_replica_is_repaired_long() {
     run(async |cluster| {
         cluster.set_env("HEADWATER_SCRUB_EVERY", "2s");
         cluster.set_env("HEADWATER_SCRUB_RATE", "100000000");

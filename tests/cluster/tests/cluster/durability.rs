@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Mode};
 
-use crate::{RECOVERED, is_long, one_node, run, run_on, sleep};
+use crate::{RECOVERED, is_long, one_node, permutations, run, run_on, sleep};
 
 /// Samples the watermarks every 50 ms under load and kills: purged ≤ persisted ≤ stored ≤ applied ≤ committed, and the
 /// log entries that an async snapshot depends on are not purged.
@@ -63,7 +63,7 @@ fn watermarks_hold_under_load_and_kills() {
 /// Snapshots are also ahead of the store after a leadership transfer, a clean stop, a catch-up and a wipe. Each time,
 /// the log entries are kept until the store has caught up with the snapshot.
 #[test]
-fn watermarks_hold_through_transfers_stops_and_wipes() {
+fn watermarks_hold_through_transfers_stops_and_wipes_long() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(()); // nats-server has no watermarks
@@ -170,7 +170,7 @@ pub(crate) async fn in_force(cluster: &mut Cluster, stream: &str, (mode, flush):
 /// Four streams change their durability under load, while a leader is killed. Nothing is lost, and every change takes
 /// effect on every replica. The long form and the simulator make every change, each with a kill.
 #[test]
-fn durability_changes_under_load_take_effect_and_lose_nothing() {
+fn durability_changes_under_load_take_effect_and_lose_nothing_long() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(()); // nats-server has one mode
@@ -224,7 +224,7 @@ fn durability_changes_under_load_take_effect_and_lose_nothing() {
 #[test]
 fn a_stricter_mode_holds_as_soon_as_the_update_is_answered() {
     run(async |cluster| {
-        for (round, replicas) in [1, 3, 1, 3].into_iter().enumerate() {
+        for (round, replicas) in permutations(2, [1, 3, 1, 3]).enumerate() {
             let name = format!("STRICT{round}");
             let mut config = Cluster::stream_config(&name, replicas);
             config.metadata.insert("headwater.sync_mode".into(), "noWait".into());

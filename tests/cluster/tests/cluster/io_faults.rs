@@ -11,14 +11,14 @@ use futures::future::try_join_all;
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
-use crate::{RECOVERED, one_node, run, run_on, sleep};
+use crate::{RECOVERED, one_node, permutations, run, run_on, sleep};
 
 /// Time for a replica to refetch the stream from its peers, on slow disks.
 const REJOINED: Duration = Duration::from_secs(40);
 
 /// The leader, and then a follower, dies at a disk operation under load. The simulator tries more operations.
 #[test]
-fn a_kill_at_a_disk_operation_under_load_loses_nothing() {
+fn a_kill_at_a_disk_operation_under_load_loses_nothing_long() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("OPS", 3)).await?;
         let ledger = Ledger::new();
@@ -101,7 +101,7 @@ fn a_vote_counts_only_once_it_is_on_disk() {
 /// The leader's WAL fails, so it acknowledges nothing more and exits. No acknowledged message is lost, even though it
 /// restarts on the same page cache. A failed fsync may lose written entries, and a failed write loses entries that were
 /// only in memory. A replica that has acknowledged such entries rejoins as a new member, and any other resumes. The
-/// simulator tries the other modes, and followers.
+/// long form adds the failed write, and the simulator the other modes and followers.
 #[test]
 fn a_node_exits_when_its_wal_fails_and_nothing_is_lost() {
     run(async |cluster| {
@@ -109,7 +109,7 @@ fn a_node_exits_when_its_wal_fails_and_nothing_is_lost() {
             ("interval", "sync wal/ fail EIO", "Input/output error", true),
             ("interval", "write wal/ fail ENOSPC", "No space left on device", false),
         ];
-        for (nth, (mode, fault, reason, rejoins)) in cases.into_iter().enumerate() {
+        for (nth, (mode, fault, reason, rejoins)) in permutations(1, cases).enumerate() {
             let name = format!("LOG{nth}");
             let mut config = Cluster::stream_config(&name, 3);
             config.metadata.insert("headwater.sync_mode".into(), mode.into());

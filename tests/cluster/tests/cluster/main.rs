@@ -2,6 +2,10 @@
 //!
 //! A test that needs root, loop devices or network namespaces fails without them. `.config/nextest.toml` lists those
 //! tests, and says how many tests run side by side.
+//!
+//! `make test` runs one test of each kind of fault, and leaves the permutations to the simulator. `make soak` runs them
+//! here too: the cases behind [`is_long`] and [`permutations`], and the tests that `.config/nextest.toml` leaves out,
+//! which are a few whole files and every test whose name ends in `_long`.
 
 use std::time::Duration;
 
@@ -105,6 +109,11 @@ fn nobody_panicked(cluster: &headwater_cluster_tests::Cluster) -> anyhow::Result
 /// Whether tests run their long form, as `make soak` and `make sweep` request.
 fn is_long() -> bool {
     std::env::var_os("HEADWATER_LONG").is_some()
+}
+
+/// The first `short` of `all`, or all of them in the long form.
+fn permutations<T, const N: usize>(short: usize, all: [T; N]) -> impl Iterator<Item = T> {
+    all.into_iter().take(if is_long() { N } else { short })
 }
 
 async fn sleep(ms: u64) {

@@ -9,7 +9,7 @@ use async_nats::jetstream;
 use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cause, Cluster, Durable, Load, LoadOptions, Loss, Mode, Moment, promise};
 
-use crate::{is_long, run_on, sleep};
+use crate::{permutations, run_on, sleep};
 
 const NODES: usize = 5;
 const DISK_BYTES: u64 = 1 << 30;
@@ -168,7 +168,7 @@ async fn check_next_sequence(cluster: &mut Cluster, context: &jetstream::Context
     Ok(())
 }
 
-/// `make test` runs the first and `make sweep` all of them, as the simulator does.
+/// `make sweep` runs all of them, as the simulator does.
 const FAULTS: [Fault; 6] = [
     Fault { name: "power of all, one behind", cause: Cause::Power, victims: &[0, 1, 2, 3, 4], laggard: Some(4) },
     Fault { name: "power of one", cause: Cause::Power, victims: &[1], laggard: None },
@@ -180,7 +180,7 @@ const FAULTS: [Fault; 6] = [
 
 #[test]
 fn every_mode_loses_no_more_than_its_promise_allows() {
-    for fault in FAULTS.into_iter().take(if is_long() { FAULTS.len() } else { 1 }) {
+    for fault in permutations(1, FAULTS) {
         run_on(Cluster::on_power_disks(NODES, DISK_BYTES), async |cluster| {
             let summary = inject(cluster, fault).await.context(fault.name)?;
             let _shown_or_not = writeln!(std::io::stderr(), "{summary}");

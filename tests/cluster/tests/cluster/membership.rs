@@ -7,7 +7,7 @@ use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, api};
 use serde_json::json;
 
-use crate::{RECOVERED, run, sleep};
+use crate::{RECOVERED, permutations, run, sleep};
 
 /// A wiped node returns to the same cluster under a new incarnation, and catches up from its peers.
 #[test]
@@ -46,14 +46,14 @@ fn a_wiped_node_rejoins_under_a_new_incarnation() {
     });
 }
 
-/// After every node has been wiped twice, each group has exactly three voters and no learners.
+/// After every node has been wiped, twice in the long form, each group has exactly three voters and no learners.
 #[test]
 fn repeated_wipes_leave_no_stale_members() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("COUNT", 3)).await?;
         let ledger = Ledger::new();
         let load = Load::start(cluster, "COUNT", &ledger, LoadOptions::on("COUNT").rate(100.0)).await?;
-        for wiped in [0, 1, 2, 2, 0, 1] {
+        for wiped in permutations(3, [0, 1, 2, 2, 0, 1]) {
             cluster.kill9(wiped)?;
             cluster.wipe(wiped)?;
             cluster.restart(wiped)?;

@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use headwater_cluster_tests::{Cluster, api};
 use serde_json::{Value, json};
 
-use crate::{is_long, run};
+use crate::{is_long, permutations, run};
 
 /// The requests and the clean stop after them take fewer disk operations than this.
 const OPERATIONS_MAX: u64 = 300;
@@ -136,15 +136,13 @@ async fn kill_at(cluster: &mut Cluster, nth: u64, leads: bool) -> anyhow::Result
 /// Sends publishes, acks, a delete, an update and a purge, and then stops a node cleanly, while the leader or a
 /// follower dies at a disk operation. Every acknowledged request takes effect exactly once.
 ///
-/// The short form tries one operation in fifteen. The long form tries each, at the leader and at a follower.
+/// The short form tries one operation in fifteen, at the leader. The long form tries each, also at a follower.
 #[test]
 fn requests_take_effect_once_at_whichever_disk_operation_a_node_dies() {
     run(async |cluster| {
         let (first, step) = if is_long() { (1, 1) } else { (5, SAMPLE) };
-        for leads in [true, false] {
-            // In the short form, the leader and the follower die at different operations.
-            let start = if is_long() || leads { first } else { first + SAMPLE as u64 / 2 };
-            for nth in (start..).step_by(step) {
+        for leads in permutations(1, [true, false]) {
+            for nth in (first..).step_by(step) {
                 let who = if leads { "the leader" } else { "a follower" };
                 if kill_at(cluster, nth, leads).await.with_context(|| format!("operation {nth} of {who}"))? {
                     ensure!(nth > 20, "only {nth} operations were tried");

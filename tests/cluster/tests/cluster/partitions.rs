@@ -8,7 +8,7 @@ use headwater_audit::{Ledger, Outcome};
 use headwater_cluster_tests::{Cluster, Load, LoadOptions, Stopwatch, api};
 use serde_json::json;
 
-use crate::{RECOVERED, resumed, run_on, sleep};
+use crate::{RECOVERED, is_long, resumed, run_on, sleep};
 
 const STREAM: &str = "CUT";
 /// Milliseconds for an isolated leader's lease to expire, and for messages in flight to arrive.
@@ -98,11 +98,13 @@ fn a_majority_serves_through_a_partition_and_an_isolated_leader_does_not() {
         ensure!(since == 0, "an isolated leader acknowledged {since}");
         heal(cluster, &ledger).await?;
 
-        let leader = cluster.leader_of(STREAM).await?;
-        let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
-        let limit = resumed(cluster);
-        let around = cut(cluster, &ledger, &both_ways(leader, one), &[leader, other], limit).await;
-        around.context("the leader and one follower do not hear each other")?;
+        if is_long() {
+            let leader = cluster.leader_of(STREAM).await?;
+            let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
+            let limit = resumed(cluster);
+            let around = cut(cluster, &ledger, &both_ways(leader, one), &[leader, other], limit).await;
+            around.context("the leader and one follower do not hear each other")?;
+        }
 
         load.finish().await?;
         cluster.wait_replicas(STREAM).await?;

@@ -49,7 +49,7 @@ fn stream_dir(store: &Path) -> anyhow::Result<PathBuf> {
 /// In `noWait`, a killed node may have lost acknowledged entries, and must not help elect a leader that lacks them. It
 /// rejoins as a new member, and nothing is lost.
 #[test]
-fn a_replica_that_may_have_lost_entries_rejoins_as_a_new_member() {
+fn a_replica_that_may_have_lost_entries_rejoins_as_a_new_member_long() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());
@@ -100,7 +100,7 @@ fn a_clean_stop_does_not_end_a_quarantine() {
 /// One replica's checkpoint is corrupt. The replica serves no wrong data, and is repaired from its peers. The simulator
 /// tries every file and kind of damage.
 #[test]
-fn a_replica_with_a_corrupt_checkpoint_is_repaired_from_its_peers() {
+fn a_replica_with_a_corrupt_checkpoint_is_repaired_from_its_peers_long() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());

@@ -8,7 +8,7 @@ use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Node};
 
 use crate::transfers::Publishers;
-use crate::{RECOVERED, run, run_on, sleep};
+use crate::{RECOVERED, permutations, run, run_on, sleep};
 
 const STREAM: &str = "SIZE";
 
@@ -101,8 +101,8 @@ fn publishers_do_not_notice_a_change_to_or_from_one_replica() {
     });
 }
 
-/// A stream goes from 1 to 3, 5 and 3 replicas under load. During each change, the leader or another node is killed. No
-/// acknowledged message is lost, and removed replicas leave no files.
+/// A stream goes from 1 to 3 replicas under load, and in the long form on to 5 and 3. During each change, the leader or
+/// another node is killed. No acknowledged message is lost, and removed replicas leave no files.
 #[test]
 fn resizing_loses_nothing_while_nodes_die() {
     let five = async {
@@ -115,7 +115,7 @@ fn resizing_loses_nothing_while_nodes_die() {
         let ledger = Ledger::new();
         let load = Load::start(cluster, STREAM, &ledger, LoadOptions::on(STREAM).rate(150.0)).await?;
         sleep(1000).await;
-        for (round, replicas) in [3, 5, 3].into_iter().enumerate() {
+        for (round, replicas) in permutations(1, [3, 5, 3]).enumerate() {
             let change = async {
                 resize(cluster, replicas).await?;
                 sleep(300 * round as u64).await;
@@ -146,7 +146,7 @@ fn resizing_loses_nothing_while_nodes_die() {
 /// All nodes are killed when the stream's new replicas have caught up but are still learners. The only voter resumes by
 /// itself once it hears from them, and they recover too.
 #[test]
-fn a_stream_recovers_from_a_kill_of_all_nodes_before_its_learners_are_promoted() {
+fn a_stream_recovers_from_a_kill_of_all_nodes_before_its_learners_are_promoted_long() {
     run(async |cluster| {
         let mut config = Cluster::stream_config(STREAM, 1);
         config.metadata.insert("headwater.sync_mode".into(), "noWait".into());

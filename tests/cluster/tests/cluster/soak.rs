@@ -1,4 +1,4 @@
-//! Random kills and power cuts under load. Every run does a few, and `make soak` does as many as requested.
+//! Random kills and power cuts under load. `make soak` does as many as requested.
 
 use std::io::Write as _;
 use std::time::{Duration, Instant};
