@@ -608,21 +608,6 @@ impl Cluster {
         .await
     }
 
-    /// The full audit: makes each node the leader in turn, and reads the stream from every node each time.
-    ///
-    /// # Errors
-    /// If a node can't be made leader, or an audit isn't clean.
-    pub async fn audit_each_leader(&mut self, stream: &str, ledger: &Ledger) -> anyhow::Result<()> {
-        for i in 0..self.nodes.len() {
-            self.lead(stream, i).await?;
-            self.wait_replicas(stream).await?;
-            // Only stream gets depend on the leader. The first round has covered the other read methods.
-            let ways: &[Way] = if i == 0 { &Way::ALL } else { &[Way::StreamGet] };
-            self.audit_with(Verifier::new().ways(ways), stream, ledger).await?;
-        }
-        Ok(())
-    }
-
     /// Waits until node `i` reports that it has recovered, and returns how long that took.
     ///
     /// # Errors

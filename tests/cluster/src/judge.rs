@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::ensure;
 use async_nats::jetstream::stream::{Config, Info};
 use bytes::Bytes;
-use headwater_audit::{Invariant, Ledger, Outcome, Verifier};
+use headwater_audit::{Invariant, Ledger, Outcome, Verifier, Way};
 
 use crate::cluster::Cluster;
 use crate::promise::{Durable, Loss, Mode, SYNC_INTERVAL};
@@ -48,6 +48,30 @@ impl Cluster {
         let names: Vec<&str> =
             cluster.leader.iter().map(String::as_str).chain(cluster.replicas.iter().map(|r| r.name.as_str())).collect();
         (0..self.nodes().len()).filter(|i| names.contains(&self.nodes()[*i].name())).collect()
+    }
+
+    /// The full audit: makes each node the leader in turn, and reads the whole stream each time. The first round reads
+    /// through every node, and so do the others in the long form.
+    ///
+    /// # Errors
+    /// If a node can't be made leader, or an audit isn't clean.
+    pub async fn audit_each_leader(&mut self, stream: &str, ledger: &Ledger) -> anyhow::Result<()> {
+        for i in 0..self.nodes().len() {
+            self.lead(stream, i).await?;
+            self.wait_replicas(stream).await?;
+            // Only stream gets depend on the leader. The first round has covered the other read methods.
+            let ways: &[Way] = if i == 0 { &Way::ALL } else { &[Way::StreamGet] };
+            let verifier = Verifier::new().ways(ways);
+            if i == 0 || crate::is_long() {
+                self.audit_with(verifier, stream, ledger).await?;
+            } else {
+                // The leader answers a stream get, whichever node receives it.
+                let leader = vec![(self.nodes()[i].name().to_owned(), self.client(i).await?)];
+                let report = verifier.verify(&leader, stream, ledger).await?;
+                ensure!(report.is_clean(), "the audit of {stream} found:\n{report}");
+            }
+        }
+        Ok(())
     }
 
     /// Reads the stream back from every node and compares it with the ledger. The fault at `cut` may have lost at most

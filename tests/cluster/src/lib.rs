@@ -34,3 +34,8 @@ pub use promise::{Cause, Durable, Loss, Mode, SYNC_INTERVAL, promise};
 pub use sampler::{Sampler, Samples};
 pub use server::Server;
 pub use small_disk::SmallDisk;
+
+/// Whether tests run their long form, as `make soak` and `make sweep` request.
+pub fn is_long() -> bool {
+    std::env::var_os("HEADWATER_LONG").is_some()
+}

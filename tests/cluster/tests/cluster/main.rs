@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use headwater_cluster_tests::is_long;
+
 mod answers;
 mod applications;
 mod balance;
@@ -104,11 +106,6 @@ fn nobody_panicked(cluster: &headwater_cluster_tests::Cluster) -> anyhow::Result
         anyhow::ensure!(panic.is_empty(), "{}: {}", node.name(), panic.join("\n"));
     }
     Ok(())
-}
-
-/// Whether tests run their long form, as `make soak` and `make sweep` request.
-fn is_long() -> bool {
-    std::env::var_os("HEADWATER_LONG").is_some()
 }
 
 /// The first `short` of `all`, or all of them in the long form.
