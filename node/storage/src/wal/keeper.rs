@@ -114,6 +114,7 @@ impl Shared {
             let Some(segment) = state.retire_oldest() else {
                 return false;
             };
+            state.damage.take_if(|damage| damage.segment == segment.header.seq);
             (state.erasure.deletes(segment.header.seq), segment, state.segments.len(), state.spares.len())
         };
         let WalOptions { segment_bytes, spares_max, .. } = self.options;
@@ -151,10 +152,9 @@ impl Shared {
                 None => match self.read_payload(&pick.source, pick.len) {
                     Ok(payload) => payloads.push(payload),
                     Err(damage) => {
-                        // Leave the unreadable record in place. This stops all rewriting, for every group, until a
-                        // restart or an erasure clears `damage`. `stats` reports it.
+                        // The entries stay in place until their groups purge them, which `pinned_groups` asks for.
                         self.state.lock().damage = Some(damage);
-                        return false;
+                        return true;
                     }
                 },
             }
@@ -171,7 +171,7 @@ impl Shared {
     /// The records to copy out of the oldest segment now. Requests a sync instead if that is all the segment waits for.
     fn pick_rewrites(&self) -> Option<Vec<Pick>> {
         let mut state = self.state.lock();
-        let busy = state.failure.is_some() || state.closing || state.damage.is_some();
+        let busy = state.failure.is_some() || state.closing;
         let is_due = state.evacuates_oldest() || state.segments.len() > self.options.segments_target;
         if busy || state.written < state.rewriting_until || !is_due {
             return None;
@@ -229,7 +229,8 @@ fn create_or_open(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>>
 }
 
 impl State {
-    /// The live records of these groups in `segment`, until their entries exceed `bytes_max`.
+    /// The live records of these groups in `segment`, until their entries exceed `bytes_max`. Entries are left out
+    /// once one of them could not be read.
     fn picks(&self, segment: &Segment, groups: &[GroupId], bytes_max: usize) -> Vec<Pick> {
         let seq = segment.header.seq;
         let source = |offset| Source {
@@ -256,7 +257,7 @@ impl State {
                 let head = Head { rewritten: true, term: purged.term, index: Some(purged.index), ..plain };
                 picks.push(Pick { head, source: source(0), len: 0, payload: Some(Bytes::new()) });
             }
-            for (index, slot) in log.entries() {
+            for (index, slot) in log.entries().take_while(|_| self.damage.is_none()) {
                 let Some(place) = slot.place.filter(|place| place.segment == seq) else {
                     continue;
                 };

@@ -135,7 +135,7 @@ pub(crate) struct State {
     pub(crate) writer_done: bool,
     /// There may be housekeeping to do; kept here so that no wake-up is lost.
     pub(crate) keep_wanted: bool,
-    /// A record that the keeper could not read. It copies nothing while this is set.
+    /// A record that the keeper could not read. It copies no entry until that segment is retired.
     pub(crate) damage: Option<Damage>,
     pub(crate) counters: Counters,
     cache: VecDeque<Cached>,

@@ -108,7 +108,7 @@ pub struct WalStats {
     pub rewritten_record_count: u64,
     /// The failure that stopped the WAL.
     pub failure: Option<WalFailure>,
-    /// A record that could not be read for such a copy. While this is set nothing is copied, so old segments stay as
-    /// long as any group needs a record in them. Only a restart or an erasure clears it.
+    /// A record that could not be read for such a copy. No entry is copied until its segment has been retired, which
+    /// happens once the groups have purged their entries in it.
     pub damage: Option<Damage>,
 }

@@ -508,3 +508,30 @@ fn little_is_left_to_sync_when_a_segment_is_full() {
     assert!(unsynced as usize * ENTRY_BYTES <= 128 << 10, "{unsynced} entries waited for the last fsync");
     assert!(wal.stats().sync_count - syncs_before <= 8, "{:?}", wal.stats());
 }
+
+#[test]
+fn an_unreadable_entry_pins_its_segment_only_until_it_is_purged() {
+    let disk = SimDisk::new();
+    let options = WalOptions { rewrite_group_bytes_max: 2000, cache_bytes_max: 0, ..small() };
+    let (wal, _) = Wal::open_inline(Arc::new(disk.clone()), &dir(), options).unwrap();
+    append(&wal, 1, vec![entry(1, 1, 1, 500)], Need::Synced);
+    wal.vote(group(2), Bytes::from_static(b"idle vote"), Box::new(|_| {}));
+    wal.drive();
+    disk.flip_bit(&dir().join("0000000001.wal"), 4096 + 300, 0);
+    let fill = |range: std::ops::RangeInclusive<u64>| {
+        for raw in range {
+            append(&wal, 3, vec![entry(3, raw, 1, 700)], Need::Synced);
+            wal.purge(group(3), at(raw, 1)).unwrap();
+            wal.drive();
+        }
+    };
+    fill(1..=400);
+    assert!(wal.stats().damage.is_some() && wal.stats().segment_count > 5);
+    assert_eq!((wal.pinned_groups()[0].group, wal.pinned_groups()[0].release_index), (group(1), Some(index(1))));
+    wal.purge(group(1), at(1, 1)).unwrap();
+    fill(401..=800);
+    assert!(wal.stats().damage.is_none() && wal.stats().segment_count <= 5, "{:?}", wal.stats());
+    wal.drive_sync();
+    disk.crash(0);
+    assert_eq!(open(&disk).0.group(group(2)).unwrap().vote, Some(Bytes::from_static(b"idle vote")));
+}
