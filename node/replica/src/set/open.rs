@@ -134,7 +134,7 @@ fn judge(
     // peers detect a rolled-back disk. A corrupt checkpoint has already failed the load. `log_check` detects a log that
     // ends before the checkpoint, and unlike `decide` allows for an installed snapshot. Memory streams are stored in
     // files like any other.
-    let plan = recovery::decide(&OpenFacts {
+    let facts = OpenFacts {
         last_run: env.node.has_run_before.then_some(last_run),
         checkpoint: checkpoint.map_or(CheckpointFound::None, |persisted| CheckpointFound::Sound { persisted }),
         log_end: LogEnd::Clean,
@@ -143,12 +143,17 @@ fn judge(
         rolled_back: false,
         is_replicated: spec.is_replicated,
         in_memory: false,
-    });
-    let (plan, quarantine) = match plan {
+    };
+    let (plan, quarantine) = match recovery::decide(&facts) {
         // `Wiped` means that the node has not run on this store before. It then has a new id, under which it has
         // acknowledged nothing. Any other reason means quarantine, with the log kept in case the group resumes from it.
+        // So the log must fit the checkpoint, as after a clean stop.
         RecoveryPlan::RejoinAsLearner { why } => {
-            (RecoveryPlan::Replay { from: persisted }, (why != RejoinReason::Wiped).then_some(why))
+            let clean = LastRun { unwritten_lost: false, unsynced_lost: false, ..last_run };
+            (
+                recovery::decide(&OpenFacts { last_run: Some(clean), ..facts }),
+                (why != RejoinReason::Wiped).then_some(why),
+            )
         }
         plan => (plan, None),
     };
