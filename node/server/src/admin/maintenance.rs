@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use headwater_admin::wire::Maintenance;
-use headwater_core::ids::RaftNodeId;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -28,7 +27,6 @@ const POLL: Duration = Duration::from_millis(500);
 /// Transfers leadership away for as long as its window lasts.
 pub(crate) struct MaintenanceMode {
     meta: Arc<Meta>,
-    nodes: Arc<Nodes>,
     holds: Arc<Holds>,
     streams: Arc<LocalStreams>,
     shutdown: Shutdown,
@@ -94,14 +92,12 @@ pub(super) async fn post(
 impl MaintenanceMode {
     pub(crate) fn new(
         meta: &Arc<Meta>,
-        nodes: &Arc<Nodes>,
         holds: &Arc<Holds>,
         streams: &Arc<LocalStreams>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
-            nodes: Arc::clone(nodes),
             holds: Arc::clone(holds),
             streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
@@ -129,9 +125,7 @@ impl MaintenanceMode {
             tracing::debug!(stream = replica.spec().name, %why, "still the leader; retrying the leadership transfer");
         }
         let Some(raft) = self.meta.raft_if_leader() else { return };
-        let up = |id: &RaftNodeId| *id != self.nodes.own_id() && self.nodes.is_linked(*id);
-        let Some(to) = raft.state().members.voters().into_iter().find(up) else { return };
-        if let Err(why) = raft.transfer_leader(to, Duration::from_secs(2)).await {
+        if let Err(why) = self.streams.leadership().transfer_meta(&raft, |_| true).await {
             tracing::debug!(%why, "this node still leads the catalog; retrying the leadership transfer");
         }
     }

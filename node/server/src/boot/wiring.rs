@@ -237,7 +237,7 @@ pub(super) fn assemble(
     let reporter = Reporter::new(&store, &space, &meta, &nodes, &formats, &streams);
     let replace_checker = ReplaceChecker::new(&transport, &meta, &nodes, &reporter, &admin_relay);
     let repairs = Repairs::new(&store, origin, &space, &meta, &nodes, &reporter, &replace_checker);
-    let maintenance = MaintenanceMode::new(&meta, &nodes, &holds, &streams, &shutdown);
+    let maintenance = MaintenanceMode::new(&meta, &holds, &streams, &shutdown);
     let probes = Probes::new(&transport, &meta, &nodes, &streams, &reporter);
     let jsz = Jsz::new(&config, &space, &meta, &nodes, &accounts, &streams, &api_stats);
     let steps = Steps::new(&nodes, &holds, &streams, &balancer, &fences);

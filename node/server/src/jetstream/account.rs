@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{Account, RaftNodeId};
+use headwater_core::ids::Account;
 use headwater_core::memory::{Limit, Limits};
 use headwater_core::stream::StorageKind;
 use headwater_protocol::api::account::{AccountInfo, AccountLimits, ApiStats as ApiCounts};
@@ -27,6 +27,7 @@ use crate::peer;
 use crate::peer::requests::{StreamUsage, UsageQuery};
 use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
+use crate::shard::leadership::TransferError;
 
 /// A node that takes longer to report its usage is left out.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,12 +149,10 @@ impl AccountApi {
 
     pub(crate) async fn meta_stepdown(&self, route: &ApiRoute<'_>) -> Answer {
         let Some(raft) = self.meta.raft() else { return Err(error::CLUSTER_NOT_AVAILABLE) };
-        let state = raft.state();
-        let up = |id: &RaftNodeId| *id != self.nodes.own_id() && self.nodes.is_linked(*id);
-        let Some(to) = state.members.voters().into_iter().find(up) else { return Err(error::CLUSTER_NO_PEERS) };
-        match raft.transfer_leader(to, Duration::from_secs(5)).await {
-            Ok(true) => ok(route, &Success::YES),
-            Ok(false) | Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
+        match self.streams.leadership().transfer_meta(&raft, |_| true).await {
+            Ok(()) => ok(route, &Success::YES),
+            Err(TransferError::NoSuccessor) => Err(error::CLUSTER_NO_PEERS),
+            Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
         }
     }
 
