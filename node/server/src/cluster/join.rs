@@ -213,6 +213,15 @@ impl Joiner {
         }
     }
 
+    /// Writes the cluster id to the catalog, if the node that bootstrapped the cluster crashed before it had.
+    pub(super) async fn finish_bootstrap(&self) {
+        if self.meta.read(|c| c.cluster_id().is_none())
+            && let Some(cluster_id) = self.nodes.cluster_id()
+        {
+            let _retried = self.meta.write_as_leader(None, CatalogCommand::InitCluster { cluster_id }).await;
+        }
+    }
+
     async fn bootstrap(&self, voters: Vec<(String, NodeId)>) -> anyhow::Result<()> {
         let cluster_id = format!("{:016x}", rand::random::<u64>());
         tracing::info!(cluster_id, ?voters, "bootstrapping the cluster");

@@ -1,7 +1,7 @@
 //! Changes the membership of the Raft groups that this node leads, one step at a time, until it matches the catalog.
 //!
 //! A *pass* visits the groups and derives each one's next step from its current state, so nothing has to be remembered
-//! across a crash or a change of leader. It also repeats invitations and raises the format level.
+//! across a crash or a change of leader. It also finishes a bootstrap, and raises the format level.
 
 use std::sync::Arc;
 
@@ -63,6 +63,7 @@ impl MemberKeeper {
     pub(crate) async fn run_pass(self: Arc<Self>) {
         let Ok(mut passes) = self.pass.try_lock() else { return };
         self.joiner.repeat_invitations().await;
+        self.joiner.finish_bootstrap().await;
         self.keep_meta_members().await;
         self.level_raiser.raise_when_ready().await;
         // Every change of a stream's members is also written to the catalog, so none can proceed while the catalog has
