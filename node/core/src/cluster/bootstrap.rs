@@ -25,7 +25,8 @@ pub enum Move {
     Found { voters: Vec<(String, RaftNodeId)> },
     /// Every peer is empty and `founder` will bootstrap the cluster.
     AwaitFounder { founder: String },
-    /// This node is not a seed and knows of no cluster. It asks to join, as the seeds may have formed one by now.
+    /// This node will not be among the first voters, and knows of no cluster. It asks to join, as the seeds may have
+    /// formed one by now.
     AwaitCluster,
     /// A cluster exists: ask to join it, under the new store's own Raft id.
     Join { cluster_id: String },
@@ -70,11 +71,11 @@ pub fn decide(own_name: &str, own_id: RaftNodeId, seeds: &[String], heard: &BTre
         .collect();
     nodes.sort();
     nodes.dedup();
+    nodes.truncate(META_VOTERS_MAX);
     match nodes.first() {
-        Some((founder, _)) if founder == own_name => {
-            nodes.truncate(META_VOTERS_MAX);
-            Move::Found { voters: nodes }
-        }
+        Some((founder, _)) if founder == own_name => Move::Found { voters: nodes },
+        // The founder invites only its voters, and no new handshake would tell this node of the cluster.
+        Some(_) if nodes.iter().all(|(name, _)| name != own_name) => Move::AwaitCluster,
         Some((founder, _)) => Move::AwaitFounder { founder: founder.clone() },
         None => Move::Ask { missing: Vec::new() },
     }
@@ -169,6 +170,17 @@ mod tests {
             decide("n1", RaftNodeId::new(1), &all, &heard),
             Move::Found { voters: vec![("n1".into(), RaftNodeId::new(1)), ("n2".into(), RaftNodeId::new(2))] }
         );
+    }
+
+    #[test]
+    fn a_seed_that_the_founder_will_not_invite_asks_to_join() {
+        let all: Vec<String> = (1..=7).map(|n| format!("n{n}")).collect();
+        let next = |own: u64| {
+            let heard = (1..=7).filter(|n| *n != own).map(|n| (format!("n{n}"), empty(n))).collect();
+            decide(&format!("n{own}"), RaftNodeId::new(own), &all, &heard)
+        };
+        assert_eq!(next(5), Move::AwaitFounder { founder: "n1".into() });
+        assert_eq!([next(6), next(7)], [Move::AwaitCluster, Move::AwaitCluster]);
     }
 
     proptest! {
