@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use headwater_core::catalog::{StreamEntry, StreamKey};
-use headwater_core::ids::{Account, Generation, StreamSeq};
+use headwater_core::durability::DurabilityState;
+use headwater_core::ids::{Account, Generation, RaftNodeId, StreamSeq};
 use headwater_core::memory::{MemoryBudget, details};
 use headwater_core::replica::is_stricter;
-use headwater_core::stream::Records;
+use headwater_core::stream::{Records, StorageKind};
 use headwater_core::subject_index::SubjectListing;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::origins::{Alternate, OriginsInfo, WithOrigins};
@@ -347,6 +348,15 @@ fn can_describe(view: &View<'_>) -> bool {
     view.state.messages() == 0 || view.store.is_ready(view.state.first_seq())
 }
 
+/// Whether a voter has yet to switch to a stricter mode. A setting without effect, such as the flush mode of an R1
+/// stream, does not count, because no planner rolls it out.
+fn awaits_stricter_mode(modes: &DurabilityState, voters: Vec<RaftNodeId>, storage: StorageKind) -> bool {
+    let is_replicated = voters.len() > 1;
+    let [desired, promise] =
+        [modes.desired(), modes.promise(voters)].map(|mode| mode.effective(is_replicated, storage).durability);
+    is_stricter(desired, promise)
+}
+
 fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
     let state = view.state;
     if state.generation().get() == 0 {
@@ -357,8 +367,7 @@ fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
     // An older build let clients set this key.
     config.metadata.remove(PENDING_KEY);
     config.metadata.insert(GENERATION_KEY.to_owned(), state.generation().get().to_string());
-    let durability = state.durability();
-    if is_stricter(durability.desired(), durability.promise(view.voters())) {
+    if awaits_stricter_mode(state.durability(), view.voters(), state.settings().storage) {
         config.metadata.insert(PENDING_KEY.to_owned(), String::new());
     }
     let counts = state.counts();
@@ -392,4 +401,27 @@ fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
         ts: ApiTime::from_ns(headwater_host::clock::now().get()),
     };
     Some(info)
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_core::durability::{Durability, DurabilityCommand, FlushMode};
+    use headwater_core::ids::LogIndex;
+
+    use super::*;
+
+    #[test]
+    fn an_update_does_not_wait_for_a_flush_mode_without_effect() {
+        let awaits = |replicas: u64, storage| {
+            let voters = Vec::from_iter((1..=replicas).map(RaftNodeId::new));
+            let mut modes = DurabilityState::new(Durability::default(), Generation::new(1));
+            let desired = Durability { flush: FlushMode::Sync, ..Durability::default() };
+            let change = DurabilityCommand::Change { desired, generation: Generation::new(2), voters: voters.clone() };
+            modes.apply(LogIndex::new(1), &change);
+            awaits_stricter_mode(&modes, voters, storage)
+        };
+        assert!(awaits(3, StorageKind::File));
+        assert!(!awaits(1, StorageKind::File));
+        assert!(!awaits(3, StorageKind::Memory));
+    }
 }
