@@ -74,8 +74,9 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
     }
     // Unclean stops before boot number `judged` are disregarded. A new replica has lost nothing, so it gets this boot.
     // Data that predates its member file may have been acknowledged in any mode and hit by any crash, so it gets the
-    // weakest mode and 0.
-    let predates_member_file = exists && is_first_member && env.node.last_run_was_weak;
+    // weakest mode and 0. An empty directory is no such data: a crash before the member file is saved leaves one.
+    let predates_member_file =
+        exists && is_first_member && env.node.last_run_was_weak && !disk.list(dir).map_err(unusable)?.is_empty();
     let (weakest, judged) =
         if predates_member_file { (SyncMode::NoWait, 0) } else { (SyncMode::Always, env.node.boot_epoch) };
     let file = ReplicaFile { weakest, judged, ..ReplicaFile::new(spec.raft_id) };
