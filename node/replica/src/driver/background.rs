@@ -101,7 +101,16 @@ impl Driver {
             if this.status.has_ended() {
                 return;
             }
-            if this.update_member_file(|file| file.weakest = mode) {
+            // The record of a readmission may have failed, and its flag would quarantine the replica in any mode.
+            let is_readmitted = this.recovery.quarantine.lock().is_none();
+            let clears_flag = is_readmitted && this.member_file().may_have_lost;
+            let tighten = |file: &mut ReplicaFile| {
+                file.weakest = mode;
+                if clears_flag {
+                    (file.may_have_lost, file.judged) = (false, this.env.node.boot_epoch);
+                }
+            };
+            if (!clears_flag || this.save_losses().is_ok()) && this.update_member_file(tighten) {
                 this.report_recorded(mode);
             } else {
                 // Only reopening tells which mode the file shows now.
