@@ -185,6 +185,26 @@ pub fn publish(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     publish_with(disk, path, |file| file.write_at(0, bytes))
 }
 
+/// Durably removes a published file, and the temporary file that a failed [`publish`] may have left. Either may be
+/// missing.
+pub(crate) fn unpublish(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    let mut has_removed = false;
+    for file in [&temp_of(path), path] {
+        match disk.remove(file) {
+            Ok(()) => has_removed = true,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    path.parent().filter(|_| has_removed).map_or(Ok(()), |dir| disk.sync_dir(dir))
+}
+
+fn temp_of(path: &Path) -> std::path::PathBuf {
+    let mut temp = path.as_os_str().to_owned();
+    temp.push(".tmp");
+    temp.into()
+}
+
 /// As [`publish`], with the content that `write` gives the new file.
 pub(crate) fn publish_with(
     disk: &dyn Disk,
@@ -192,9 +212,7 @@ pub(crate) fn publish_with(
     write: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
 ) -> io::Result<()> {
     let dir = path.parent().ok_or_else(|| io::Error::other("a published file needs a directory"))?;
-    let mut temp = path.as_os_str().to_owned();
-    temp.push(".tmp");
-    let temp = Path::new(&temp);
+    let temp = &temp_of(path);
     match disk.remove(temp) {
         // A crash between create and rename left this file, which was never valid.
         Ok(()) => {}

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use headwater_core::ids::StreamId;
 use headwater_core::loss::Losses;
 
-use crate::disk::{Disk, publish, read_file};
+use crate::disk::{Disk, publish, read_file, unpublish};
 use crate::envelope::FileError;
 use crate::replica_file::REPLICAS_DIR;
 use crate::signed_json;
@@ -58,11 +58,7 @@ pub fn save(losses: &Losses, disk: &dyn Disk, store: &Path, stream: StreamId) ->
     if !losses.is_empty() {
         return publish(disk, &path, &encode(losses)).map_err(|error| FileError::io("publish", &path, error));
     }
-    match disk.remove(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(FileError::io("remove", &path, error)),
-        Ok(()) => disk.sync_dir(&store.join(REPLICAS_DIR)).map_err(|error| FileError::io("sync", &path, error)),
-    }
+    unpublish(disk, &path).map_err(|error| FileError::io("remove", &path, error))
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use headwater_core::durability::SyncMode;
 use headwater_core::ids::{RaftNodeId, StreamId};
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Disk, publish, read_file};
+use crate::disk::{Disk, publish, read_file, unpublish};
 use crate::envelope::FileError;
 use crate::signed_json;
 
@@ -106,12 +106,8 @@ impl ReplicaFile {
     /// # Errors
     /// Whatever the disk reports.
     pub fn remove(disk: &dyn Disk, store: &Path, stream: StreamId) -> Result<(), FileError> {
-        let (dir, path) = (store.join(REPLICAS_DIR), path(store, stream));
-        match disk.remove(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(FileError::io("remove", &path, error)),
-            Ok(()) => disk.sync_dir(&dir).map_err(|error| FileError::io("sync", &dir, error)),
-        }
+        let path = path(store, stream);
+        unpublish(disk, &path).map_err(|error| FileError::io("remove", &path, error))
     }
 }
 
@@ -119,6 +115,16 @@ impl ReplicaFile {
 mod tests {
     use super::*;
     use crate::disk::SimDisk;
+
+    #[test]
+    fn removal_takes_the_remains_of_a_failed_save_with_it() {
+        let (disk, store, stream) = (SimDisk::new(), Path::new("/d"), StreamId::new(5));
+        let dir = store.join(REPLICAS_DIR);
+        disk.create_dir_all(&dir).unwrap();
+        disk.create(&dir.join("5.replica.tmp")).unwrap();
+        ReplicaFile::remove(&disk, store, stream).unwrap();
+        assert!(disk.list(&dir).unwrap().is_empty());
+    }
 
     #[test]
     fn golden_text_and_round_trip() {
