@@ -33,7 +33,12 @@ const EFFECTS: &[&str] = &[
 
 fn settings() -> Settings {
     let hosts = random::pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
-    Settings { balances: random::one_in(2), disturbs_bootstrap: random::one_in(3), scrub_every_s: 10, ..Settings::quiet(hosts) }
+    Settings {
+        balances: random::one_in(2),
+        disturbs_bootstrap: random::one_in(3),
+        scrub_every_s: 10,
+        ..Settings::quiet(hosts)
+    }
 }
 
 /// One to three workloads. `HEADWATER_SIM_WORKLOADS=a,b` names them instead.

@@ -31,7 +31,16 @@ pub(crate) struct Workload {
     pub(crate) effects: &'static [&'static str],
 }
 
-pub(crate) const WORKLOADS: &[Workload] = &[messages::WORKLOAD, kv::WORKLOAD, batches::WORKLOAD, catalog::WORKLOAD, modes::WORKLOAD, copies::WORKLOAD, queue::WORKLOAD, operator::WORKLOAD];
+pub(crate) const WORKLOADS: &[Workload] = &[
+    messages::WORKLOAD,
+    kv::WORKLOAD,
+    batches::WORKLOAD,
+    catalog::WORKLOAD,
+    modes::WORKLOAD,
+    copies::WORKLOAD,
+    queue::WORKLOAD,
+    operator::WORKLOAD,
+];
 
 /// Mostly three replicas.
 fn random_replicas(world: &World) -> i64 {

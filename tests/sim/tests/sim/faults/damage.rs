@@ -77,7 +77,11 @@ impl Damage {
     /// Follows the runbook for a node that may not repair its store, or whose peers have banned it.
     pub(super) fn replace_refused_store(&self) {
         let world = &self.world;
-        let is_quarantined = || world.node(self.victim).is_some_and(|node| node.parts().is_some_and(|parts| parts.catalog.failure().is_some()));
+        let is_quarantined = || {
+            world
+                .node(self.victim)
+                .is_some_and(|node| node.parts().is_some_and(|parts| parts.catalog.failure().is_some()))
+        };
         let is_damaged = world.host(self.victim).is_damaged;
         if is_damaged && (!world.is_member(self.victim) || is_quarantined()) {
             world.journal.event("store-replaced", name_of(self.victim));
