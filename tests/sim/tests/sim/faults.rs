@@ -178,6 +178,7 @@ impl Nemesis {
         let is_healed = || {
             if world.now_ms() >= replace_at_ms {
                 self.damage.replace_refused_store();
+                self.damage.force_quorums();
             }
             world.start_all();
             world.now_ms() >= healthy_from_ms

@@ -72,7 +72,7 @@ impl Audit {
     }
 
     fn truncate(&mut self, from: u64) -> Result<()> {
-        let lost = self.history.truncate(from, self.journal.now_ms())?;
+        let lost = self.history.truncate(from)?;
         if lost > 0 {
             self.journal.event("suffix-lost", format_args!("{lost} entries from {from}"));
             self.ledger.truncate(from);

@@ -5,13 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use headwater_core::durability::SyncMode;
+use headwater_core::ids::GroupId;
 use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_replica::Replica;
 use headwater_sim::random;
 use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk as _;
 use headwater_storage::wal::{LastStop, Wal};
 use parking_lot::Mutex;
+use serde_json::json;
 
+use crate::client::http;
 use crate::disk::store_path;
 use crate::stream::Stream;
 use crate::world::{World, name_of};
@@ -24,6 +28,7 @@ pub(super) struct Damage {
     victim: usize,
     /// Streams for which fewer than three replicas were requested. Such a request may take effect at any time.
     shrunk: Mutex<BTreeSet<String>>,
+    forced: BTreeSet<GroupId>,
     has_flipped_block: bool,
     has_hit_store: bool,
 }
@@ -34,6 +39,7 @@ impl Damage {
             world: Arc::clone(world),
             victim: random::index(world.hosts().len()),
             shrunk: Mutex::default(),
+            forced: BTreeSet::new(),
             has_flipped_block: false,
             has_hit_store: false,
         }
@@ -87,6 +93,29 @@ impl Damage {
             world.journal.event("store-replaced", name_of(self.victim));
             world.streams().iter().for_each(|stream| stream.distrust(self.victim));
             world.wipe(self.victim);
+        }
+    }
+
+    /// Follows the runbook for streams that wait for an administrator, because the corrupt replica may be the only one
+    /// with the newest entries of a weak sync mode.
+    pub(super) fn force_quorums(&mut self) {
+        for stream in self.world.streams() {
+            let is_stuck =
+                |replica: &Replica| replica.report().phase_why.is_some_and(|why| why.contains("longest log"));
+            let Some((host, _)) = stream.replicas().find(|(_, replica)| is_stuck(replica)) else { continue };
+            let entry = stream.entry();
+            if !self.forced.insert(entry.group) {
+                continue;
+            }
+            self.world.journal.event("quorum-forced", &stream.name);
+            stream.distrust(self.victim);
+            let survivors = entry.members().filter(|m| entry.votes(m.raft_id) && m.node != name_of(self.victim));
+            let body = json!({"voters": Vec::from_iter(survivors.map(|m| &m.node)), "accept_loss": true});
+            let (path, journal) = (format!("/v1/groups/{}/recover", entry.group), Arc::clone(&self.world.journal));
+            tokio::spawn(async move {
+                let answer = http::request(host, "POST", &path, &[], &body).await;
+                journal.event("forced-recovery-answered", format_args!("{answer:?}"));
+            });
         }
     }
 

@@ -46,14 +46,6 @@ struct Entry {
     is_told: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Loss {
-    /// When the audit saw that the stream continues without it.
-    pub(crate) at_ms: u64,
-    /// The last sequence before and after the loss.
-    pub(crate) last_seq: (u64, u64),
-}
-
 #[derive(Default)]
 pub(crate) struct History {
     entries: BTreeMap<u64, Entry>,
@@ -63,8 +55,8 @@ pub(crate) struct History {
     pub(crate) exposed: Option<SyncMode>,
     /// How far each voter has both applied and synced.
     pub(crate) synced: BTreeMap<RaftNodeId, u64>,
-    /// Each suffix that was lost.
-    pub(crate) losses: Vec<Loss>,
+    /// The number of suffixes that were lost.
+    pub(crate) losses: usize,
     /// The first sequence of each lost suffix with a message that a client may know of, until the stream moves past it.
     pub(crate) told_losses: Vec<u64>,
     /// When the oldest promised entry that was lost had been applied.
@@ -145,11 +137,11 @@ impl History {
     }
 
     /// Drops the entries from `from` on, if they may be lost. Returns their number.
-    pub(super) fn truncate(&mut self, from: u64, at_ms: u64) -> Result<usize> {
+    pub(super) fn truncate(&mut self, from: u64) -> Result<usize> {
         let lost = self.entries.split_off(&from);
-        if let Some((_, last)) = lost.last_key_value() {
+        if !lost.is_empty() {
             let kept = self.entries.last_key_value().map_or(0, |(_, entry)| entry.last_seq);
-            self.losses.push(Loss { at_ms, last_seq: (last.last_seq, kept) });
+            self.losses += 1;
             self.told_losses
                 .extend(lost.values().any(|entry| entry.is_told && entry.last_seq > kept).then_some(kept + 1));
         }

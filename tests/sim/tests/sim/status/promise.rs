@@ -31,7 +31,7 @@ impl Moment {
         };
         let voters = stream.replicas().map(|(_, replica)| replica).filter(votes);
         let weakest = voters.map(|replica| settings_in_use(&replica)).reduce(Durability::weakest);
-        Self { at_ms: stream.world.now_ms(), losses: stream.audit.lock().history.losses.len(), weakest }
+        Self { at_ms: stream.world.now_ms(), losses: stream.audit.lock().history.losses, weakest }
     }
 }
 

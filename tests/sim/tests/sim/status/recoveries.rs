@@ -23,7 +23,7 @@ pub(super) fn check(
 
     let Some(record) = record else { return Ok(()) };
     check_figures(&record)?;
-    let has_lost = stream.is_some_and(|stream| !stream.audit.lock().history.losses.is_empty());
+    let has_lost = stream.is_some_and(|stream| stream.audit.lock().history.losses > 0);
     let facts = world.witness.facts();
     let may_be_repaired = facts.may_need_repair(world, stream, host);
     if is_recovered && !has_lost && !may_be_repaired {

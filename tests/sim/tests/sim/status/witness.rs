@@ -87,7 +87,7 @@ impl Facts {
         let is_harmed = self.hosts.get(&host).is_some_and(|host| host.is_harmed);
         let (is_faulty, is_damaged) = condition(world, host);
         // A learner that holds entries of a lost suffix has to start over.
-        let may_have_diverged = stream.is_some_and(|stream| !stream.audit.lock().history.losses.is_empty());
+        let may_have_diverged = stream.is_some_and(|stream| stream.audit.lock().history.losses > 0);
         let may_be_corrupt = stream.is_some() && world.journal.count_of("block-bit-flipped") > 0;
         is_harmed || is_faulty || is_damaged || may_have_diverged || may_be_corrupt
     }
@@ -157,6 +157,10 @@ impl Witness {
         use RecoveryCause::{CleanStop, Crash as Killed, PowerLoss};
         let had_started = node.is_some_and(|node| node.parts().is_some());
         let is_clean = world.has_stopped_cleanly(host) && (!had_started || node.is_some_and(Node::is_stopping));
+        // A mode that arrives in a snapshot passes no entry.
+        for replica in node.map(Node::replicas).unwrap_or_default() {
+            replica.read(|view| self.on_applied(host, replica.spec(), view.state));
+        }
         let mut facts = self.facts();
         let known = facts.hosts.entry(host).or_default();
         known.is_harmed |= was_faulty;

@@ -81,12 +81,12 @@ struct Exchange {
 
 impl Exchange {
     fn begin(stream: &Arc<Stream>) -> Self {
-        Self { stream: Arc::clone(stream), losses_before: stream.audit.lock().history.losses.len() }
+        Self { stream: Arc::clone(stream), losses_before: stream.audit.lock().history.losses }
     }
 
     /// Runs `check`, unless the answer may be about a history that is gone.
     fn check(&self, check: impl FnOnce(&mut Audit) -> Result<()>) {
-        self.stream.check(|audit| if audit.history.losses.len() == self.losses_before { check(audit) } else { Ok(()) });
+        self.stream.check(|audit| if audit.history.losses == self.losses_before { check(audit) } else { Ok(()) });
     }
 }
 
