@@ -54,6 +54,8 @@ pub(crate) struct Recovery {
     /// Set while a member is kept from its group because it is corrupt or may have lost acknowledged entries, and after
     /// it resumes until the group has a leader: its id, and the state that it reports to its peers.
     pub(crate) quarantine: Mutex<Option<(RaftNodeId, Standing)>>,
+    /// Held while the replica's files are being opened, which may create them.
+    pub(crate) opening: tokio::sync::Mutex<()>,
 }
 
 pub(crate) struct Driver {

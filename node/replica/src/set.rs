@@ -81,7 +81,7 @@ impl Replicas {
     /// Stops serving a stream that the catalog no longer lists. Its data stays until the catalog has a *removal record*
     /// for it, because absence alone does not prove a deletion.
     pub async fn close(&self, stream: StreamId) {
-        let Some(replica) = self.forget(stream) else { return };
+        let Some(replica) = self.forget(stream).await else { return };
         replica.0.turn(Machine::close);
         if let Some(group) = replica.raft() {
             group.shutdown().await;

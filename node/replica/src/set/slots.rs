@@ -117,14 +117,20 @@ impl Replicas {
         is_new
     }
 
-    pub(super) fn forget(&self, stream: StreamId) -> Option<Replica> {
-        let mut slots = self.slots.lock();
-        let replica = slots.by_stream.remove(&stream)?.replica;
-        if let Some(replica) = &replica {
-            slots.by_group.remove(&replica.spec().group);
-        }
-        drop(slots);
+    /// Returns once no attempt to open the replica is running.
+    pub(super) async fn forget(&self, stream: StreamId) -> Option<Replica> {
+        let Slot { replica, recovery, .. } = {
+            let mut slots = self.slots.lock();
+            let slot = slots.by_stream.remove(&stream)?;
+            if let Some(replica) = &slot.replica {
+                slots.by_group.remove(&replica.spec().group);
+            }
+            slot
+        };
         self.env.routing.replica_changed(stream, None);
+        if let Some(recovery) = recovery {
+            drop(recovery.opening.lock().await);
+        }
         replica
     }
 

@@ -157,6 +157,7 @@ impl Supervisor {
         // Peers may send newer formats as soon as the replica is open, so the disk must first record the cluster's
         // format level.
         env.catalog.follow_format_level().await.map_err(OpenError::FormatLevel)?;
+        let _delays_removal = self.recovery.opening.lock().await;
         if !self.set.is_known(self.stream) || env.stopping.is_cancelled() {
             // Opening would recreate the files of a stream that was deleted during the wait.
             return Err(OpenError::Cancelled);
