@@ -212,6 +212,7 @@ pub struct RaftGroup {
     group: GroupId,
     raft_id: RaftNodeId,
     shared: Arc<MemberState>,
+    incoming: Arc<Incoming>,
     closed: Arc<AtomicBool>,
     was_rejected: Arc<AtomicBool>,
     containment: Containment,
@@ -268,7 +269,7 @@ impl RaftGroup {
                 raft: raft.clone(),
                 replica: member,
                 shared: Arc::clone(&shared),
-                incoming,
+                incoming: Arc::clone(&incoming),
                 net: Arc::new(net),
             },
         );
@@ -276,7 +277,7 @@ impl RaftGroup {
             spawn(super::doubt_poll::resolve(member, wal, group));
         }
         let was_rejected = Arc::default();
-        Ok(Self { raft, receiver, kind, group, raft_id, shared, closed, was_rejected, containment })
+        Ok(Self { raft, receiver, kind, group, raft_id, shared, incoming, closed, was_rejected, containment })
     }
 
     pub fn group(&self) -> GroupId {
@@ -590,13 +591,15 @@ impl RaftGroup {
         });
     }
 
-    /// Stops the member. Its log and files stay, so it can be started again.
+    /// Stops the member. Its log and files stay, so it can be started again. On return, no transfer writes to its
+    /// staging directory any more.
     pub async fn shutdown(&self) {
         self.receiver.remove(self.group);
         self.closed.store(true, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(group = %self.group, %error, "the group's task had died");
         }
+        drop(self.incoming.turn.lock().await);
     }
 }
 

@@ -108,8 +108,9 @@ impl Receiver {
     pub(super) fn remove(&self, group: GroupId) {
         let removed = self.members.lock().remove(&group);
         if let Some(member) = removed {
-            member.incoming.newest.lock().cancel();
+            // In this order, a transfer that starts meanwhile sees one of the two.
             member.shared.set_removed();
+            member.incoming.newest.lock().cancel();
             self.sleepers.remove(group, &member);
         }
     }
@@ -305,7 +306,11 @@ impl Receiver {
         };
         let Incoming { staging, own_files, turn, .. } = &*member.incoming;
         let mut reuse = turn.lock().await;
+        if member.shared.is_removed() {
+            return Err(io::Error::other("the member has been closed"));
+        }
         if log_contains(&member, vote, head.at).await? {
+            drop(reuse);
             transfer::want_nothing(&mut socket).await?;
             return socket.write_last(&answer(&vote)).await;
         }
@@ -327,6 +332,7 @@ impl Receiver {
         tracing::info!(group = %header.group, received, reused, "snapshot received");
         // Delayed appends may have arrived during the transfer.
         if log_contains(&member, vote, head.at).await? {
+            drop(reuse);
             return socket.write_last(&answer(&vote)).await;
         }
         let snapshot = openraft::storage::Snapshot {
@@ -338,6 +344,7 @@ impl Receiver {
         if member.replica.snapshot().is_some_and(|now| now.at == head.at) {
             reuse.installed(&header.files);
         }
+        drop(reuse);
         socket.write_last(&answer(&installed.vote)).await
     }
 }
