@@ -117,7 +117,9 @@ pub struct Effective {
 impl Durability {
     /// The effective settings for a stream with this storage, and with a Raft log (`is_replicated`) or without one.
     pub fn effective(self, is_replicated: bool, storage: StorageKind) -> Effective {
-        let acts_as = |flush, why| Effective { durability: Self { flush, ..self }, flush_without_effect: Some(why) };
+        // A replica that has switched back from `interval` half way still carries its interval.
+        let own = Self { interval_ms: if self.sync == SyncMode::Interval { self.interval_ms } else { 0 }, ..self };
+        let acts_as = |flush, why| Effective { durability: Self { flush, ..own }, flush_without_effect: Some(why) };
         if storage == StorageKind::Memory {
             // The value is nominal: `Need::with_log` never makes a `memory` stream wait for its store.
             return acts_as(FlushMode::Sync, NoEffect::MemoryStorage);
@@ -128,7 +130,7 @@ impl Durability {
         if self.sync == SyncMode::NoWait && self.flush == FlushMode::Sync {
             return acts_as(FlushMode::Async, NoEffect::NoWaitImpliesAsync);
         }
-        Effective { durability: self, flush_without_effect: None }
+        Effective { durability: own, flush_without_effect: None }
     }
 
     /// The weaker of both, field by field. A replica guarantees this while it switches from one to the other.
@@ -178,6 +180,14 @@ mod tests {
         let no_wait = no_wait.effective(true, StorageKind::File);
         assert_eq!(no_wait.flush_without_effect, Some(NoEffect::NoWaitImpliesAsync));
         assert_eq!(no_wait.durability.flush, FlushMode::Async);
+    }
+
+    #[test]
+    fn an_interval_has_no_effect_in_another_mode() {
+        let no_wait = Durability { sync: SyncMode::NoWait, ..Durability::default() };
+        let interval = Durability { sync: SyncMode::Interval, interval_ms: 1000, ..no_wait };
+        let acting = |mode: Durability| mode.effective(true, StorageKind::File).durability;
+        assert_eq!([no_wait.weakest(interval), interval].map(acting), [no_wait, interval]);
     }
 
     #[test]
