@@ -96,9 +96,11 @@ impl Catalog {
         }
     }
 
-    /// Whether the stream is known never to reply to publishers.
+    /// Whether the stream never replies to publishers, even if the rest of its configuration cannot be read.
     #[doc(hidden)]
     pub fn is_no_ack(&self, id: StreamId) -> bool {
-        matches!(self.config(id), Some(Ok(config)) if config.api.no_ack)
+        self.streams.with_config(&id).is_some_and(|(entry, config)| {
+            config.as_ref().map_or_else(|_| entry.config["no_ack"] == true, |config| config.api.no_ack)
+        })
     }
 }
