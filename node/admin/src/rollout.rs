@@ -10,6 +10,7 @@
 
 use std::cmp::Reverse;
 
+use crate::ReplicaRole;
 use crate::lint::{self, Checks};
 use crate::observed::{GroupView, Observed, ReplicaView, ServerStream};
 use crate::safety::{self, Acting, Progress};
@@ -122,6 +123,10 @@ fn next_move(observed: &Observed, group: &GroupView, acting: Acting) -> Plan {
     }
 
     let follower = pending.iter().find(|voter| voter.node != group.leader);
+    // A former leader that has just transferred leadership may have answered before it knew.
+    if let Some(former) = follower.filter(|voter| voter.role == ReplicaRole::Leader) {
+        return Plan::wait(vec![WaitingOn::Settling { node: former.node.clone() }]);
+    }
     let alone = observed.voters().count() == 1;
     if let Some(node) = follower.or(alone.then_some(first)) {
         return Plan::step(Step::GrantDurability { node: node.node.clone(), generation: group.generation });

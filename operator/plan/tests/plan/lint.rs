@@ -165,3 +165,14 @@ fn an_empty_plan_passes_only_if_everything_is_in_sync() {
     let still = World::with(&desired_state(ASYNC), 3);
     assert_eq!(lint(&desired_state(ASYNC), &still.observe(), &silent, still.now()), Ok(()));
 }
+
+#[test]
+fn no_grant_is_planned_for_a_former_leader_that_still_answers_as_one() {
+    let (world, wanted) = changing();
+    let mut seen = world.observe();
+    let followers = seen.replicas.iter_mut().filter(|replica| replica.node != "n1");
+    followers.for_each(|replica| replica.role = headwater_crds::ReplicaRole::Leader);
+    let plan = headwater_plan::plan(&wanted, &seen, world.now());
+    assert_eq!((&plan.step, plan.waiting.len()), (&None, 1));
+    assert_eq!(lint(&wanted, &seen, &plan, world.now()), Ok(()));
+}
