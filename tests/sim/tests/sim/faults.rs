@@ -27,11 +27,18 @@ const REPLACE_AFTER_MS: u64 = 20_000;
 pub(crate) struct Fault {
     pub(crate) name: &'static str,
     weight: usize,
+    inject: Inject,
+}
+
+#[derive(Clone, Copy)]
+enum Inject {
+    Always(fn(&mut Nemesis, Target)),
     /// Returns `None` if the fault does not apply now.
-    inject: fn(&mut Nemesis, Target) -> Option<()>,
+    IfPossible(fn(&mut Nemesis, Target) -> Option<()>),
 }
 
 /// A random stream, and a host that often leads it.
+#[derive(Clone)]
 struct Target {
     stream: Arc<Stream>,
     host: usize,
@@ -42,7 +49,10 @@ pub(crate) struct Nemesis {
     client: Arc<Client>,
     /// Each fault of this run, as often as its weight.
     faults: Vec<Fault>,
+    last_target: Option<Target>,
     strikes_voters: bool,
+    /// The number of removals that were acknowledged so far, if the run cuts the power after some of them.
+    removals_seen: Option<usize>,
     strikes_leaders: bool,
     /// The terms in which one of two rival leaders was hit.
     struck: BTreeSet<(StreamId, Term)>,
@@ -64,6 +74,8 @@ impl Nemesis {
             world: Arc::clone(world),
             client: Client::new(world),
             faults: enabled.into_iter().flat_map(|fault| std::iter::repeat_n(*fault, fault.weight)).collect(),
+            last_target: None,
+            removals_seen: random::one_in(3).then_some(0),
             strikes_voters: random::one_in(4),
             strikes_leaders: random::one_in(2),
             struck: BTreeSet::new(),
@@ -85,6 +97,7 @@ impl Nemesis {
                 self.restart_if_due(host);
             }
             self.strike_rivals();
+            self.strike_after_removal();
             if world.now_ms() >= next_fault {
                 // Bursts make one fault land in the middle of the recovery from another.
                 next_fault = world.now_ms() + random::below(random::pick(&[300, 2500]));
@@ -99,15 +112,22 @@ impl Nemesis {
         let Some(stream) = streams.get(random::index(streams.len())).cloned() else { return };
         let leader = stream.leader().ok().filter(|_| random::one_in(3));
         let host = leader.unwrap_or_else(|| random::index(self.world.hosts().len()));
-        self.inject_at(fault, Target { stream, host });
-        self.evacuate(fault, host);
+        // Faults combine when they hit the same place.
+        let again = self.last_target.take().filter(|last| !last.stream.is_deleted() && random::one_in(2));
+        let at = self.last_target.insert(again.unwrap_or(Target { stream, host })).clone();
+        self.inject_at(fault, at.clone());
+        self.evacuate(fault, at.host);
     }
 
     fn inject_at(&mut self, fault: Fault, at: Target) {
         let details = format!("n{}, {}", at.host, at.stream.name);
-        if (fault.inject)(self, at).is_some() {
-            self.world.journal.event(fault.name, details);
+        match fault.inject {
+            Inject::Always(inject) => inject(self, at),
+            Inject::IfPossible(inject) => {
+                let Some(()) = inject(self, at) else { return };
+            }
         }
+        self.world.journal.event(fault.name, details);
     }
 
     /// Sometimes cuts the power of a node that has just voted. It must not vote again in that term.
@@ -122,6 +142,17 @@ impl Nemesis {
                 self.restart_at_ms.insert(host, 0);
                 return;
             }
+        }
+    }
+
+    /// Sometimes cuts the power of a leader that has just acknowledged a purge or a delete.
+    fn strike_after_removal(&mut self) {
+        let count = self.world.journal.count_of("removal-acknowledged");
+        if self.removals_seen.as_mut().is_some_and(|seen| std::mem::replace(seen, count) < count)
+            && let Some(host) = self.world.stream_named("S").and_then(|stream| stream.leader().ok())
+            && random::one_in(2)
+        {
+            self.world.crash(host, Crash::Power);
         }
     }
 

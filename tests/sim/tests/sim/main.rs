@@ -49,7 +49,14 @@ fn run(
         };
         match Box::pin(outcome).await {
             Ok(()) => Ok(world.journal.report()),
-            Err(error) => Err(anyhow!("{error:#}\n{}\n{}", world.journal.last_events(), world.describe())),
+            Err(error) => {
+                let failure = anyhow!("{error:#}\n{}\n{}", world.journal.last_events(), world.describe());
+                for host in world.hosts() {
+                    let report = client::http::get(host, "/v1/recovery").await.map(|answer| answer.body);
+                    tracing::info!(host, report = %report.unwrap_or_default(), "the run has failed");
+                }
+                Err(failure)
+            }
         }
     })
 }

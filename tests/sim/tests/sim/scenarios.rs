@@ -5,6 +5,7 @@
 mod crashes;
 mod creation;
 mod damage;
+mod deletions;
 mod durability;
 mod finished_changes;
 mod partitions;

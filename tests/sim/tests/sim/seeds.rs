@@ -1,5 +1,7 @@
 //! Random runs. `make sim SEEDS=n FIRST=s` runs more of them, and a failure names its seed.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, Result};
 use headwater_sim::random;
 
@@ -61,7 +63,7 @@ fn cluster(seed: u64) -> Result<Report> {
         let mut checks = Vec::new();
         for workload in workloads() {
             world.journal.event("workload", workload.name);
-            checks.push((workload.name, (workload.start)(world.clone()).await.context(workload.name)?));
+            checks.push((workload.name, (workload.start)(Arc::clone(world)).await.context(workload.name)?));
         }
         let status = Status::start(world);
         let mut nemesis = Nemesis::new(world);
@@ -85,7 +87,6 @@ fn cluster(seed: u64) -> Result<Report> {
 }
 
 #[test]
-#[expect(clippy::print_stdout, reason = "the totals show what the seeds exercised")]
 fn invariants_hold_under_random_faults() {
     let (first, count) = (env_number("HEADWATER_SIM_FIRST", 1), env_number("HEADWATER_SIM_SEEDS", SEEDS));
     assert!(count > 0, "HEADWATER_SIM_SEEDS=0 would test nothing");

@@ -317,28 +317,49 @@ impl Stream {
     /// its files.
     pub(crate) fn is_healthy(&self) -> bool {
         self.with_entry(|entry| {
-            let wanted = entry.wanted_replicas();
-            let is_as_placed = |host: usize| match entry.replica_on(name_of(host).as_str()) {
-                Some(member) => self.replica(host).is_some_and(|replica| {
-                    let is_member = replica.spec().raft_id == member.raft_id && entry.votes(member.raft_id);
-                    is_member
-                        && replica.is_healthy()
-                        && replica.read(|view| {
-                            let (voters, change) = (view.voters(), view.state.durability());
-                            // A change without effect, such as that of an R1 stream's flush mode, is not rolled out.
-                            let acting = |mode: Durability| mode.effective(wanted > 1, view.state.settings().storage);
-                            let desired = acting(change.desired()).durability;
-                            voters.len() == wanted
-                                && view.state.generation() == entry.generation
-                                && voters.iter().all(|voter| acting(change.effective(*voter)).durability == desired)
-                        })
-                }),
-                None => self.world.host(host).disk.list(&store_path(&format!("streams/{}", self.id))).is_err(),
-            };
-            entry.members().count() == wanted
-                && entry.is_replicated() == (wanted > 1)
-                && self.world.hosts().all(is_as_placed)
+            entry.members().count() == entry.wanted_replicas()
+                && entry.is_replicated() == (entry.wanted_replicas() > 1)
+                && self.world.hosts().all(|host| self.defect(entry, host).is_none())
                 && self.replicas().any(|(_, replica)| replica.leads())
+        })
+    }
+
+    /// A host that has a file or directory of this stream, and its name.
+    pub(crate) fn any_file(&self) -> Option<(usize, String)> {
+        let id = self.id.to_string();
+        self.world.hosts().find_map(|host| {
+            let disk = self.world.host(host).disk.clone();
+            let mut files = ["streams", "replicas"].into_iter().flat_map(|dir| disk.list(&store_path(dir))).flatten();
+            Some((host, files.find(|file| file.name.split('.').next() == Some(&id))?.name))
+        })
+    }
+
+    /// How `host` differs from what `entry` asks of it.
+    fn defect(&self, entry: &StreamEntry, host: usize) -> Option<&'static str> {
+        let Some(member) = entry.replica_on(name_of(host).as_str()) else {
+            let has_files = self.world.host(host).disk.list(&store_path(&format!("streams/{}", self.id))).is_ok();
+            return has_files.then_some("has files, and is no member");
+        };
+        let Some(replica) = self.replica(host) else { return Some("has no replica") };
+        if replica.spec().raft_id != member.raft_id || !entry.votes(member.raft_id) {
+            return Some("does not vote");
+        }
+        if !replica.is_healthy() {
+            return Some("has not recovered");
+        }
+        replica.read(|view| {
+            let (wanted, voters, change) = (entry.wanted_replicas(), view.voters(), view.state.durability());
+            // A change without effect, such as that of an R1 stream's flush mode, is not rolled out.
+            let acting = |mode: Durability| mode.effective(wanted > 1, view.state.settings().storage).durability;
+            if voters.len() != wanted {
+                Some("knows other voters")
+            } else if view.state.generation() != entry.generation {
+                Some("has another configuration")
+            } else {
+                let is_in_sync =
+                    voters.iter().all(|voter| acting(change.effective(*voter)) == acting(change.desired()));
+                (!is_in_sync).then_some("knows a voter with another durability")
+            }
         })
     }
 
@@ -372,7 +393,11 @@ impl Stream {
     pub(crate) fn describe(&self) -> String {
         let StreamEntry { replicas, leaving, rejoined, .. } = self.entry();
         let mut text = format!("{}: {replicas:?}, leaving {leaving:?}, {rejoined:?}\n", self.name);
-        for (host, replica) in self.world.hosts().filter_map(|host| Some((host, self.replica(host)?))) {
+        for host in self.world.hosts() {
+            if let Some(defect) = self.defect(&self.entry(), host) {
+                text += &format!("  n{host} {defect}\n");
+            }
+            let Some(replica) = self.replica(host) else { continue };
             let (report, marks) = (replica.report(), replica.watermarks());
             let unfinished =
                 replica.read(|view| self.audit.lock().ledger.unfinished(view.state, self.world.latest_clock()));

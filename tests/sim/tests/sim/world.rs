@@ -85,6 +85,8 @@ pub(crate) fn host_of(name: &NodeName) -> usize {
     name.as_str()[1..].parse().expect("name_of made it")
 }
 
+type CommandFilter = fn(&CatalogCommand) -> bool;
+
 pub(crate) struct World {
     pub(crate) settings: Settings,
     pub(crate) net: Net,
@@ -93,7 +95,7 @@ pub(crate) struct World {
     /// The newest state that any node's catalog has had.
     pub(crate) catalog: Mutex<Catalog>,
     /// Selects proposals of replicas that never reach the catalog.
-    pub(crate) is_proposal_lost: Mutex<Option<fn(&CatalogCommand) -> bool>>,
+    pub(crate) is_proposal_lost: Mutex<Option<CommandFilter>>,
     /// Every stream that the catalog has ever had.
     streams: Mutex<BTreeMap<StreamId, Arc<Stream>>>,
     hosts: Vec<Mutex<Host>>,
@@ -379,6 +381,7 @@ impl World {
             Some(node) => format!("n{host}: catalog at {:?}\n", node.with_catalog(|catalog| catalog.applied().get())),
             None => format!("n{host}: down\n"),
         });
-        hosts.chain(self.streams().iter().map(|stream| stream.describe())).collect()
+        let fence = format!("{:?}\n", self.catalog.lock().fence());
+        hosts.chain([fence]).chain(self.streams().iter().map(|stream| stream.describe())).collect()
     }
 }

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use headwater_admin::ReplicaPhase;
 use headwater_core::durability::SyncMode;
-use headwater_core::ids::GroupId;
+use headwater_core::ids::{GroupId, StreamId};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_replica::Replica;
 use headwater_sim::random;
@@ -29,7 +30,8 @@ pub(super) struct Damage {
     /// Streams for which fewer than three replicas were requested. Such a request may take effect at any time.
     shrunk: Mutex<BTreeSet<String>>,
     forced: BTreeSet<GroupId>,
-    has_flipped_block: bool,
+    /// The streams with a corrupt block.
+    flipped: BTreeSet<StreamId>,
     has_hit_store: bool,
 }
 
@@ -37,10 +39,10 @@ impl Damage {
     pub(super) fn new(world: &Arc<World>) -> Self {
         Self {
             world: Arc::clone(world),
-            victim: random::index(world.hosts().len()),
+            victim: 0,
             shrunk: Mutex::default(),
             forced: BTreeSet::new(),
-            has_flipped_block: false,
+            flipped: BTreeSet::new(),
             has_hit_store: false,
         }
     }
@@ -58,7 +60,15 @@ impl Damage {
 
     /// How long it may take until the scrubber has read every block.
     pub(super) fn time_to_find_ms(&self) -> u64 {
-        if self.has_flipped_block { self.world.settings.scrub_every_s * 1000 + 3000 } else { 0 }
+        if self.flipped.is_empty() { 0 } else { self.world.settings.scrub_every_s * 1000 + 3000 }
+    }
+
+    /// Makes `host` the victim, unless the run has one already.
+    pub(super) fn aim_at(&mut self, host: usize) -> &mut Self {
+        if !self.has_hit_store && self.flipped.is_empty() {
+            self.victim = host;
+        }
+        self
     }
 
     fn is_redundant(&self, stream: &Stream) -> bool {
@@ -96,13 +106,16 @@ impl Damage {
         }
     }
 
-    /// Follows the runbook for streams that wait for an administrator, because the corrupt replica may be the only one
-    /// with the newest entries of a weak sync mode.
+    /// Follows the runbook for streams that wait for an administrator: one replica is corrupt, and another one is
+    /// quarantined or has discarded its files.
     pub(super) fn force_quorums(&mut self) {
-        for stream in self.world.streams() {
-            let is_stuck =
-                |replica: &Replica| replica.report().phase_why.is_some_and(|why| why.contains("longest log"));
-            let Some((host, _)) = stream.replicas().find(|(_, replica)| is_stuck(replica)) else { continue };
+        for stream in self.world.streams().into_iter().filter(|stream| self.flipped.contains(&stream.id)) {
+            let is_out = |replica: &Replica| {
+                replica.report().phase == ReplicaPhase::Quarantined || !stream.entry().votes(replica.spec().raft_id)
+            };
+            let others = || stream.replicas().filter(|(host, _)| *host != self.victim);
+            let is_stuck = stream.leader().is_err() && others().any(|(_, replica)| is_out(&replica));
+            let Some((host, _)) = others().next().filter(|_| is_stuck) else { continue };
             let entry = stream.entry();
             if !self.forced.insert(entry.group) {
                 continue;
@@ -128,7 +141,7 @@ impl Damage {
         let path = dir.join(format!("blocks/{:010}.blk", block.block.get()));
         let len = disk.open_read(&path).ok()?.len().ok()?.min(block.valid_bytes);
         disk.flip_bit(&path, HEADER_BYTES + random::below(len.checked_sub(HEADER_BYTES + 1)?), random::below(8) as u8);
-        self.has_flipped_block = true;
+        self.flipped.insert(stream.id);
         Some(())
     }
 

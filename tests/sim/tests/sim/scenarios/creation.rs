@@ -1,4 +1,4 @@
-//! New streams.
+//! New clusters and streams.
 
 use anyhow::ensure;
 
@@ -24,4 +24,10 @@ fn a_replica_that_opens_first_leads_before_an_election_timeout() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn a_cluster_whose_nodes_crash_while_it_forms_takes_a_stream() {
+    let settings = || Settings { disturbs_bootstrap: true, ..Settings::quiet(3) };
+    each_with(settings, 0..40, async |world, _| Stream::create(world, config(ALWAYS), 0..3).await.map(drop));
 }

@@ -27,7 +27,9 @@ pub(super) fn check(
     let facts = world.witness.facts();
     let may_be_repaired = facts.may_need_repair(world, stream, host);
     if is_recovered && !has_lost && !may_be_repaired {
-        ensure!(record.persisted_index + record.entries_replayed <= applied, "it replayed more than it has applied");
+        // Without a checkpoint, the replay includes entry 0.
+        let first = record.persisted_index + u64::from(record.persisted_index > 0);
+        ensure!(first + record.entries_replayed <= applied + 1, "it replayed more than it has applied");
     }
     let (causes, down_at_ms) = facts.hosts.get(&host).map_or((&[][..], 0), |host| (&host.causes, host.down_at_ms));
     let is_true = match record.cause {

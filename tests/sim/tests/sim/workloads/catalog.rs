@@ -15,14 +15,12 @@ use futures::future::join_all;
 use headwater_core::catalog::StreamKey;
 use headwater_core::ids::{GLOBAL_ACCOUNT, StreamId};
 use headwater_sim::{random, sleep_ms};
-use headwater_storage::disk::Disk as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::register::{Action, Op, Tag};
 use super::{Check, Workload};
 use crate::client::{Client, Connection, http};
-use crate::disk::store_path;
 use crate::stream::Stream;
 use crate::world::{HEAL_MS, World};
 
@@ -336,15 +334,7 @@ impl Churn {
     /// A host that has a file of a deleted stream, and the file's name.
     fn leftover(&self) -> Option<(usize, String)> {
         let streams = self.names.iter().flat_map(|name| Vec::from_iter(name.streams.lock().values().cloned()));
-        streams.filter(|stream| stream.is_deleted()).find_map(|stream| {
-            let id = stream.id.to_string();
-            self.world.hosts().find_map(|host| {
-                let disk = self.world.host(host).disk.clone();
-                let mut files =
-                    ["streams", "replicas"].into_iter().flat_map(|dir| disk.list(&store_path(dir))).flatten();
-                Some((host, files.find(|file| file.name.split('.').next() == Some(&id))?.name))
-            })
-        })
+        streams.filter(|stream| stream.is_deleted()).find_map(|stream| stream.any_file())
     }
 }
 

@@ -55,7 +55,8 @@ async fn start(world: Arc<World>) -> Result<Check> {
         }
     }
     let load = CancellationToken::new();
-    let publishers = Vec::from_iter(origins.iter().map(|origin| tokio::spawn(publish(origin.clone(), load.clone()))));
+    let publishers =
+        Vec::from_iter(origins.iter().map(|origin| tokio::spawn(publish(Arc::clone(origin), load.clone()))));
     let readers = readers.map(|reader| tokio::spawn(reader.run(load.clone())));
     Ok(Box::pin(async move {
         load.cancel();

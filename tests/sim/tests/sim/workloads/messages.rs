@@ -165,6 +165,7 @@ impl Stream {
         let is_done = answer.is_some_and(|answer| answer["success"] == true);
         if is_done {
             exchange.check(|audit| audit.removal_acknowledged(&command));
+            self.world.journal.count("removal-acknowledged", 1);
         }
         is_done
     }
