@@ -39,9 +39,7 @@ impl Replicas {
                 // A peer whose catalog is ahead must not mistake this member's log for its successor's, so the request
                 // names a member. Release 0.1.0 (format level 2) names none.
                 let asked = decode_numbers(&body).map(|[_, member]| RaftNodeId::new(member));
-                let standing = self.member_standing(stream).and_then(|(member, standing)| {
-                    (standing == Standing::Rejoining || asked.is_none_or(|asked| asked == member)).then_some(standing)
-                });
+                let standing = asked.map_or_else(|| self.standing(stream), |asked| self.standing_as(stream, asked));
                 Ok(serde_json::to_vec(&standing).expect("plain data").into())
             }
             PeerRequest::ReadIndex => read_index(&leader()?).ok_or(ServeError::NotLeader),
@@ -79,6 +77,13 @@ impl Replicas {
     /// example while it is being opened, or after it has stopped and before it is quarantined.
     pub fn standing(&self, stream: StreamId) -> Option<Standing> {
         self.member_standing(stream).map(|(_, standing)| standing)
+    }
+
+    /// As [`standing`](Self::standing), but `None` while the log on this node is still that of `member`'s predecessor.
+    #[doc(hidden)]
+    pub fn standing_as(&self, stream: StreamId, member: RaftNodeId) -> Option<Standing> {
+        let (own, standing) = self.member_standing(stream)?;
+        (standing == Standing::Rejoining || own == member).then_some(standing)
     }
 
     fn member_standing(&self, stream: StreamId) -> Option<(RaftNodeId, Standing)> {

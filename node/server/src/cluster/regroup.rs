@@ -259,11 +259,13 @@ impl ForcedRecovery {
     }
 
     fn stream_member_state(&self, group: GroupId) -> (Option<Standing>, Option<RaftGroup>) {
-        let Some(stream) = self.meta.read(|c| c.streams().find(|s| s.group == group).map(|s| s.id)) else {
+        let own_member = |entry: &StreamEntry| Some((entry.id, entry.replica_on(self.nodes.own_name())?.raft_id));
+        let Some((stream, member)) = self.meta.read(|c| own_member(c.streams().find(|s| s.group == group)?)) else {
             return (None, None);
         };
         let raft = self.streams.routes().replica(stream).filter(|replica| !replica.is_stopped()).and_then(|r| r.raft());
-        (self.streams.replicas().standing(stream), raft)
+        // The source of an earlier recovery cannot be that of the next one until its files have moved to this group.
+        (self.streams.replicas().standing_as(stream, member), raft)
     }
 
     fn log_end(&self, group: GroupId) -> LogPosition {
