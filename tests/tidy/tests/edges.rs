@@ -103,14 +103,14 @@ const ALLOWED: [(&str, &str); 15] = [
     ("core", "protocol"),
     ("admin", "protocol"),
     ("storage", "core platform"),
-    ("host", "admin core credentials platform storage"),
+    ("host", "admin core credentials platform runtime storage"),
     ("transport", "core credentials runtime"),
     ("raft", "core runtime storage transport"),
-    ("broker", "core credentials host platform protocol transport"),
+    ("broker", "core credentials host platform protocol runtime transport"),
     ("replica", "admin core protocol raft runtime storage"),
     (
         "server",
-        "admin broker core credentials host nats-config platform protocol raft remote replica storage transport",
+        "admin broker core credentials host nats-config platform protocol raft remote replica runtime storage transport",
     ),
 ];
 

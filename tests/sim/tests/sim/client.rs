@@ -43,7 +43,7 @@ impl Client {
         }
     }
 
-    /// Repeats a JetStream API request through random nodes until it succeeds, or is refused for good.
+    /// Repeats a JetStream API request through random nodes until it succeeds, or is permanently refused.
     pub(crate) async fn api_until_done(&self, subject: &str, body: &Value) -> Result<Value> {
         let mut last = None;
         for _ in 0..60 {

@@ -256,8 +256,11 @@ impl Stream {
             let loses = |mode: &SyncMode| {
                 let is_hit =
                     |member: &catalog::Replica| exposed.get(&host_of(&member.node)).is_some_and(|hit| hit <= mode);
-                let intact = entry.members().filter(|member| entry.votes(member.raft_id) && !is_hit(member));
-                entry.members().any(is_hit) && 2 * intact.count() <= entry.members().count()
+                // While a stream shrinks, a quorum also needs a majority of the replicas that stay.
+                [Vec::from_iter(entry.members()), Vec::from_iter(&entry.replicas)].iter().any(|group| {
+                    let intact = group.iter().filter(|member| entry.votes(member.raft_id) && !is_hit(member));
+                    group.iter().any(|member| is_hit(member)) && 2 * intact.count() <= group.len()
+                })
             };
             let before = history.exposed.filter(|_| !exposed.is_empty());
             history.exposed = [SyncMode::Interval, SyncMode::NoWait].into_iter().filter(loses).chain(before).min();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use headwater_admin::ReplicaPhase;
 use headwater_core::durability::SyncMode;
-use headwater_core::ids::{GroupId, StreamId};
+use headwater_core::ids::StreamId;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_replica::Replica;
 use headwater_sim::random;
@@ -29,7 +29,7 @@ pub(super) struct Damage {
     victim: usize,
     /// Streams for which fewer than three replicas were requested. Such a request may take effect at any time.
     shrunk: Mutex<BTreeSet<String>>,
-    forced: BTreeSet<GroupId>,
+    forced: BTreeSet<StreamId>,
     /// The streams with a corrupt block.
     flipped: BTreeSet<StreamId>,
     has_hit_store: bool,
@@ -117,10 +117,11 @@ impl Damage {
             let is_stuck = stream.leader().is_err() && others().any(|(_, replica)| is_out(&replica));
             let Some((host, _)) = others().next().filter(|_| is_stuck) else { continue };
             let entry = stream.entry();
-            if !self.forced.insert(entry.group) {
+            if !self.forced.insert(stream.id) {
                 continue;
             }
             self.world.journal.event("quorum-forced", &stream.name);
+            self.world.witness.on_loss_accepted(stream.id);
             stream.distrust(self.victim);
             let survivors = entry.members().filter(|m| entry.votes(m.raft_id) && m.node != name_of(self.victim));
             let body = json!({"voters": Vec::from_iter(survivors.map(|m| &m.node)), "accept_loss": true});
@@ -134,7 +135,8 @@ impl Damage {
 
     /// Corrupts a message that a checkpoint covers. Nothing notices until the block is read.
     pub(super) fn flip_block_bit(&mut self, stream: &Stream) -> Option<()> {
-        (self.is_redundant(stream) && stream.is_healthy()).then_some(())?;
+        // A shrink that begins later must verify the replicas that stay.
+        (stream.entry().wanted_replicas() >= 3 && stream.is_healthy()).then_some(())?;
         let (disk, dir) = (self.world.host(self.victim).disk.clone(), store_path(&format!("streams/{}", stream.id)));
         let blocks = Checkpoint::load(&disk, &dir).ok()??.blocks;
         let block = blocks.get(random::index(blocks.len())).filter(|block| block.valid_bytes > HEADER_BYTES)?;

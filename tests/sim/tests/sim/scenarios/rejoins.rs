@@ -124,3 +124,25 @@ fn a_replica_does_not_answer_for_another_member() {
         Ok(())
     });
 }
+
+/// The second request may be refused, but must not start from a member that has no files yet.
+#[test]
+fn a_forced_recovery_that_is_repeated_at_once_keeps_the_stream() {
+    each(3, 0..3, async |world, _luck| {
+        let stream = loaded(world, crate::stream::NO_WAIT, 3).await?;
+        world.crash_all(Crash::Kill);
+        stream.distrust(1);
+        stream.distrust(2);
+        (0..2).for_each(|host| world.start(host));
+        world.run_for(5000).await?;
+        let mut statuses = Vec::new();
+        for _ in 0..2 {
+            let path = format!("/v1/groups/{}/recover", stream.entry().group);
+            let body = json!({"voters": ["n0"], "accept_loss": true, "force": true});
+            statuses.push(http::request(0, "POST", &path, &[], &body).await.map(|answer| answer.status));
+        }
+        ensure!(statuses[0] == Some(200), "{statuses:?}");
+        world.start(2);
+        world.until_healthy(REJOINED_MS).await
+    });
+}

@@ -185,6 +185,11 @@ impl Witness {
         }
     }
 
+    /// An administrator has accepted whatever a forced recovery loses, so no report of it is due.
+    pub(crate) fn on_loss_accepted(&self, stream: StreamId) {
+        self.facts().streams.entry(stream).or_default().departed.insert(0);
+    }
+
     pub(crate) fn on_wiped(&self, host: usize) {
         let mut facts = self.facts();
         facts.hosts.entry(host).or_default().is_harmed = true;
