@@ -129,7 +129,7 @@ fn a_replica_does_not_answer_for_another_member() {
 #[test]
 fn a_forced_recovery_that_is_repeated_at_once_keeps_the_stream() {
     each(3, 0..3, async |world, _luck| {
-        let stream = loaded(world, crate::stream::NO_WAIT, 3).await?;
+        let stream = loaded(world, NO_WAIT, 3).await?;
         world.crash_all(Crash::Kill);
         stream.distrust(1);
         stream.distrust(2);
