@@ -82,7 +82,7 @@ impl Net {
     }
 
     /// Whether traffic flows both ways.
-    pub fn connects(&self, a: usize, b: usize) -> bool {
+    fn connects(&self, a: usize, b: usize) -> bool {
         let cut = &self.0.lock().cut;
         !cut.contains(&(a, b)) && !cut.contains(&(b, a))
     }

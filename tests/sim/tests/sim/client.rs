@@ -1,4 +1,4 @@
-//! NATS and HTTP clients on the simulated network. They share no code with the node.
+//! NATS and HTTP clients on the simulated network. They speak the protocols without the node's code.
 
 mod connection;
 pub(crate) mod http;

@@ -17,7 +17,7 @@ use self::damage::Damage;
 pub(crate) use self::kinds::FAULTS;
 use crate::client::Client;
 use crate::stream::Stream;
-use crate::world::{Crash, HEAL_MS, World, name_of};
+use crate::world::{Crash, HEAL_MS, Phase, World, name_of};
 
 /// How long an administrator gives a node to repair its store by itself.
 const REPLACE_AFTER_MS: u64 = 20_000;
@@ -50,6 +50,7 @@ pub(crate) struct Nemesis {
     /// Each fault of this run, as often as its weight.
     faults: Vec<Fault>,
     last_target: Option<Target>,
+    changes_one_in: u64,
     strikes_voters: bool,
     /// The number of removals that were acknowledged so far, if the run cuts the power after some of them.
     removals_seen: Option<usize>,
@@ -66,7 +67,7 @@ pub(crate) struct Nemesis {
 
 impl Nemesis {
     pub(crate) fn new(world: &Arc<World>) -> Self {
-        let share = random::pick(&[2, 2, 4]);
+        let share = random::pick(&[2, 2, 4, 6]);
         let enabled = Vec::from_iter(FAULTS.iter().filter(|fault| fault.name == "heal" || random::one_in(share)));
         world.journal.event("faults", Vec::from_iter(enabled.iter().map(|fault| fault.name)).join(" "));
         world.net.degrade(random::pick(&[0, 0, 0, 2, 15]), is_vote_or_heartbeat);
@@ -75,6 +76,7 @@ impl Nemesis {
             client: Client::new(world),
             faults: enabled.into_iter().flat_map(|fault| std::iter::repeat_n(*fault, fault.weight)).collect(),
             last_target: None,
+            changes_one_in: random::pick(&[1, 3, 20]),
             removals_seen: random::one_in(3).then_some(0),
             strikes_voters: random::one_in(4),
             strikes_leaders: random::one_in(2),
@@ -89,6 +91,7 @@ impl Nemesis {
 
     pub(crate) async fn run_for(&mut self, ms: u64) -> Result<()> {
         let world = Arc::clone(&self.world);
+        *world.phase.lock() = Phase::Faults;
         let (end, mut next_fault) = (world.now_ms() + ms, world.now_ms() + 500);
         while world.now_ms() < end {
             world.run_for(10 + random::below(40)).await?;
@@ -115,19 +118,31 @@ impl Nemesis {
         // Faults combine when they hit the same place.
         let again = self.last_target.take().filter(|last| !last.stream.is_deleted() && random::one_in(2));
         let at = self.last_target.insert(again.unwrap_or(Target { stream, host })).clone();
-        self.inject_at(fault, at.clone());
-        self.evacuate(fault, at.host);
+        if self.inject_at(fault, at.clone()) {
+            self.evacuate(fault, at.host);
+            self.reconfigure(fault, at);
+        }
     }
 
-    fn inject_at(&mut self, fault: Fault, at: Target) {
+    /// Sometimes follows a fault with a change of the same stream, which then begins before any node has noticed.
+    fn reconfigure(&mut self, fault: Fault, at: Target) {
+        let changes = Vec::from_iter(self.faults.iter().copied().filter(Fault::is_change));
+        if !fault.is_change() && !changes.is_empty() && random::one_in(self.changes_one_in) {
+            self.inject_at(random::pick(&changes), at);
+        }
+    }
+
+    /// Returns whether the fault applied.
+    fn inject_at(&mut self, fault: Fault, at: Target) -> bool {
         let details = format!("n{}, {}", at.host, at.stream.name);
         match fault.inject {
             Inject::Always(inject) => inject(self, at),
             Inject::IfPossible(inject) => {
-                let Some(()) = inject(self, at) else { return };
+                let Some(()) = inject(self, at) else { return false };
             }
         }
         self.world.journal.event(fault.name, details);
+        true
     }
 
     /// Sometimes cuts the power of a node that has just voted. It must not vote again in that term.
@@ -189,29 +204,37 @@ impl Nemesis {
         world.journal.count("write-lost", world.net.lost_count());
         world.journal.count("write-duplicated", world.net.duplicated_count());
         world.journal.event("healing", "");
+        *world.phase.lock() = Phase::Healing;
         world.heal();
         world.net.restore();
         self.correct_clock();
         // Without a final crash, a replica that is stuck cannot hide behind a restart.
         let crashes_all = random::one_in(4);
         for host in world.hosts() {
-            let is_faulty = {
+            let (is_faulty, is_doomed) = {
                 let mut state = world.host(host);
                 (state.sync_ms, state.is_low_on_space) = (0, false);
-                state.is_faulty
+                (state.is_faulty, state.is_doomed)
             };
             if crashes_all || is_faulty {
                 world.crash(host, Crash::Power);
+            } else if is_doomed {
+                world.crash(host, Crash::Kill);
             }
         }
         let healthy_from_ms = world.now_ms() + self.damage.time_to_find_ms();
         let replace_at_ms = world.now_ms() + REPLACE_AFTER_MS;
+        let mut start_at_ms = 0;
         let is_healed = || {
             if world.now_ms() >= replace_at_ms {
                 self.damage.replace_refused_store();
                 self.damage.force_quorums();
             }
-            world.start_all();
+            // A node that refuses its store is restarted with a delay, as by Kubernetes.
+            if world.now_ms() >= start_at_ms {
+                start_at_ms = world.now_ms() + 1000;
+                world.start_all();
+            }
             world.now_ms() >= healthy_from_ms
                 && world.hosts().all(|host| world.is_member(host) && world.node(host).is_some_and(|n| !n.is_stopping()))
                 && world.streams().iter().all(|stream| stream.is_healthy())
@@ -226,7 +249,7 @@ pub(crate) async fn disturb_bootstrap(world: &Arc<World>) -> Result<()> {
         world.start_all();
         let host = random::index(world.hosts().len());
         if random::one_in(2) {
-            world.faulty_disk(host).stop_after(random::below(60));
+            world.kill_after(host, random::below(60));
         }
         world.run_for(random::below(300)).await?;
         world.crash(host, random::pick(&[Crash::Kill, Crash::Power]));

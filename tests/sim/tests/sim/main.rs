@@ -2,7 +2,7 @@
 //! determines all of them.
 //!
 //! `seeds` runs `workloads` under random `faults`, and `scenarios` scripts its own. Both run under the same
-//! `invariants`. `HEADWATER_SIM_LOG=info` prints the nodes' logs.
+//! `invariants`, and `seeds` also judges the `status`. `HEADWATER_SIM_LOG=info` prints the nodes' logs.
 
 mod client;
 mod disk;

@@ -22,6 +22,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use anyhow::Result;
+use headwater_core::durability::SyncMode;
 use headwater_core::ids::RaftNodeId;
 use headwater_sim::random;
 use serde_json::json;
@@ -69,6 +70,14 @@ fn pairs<A: Copy, B>(
     b: impl IntoIterator<Item = B> + Clone,
 ) -> impl Iterator<Item = (A, B)> {
     a.into_iter().flat_map(move |a| b.clone().into_iter().map(move |b| (a, b)))
+}
+
+fn can_lose((sync, _): Mode, how: Crash) -> bool {
+    sync == SyncMode::NoWait || (sync, how) == (SyncMode::Interval, Crash::Power)
+}
+
+fn reports_loss(stream: &Stream) -> bool {
+    stream.replicas().any(|(_, replica)| !replica.report().losses.is_empty())
 }
 
 fn random_id() -> RaftNodeId {

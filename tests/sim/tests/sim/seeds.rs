@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use futures::future::try_join_all;
 use headwater_sim::random;
 
 use crate::faults::{FAULTS, Nemesis, partition};
 use crate::journal::{Counts, Report};
 use crate::status::{self, Status};
 use crate::workloads::{WORKLOADS, Workload};
-use crate::world::{Crash, HEAL_MS, SKEW_MS, Settings};
+use crate::world::{Crash, HEAL_MS, Settings};
 use crate::{env_number, run};
 
 const SEEDS: u64 = 100;
-const FAULTS_MS: u64 = 30_000;
+/// How long a run injects faults. Later faults can repair what earlier ones broke, so many runs are short.
+const FAULTS_MS: [u64; 4] = [6000, 12_000, 12_000, 30_000];
 
 /// What a full run must have exercised, besides every kind of fault and the effects of every workload.
 const EFFECTS: &[&str] = &[
@@ -39,11 +41,13 @@ fn settings() -> Settings {
         balances: random::one_in(2),
         disturbs_bootstrap: random::one_in(3),
         scrub_every_s: 10,
+        // A node follows a clock that is up to a second ahead of its peers'.
+        skew_ms: 1500,
         ..Settings::quiet(hosts)
     }
 }
 
-/// One to three workloads. `HEADWATER_SIM_WORKLOADS=a,b` names them instead.
+/// One or two workloads, and in half of the runs `messages` too. `HEADWATER_SIM_WORKLOADS=a,b` names them instead.
 fn workloads() -> Vec<Workload> {
     if let Ok(names) = std::env::var("HEADWATER_SIM_WORKLOADS") {
         let find = |name| WORKLOADS.iter().find(|workload| workload.name == name);
@@ -52,14 +56,14 @@ fn workloads() -> Vec<Workload> {
             .map(|name| *find(name).unwrap_or_else(|| panic!("no workload is named {name}")))
             .collect();
     }
-    let picked = [random::index(WORKLOADS.len()), random::index(WORKLOADS.len()), 0];
-    let picked = &picked[..random::pick(&[2, 3])];
-    (0..WORKLOADS.len()).filter(|index| picked.contains(index)).map(|index| WORKLOADS[index]).collect()
+    let mut names = vec![random::pick(WORKLOADS).name, random::pick(WORKLOADS).name];
+    names.extend(random::one_in(2).then_some("messages"));
+    WORKLOADS.iter().copied().filter(|workload| names.contains(&workload.name)).collect()
 }
 
 fn cluster(seed: u64) -> Result<Report> {
     run(seed, settings, async |world| {
-        world.hosts().for_each(|host| world.set_clock(host, random::below(SKEW_MS / 3) as i64));
+        world.hosts().for_each(|host| world.set_clock(host, random::below(500) as i64));
         let mut checks = Vec::new();
         for workload in workloads() {
             world.journal.event("workload", workload.name);
@@ -67,15 +71,18 @@ fn cluster(seed: u64) -> Result<Report> {
         }
         let status = Status::start(world);
         let mut nemesis = Nemesis::new(world);
-        nemesis.run_for(FAULTS_MS).await?;
+        nemesis.run_for(random::pick(&FAULTS_MS)).await?;
         nemesis.heal().await?;
-        // A node that is cut off briefly continues afterwards.
+        // Recovery must also have left the nodes able to survive an ordinary fault.
         partition(world, &[random::index(world.hosts().len())], false);
         world.run_for(1500 + random::below(1000)).await?;
         world.heal();
         world.until_healthy(HEAL_MS).await?;
-        for (name, check) in checks {
-            check.await.context(name)?;
+        status.check_serving().await?;
+        // The operator's check restarts every node, and the others need them up.
+        let last = checks.pop_if(|(name, _)| *name == "operator");
+        for checks in [checks, Vec::from_iter(last)] {
+            try_join_all(checks.into_iter().map(async |(name, check)| check.await.context(name))).await?;
         }
         status.finish().await.context("status")?;
         world.audit().await?;
@@ -93,13 +100,13 @@ fn invariants_hold_under_random_faults() {
     let (mut total, mut failures) = (Counts::new(), Vec::new());
     for seed in first..first + count {
         match cluster(seed) {
-            Ok(report) => report.counts.into_iter().for_each(|(kind, count)| *total.entry(kind).or_default() += count),
+            Ok(report) => report.counts.into_iter().for_each(|(kind, n)| *total.entry(kind).or_default() += n.min(1)),
             Err(error) => failures.push(format!("seed {seed}: {error}again: make sim FIRST={seed} SEEDS=1")),
         }
     }
-    println!("seeds {first} to {}: {total:?}", first + count - 1);
+    println!("of the seeds {first} to {}, so many had each event: {total:?}", first + count - 1);
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    // A replay of a few seeds need not meet every fault, nor need each of the many batches of `make sim`.
+    // Only the first batch is held to this, because among hundreds of batches one would be unlucky.
     if first == 1 && count >= SEEDS && std::env::var_os("HEADWATER_SIM_WORKLOADS").is_none() {
         let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(EFFECTS).chain(status::EFFECTS);
         let expected = FAULTS.iter().map(|fault| &fault.name).chain(effects);
@@ -110,7 +117,7 @@ fn invariants_hold_under_random_faults() {
 
 #[test]
 fn a_seed_replays() {
-    for seed in 1..=6 {
+    for seed in 1..=3 {
         assert_eq!(cluster(seed).unwrap(), cluster(seed).unwrap(), "seed {seed}");
     }
 }

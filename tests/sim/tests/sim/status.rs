@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
 use headwater_admin::wire::{DetailedReport, StreamReport};
-use headwater_core::ids::{GLOBAL_ACCOUNT, StreamId};
+use headwater_core::ids::StreamId;
 use headwater_sim::{random, sleep_ms};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -22,7 +22,7 @@ use self::promise::Moment;
 pub(crate) use self::witness::Witness;
 use crate::client::http;
 use crate::stream::{ALWAYS, Stream, config};
-use crate::world::{POLL_MS, World, name_of};
+use crate::world::{World, name_of};
 
 /// Once the replicas are healthy, each probe must pass within this time.
 const SERVES_WITHIN: Duration = Duration::from_secs(10);
@@ -59,32 +59,34 @@ impl Status {
         Self { poller, _polling: polling.drop_guard() }
     }
 
-    /// Asks every node of the healed cluster.
+    /// Every node of a cluster that has just healed passes its health checks and takes a publish.
+    pub(crate) async fn check_serving(&self) -> Result<()> {
+        let world = &self.poller.world;
+        let is_healthy = async |host| probe(host, "/readyz").await.and(probe(host, "/healthz").await);
+        let probes = world.hosts().map(|host| eventually(world, async move || is_healthy(host).await));
+        tokio::try_join!(try_join_all(probes), publish_through_every_node(world)).map(drop)
+    }
+
+    /// Compares the reports of every node of the idle cluster.
     pub(crate) async fn finish(self) -> Result<()> {
         let (poller, world) = (&self.poller, &self.poller.world);
-        for path in ["/readyz", "/healthz"] {
-            try_join_all(world.hosts().map(|host| eventually(world, async move || probe(host, path).await))).await?;
-        }
         eventually(world, async || poller.check_settled().await).await?;
         for host in world.hosts() {
             poller.check_stream_route(host).await?;
         }
-        publish_through_every_node(world).await
+        Ok(())
     }
 }
 
 impl Poller {
     async fn run(self: Arc<Self>) {
         loop {
-            sleep_ms(POLL_MS).await;
-            self.world.journal.check(self.world.witness.sample(&self.world));
-            if random::one_in(1000 / POLL_MS) {
-                let (this, host) = (Arc::clone(&self), random::index(self.world.hosts().len()));
-                tokio::spawn(async move {
-                    this.world.journal.check(this.check_recovery(host).await.map(drop));
-                    this.world.journal.check(this.check_stream_route(host).await);
-                });
-            }
+            sleep_ms(random::below(2000)).await;
+            let (this, host) = (Arc::clone(&self), random::index(self.world.hosts().len()));
+            tokio::spawn(async move {
+                this.world.journal.check(this.check_recovery(host).await.map(drop));
+                this.world.journal.check(this.check_stream_route(host).await);
+            });
         }
     }
 
@@ -138,8 +140,7 @@ impl Poller {
         let Some(stream) = streams.get(random::index(streams.len())) else { return Ok(()) };
         let shown = self.generations.lock().get(&stream.id).copied();
         let path = format!("/v1/streams/{}/{}", stream.entry().key.account, stream.name);
-        let is_global = stream.entry().key.account == GLOBAL_ACCOUNT;
-        let Some(answer) = http::get(host, &path).await.filter(|_| is_global && !stream.is_deleted()) else {
+        let Some(answer) = http::get(host, &path).await.filter(|_| !stream.is_deleted()) else {
             return Ok(());
         };
         ensure!(answer.status != 404 || shown.is_none(), "n{host} does not find {path}, which was shown before");
@@ -202,7 +203,7 @@ async fn publish_through_every_node(world: &Arc<World>) -> Result<()> {
         loop {
             if let Some(connection) = stream.client.to(host).await
                 && let Some(ack) = connection.request(&subject, &[("Nats-Msg-Id", &id)], id.as_bytes()).await
-                && ack.json().is_some_and(|ack| ack["error"].is_null())
+                && ack.acked_seq().is_some()
             {
                 return;
             }

@@ -24,13 +24,19 @@ use crate::stream::Stream;
 /// The cluster must be healthy this long after the last fault.
 pub(crate) const HEAL_MS: u64 = 60_000;
 pub(crate) const POLL_MS: u64 = 50;
-/// The clocks of a majority are ahead of the true time by less than this.
-pub(crate) const SKEW_MS: u64 = 1500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
     Kill,
     Power,
+}
+
+/// The part of a random run that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Setup,
+    Faults,
+    Healing,
 }
 
 /// What is fixed for a run.
@@ -42,6 +48,8 @@ pub(crate) struct Settings {
     pub(crate) disturbs_bootstrap: bool,
     pub(crate) format_level: FormatLevel,
     pub(crate) scrub_every_s: u64,
+    /// The clocks of a majority are ahead of the true time by at most this.
+    pub(crate) skew_ms: u64,
     /// With few entries kept, lagging followers need snapshots.
     pub(crate) log_entries_to_keep: u64,
 }
@@ -55,6 +63,7 @@ impl Settings {
             disturbs_bootstrap: false,
             format_level: FormatLevel::NEWEST,
             scrub_every_s: 86_400,
+            skew_ms: 0,
             log_entries_to_keep: random::pick(&[1, 8, 64, 256]),
         }
     }
@@ -72,6 +81,8 @@ pub(crate) struct Host {
     pub(crate) is_low_on_space: bool,
     /// Whether a disk fault was injected in this boot.
     pub(crate) is_faulty: bool,
+    /// Whether its process is set to die inside a disk operation.
+    pub(crate) is_doomed: bool,
     /// Whether its store was damaged on purpose, so that the node may refuse to open it.
     pub(crate) is_damaged: bool,
     node: Option<Arc<Node>>,
@@ -92,6 +103,7 @@ pub(crate) struct World {
     pub(crate) net: Net,
     pub(crate) journal: Arc<Journal>,
     pub(crate) witness: Witness,
+    pub(crate) phase: Mutex<Phase>,
     /// The newest state that any node's catalog has had.
     pub(crate) catalog: Mutex<Catalog>,
     /// Selects proposals of replicas that never reach the catalog.
@@ -99,6 +111,7 @@ pub(crate) struct World {
     /// Every stream that the catalog has ever had.
     streams: Mutex<BTreeMap<StreamId, Arc<Stream>>>,
     hosts: Vec<Mutex<Host>>,
+    polled_at: Mutex<u64>,
 }
 
 impl World {
@@ -110,9 +123,11 @@ impl World {
             net,
             journal: Arc::default(),
             witness: Witness::default(),
+            phase: Mutex::new(Phase::Setup),
             catalog: Mutex::default(),
             is_proposal_lost: Mutex::default(),
             streams: Mutex::default(),
+            polled_at: Mutex::default(),
         })
     }
 
@@ -186,7 +201,7 @@ impl World {
 
     /// No node may act on a later time than this.
     pub(crate) fn latest_clock(&self) -> Timestamp {
-        Timestamp::new(headwater_sim::true_time_ns() + SKEW_MS * 1_000_000)
+        Timestamp::new(headwater_sim::true_time_ns() + self.settings.skew_ms * 1_000_000)
     }
 
     pub(crate) fn set_clock(&self, host: usize, ahead_ms: i64) {
@@ -213,7 +228,7 @@ impl World {
         let Err(error) = outcome else { return self.journal.event("stopped", name_of(host)) };
         self.journal.event("start-failed", format_args!("n{host}, {error:#}"));
         let state = self.host(host);
-        if !state.is_faulty && !state.is_damaged {
+        if !state.is_faulty && !state.is_damaged && !state.disk.stopped() {
             self.journal.check(Err(error.context(format!("n{host} does not start"))));
         }
     }
@@ -238,7 +253,7 @@ impl World {
             None => {}
         }
         state.disk.set_full(false);
-        state.is_faulty = false;
+        (state.is_faulty, state.is_doomed) = (false, false);
         match how {
             Crash::Kill => state.disk.kill(),
             Crash::Power => state.disk.crash(random::next()),
@@ -286,6 +301,13 @@ impl World {
         (state.disk, state.is_damaged) = (SimDisk::new(), false);
     }
 
+    /// Kills the host's node inside the disk operation that follows this many.
+    pub(crate) fn kill_after(&self, host: usize, operations: u64) {
+        let mut host = self.host(host);
+        host.is_doomed = true;
+        host.disk.stop_after(operations);
+    }
+
     /// The host's disk, for injecting errors. A failed fsync loses as much as a power cut.
     pub(crate) fn faulty_disk(&self, host: usize) -> SimDisk {
         self.expose(host, SyncMode::Interval);
@@ -314,9 +336,14 @@ impl World {
         }
     }
 
+    /// Samples the replicas, at most once in each period of [`POLL_MS`].
     fn poll(&self) -> Result<()> {
         self.journal.verdict()?;
         self.hosts().for_each(|host| self.reap(host));
+        if std::mem::replace(&mut *self.polled_at.lock(), self.now_ms() / POLL_MS) == self.now_ms() / POLL_MS {
+            return Ok(());
+        }
+        self.witness.sample(self);
         self.streams().iter().try_for_each(|stream| stream.poll().with_context(|| stream.name.clone()))
     }
 
@@ -363,7 +390,7 @@ impl World {
         self.until(limit_ms, "every stream is healthy", is_healthy).await
     }
 
-    /// Checks that every stream with a ledger takes messages, lets it become idle, and compares each replica with it.
+    /// Reads every message of every replica. A stream with a ledger must first take a message and become idle.
     pub(crate) async fn audit(&self) -> Result<()> {
         self.until_healthy(HEAL_MS).await?;
         let streams = Vec::from_iter(self.streams().into_iter().filter(|stream| stream.has_ledger()));
@@ -372,6 +399,9 @@ impl World {
         for stream in streams {
             self.until(HEAL_MS, "the stream is idle", || stream.is_idle()).await?;
             stream.check_content().await.with_context(|| stream.name.clone())?;
+        }
+        for stream in self.streams().into_iter().filter(|stream| !stream.has_ledger()) {
+            stream.compare_replicas().await.with_context(|| stream.name.clone())?;
         }
         Ok(())
     }

@@ -40,6 +40,18 @@ impl Message {
         self.headers.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
     }
 
+    /// The sequence in the acknowledgement of a publish. `None` for an error.
+    pub(crate) fn acked_seq(&self) -> Option<u64> {
+        self.json().filter(|ack| ack["error"].is_null())?["seq"].as_u64()
+    }
+
+    /// A delivered message's stream sequence, and the number of its deliveries.
+    pub(crate) fn delivery(&self) -> Option<(u64, u64)> {
+        // $JS.ACK.<stream>.<consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>
+        let token = |from_end| self.reply.as_ref()?.rsplit('.').nth(from_end)?.parse().ok();
+        token(3).zip(token(4))
+    }
+
     /// `None` for a status.
     pub(crate) fn json(&self) -> Option<Value> {
         (!self.payload.is_empty()).then(|| serde_json::from_slice(&self.payload).expect("the answer is JSON"))

@@ -20,17 +20,10 @@ pub(crate) struct Response {
 }
 
 /// `None` if there is no complete answer, in which case the request may still take effect.
-pub(crate) async fn request(
-    host: usize,
-    method: &str,
-    path: &str,
-    headers: &[(&str, &str)],
-    body: &Value,
-) -> Option<Response> {
+pub(crate) async fn request(host: usize, method: &str, path: &str, body: &Value) -> Option<Response> {
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    let headers: String = headers.iter().flat_map(|(name, value)| [name, ": ", value, "\r\n"]).collect();
     let request = format!(
-        "{method} {path} HTTP/1.0\r\nHost: localhost\r\n{headers}Content-Type: application/json\r\n\
+        "{method} {path} HTTP/1.0\r\nHost: localhost\r\nContent-Type: application/json\r\n\
          Content-Length: {}\r\n\r\n{body}",
         body.len()
     );
@@ -50,5 +43,5 @@ pub(crate) async fn request(
 }
 
 pub(crate) async fn get(host: usize, path: &str) -> Option<Response> {
-    request(host, "GET", path, &[], &Value::Null).await
+    request(host, "GET", path, &Value::Null).await
 }

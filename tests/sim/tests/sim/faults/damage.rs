@@ -106,10 +106,11 @@ impl Damage {
         }
     }
 
-    /// Follows the runbook for streams that wait for an administrator: one replica is corrupt, and another one is
+    /// Follows the runbook for streams that wait for an administrator: one replica is damaged, and another one is
     /// quarantined or has discarded its files.
     pub(super) fn force_quorums(&mut self) {
-        for stream in self.world.streams().into_iter().filter(|stream| self.flipped.contains(&stream.id)) {
+        let is_hit = |stream: &Arc<Stream>| self.has_hit_store || self.flipped.contains(&stream.id);
+        for stream in self.world.streams().into_iter().filter(is_hit) {
             let is_out = |replica: &Replica| {
                 replica.report().phase == ReplicaPhase::Quarantined || !stream.entry().votes(replica.spec().raft_id)
             };
@@ -127,7 +128,7 @@ impl Damage {
             let body = json!({"voters": Vec::from_iter(survivors.map(|m| &m.node)), "accept_loss": true});
             let (path, journal) = (format!("/v1/groups/{}/recover", entry.group), Arc::clone(&self.world.journal));
             tokio::spawn(async move {
-                let answer = http::request(host, "POST", &path, &[], &body).await;
+                let answer = http::request(host, "POST", &path, &body).await;
                 journal.event("forced-recovery-answered", format_args!("{answer:?}"));
             });
         }
@@ -144,6 +145,7 @@ impl Damage {
         let len = disk.open_read(&path).ok()?.len().ok()?.min(block.valid_bytes);
         disk.flip_bit(&path, HEADER_BYTES + random::below(len.checked_sub(HEADER_BYTES + 1)?), random::below(8) as u8);
         self.flipped.insert(stream.id);
+        self.world.witness.on_corrupted(self.victim, stream.id);
         Some(())
     }
 

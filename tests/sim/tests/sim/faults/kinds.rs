@@ -22,7 +22,7 @@ const fn maybe(name: &'static str, weight: usize, inject: fn(&mut Nemesis, Targe
 pub(crate) const FAULTS: &[Fault] = &[
     always("heal", 4, |nemesis, _| nemesis.heal_some()),
     // Processes
-    always("kill", 3, |nemesis, at| nemesis.world.crash(at.host, Crash::Kill)),
+    maybe("kill", 3, |nemesis, at| nemesis.world.node(at.host).map(|_| nemesis.world.crash(at.host, Crash::Kill))),
     always("power", 2, |nemesis, at| nemesis.world.crash(at.host, Crash::Power)),
     always("kill-all", 1, |nemesis, _| nemesis.world.crash_all(Crash::Kill)),
     always("power-all", 1, |nemesis, _| nemesis.world.crash_all(Crash::Power)),
@@ -30,9 +30,9 @@ pub(crate) const FAULTS: &[Fault] = &[
     maybe("pause", 1, |nemesis, at| nemesis.world.node(at.host).map(|node| node.process.pause())),
     maybe("clock-jump", 1, Nemesis::jump_clock),
     // The network
-    always("partition", 1, |nemesis, _| {
+    maybe("partition", 1, |nemesis, _| {
         let side = Vec::from_iter(nemesis.world.hosts().filter(|_| random::one_in(2)));
-        partition(&nemesis.world, &side, false);
+        (1..nemesis.world.hosts().len()).contains(&side.len()).then(|| partition(&nemesis.world, &side, false))
     }),
     always("isolated", 1, |nemesis, at| partition(&nemesis.world, &[at.host], false)),
     always("one-way-partition", 1, |nemesis, at| {
@@ -54,13 +54,13 @@ pub(crate) const FAULTS: &[Fault] = &[
         }
     }),
     // Disks
-    always("cut-short", 2, |nemesis, at| nemesis.world.faulty_disk(at.host).stop_after(random::below(40))),
+    always("cut-short", 2, |nemesis, at| nemesis.world.kill_after(at.host, random::below(40))),
     always("disk-full", 1, |nemesis, at| nemesis.world.faulty_disk(at.host).set_full(true)),
     always("disk-low", 1, |nemesis, at| nemesis.world.host(at.host).is_low_on_space = true),
     always("disk-error", 1, |nemesis, at| {
         nemesis.world.faulty_disk(at.host).fail_op(random::below(30), DiskFault::Eio)
     }),
-    always("disk-slow", 1, |nemesis, at| nemesis.world.host(at.host).sync_ms = random::pick(&[0, 40, 150, 1500])),
+    always("disk-slow", 1, |nemesis, at| nemesis.world.host(at.host).sync_ms = random::pick(&[10, 40, 150, 1500])),
     maybe("disk-hung", 2, |nemesis, at| nemesis.world.node(at.host).map(|node| node.process.set_disk_hung(true))),
     maybe("wiped", 2, |nemesis, at| nemesis.damage.aim_at(at.host).wipe()),
     maybe("block-bit-flipped", 3, |nemesis, at| nemesis.damage.aim_at(at.host).flip_block_bit(&at.stream)),
@@ -89,6 +89,13 @@ pub(crate) const FAULTS: &[Fault] = &[
         at.stream.changes().retention.then(|| nemesis.update(&at, |config| config.retention = retention))
     }),
 ];
+
+impl Fault {
+    /// Whether it is an administrator's request.
+    pub(super) fn is_change(&self) -> bool {
+        matches!(self.name, "step-down" | "resize") || self.name.ends_with("-change")
+    }
+}
 
 impl Nemesis {
     fn heal_some(&mut self) {

@@ -99,6 +99,9 @@ impl History {
 
     /// Whether `state` is the result of a committed entry that has been lost since.
     pub(crate) fn is_lost(&self, state: &StreamState) -> bool {
+        if self.lost.is_empty() {
+            return false;
+        }
         let found = Fingerprint::of(&[], state);
         let lost = self.lost.get(&(state.applied().index.get(), found.term));
         lost.is_some_and(|lost| (lost.digest, lost.consumers) == (found.digest, found.consumers))

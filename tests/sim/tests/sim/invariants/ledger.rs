@@ -1,5 +1,6 @@
-//! Every message that the stream ever held, kept independently of the production state machine. Each fact carries the
-//! log index that established it, so that a lost suffix can be undone.
+//! Every message that the stream ever held, worked out from the log's entries. The production state machine
+//! only says which entries took effect and which consumers exist. Each fact carries the log index that established it,
+//! so that a lost suffix can be undone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +31,8 @@ pub(super) struct Message {
 pub(crate) struct Ledger {
     pub(super) messages: BTreeMap<u64, Message>,
     pub(super) live: BTreeSet<u64>,
-    payloads: BTreeSet<Bytes>,
+    /// When each payload was last stored.
+    payloads: BTreeMap<Bytes, u64>,
     /// The configurations that clients set, by generation.
     pub(crate) configs: BTreeMap<u64, StreamConfig>,
     /// The messages that the current entry must remove, and why.
@@ -90,8 +92,12 @@ impl Ledger {
             let (seq, payload) = (record.seq().get(), Bytes::copy_from_slice(record.payload()));
             ensure!(seq == self.last_seq() + 1, "sequence {seq} follows {}", self.last_seq());
             // An age limit caps the duplicate window, which a retry can then outlast.
-            let is_new = self.payloads.insert(payload.clone());
-            ensure!(is_new || self.config(state).max_age > 0, "{payload:?} is stored again at {seq}");
+            let (before, window) =
+                (self.payloads.insert(payload.clone(), record.ts().get()), self.config(state).duplicate_window);
+            ensure!(
+                before.is_none_or(|ts| ts + window as u64 <= record.ts().get()),
+                "{payload:?} is stored again at {seq}"
+            );
             let message = Message {
                 subject: String::from_utf8(record.subject().to_vec())?,
                 ts: record.ts().get(),
@@ -118,7 +124,7 @@ impl Ledger {
             message.removed_at.take_if(|at| *at >= from);
             message.receipts.retain(|_, receipt| receipt.settled_at < from);
         }
-        self.payloads = self.messages.values().map(|message| message.payload.clone()).collect();
+        self.payloads = self.messages.values().map(|message| (message.payload.clone(), message.ts)).collect();
         self.live =
             self.messages.iter().filter(|(_, message)| message.removed_at.is_none()).map(|(seq, _)| *seq).collect();
     }

@@ -73,7 +73,6 @@ fn killed_nodes_recover_in_every_restart_order() {
             world.run_for(300).await?;
         }
         world.until_healthy(REJOINED_MS).await?;
-        let reports_loss = |stream: &Stream| stream.replicas().any(|(_, replica)| !replica.report().losses.is_empty());
         ensure!(reports_loss(&weak) && !reports_loss(&strict));
         strict.until_progress(RESUMED_MS).await
     });
@@ -92,7 +91,7 @@ fn a_failed_replica_rejoins_only_if_it_may_have_lost_acknowledged_entries() {
             world.crash(victim, how);
             stream.until_progress(RESUMED_MS).await?;
             world.start(victim);
-            let rejoins = mode == NO_WAIT || (mode, how) == (INTERVAL, Crash::Power);
+            let rejoins = can_lose(mode, how);
             world.until_healthy(if rejoins { REJOINED_MS } else { RECOVERED_MS }).await?;
             ensure!((world.journal.count_of("rejoined") > 0) == rejoins);
             Ok(())

@@ -39,6 +39,7 @@ async fn fill(stream: &Arc<Stream>, messages: usize) -> Result<()> {
 fn corrupt_first_block(stream: &Stream, host: usize) {
     let block = store_path(&format!("streams/{}/blocks/0000000001.blk", stream.id));
     stream.world.host(host).disk.flip_bit(&block, 4096 + 500, 0);
+    stream.world.witness.on_corrupted(host, stream.id);
 }
 
 fn check_first_blocks(stream: &Stream) -> Result<()> {
@@ -127,6 +128,7 @@ fn a_damaged_replica_is_repaired() {
             Damage::Remove => disk.remove(&path)?,
             Damage::RemoveDirectory => disk.remove_dir_all(&dir)?,
         }
+        world.witness.on_corrupted(host, stream.id);
         world.start(host);
         world.until_healthy(REJOINED_MS).await?;
         ensure!((world.journal.count_of("rejoined") > 0) == (suffix != ".idx"));

@@ -12,16 +12,8 @@ use crate::stream::{ALWAYS, INTERVAL, MODES, NO_WAIT, set_mode};
 
 const CRASHES: [Crash; 2] = [Crash::Kill, Crash::Power];
 
-fn can_lose((sync, _): Mode, how: Crash) -> bool {
-    sync == SyncMode::NoWait || (sync, how) == (SyncMode::Interval, Crash::Power)
-}
-
 fn members(stream: &Stream) -> Vec<RaftNodeId> {
     stream.entry().replicas.iter().map(|replica| replica.raft_id).collect()
-}
-
-fn reports_loss(stream: &Stream) -> bool {
-    stream.replicas().any(|(_, replica)| !replica.report().losses.is_empty())
 }
 
 /// Loaded streams that were created in each of `from`, and have just finished changing to `to`.

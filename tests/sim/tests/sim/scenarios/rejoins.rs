@@ -139,7 +139,7 @@ fn a_forced_recovery_that_is_repeated_at_once_keeps_the_stream() {
         for _ in 0..2 {
             let path = format!("/v1/groups/{}/recover", stream.entry().group);
             let body = json!({"voters": ["n0"], "accept_loss": true, "force": true});
-            statuses.push(http::request(0, "POST", &path, &[], &body).await.map(|answer| answer.status));
+            statuses.push(http::request(0, "POST", &path, &body).await.map(|answer| answer.status));
         }
         ensure!(statuses[0] == Some(200), "{statuses:?}");
         world.start(2);

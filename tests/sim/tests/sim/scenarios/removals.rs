@@ -116,7 +116,7 @@ fn a_removal_is_atomic_at_whichever_disk_operation_the_node_dies() {
                 world.until(RECOVERED_MS, "the stream is idle", || stream.is_idle()).await?;
                 let (live, last) = content(&stream);
                 // Limits and expiry follow the sync mode, so they do not make the messages before them durable.
-                let may_lose = (mode == NO_WAIT || (mode, how) == (INTERVAL, Crash::Power))
+                let may_lose = can_lose(mode, how)
                     && (!is_acknowledged || matches!((removal, how), (Limit | SubjectLimit, _) | (Age, Crash::Power)));
                 ensure!(last == LAST || may_lose, "the last sequence is {last}");
                 ensure!(

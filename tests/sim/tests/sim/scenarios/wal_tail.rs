@@ -38,6 +38,7 @@ fn harm_last_entry(stream: &Stream, host: usize, harm: Harm) -> Result<()> {
         Harm::Garble => file.write_at(at + 24, b"garbled!")?,
         Harm::Tear => {}
     }
+    stream.world.host(host).is_damaged = true;
     Ok(file.sync_data()?)
 }
 
@@ -53,7 +54,7 @@ async fn quiet(world: &Arc<World>) -> Result<(Arc<Stream>, [usize; 3])> {
 
 async fn healthy_without_loss(stream: &Stream) -> Result<()> {
     stream.world.until_healthy(RECOVERED_MS).await?;
-    ensure!(stream.replicas().all(|(_, replica)| replica.report().losses.is_empty()), "a loss is reported");
+    ensure!(!reports_loss(stream), "a loss is reported");
     Ok(())
 }
 

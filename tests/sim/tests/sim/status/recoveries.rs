@@ -5,7 +5,7 @@ use headwater_admin::wire::{DetailedReport, GroupReport, RecoveryRecord, Waterma
 use headwater_admin::{RecoveryCause, ReplicaPhase, ReplicaRole};
 
 use crate::stream::Stream;
-use crate::world::{SKEW_MS, World};
+use crate::world::World;
 
 /// `stream` is `None` for the catalog.
 pub(super) fn check(
@@ -43,7 +43,7 @@ pub(super) fn check(
     if world.journal.count_of("clock-jump") == 0 {
         let (now_ms, started_ms) =
             (headwater_sim::true_time_ns() / 1_000_000, record.started_at.ns().unwrap_or(0) / 1_000_000);
-        let possible = now_ms - up_ms - 1..=now_ms + SKEW_MS - record.duration_ms;
+        let possible = now_ms - up_ms - 1..=now_ms + world.settings.skew_ms - record.duration_ms;
         ensure!(possible.contains(&started_ms), "it began at {started_ms}, and not within {possible:?}");
     }
     let kind = match record.cause {

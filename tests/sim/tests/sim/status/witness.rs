@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Result, anyhow};
+use anyhow::anyhow;
 use headwater_admin::{RecoveryCause, ReplicaPhase};
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{RaftNodeId, StreamId};
@@ -24,7 +24,6 @@ pub(crate) struct Witness(Mutex<Facts>);
 pub(super) struct Facts {
     pub(super) hosts: BTreeMap<usize, HostFacts>,
     pub(super) streams: BTreeMap<StreamId, StreamFacts>,
-    violation: Option<anyhow::Error>,
 }
 
 #[derive(Default)]
@@ -39,6 +38,8 @@ pub(super) struct HostFacts {
 #[derive(Default)]
 pub(super) struct StreamFacts {
     pub(super) members: BTreeMap<RaftNodeId, Member>,
+    /// The hosts on which one of its files was damaged.
+    corrupted: BTreeSet<usize>,
     /// The hosts whose replica has ever been at risk.
     pub(super) risked: BTreeSet<usize>,
     /// Whether the faults have ever exposed a majority while a replica was at risk.
@@ -88,7 +89,8 @@ impl Facts {
         let (is_faulty, is_damaged) = condition(world, host);
         // A learner that holds entries of a lost suffix has to start over.
         let may_have_diverged = stream.is_some_and(|stream| stream.audit.lock().history.losses > 0);
-        let may_be_corrupt = stream.is_some() && world.journal.count_of("block-bit-flipped") > 0;
+        let facts = stream.and_then(|stream| self.streams.get(&stream.id));
+        let may_be_corrupt = facts.is_some_and(|facts| facts.corrupted.contains(&host));
         is_harmed || is_faulty || is_damaged || may_have_diverged || may_be_corrupt
     }
 }
@@ -135,9 +137,7 @@ impl Witness {
         world.journal.count("quarantined", is_quarantined.into());
         if let Some(mode) = unexplained {
             let name = &spec.name;
-            facts
-                .violation
-                .get_or_insert(anyhow!("{name}: n{host} is quarantined, although it had switched to {mode}"));
+            world.journal.check(Err(anyhow!("{name}: n{host} is quarantined, although it had switched to {mode}")));
         }
         let members = &mut facts.streams.entry(spec.stream).or_default().members;
         members.retain(|id, member| member.host != host || *id == spec.raft_id);
@@ -145,10 +145,10 @@ impl Witness {
 
     /// The member `from` asks for a new id.
     pub(crate) fn on_rejoin(&self, world: &World, host: usize, stream: StreamId, from: RaftNodeId) {
-        let (mut facts, Some(stream)) = (self.facts(), world.stream(stream)) else { return };
+        let (facts, Some(stream)) = (self.facts(), world.stream(stream)) else { return };
         let member = facts.streams.get(&stream.id).and_then(|facts| facts.members.get(&from));
         if member.is_none_or(|member| member.at_risk.is_none()) && !facts.may_need_repair(world, Some(&stream), host) {
-            facts.violation.get_or_insert(anyhow!("{}: n{host} rejoins, although it has lost nothing", stream.name));
+            world.journal.check(Err(anyhow!("{}: n{host} rejoins, although it has lost nothing", stream.name)));
         }
     }
 
@@ -190,14 +190,23 @@ impl Witness {
         self.facts().streams.entry(stream).or_default().departed.insert(0);
     }
 
+    /// A file of the host's replica was damaged on purpose.
+    pub(crate) fn on_corrupted(&self, host: usize, stream: StreamId) {
+        self.facts().streams.entry(stream).or_default().corrupted.insert(host);
+    }
+
+    pub(crate) fn is_corrupted(&self, stream: StreamId) -> bool {
+        self.facts().streams.get(&stream).is_some_and(|facts| !facts.corrupted.is_empty())
+    }
+
     pub(crate) fn on_wiped(&self, host: usize) {
         let mut facts = self.facts();
         facts.hosts.entry(host).or_default().is_harmed = true;
         facts.streams.values_mut().for_each(|facts| facts.forget_host(host));
     }
 
-    /// Follows the replicas' switches and loss reports, and returns the first violation.
-    pub(super) fn sample(&self, world: &World) -> Result<()> {
+    /// Follows the replicas' switches and loss reports.
+    pub(crate) fn sample(&self, world: &World) {
         let mut all = self.facts();
         for host in world.hosts() {
             let (is_faulty, is_damaged) = condition(world, host);
@@ -222,7 +231,6 @@ impl Witness {
                 }
             }
         }
-        all.violation.take().map_or(Ok(()), Err)
     }
 }
 

@@ -4,7 +4,7 @@ mod judge;
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use futures::future::join_all;
 use headwater_sim::{random, sleep_ms};
 use parking_lot::Mutex;
@@ -129,6 +129,9 @@ impl Publishers {
         for outcome in &outcomes {
             match outcome {
                 Outcome::Stored(_) if kind == Kind::Pipelined => journal.count("pipelined-stored", 1),
+                Outcome::Stored(_) if kind == Kind::Gapped => {
+                    journal.check(Err(anyhow!("burst {burst} is acknowledged, although it skips a number")));
+                }
                 Outcome::Stored(_) => journal.count("batch-stored", 1),
                 Outcome::Rejected(why) if kind == Kind::Atomic && why.contains("incomplete") => {
                     journal.count("batch-incomplete", 1);

@@ -22,7 +22,7 @@ use self::register::{Action, Op, Tag};
 use super::{Check, Workload};
 use crate::client::{Client, Connection, http};
 use crate::stream::Stream;
-use crate::world::{HEAL_MS, World};
+use crate::world::{HEAL_MS, Phase, World};
 
 const NAMES: [&str; 2] = ["CATALOG0", "CATALOG1"];
 const CONSUMER: &str = "worker";
@@ -128,7 +128,7 @@ impl Churn {
 
     async fn run_client(self: Arc<Self>) {
         let client = Client::new(&self.world);
-        while self.world.journal.count_of("healing") == 0 {
+        while *self.world.phase.lock() != Phase::Healing {
             sleep_ms(random::below(1000)).await;
             let (connection, name) = (client.any().await, &self.names[random::index(NAMES.len())]);
             let (tag, exists) = (self.tick(), self.current(name).is_some());
@@ -252,7 +252,7 @@ impl Churn {
     async fn publish(&self, connection: &Connection, name: &Name) {
         let tag = self.tick();
         let ack = connection.request(&format!("{}.a", name.name), &[], tag.to_string().as_bytes()).await;
-        if ack.and_then(|ack| ack.json()).is_some_and(|ack| ack["error"].is_null()) {
+        if ack.is_some_and(|ack| ack.acked_seq().is_some()) {
             name.stored.lock().insert(tag, (self.tick(), self.current(name)));
         }
     }
@@ -317,18 +317,28 @@ impl Churn {
         for name in &self.names {
             for host in self.world.hosts() {
                 let connection = client.to(host).await.with_context(|| format!("n{host} accepts no connection"))?;
-                // No node is cut off any more, so every answer counts.
-                let sent = self.tick();
-                let info = self.ask(&connection, name, "STREAM.INFO", "", &Value::Null).await;
-                if let Some(tag) = info.and_then(|info| tag_in(&info["config"])) {
-                    name.ops.lock().push(self.answered(Action::Has(tag), sent));
-                }
+                self.read_settled(&connection, name).await?;
                 self.read_content(&connection, name).await?;
                 self.read_consumer(&connection, name).await?;
             }
             name.judge().context(name.name)?;
         }
         Ok(())
+    }
+
+    /// No node is cut off any more, so each must answer, and a description counts too.
+    async fn read_settled(&self, connection: &Connection, name: &Name) -> Result<()> {
+        for _ in 0..10 {
+            let sent = self.tick();
+            let info = self.ask(connection, name, "STREAM.INFO", "", &Value::Null).await.unwrap_or_default();
+            let tag = tag_in(&info["config"]);
+            name.ops.lock().extend(tag.map(|tag| self.answered(Action::Has(tag), sent)));
+            if tag.is_some() || error_code(&info) == Some(NO_STREAM) {
+                return Ok(());
+            }
+            sleep_ms(500).await;
+        }
+        bail!("n{} does not describe {}", connection.host, name.name)
     }
 
     /// A host that has a file of a deleted stream, and the file's name.

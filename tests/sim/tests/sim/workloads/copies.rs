@@ -4,7 +4,7 @@ mod judge;
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use headwater_sim::{random, sleep_ms};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -132,7 +132,18 @@ impl Reader {
             world.run_for(200).await?;
             self.read(0).await?;
         }
-        self.read(usize::MAX).await?;
+        let (mut first, mut left) = (1, self.seen.len());
+        while left > 0 {
+            let found = durable::read(&self.stream, first).await;
+            self.seen.check(first, &found).with_context(|| self.stream.name.clone())?;
+            (first, left) = (found.last().map_or(first, |last| last.seq + 1), left.saturating_sub(found.len()));
+            ensure!(
+                left == 0 || world.now_ms() < deadline_ms + CATCH_UP_MS,
+                "{} is unreadable at {first}",
+                self.stream.name
+            );
+            world.run_for(50).await?;
+        }
         durable::until_state(&self.stream, "messages", self.seen.len() as u64, CATCH_UP_MS).await
     }
 }

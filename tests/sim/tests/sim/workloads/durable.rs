@@ -34,8 +34,7 @@ pub(super) async fn create(world: &Arc<World>, name: &str, fields: Value) -> Res
 pub(super) async fn store(stream: &Stream, subject: &str, payload: &str) -> u64 {
     loop {
         let ack = stream.client.any().await.request(subject, &[("Nats-Msg-Id", payload)], payload.as_bytes()).await;
-        let ack = ack.and_then(|ack| ack.json()).filter(|ack| ack["error"].is_null());
-        if let Some(seq) = ack.and_then(|ack| ack["seq"].as_u64()) {
+        if let Some(seq) = ack.and_then(|ack| ack.acked_seq()) {
             return seq;
         }
         sleep_ms(200).await;

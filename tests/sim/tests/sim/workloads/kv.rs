@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use headwater_core::ids::Term;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_sim::{random, sleep_ms};
@@ -177,6 +177,12 @@ impl Clients {
         };
         let history = self.bucket.history.lock();
         judge(&history, &log)?;
+        if self.bucket.stream.config().max_msgs_per_subject < 0 {
+            let answers = history.iter().filter_map(|operation| operation.completed);
+            let last = answers.map(|(_, answer)| answer.seq()).max().unwrap_or(0);
+            let is_whole = log.iter().map(|version| version.seq).take(last as usize).eq(1..=last);
+            ensure!(is_whole, "a bucket that keeps every version lacks one of the first {last}");
+        }
         let unanswered = log.iter().filter(|version| history[version.value].completed.is_none());
         self.world.journal.count("kv-unanswered-write-stored", unanswered.count());
         Ok(())

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{Check, Workload};
 use crate::stream::{ALWAYS, INTERVAL, MODES, NO_WAIT, Stream, config, set_mode};
-use crate::world::{HEAL_MS, World};
+use crate::world::{HEAL_MS, Phase, World};
 
 pub(super) const WORKLOAD: Workload =
     Workload { name: "modes", start: |world| Box::pin(start(world)), effects: &["mode-switched"] };
@@ -36,7 +36,7 @@ async fn switch(stream: Arc<Stream>, mut config: StreamConfig) {
     let (journal, subject) = (&stream.world.journal, format!("STREAM.UPDATE.{}", stream.name));
     for is_strict in [true, false].into_iter().cycle() {
         sleep_ms(random::below(if is_strict { 4000 } else { 8000 })).await;
-        if journal.count_of("healing") > 0 {
+        if *stream.world.phase.lock() == Phase::Healing {
             return;
         }
         set_mode(

@@ -22,7 +22,7 @@ use self::planner::Planner;
 use self::truth::Truth;
 use super::{Check, Workload};
 use crate::stream::{Changes, MODES, Stream, config, set_mode};
-use crate::world::{HEAL_MS, World};
+use crate::world::{HEAL_MS, Phase, World};
 
 /// Shorter than the steps between two changes of the promise.
 const TICK_MS: u64 = 25;
@@ -90,7 +90,7 @@ async fn start(world: Arc<World>) -> Result<Check> {
 
 impl Deployment {
     fn has_faults(&self) -> bool {
-        self.world.journal.count_of("faults") > self.world.journal.count_of("healing")
+        *self.world.phase.lock() == Phase::Faults
     }
 
     /// A planner that shares a host with a node is also partitioned with it.

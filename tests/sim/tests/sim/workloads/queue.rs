@@ -119,10 +119,8 @@ impl Queue {
     }
 
     async fn handle(self: Arc<Self>, connection: Arc<Connection>, message: Message, pulled_at_ms: u64) {
+        let (seq, deliveries) = message.delivery().expect("a delivery has an ack subject");
         let (world, subject) = (&self.stream.world, message.reply.expect("it is a delivery"));
-        // $JS.ACK.<stream>.<consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>
-        let token = |from_end| subject.rsplit('.').nth(from_end).and_then(|token| token.parse::<u64>().ok());
-        let (seq, deliveries) = token(3).zip(token(4)).expect("a delivery has an ack subject");
         let job = String::from_utf8_lossy(&message.payload).parse().expect("a job is a number");
         let delivery = Delivery { job, seq, pulled_at_ms, at_ms: world.now_ms(), is_calm: self.is_calm() };
         world.journal.count("job-redelivered", usize::from(deliveries > 1));

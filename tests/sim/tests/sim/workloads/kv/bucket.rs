@@ -93,7 +93,8 @@ impl Bucket {
             Some(10071) => Answer::Conflict(why.trim_start_matches("wrong last sequence: ").parse()?),
             Some(_) if why.contains("the outcome is unknown") => return Ok(None),
             // A corrupt block is unreadable until it is repaired.
-            Some(code) if error["code"] == 503 || code == 10051 => Answer::Rejected,
+            Some(10051) if self.stream.world.witness.is_corrupted(self.stream.id) => Answer::Rejected,
+            Some(_) if error["code"] == 503 => Answer::Rejected,
             Some(_) => bail!("this error is unexpected"),
         }))
     }
@@ -116,10 +117,15 @@ impl Bucket {
     /// Every message in the stream, which shows what became of unanswered writes. `None` if the batch breaks off.
     pub(super) async fn scan(&self) -> Result<Option<Vec<Version>>> {
         let connection = self.client.any().await;
-        let (mut inbox, mut log) = (connection.inbox(), Vec::new());
+        let (mut inbox, mut log) = (connection.inbox(), Vec::<Version>::new());
         let all = json!({"seq": 1, "next_by_subj": format!("{PREFIX}>"), "batch": 100_000}).to_string();
         connection.publish(&format!("$JS.API.DIRECT.GET.{NAME}"), Some(&inbox.subject), &[], all.as_bytes());
         while let Some(message) = inbox.next(TIMEOUT_MS).await {
+            // A link between two nodes that breaks can lose a part of the answer.
+            let previous = message.header("Nats-Last-Sequence").and_then(|seq| seq.parse().ok());
+            if previous.is_some_and(|previous: u64| previous != log.last().map_or(0, |last| last.seq)) {
+                break;
+            }
             match message.status() {
                 None => log.push(self.direct_version(&message)?),
                 Some(status) => return Ok(matches!(status, 204 | 404).then_some(log)),

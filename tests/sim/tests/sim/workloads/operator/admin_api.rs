@@ -45,8 +45,7 @@ impl Call {
 
     pub(super) async fn send<Answer: DeserializeOwned>(&self, host: usize) -> Result<Answer, ClientError> {
         let limit = if self.method == "GET" { READ_TIMEOUT } else { CHANGE_TIMEOUT };
-        let Ok(Some(response)) = timeout(limit, http::request(host, self.method, &self.path, &[], &self.body)).await
-        else {
+        let Ok(Some(response)) = timeout(limit, http::request(host, self.method, &self.path, &self.body)).await else {
             return Err(ClientError::Unreachable { url: name_of(host).to_string(), why: "no answer".to_owned() });
         };
         if !(200..300).contains(&response.status) {

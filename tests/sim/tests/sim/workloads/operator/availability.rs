@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use anyhow::{Result, anyhow, ensure};
 use headwater_sim::{random, sleep_ms};
 
-use crate::client::Client;
+use crate::client::{Client, Message};
 use crate::stream::Stream;
 use crate::world::host_of;
 
@@ -37,8 +37,7 @@ pub(super) async fn publish_strictly(stream: Arc<Stream>) {
         let payload = format!("{}-", stream.next_message.fetch_add(1, Ordering::Relaxed));
         connection.publish(&format!("{}.c.0", stream.name), Some(&inbox.subject), &[], payload.as_bytes());
         let answer = inbox.next(ACK_TIMEOUT_MS).await;
-        let ack = answer.as_ref().and_then(|answer| answer.json()).filter(|ack| ack["error"].is_null());
-        if let Some(seq) = ack.and_then(|ack| ack["seq"].as_u64()) {
+        if let Some(seq) = answer.as_ref().and_then(Message::acked_seq) {
             stream.check(|audit| audit.revealed(seq, payload.as_bytes()));
             world.journal.count("published-during-roll", 1);
         } else if !node.is_stopping() {

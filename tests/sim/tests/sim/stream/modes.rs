@@ -1,0 +1,34 @@
+//! Stream configurations in each durability setting.
+
+use headwater_core::durability::{ALLOW_ASYNC_FLUSH_KEY, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode};
+use headwater_protocol::api::stream_config::StreamConfig;
+
+use crate::machine::SYNC_INTERVAL_MS;
+
+pub(crate) type Mode = (SyncMode, FlushMode);
+
+pub(crate) const ALWAYS: Mode = (SyncMode::Always, FlushMode::Async);
+pub(crate) const INTERVAL: Mode = (SyncMode::Interval, FlushMode::Async);
+pub(crate) const NO_WAIT: Mode = (SyncMode::NoWait, FlushMode::Async);
+/// Every setting that acts differently.
+pub(crate) const MODES: [Mode; 5] =
+    [ALWAYS, (SyncMode::Always, FlushMode::Sync), INTERVAL, (SyncMode::Interval, FlushMode::Sync), NO_WAIT];
+
+pub(crate) fn config(mode: Mode) -> StreamConfig {
+    let mut config = StreamConfig { duplicate_window: 3_600_000_000_000, ..StreamConfig::default() };
+    set_mode(&mut config, mode);
+    config
+}
+
+pub(crate) fn set_mode(config: &mut StreamConfig, (sync, flush): Mode) {
+    config.metadata.clear();
+    config.metadata.insert(SYNC_MODE_KEY.into(), sync.to_string());
+    config.metadata.insert(ALLOW_ASYNC_FLUSH_KEY.into(), (flush == FlushMode::Async).to_string());
+    if sync == SyncMode::Interval {
+        config.metadata.insert(SYNC_INTERVAL_KEY.into(), format!("{SYNC_INTERVAL_MS}ms"));
+    }
+}
+
+pub(crate) fn set_max_age(config: &mut StreamConfig, ms: i64) {
+    (config.max_age, config.duplicate_window) = (ms * 1_000_000, ms * 1_000_000);
+}

@@ -1,0 +1,95 @@
+//! Samples a stream's replicas for its audit, and follows what the faults so far allow it to lose.
+
+use anyhow::{Context as _, Result, ensure};
+use headwater_core::catalog;
+use headwater_core::durability::SyncMode;
+use headwater_raft::Role;
+use headwater_replica::Replica;
+
+use super::Stream;
+use crate::world::{host_of, name_of};
+
+impl Stream {
+    /// The replica on `host` may have lost what it acknowledged in `mode` or a weaker one.
+    pub(crate) fn expose(&self, host: usize, mode: SyncMode) {
+        self.exposed.lock().entry(host).and_modify(|before| *before = mode.min(*before)).or_insert(mode);
+        self.update_exposure();
+    }
+
+    /// What the replica on `host` had synced may be gone.
+    pub(crate) fn distrust(&self, host: usize) {
+        if let Some(member) = self.entry().replica_on(name_of(host).as_str()) {
+            self.audit.lock().history.synced.remove(&member.raft_id);
+        }
+    }
+
+    /// A mode can lose entries only if the voters that no fault has exposed in that mode are no majority.
+    fn update_exposure(&self) {
+        let (exposed, history) = (self.exposed.lock(), &mut self.audit.lock().history);
+        self.with_entry(|entry| {
+            let loses = |mode: &SyncMode| {
+                if exposed.is_empty() {
+                    return false;
+                }
+                let is_hit =
+                    |member: &catalog::Replica| exposed.get(&host_of(&member.node)).is_some_and(|hit| hit <= mode);
+                // While a stream shrinks, a quorum also needs a majority of the replicas that stay.
+                [Vec::from_iter(entry.members()), Vec::from_iter(&entry.replicas)].iter().any(|group| {
+                    let intact = group.iter().filter(|member| entry.votes(member.raft_id) && !is_hit(member));
+                    group.iter().any(|member| is_hit(member)) && 2 * intact.count() <= group.len()
+                })
+            };
+            let before = history.exposed.filter(|_| !exposed.is_empty());
+            history.exposed = [SyncMode::Interval, SyncMode::NoWait].into_iter().filter(loses).chain(before).min();
+            history.synced.retain(|voter, _| entry.replicas.iter().any(|replica| replica.raft_id == *voter));
+        });
+    }
+
+    /// Samples every replica.
+    pub(crate) fn poll(&self) -> Result<()> {
+        for (host, replica) in self.replicas() {
+            self.sample(host, &replica).with_context(|| name_of(host))?;
+        }
+        self.exposed.lock().retain(|host, _| {
+            let is_member = self.with_entry(|entry| entry.replica_on(name_of(*host).as_str()).is_some());
+            let is_recovering = is_member && !self.replica(*host).is_some_and(|replica| replica.is_healthy());
+            if !is_recovering && let Some(replica) = self.replica(*host) {
+                self.audit.lock().effects.recovered(&replica, &self.world.journal);
+            }
+            is_recovering || self.world.host(*host).is_faulty
+        });
+        self.update_exposure();
+        Ok(())
+    }
+
+    fn sample(&self, host: usize, replica: &Replica) -> Result<()> {
+        let (spec, marks, mut audit) = (replica.spec(), replica.watermarks(), self.audit.lock());
+        // I-4
+        marks.check()?;
+        if replica.read(|view| view.state.is_applying()) {
+            self.world.journal.count("seen-between-slices", 1);
+        } else if spec.is_replicated && replica.read(|view| audit.history.is_lost(view.state)) {
+            let votes = replica.raft_state().is_some_and(|group| group.members.counts(spec.raft_id));
+            ensure!(!votes, "a voter holds entries that its group has lost");
+            self.world.journal.count("learner-diverged", 1);
+        } else {
+            replica.read(|view| audit.history.check_state(view.state))?;
+            replica.read(|view| audit.effects.reached(spec, view.state, 0, &self.world.journal));
+        }
+        if let Some(raft_state) = replica.raft().map(|raft| raft.role_state()) {
+            if raft_state.role == Role::Leader {
+                audit.leads(spec, raft_state.term)?;
+            }
+            if self.with_entry(|entry| entry.votes(spec.raft_id)) {
+                let synced = audit.history.synced.entry(spec.raft_id).or_default();
+                *synced = marks.synced.min(marks.applied).get().max(*synced);
+            }
+            let before = self.purged.lock().insert(host, marks.purged);
+            self.world.journal.count("log-purged", before.is_some_and(|before| before < marks.purged).into());
+        } else if !spec.is_replicated {
+            audit.history.promise_as(marks.stored.get(), SyncMode::Interval);
+            audit.history.promise_as(marks.synced.get(), SyncMode::Always);
+        }
+        Ok(())
+    }
+}
