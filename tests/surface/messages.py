@@ -166,7 +166,7 @@ class Types:
 
 
 def lines(source: Path) -> Iterator[str]:
-    details = ("node/admin/src/loaded_config.rs", "node/admin/src/wire/*.rs", "node/server/src/admin/*.rs")
+    details = ("node/admin/src/loaded_config.rs", "node/admin/src/wire/*.rs", "node/server/src/admin/**/*.rs")
     modules = ("recovery", "config", "consumer", "redundancy", "topology", "wire")
     admin = Types(rust(source, *details, *(f"node/admin/src/{module}.rs" for module in modules)))
     nats = Types(rust(source, "node/protocol/src/*.rs", "node/protocol/src/api/*.rs"))

@@ -26,5 +26,5 @@ mod runtime;
 mod shard;
 mod store;
 
-pub use self::admin::planner::now;
-pub use self::admin::system::decode_any as decode_system_request;
+pub use self::admin::monitoring::system::decode_any as decode_system_request;
+pub use self::admin::streams::planner::now;

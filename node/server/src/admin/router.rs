@@ -10,25 +10,26 @@ use axum::routing::{delete, get, post, put};
 use headwater_broker::Broker;
 use headwater_transport::Transport;
 
+use super::LEADERSHIP_TRANSFER;
+use super::cluster::fence::Fences;
+use super::cluster::nodes::NodeAdmin;
+use super::cluster::replace_check::ReplaceChecker;
+use super::cluster::{fence, nodes, recover, replace_check, topology};
 use super::console::{self, Console, Sampler};
-use super::consumer_api::AdminConsumers;
-use super::error::Refusal;
-use super::fence::Fences;
-use super::health::Probes;
-use super::jsz::Jsz;
-use super::maintenance::MaintenanceMode;
-use super::metrics::node::NodeMetrics;
-use super::metrics::store::StoreMetrics;
-use super::monitor::Varz;
-use super::nodes::NodeAdmin;
-use super::recovery::Reporter;
-use super::relay::AdminRelay;
-use super::replace_check::ReplaceChecker;
-use super::steps::Steps;
-use super::{
-    LEADERSHIP_TRANSFER, backup, clients, config, consumer_api, fence, health, jsz, losses, maintenance, metrics,
-    monitor, nodes, recover, recovery, replace_check, restart_check, steps, streams, topology,
-};
+use super::http::error::Refusal;
+use super::http::relay::AdminRelay;
+use super::monitoring::health::Probes;
+use super::monitoring::jsz::Jsz;
+use super::monitoring::metrics::node::NodeMetrics;
+use super::monitoring::metrics::store::StoreMetrics;
+use super::monitoring::monitor::Varz;
+use super::monitoring::{clients, health, jsz, metrics, monitor};
+use super::node::maintenance::MaintenanceMode;
+use super::node::recovery::Reporter;
+use super::node::{config, maintenance, memory, recovery, restart_check};
+use super::streams::consumer_api::AdminConsumers;
+use super::streams::steps::Steps;
+use super::streams::{backup, catalog, consumer_api, losses, steps};
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::regroup::ForcedRecovery;
 use crate::config::NodeConfig;
@@ -118,7 +119,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/ui/api/view", get(console::get_view))
         .route("/ui/api/sample", get(console::get_sample))
         .route("/v1/config", get(config::get))
-        .route("/v1/memory", get(super::memory::get))
+        .route("/v1/memory", get(memory::get))
         .route("/v1/recovery", get(recovery::get))
         .route("/v1/restart-check", get(restart_check::get))
         .route("/v1/fence", post(fence::post))
@@ -133,7 +134,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/v1/nodes/{name}/leave", post(nodes::leave))
         .route("/v1/nodes/{name}/replace-check", get(replace_check::get))
         .route("/v1/nodes/{name}/stay", post(nodes::stay))
-        .route(stream, get(streams::get).put(streams::put).delete(streams::delete))
+        .route(stream, get(catalog::get).put(catalog::put).delete(catalog::delete))
         .route(&format!("{stream}/losses"), delete(losses::delete))
         .route(&format!("{stream}/durability/step"), post(steps::durability::post))
         .route(

@@ -8,7 +8,7 @@ use headwater_host::shard_threads::ShardThreads;
 use headwater_transport::NodeId;
 use tokio::net::TcpListener;
 
-use crate::admin::health::Probes;
+use crate::admin::monitoring::health::Probes;
 use crate::config::NodeConfig;
 use crate::runtime::{Machine, Shutdown, spawn};
 use crate::shard::catch_up::CatchUp;

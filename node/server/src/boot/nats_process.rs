@@ -10,7 +10,7 @@ use axum::extract::State;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::admin::health::{Probes, readyz};
+use crate::admin::monitoring::health::{Probes, readyz};
 use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::runtime::{Shutdown, blocking, spawn};

@@ -16,7 +16,7 @@ use headwater_transport::{
     in_account,
 };
 
-use crate::admin::repairs::Repairs;
+use crate::admin::node::repairs::Repairs;
 use crate::cluster::account_watch::AccountWatch;
 use crate::cluster::admission::PeerAdmission;
 use crate::cluster::balance::Balancer;
@@ -272,13 +272,9 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::StreamInfo => serve(body, respond, |InfoQuery(name)| async move {
             to.stream_infos.serve_info(&account, &name).await.ok_or(Rejection::NotLeader)
         }),
-        Kind::AdminCall => {
-            serve(
-                body,
-                respond,
-                |r| async move { or_reject(crate::admin::relay::serve(to.admin_routes.clone(), r).await) },
-            )
-        }
+        Kind::AdminCall => serve(body, respond, |r| async move {
+            or_reject(crate::admin::http::relay::serve(to.admin_routes.clone(), r).await)
+        }),
         _ => respond.send(Err(Rejection::UnknownRequest(kind as u8))),
     }
 }

@@ -18,22 +18,22 @@ use super::peer_router::{PeerRouter, Recipients};
 use super::stop::Stopper;
 use super::tick::Ticker;
 use crate::admin;
-use crate::admin::consumer_api::AdminConsumers;
-use crate::admin::fence::Fences;
-use crate::admin::health::Probes;
-use crate::admin::jsz::Jsz;
-use crate::admin::maintenance::MaintenanceMode;
-use crate::admin::metrics::node::NodeMetrics;
-use crate::admin::metrics::store::StoreMetrics;
-use crate::admin::monitor::Varz;
-use crate::admin::nodes::NodeAdmin;
-use crate::admin::planner::Planner;
-use crate::admin::recovery::Reporter;
-use crate::admin::relay::AdminRelay;
-use crate::admin::repairs::Repairs;
-use crate::admin::replace_check::ReplaceChecker;
-use crate::admin::steps::Steps;
-use crate::admin::system::SystemApi;
+use crate::admin::cluster::fence::Fences;
+use crate::admin::cluster::nodes::NodeAdmin;
+use crate::admin::cluster::replace_check::ReplaceChecker;
+use crate::admin::http::relay::AdminRelay;
+use crate::admin::monitoring::health::Probes;
+use crate::admin::monitoring::jsz::Jsz;
+use crate::admin::monitoring::metrics::node::NodeMetrics;
+use crate::admin::monitoring::metrics::store::StoreMetrics;
+use crate::admin::monitoring::monitor::Varz;
+use crate::admin::monitoring::system::SystemApi;
+use crate::admin::node::maintenance::MaintenanceMode;
+use crate::admin::node::recovery::Reporter;
+use crate::admin::node::repairs::Repairs;
+use crate::admin::streams::consumer_api::AdminConsumers;
+use crate::admin::streams::planner::Planner;
+use crate::admin::streams::steps::Steps;
 use crate::cluster::account_watch::AccountWatch;
 use crate::cluster::admission::PeerAdmission;
 use crate::cluster::balance::Balancer;
@@ -304,7 +304,7 @@ pub(super) fn assemble(
     ];
     spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&probes)));
     let assembled = Assembled {
-        http: Box::pin(admin::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
+        http: Box::pin(admin::http::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
         clients: Box::pin(serve_clients(
             listeners.clients,
             broker.clone(),

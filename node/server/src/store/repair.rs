@@ -1,9 +1,9 @@
 //! Self-repair: a node with a corrupt WAL or catalog checkpoint sets its store aside and rejoins empty (ADR 20).
 //!
 //! That is safe only if everything in the store has a healthy quorum on other nodes, so the node first asks its peers
-//! for permission. `admin::repairs` answers for a running node. One peer's permission is enough, because that peer
-//! checks every Raft group. The empty store gets a new node id, so the votes that are lost with the old one cannot be
-//! cast twice.
+//! for permission. `admin::node::repairs` answers for a running node. One peer's permission is enough, because that
+//! peer checks every Raft group. The empty store gets a new node id, so the votes that are lost with the old one cannot
+//! be cast twice.
 //!
 //! Setting a store aside renames its parts, and the hard state (the node's identity file) last. After a crash in
 //! between, the next start finds the renamed parts, refuses to open the store, and asks again.

@@ -10,7 +10,7 @@ use headwater_transport::NodeId;
 use super::sample::{Details, ReplicaSample, Summary, Usage};
 use super::sampler::Sampler;
 use super::status::Group;
-use crate::admin::relay::{AdminRelay, PeerError};
+use crate::admin::http::relay::{AdminRelay, PeerError};
 use crate::runtime::blocking;
 
 /// A node that takes longer is shown as unreachable.

@@ -24,9 +24,9 @@ use serde::Deserialize;
 pub(crate) use self::sampler::Sampler;
 use self::selection::Selection;
 pub(crate) use self::view::Console;
-use super::error::Refusal;
-use super::query;
-use super::relay::FromPeer;
+use super::http::error::Refusal;
+use super::http::query;
+use super::http::relay::FromPeer;
 use crate::runtime::blocking;
 
 /// `GET /ui/api/view`: everything that the console shows at one time.

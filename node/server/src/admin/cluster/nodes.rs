@@ -1,0 +1,257 @@
+//! `/v1/nodes`: lists the cluster's nodes, and removes them.
+//!
+//! These routes only record a node's state in the catalog. The leader of each Raft group then moves its replica and
+//! vote off a node that is leaving.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse as _, Response};
+use headwater_admin::wire;
+use headwater_admin::wire::{CatalogueRole, NodeChange, NodeReport, NodesReport, StreamWait};
+use headwater_core::catalog::moves::{Move, next_move};
+use headwater_core::catalog::{
+    Catalog, CatalogCommand, CatalogResponse, FenceNumber, NodeEntry, NodeName, NodeState, Replica, StreamEntry,
+};
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::RaftNodeId;
+use headwater_transport::Transport;
+use serde_json::json;
+
+use crate::admin::http::address::admin_url;
+use crate::admin::http::call::Call;
+use crate::admin::http::error::Refusal;
+use crate::admin::http::relay::AdminRelay;
+use crate::cluster::admission::PeerAdmission;
+use crate::meta::Meta;
+use crate::meta::formats::Formats;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
+
+/// For a leaving node, the most streams whose reason for waiting is reported.
+const WAITS_MAX: usize = 20;
+
+/// Describes nodes and changes their state.
+pub(crate) struct NodeAdmin {
+    transport: Transport,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    formats: Arc<Formats>,
+    admission: Arc<PeerAdmission>,
+    scheme: &'static str,
+}
+
+/// `GET /v1/nodes`.
+pub(crate) async fn list(State(meta): State<Arc<Meta>>, State(node_admin): State<Arc<NodeAdmin>>) -> Json<NodesReport> {
+    let nodes = node_admin.reports().await;
+    let current = meta.state().is_some_and(|state| state.leads_a_majority() && state.commit_known);
+    let format_level = meta.read(|c| c.format_level().get());
+    Json(NodesReport { nodes, current, format_level })
+}
+
+/// `GET /v1/nodes/{name}`.
+pub(crate) async fn get(
+    State(node_admin): State<Arc<NodeAdmin>>,
+    Path(name): Path<String>,
+) -> Result<Json<NodeReport>, Refusal> {
+    node_admin.report(&NodeName::new(name)).map(Json)
+}
+
+/// `POST /v1/nodes/{name}/leave`.
+pub(crate) async fn leave(
+    State(node_admin): State<Arc<NodeAdmin>>,
+    Path(name): Path<String>,
+    call: Call,
+) -> Result<Json<NodeReport>, Refusal> {
+    node_admin.set(name, NodeState::Draining, &call).await
+}
+
+/// `POST /v1/nodes/{name}/stay`.
+pub(crate) async fn stay(
+    State(node_admin): State<Arc<NodeAdmin>>,
+    Path(name): Path<String>,
+    call: Call,
+) -> Result<Json<NodeReport>, Refusal> {
+    node_admin.set(name, NodeState::Active, &call).await
+}
+
+/// `DELETE /v1/nodes/{name}`.
+pub(crate) async fn forget(
+    State(meta): State<Arc<Meta>>,
+    State(node_admin): State<Arc<NodeAdmin>>,
+    State(admin_relay): State<Arc<AdminRelay>>,
+    Path(name): Path<String>,
+    call: Call,
+) -> Result<Response, Refusal> {
+    let node = NodeName::new(name);
+    // Only the catalog's leader has a current view of whether the node still votes and runs.
+    if !meta.leads() {
+        return admin_relay.forward_to_meta_leader(&call).await;
+    }
+    let body: NodeChange = call.parse()?;
+    if let Ok(NodeReport { state: wire::NodeState::Leaving, up, catalogue: role, .. }) = node_admin.report(&node) {
+        if role == CatalogueRole::Voter {
+            let why = format!("{node} still votes on the catalog: its vote is about to move");
+            return Err(Refusal::conflict("busy", why));
+        }
+        // A running node would rejoin at once as a new node.
+        if up {
+            return Err(Refusal::conflict("busy", format!("{node} is still running: stop it first")));
+        }
+    }
+    node_admin.write(&node, NodeState::Removed, body.fence).await?;
+    Ok(Json(json!({"forgotten": node.as_str()})).into_response())
+}
+
+impl NodeAdmin {
+    pub(crate) fn new(
+        transport: &Transport,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        formats: &Arc<Formats>,
+        admission: &Arc<PeerAdmission>,
+        scheme: &'static str,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            transport: transport.clone(),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            formats: Arc::clone(formats),
+            admission: Arc::clone(admission),
+            scheme,
+        })
+    }
+
+    async fn set(&self, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
+        let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
+        self.write(&node, state, body.fence).await?;
+        // The local catalog may not have applied the change yet.
+        let mut report = self.report(&node)?;
+        report.state = wire_state(state);
+        Ok(Json(report))
+    }
+
+    async fn write(&self, node: &NodeName, state: NodeState, fence: u64) -> Result<(), Refusal> {
+        if fence == 0 {
+            return Err(Refusal::conflict("stale_fence", "the call carries no fence; ask POST /v1/fence for one"));
+        }
+        let command = CatalogCommand::SetNodeState { name: node.clone(), state };
+        match self.meta.write(Some(FenceNumber::new(fence)), command).await? {
+            CatalogResponse::Refused(why) => Err(why.into()),
+            _ => {
+                tracing::info!(%node, ?state, "changed a node's state");
+                Ok(())
+            }
+        }
+    }
+
+    pub(crate) async fn reports(&self) -> Vec<NodeReport> {
+        let names: Vec<NodeName> = self.meta.read(|c| c.nodes().map(|node| node.name.clone()).collect());
+        let (mut nodes, mut slice) = (Vec::new(), TimeSlice::start());
+        for name in names {
+            nodes.extend(self.report(&name).ok());
+            slice.yield_if_spent().await;
+        }
+        nodes
+    }
+
+    fn report(&self, name: &NodeName) -> Result<NodeReport, Refusal> {
+        let found = self.meta.read(|c| {
+            let entry = c.node(name).filter(|node| node.state != NodeState::Removed)?;
+            Some(self.describe(c, entry))
+        });
+        found.ok_or_else(|| Refusal::not_found(format!("there is no node {name}")))
+    }
+
+    fn describe(&self, catalog: &Catalog, node: &NodeEntry) -> NodeReport {
+        let id = node.incarnation;
+        let is_up = |id: RaftNodeId| self.nodes.is_up(id);
+        let role = match self.meta.state() {
+            Some(state) if state.members.voters().contains(&id) => CatalogueRole::Voter,
+            Some(state) if state.members.nodes.contains(&id) => CatalogueRole::Learner,
+            _ => CatalogueRole::None,
+        };
+        let held = || catalog.streams().filter(|stream| stream.replica_on(node.name.as_str()).is_some());
+        let down: BTreeSet<NodeName> =
+            catalog.nodes().filter(|node| !is_up(node.incarnation)).map(|node| node.name.clone()).collect();
+        let wait = |stream: &StreamEntry| StreamWait {
+            account: stream.key.account.clone(),
+            stream: stream.key.name.clone(),
+            why: waits_for(catalog, stream, &down),
+        };
+        let hello = self.transport.peers().into_iter().find(|peer| peer.node_id == id);
+        let (version, format_level) = match hello {
+            _ if id == self.nodes.own_id() => {
+                (Some(env!("CARGO_PKG_VERSION").to_owned()), Some(self.formats.supported()))
+            }
+            Some(hello) => (Some(hello.version), Some(hello.format_level)),
+            None => (None, None),
+        };
+        NodeReport {
+            name: node.name.to_string(),
+            node_id: id.get(),
+            state: wire_state(node.state),
+            client: node.addresses.client.clone(),
+            cluster: node.addresses.cluster.clone(),
+            admin: admin_url(self.scheme, node),
+            up: is_up(id),
+            replicas: held().count() as u64,
+            catalogue: role,
+            version,
+            format_level: format_level.map(FormatLevel::get),
+            refused: if is_up(id) { None } else { self.admission.last_rejection(node.name.as_str()) },
+            waits: if node.state == NodeState::Draining {
+                held().take(WAITS_MAX).map(wait).collect()
+            } else {
+                Vec::new()
+            },
+        }
+    }
+}
+
+fn wire_state(state: NodeState) -> wire::NodeState {
+    match state {
+        NodeState::Active => wire::NodeState::Active,
+        NodeState::Draining | NodeState::Removed => wire::NodeState::Leaving,
+    }
+}
+
+/// Why a stream still has a replica on a node that is leaving.
+fn waits_for(catalog: &Catalog, stream: &StreamEntry, down: &BTreeSet<NodeName>) -> String {
+    let names = |replicas: &mut dyn Iterator<Item = &Replica>| {
+        replicas.map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ")
+    };
+    let voters: Vec<&Replica> = stream.members().filter(|replica| stream.votes(replica.raft_id)).collect();
+    let is_there = |replica: &&&Replica| catalog.hosts(stream, replica) && !down.contains(&replica.node);
+    if voters.iter().filter(is_there).count() <= voters.len() / 2 {
+        return match &voters[..] {
+            [only] if !catalog.hosts(stream, only) => {
+                "its only replica was on a disk that is gone: delete the stream".to_owned()
+            }
+            [_] => "its only replica is on this node, which is down: start the node, or delete the stream".to_owned(),
+            _ => format!("most of its replicas are down; they are on {}", names(&mut stream.members())),
+        };
+    }
+    let catching_up = names(&mut stream.replicas.iter().filter(|replica| !stream.votes(replica.raft_id)));
+    if !catching_up.is_empty() {
+        return format!("its new replica on {catching_up} is catching up");
+    }
+    if !stream.leaving.is_empty() {
+        return format!("its replica on {} is about to be removed", names(&mut stream.leaving.iter()));
+    }
+    match next_move(catalog, stream, down.clone(), None) {
+        Err(why) => format!("no other node can take its replica: {why}"),
+        Ok(Move::To(next)) => {
+            let new = next.iter().filter(|node| stream.replica_on(node.as_str()).is_none());
+            let new = new.map(NodeName::as_str).collect::<Vec<_>>().join(", ");
+            if new.is_empty() {
+                "its replica is about to be removed".to_owned()
+            } else {
+                format!("its replica is about to move to {new}")
+            }
+        }
+        Ok(Move::Settled | Move::UnderWay) => "its replica is about to be removed".to_owned(),
+    }
+}

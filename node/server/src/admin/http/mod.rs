@@ -1,0 +1,8 @@
+//! How calls arrive: the listener, authorization, errors, and forwarding between nodes.
+
+pub(super) mod address;
+pub(super) mod call;
+pub(super) mod error;
+pub(super) mod query;
+pub(crate) mod relay;
+pub(crate) mod server;

@@ -1,0 +1,378 @@
+//! `/jsz`: the streams and consumers that have a replica on this node.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::response::{IntoResponse, Response};
+use headwater_core::ids::Account;
+use headwater_core::memory::Pressure;
+use headwater_core::stream::StorageKind;
+use headwater_protocol::api::consumer::ConsumerInfo;
+use headwater_protocol::info::API_LEVEL;
+use headwater_protocol::rfc3339::ApiTime;
+use headwater_raft::GroupState;
+use headwater_replica::Replica;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::monitor::{now, respond, server_id};
+use crate::admin::http::error::Refusal;
+use crate::admin::http::query;
+use crate::admin::streams::consumers;
+use crate::config::NodeConfig;
+use crate::jetstream::client_api::ApiStats;
+use crate::meta::Meta;
+use crate::meta::accounts::Accounts;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
+use crate::shard::LocalStreams;
+use crate::store::space::Space;
+
+/// Builds the JetStream sections of `/jsz` and `/varz`.
+pub(crate) struct Jsz {
+    config: Arc<NodeConfig>,
+    space: Arc<Space>,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    accounts: Arc<Accounts>,
+    streams: Arc<LocalStreams>,
+    api_stats: Arc<ApiStats>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct JszQuery {
+    acc: String,
+    accounts: Option<String>,
+    config: Option<String>,
+    consumers: String,
+    direct_consumers: String,
+    leader_only: Option<String>,
+    limit: String,
+    offset: String,
+    raft: String,
+    stream_leader_only: String,
+    streams: Option<String>,
+}
+
+/// The sections that a request asks for, including those that it implies.
+#[derive(Clone, Copy)]
+struct Options {
+    accounts: bool,
+    streams: bool,
+    consumers: bool,
+    config: bool,
+    raft: bool,
+    leader_only: bool,
+    stream_leader_only: bool,
+}
+
+impl Options {
+    fn parse(q: &JszQuery) -> Result<Self, Refusal> {
+        // Programs written for release 0.1.0 (level 2) may set its four flags with any value, or none.
+        let is_set = |value: &Option<String>| {
+            value.as_deref().is_some_and(|value| value.is_empty() || query::flag("", value).unwrap_or(true))
+        };
+        let consumers = query::flag("consumers", &q.consumers)?;
+        // Mirrors and sources need no direct consumers, so there are none to list.
+        query::flag("direct-consumers", &q.direct_consumers)?;
+        let streams = is_set(&q.streams) || consumers;
+        let accounts = is_set(&q.accounts) || streams;
+        Ok(Self {
+            accounts,
+            streams,
+            consumers,
+            config: is_set(&q.config),
+            raft: query::flag("raft", &q.raft)?,
+            leader_only: is_set(&q.leader_only),
+            stream_leader_only: query::flag("stream-leader-only", &q.stream_leader_only)?,
+        })
+    }
+}
+
+/// Totals over this node's replicas.
+#[derive(Default)]
+pub(crate) struct Usage {
+    memory: u64,
+    storage: u64,
+    reserved_memory: u64,
+    reserved_storage: u64,
+    replicated: usize,
+    streams: usize,
+    consumers: usize,
+    streams_led: usize,
+    consumers_led: usize,
+    messages: u64,
+    /// Bytes in memory and in files, by account.
+    accounts: BTreeMap<String, (u64, u64)>,
+}
+
+pub(crate) async fn get(
+    State(meta): State<Arc<Meta>>,
+    State(nodes): State<Arc<Nodes>>,
+    State(streams): State<Arc<LocalStreams>>,
+    State(jsz): State<Arc<Jsz>>,
+    Query(q): Query<JszQuery>,
+) -> Result<Response, Refusal> {
+    let (options, paging) = (Options::parse(&q)?, query::paging(&q.offset, &q.limit)?);
+    if options.leader_only && !meta.leads() {
+        return Ok(Json(json!({"server_id": server_id(&nodes), "now": now()})).into_response());
+    }
+    let all = jsz.account_names().into_iter();
+    let listed: Vec<String> = match query::text(&q.acc) {
+        Some(name) => all.filter(|account| account == name).collect(),
+        None if options.accounts => all.skip(paging.offset).take(paging.limit).collect(),
+        None => Vec::new(),
+    };
+    let mut out = jsz.summary(&listed, options).await;
+    let mut by_account = vec![Vec::new(); listed.len()];
+    if options.streams {
+        let mut slice = TimeSlice::start();
+        for replica in streams.replicas().all() {
+            let Ok(account) = listed.binary_search(&replica.spec().account) else { continue };
+            if options.stream_leader_only && !consumers::is_leader(&replica) {
+                continue;
+            }
+            let found = if options.consumers { consumers::list(&nodes, &streams, &replica).await } else { Vec::new() };
+            by_account[account].push((jsz.stream_detail(&replica, options), found));
+            slice.yield_if_spent().await;
+        }
+    }
+    let page = respond(move || {
+        for (account, streams) in by_account.into_iter().enumerate().filter(|_| options.streams) {
+            let details = streams.into_iter().map(|(stream, found)| with_consumers(&nodes, stream, found, options));
+            out["account_details"][account]["stream_detail"] = details.collect();
+        }
+        out
+    });
+    Ok(page.await)
+}
+
+impl Jsz {
+    pub(crate) fn new(
+        config: &Arc<NodeConfig>,
+        space: &Arc<Space>,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+        accounts: &Arc<Accounts>,
+        streams: &Arc<LocalStreams>,
+        api_stats: &Arc<ApiStats>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(config),
+            space: Arc::clone(space),
+            meta: Arc::clone(meta),
+            nodes: Arc::clone(nodes),
+            accounts: Arc::clone(accounts),
+            streams: Arc::clone(streams),
+            api_stats: Arc::clone(api_stats),
+        })
+    }
+
+    /// The accounts that have JetStream, sorted.
+    fn account_names(&self) -> Vec<String> {
+        let has_jetstream = |name: &String| self.accounts.limits(name).is_none_or(|limits| !limits.lacks_jetstream);
+        self.accounts.names().into_iter().filter(has_jetstream).collect()
+    }
+
+    pub(crate) fn meta_cluster(&self) -> Value {
+        let Some(state) = self.meta.state() else { return Value::Null };
+        json!({
+            "name": self.nodes.cluster_name(),
+            "leader": state.leader.and_then(|id| self.nodes.name_of(id)),
+            "peer": format!("{:x}", self.nodes.own_id()),
+            "cluster_size": state.members.nodes.len(),
+            "pending": state.applied.lag_behind(state.accepted),
+            "replicas": self.peers_of(&state),
+        })
+    }
+
+    pub(crate) async fn usage(&self) -> Usage {
+        let mut usage = Usage::default();
+        let mut slice = TimeSlice::start();
+        for replica in self.streams.replicas().all() {
+            slice.yield_if_spent().await;
+            let led = usize::from(replica.leads());
+            usage.replicated += usize::from(replica.is_replicated());
+            replica.read(|view| {
+                let (counts, settings) = (view.state.counts(), view.state.settings());
+                let (used, reserved) = match settings.storage {
+                    StorageKind::File => (&mut usage.storage, &mut usage.reserved_storage),
+                    StorageKind::Memory => (&mut usage.memory, &mut usage.reserved_memory),
+                };
+                *used += counts.bytes;
+                let (memory, storage) = usage.accounts.entry(replica.spec().account.clone()).or_default();
+                *if settings.storage == StorageKind::Memory { memory } else { storage } += counts.bytes;
+                *reserved = reserved.saturating_add(settings.limits.max_bytes.unwrap_or(0));
+                usage.messages += counts.messages;
+                usage.streams += 1;
+                usage.streams_led += led;
+                usage.consumers += view.state.consumers().len();
+                usage.consumers_led += led * view.state.consumers().len();
+            });
+        }
+        usage
+    }
+
+    pub(crate) fn stats(&self, usage: &Usage) -> Value {
+        let (requests, errors) = self.api_stats.counts();
+        json!({
+            "memory": usage.memory,
+            "storage": usage.storage,
+            "reserved_memory": usage.reserved_memory,
+            "reserved_storage": usage.reserved_storage,
+            "accounts": self.account_names().len(),
+            "ha_assets": usage.replicated,
+            "api": {"level": API_LEVEL, "total": requests, "errors": errors},
+        })
+    }
+
+    /// Dashboards divide `storage` by `max_storage`, so that is the size at which the node stops accepting messages.
+    pub(crate) fn limits(&self, usage: &Usage) -> Value {
+        let free = self.space.report().map(|space| space.free_bytes.saturating_sub(space.min_free_bytes));
+        let memory_cap = self.config.nats.max_memory_store.get().unwrap_or(u64::MAX);
+        let cap = self.config.max_store_size.get().unwrap_or(u64::MAX);
+        json!({
+            "store_dir": self.config.store_dir.display().to_string(),
+            "max_memory": i64::try_from(Pressure::High.threshold(self.config.budget.limit()).min(memory_cap)).unwrap_or(-1),
+            "max_storage": free.and_then(|free| i64::try_from(free.saturating_add(usage.storage).min(cap)).ok()).unwrap_or(-1),
+        })
+    }
+
+    fn account_detail(&self, name: &str, usage: &Usage) -> Value {
+        let ((memory, storage), limits) =
+            (usage.accounts.get(name).copied().unwrap_or_default(), self.accounts.limits(name).unwrap_or_default());
+        let (requests, errors) = self.api_stats.counts_of(&Account::new(name));
+        json!({
+            "name": name,
+            "id": name,
+            "memory": memory,
+            "storage": storage,
+            // For an account these two are its limits, and the highest value means none.
+            "reserved_memory": limits.max_memory.unwrap_or(u64::MAX),
+            "reserved_storage": limits.max_storage.unwrap_or(u64::MAX),
+            "api": {"level": API_LEVEL, "total": requests, "errors": errors},
+        })
+    }
+
+    async fn summary(&self, accounts: &[String], options: Options) -> Value {
+        let usage = self.usage().await;
+        let mut out = self.stats(&usage);
+        if !accounts.is_empty() {
+            out["account_details"] = accounts.iter().map(|name| self.account_detail(name, &usage)).collect();
+        }
+        out["server_id"] = server_id(&self.nodes).into();
+        out["now"] = now();
+        out["config"] = self.limits(&usage);
+        out["total"] = out["accounts"].clone();
+        out["streams"] = usage.streams.into();
+        out["consumers"] = usage.consumers.into();
+        out["messages"] = usage.messages.into();
+        out["bytes"] = (usage.storage + usage.memory).into();
+        out["meta_cluster"] = self.meta_cluster();
+        if options.raft {
+            out["streams_leader"] = usage.streams_led.into();
+            out["consumers_leader"] = usage.consumers_led.into();
+        }
+        out
+    }
+
+    fn stream_detail(&self, replica: &Replica, options: Options) -> Value {
+        let raft = replica.raft_state();
+        let leader = match &raft {
+            // KEDA stays with a node for as long as that names itself as the leader.
+            Some(state) => state.leader.filter(|_| state.has_leader()).and_then(|id| self.nodes.name_of(id)),
+            None => Some(self.nodes.own_name().to_owned()),
+        };
+        let (counts, created, consumer_count) =
+            replica.read(|view| (view.state.counts(), view.state.created(), view.state.consumers().len()));
+        let peers = raft.as_ref().map(|state| self.peers_of(state));
+        let group = format!("S-{}", replica.spec().group);
+        let mut detail = json!({
+            "name": replica.spec().name,
+            "created": ApiTime::from_ns(created.get()),
+            "cluster": {
+                "name": self.nodes.cluster_name(),
+                "raft_group": group,
+                "leader": leader,
+                "replicas": peers,
+            },
+            // `first_ts` is left out: it would cost a disk read for each stream on every poll.
+            "state": {
+                "messages": counts.messages,
+                "bytes": counts.bytes,
+                "first_seq": counts.first_seq,
+                "last_seq": counts.last_seq,
+                "last_ts": Some(counts.last_ts.get()).filter(|ns| *ns > 0).map(ApiTime::from_ns).unwrap_or_default(),
+                "num_subjects": counts.num_subjects,
+                "num_deleted": counts.num_deleted,
+                "consumer_count": consumer_count,
+            },
+        });
+        if let (Value::Object(fields), Value::Object(origins)) =
+            (&mut detail, json!(self.streams.copies().describe(replica)))
+        {
+            fields.extend(origins);
+        }
+        if options.raft && self.nodes.is_clustered() {
+            detail["stream_raft_group"] = group.into();
+        }
+        if options.config {
+            self.meta.read(|c| match c.config(replica.spec().stream) {
+                Some(Ok(config)) => {
+                    detail["storage"] = json!(config.api.storage);
+                    detail["config"] = json!(config.api);
+                }
+                Some(Err(why)) => detail["config_error"] = why.to_string().into(),
+                None => {}
+            });
+        }
+        detail
+    }
+
+    /// The group's members on other nodes.
+    fn peers_of(&self, state: &GroupState) -> Vec<Value> {
+        let others =
+            state.members.nodes.iter().copied().filter(|id| self.nodes.node_of(*id) != self.nodes.own_id()).collect();
+        self.nodes
+            .peers(state, &others)
+            .into_iter()
+            .map(|p| json!({"name": p.name, "current": p.current, "offline": p.offline, "lag": p.lag, "peer": p.peer}))
+            .collect()
+    }
+}
+
+/// Consumers live in their stream's Raft group, so they share its `cluster`.
+fn with_consumers(nodes: &Nodes, mut stream: Value, consumers: Vec<ConsumerInfo>, options: Options) -> Value {
+    if consumers.is_empty() {
+        return stream;
+    }
+    if let Some(group) = stream.get("stream_raft_group") {
+        stream["consumer_raft_groups"] =
+            consumers.iter().map(|c| json!({"name": c.name, "raft_group": group})).collect();
+    }
+    let details = consumers.into_iter().map(|info| {
+        let mut detail = json!(info);
+        if nodes.is_clustered() {
+            detail["cluster"] = stream["cluster"].clone();
+            if info.cluster.is_some_and(|cluster| cluster.replicas.is_empty()) {
+                remove(&mut detail["cluster"], "replicas");
+            }
+        }
+        if !options.config {
+            remove(&mut detail, "config");
+        }
+        detail
+    });
+    stream["consumer_detail"] = details.collect();
+    stream
+}
+
+fn remove(object: &mut Value, key: &str) {
+    if let Value::Object(fields) = object {
+        fields.remove(key);
+    }
+}

@@ -1,0 +1,120 @@
+//! Consumer lag. Only a stream's leader reports it, so a sum over the nodes counts each consumer once.
+
+use std::sync::Arc;
+
+use std::fmt::Debug;
+use std::hash::Hash;
+
+use headwater_protocol::api::consumer::ConsumerInfo;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::{Replica, label, whole};
+use crate::admin::streams::consumers;
+use crate::meta::nodes::Nodes;
+use crate::runtime::TimeSlice;
+use crate::shard::LocalStreams;
+
+/// A scrape leaves out the consumers of a stream that is busy with one entry for longer than this.
+const ENTRY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
+
+/// Durable consumers per node that get series of their own. Ephemeral ones never do: their names keep changing.
+const LABELED_MAX: usize = 1000;
+
+/// Name, help text and value.
+type Measure = (&'static str, &'static str, fn(&ConsumerInfo) -> u64);
+
+const MEASURES: [Measure; 4] = [
+    ("pending_messages", "Messages not yet delivered", |c| c.num_pending),
+    ("ack_pending_messages", "Messages delivered but not acknowledged", |c| c.num_ack_pending),
+    ("redelivered_messages", "Unacknowledged messages delivered more than once", |c| c.num_redelivered),
+    ("waiting_pulls", "Pull requests waiting for messages", |c| c.num_waiting),
+];
+
+type Values = [u64; MEASURES.len()];
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ConsumerLabels {
+    stream: String,
+    consumer: String,
+}
+
+pub(super) struct StreamLag {
+    stream: String,
+    consumers: u64,
+    totals: Values,
+    pending_max: u64,
+    /// Oldest first, so a new consumer does not displace the series of an older one of its stream.
+    durables: Vec<(String, Values)>,
+    omitted: u64,
+}
+
+pub(super) async fn collect(nodes: &Arc<Nodes>, streams: &LocalStreams) -> Vec<StreamLag> {
+    let mut slice = TimeSlice::start();
+    let mut lags = Vec::new();
+    for replica in streams.replicas().all() {
+        if consumers::is_leader(&replica)
+            && tokio::time::timeout(ENTRY_TIMEOUT, replica.between_entries()).await.is_ok()
+        {
+            let stream = headwater_admin::qualified_name(&replica.spec().account, &replica.spec().name);
+            lags.push(summarize(&stream, &consumers::list(nodes, streams, &replica).await));
+        }
+        slice.yield_if_spent().await;
+    }
+    lags
+}
+
+fn summarize(stream: &str, all: &[ConsumerInfo]) -> StreamLag {
+    let mut durables: Vec<&ConsumerInfo> = all.iter().filter(|c| !c.config.durable_name.is_empty()).collect();
+    durables.sort_by_key(|c| c.created.ns());
+    StreamLag {
+        stream: label(stream),
+        consumers: all.len() as u64,
+        totals: MEASURES.map(|(_, _, read)| all.iter().map(read).sum()),
+        pending_max: all.iter().map(|c| c.num_pending).max().unwrap_or(0),
+        durables: durables.iter().map(|c| (label(&c.name), MEASURES.map(|(_, _, read)| read(c)))).collect(),
+        omitted: 0,
+    }
+}
+
+/// Shares [`LABELED_MAX`] evenly. Small streams go first and leave what they do not need to the larger ones.
+fn truncate(streams: &mut [StreamLag]) {
+    streams.sort_by_key(|lag| lag.durables.len());
+    let (count, mut left) = (streams.len(), LABELED_MAX);
+    for (done, lag) in streams.iter_mut().enumerate() {
+        let kept = lag.durables.len().min(left.div_ceil(count - done));
+        lag.omitted = (lag.durables.len() - kept) as u64;
+        lag.durables.truncate(kept);
+        left -= kept;
+    }
+}
+
+pub(super) fn register(mut streams: Vec<StreamLag>, registry: &mut Registry) {
+    truncate(&mut streams);
+    let per_stream = |read: &dyn Fn(&StreamLag) -> u64| {
+        let family = Family::<Replica, Gauge>::default();
+        for lag in &streams {
+            family.get_or_create(&Replica { stream: lag.stream.clone() }).set(whole(read(lag)));
+        }
+        family
+    };
+    registry.register("stream_consumers", "Durable and ephemeral consumers", per_stream(&|lag| lag.consumers));
+    let help = "Durable consumers without series of their own, because the node's limit is reached";
+    registry.register("stream_consumers_omitted", help, per_stream(&|lag| lag.omitted));
+    let help = "Messages not yet delivered to the consumer that is furthest behind";
+    registry.register("stream_max_pending_messages", help, per_stream(&|lag| lag.pending_max));
+    for (i, (name, help, _)) in MEASURES.into_iter().enumerate() {
+        let totals = per_stream(&|lag| lag.totals[i]);
+        registry.register(format!("stream_{name}"), format!("{help}, summed over all consumers"), totals);
+        let family = Family::<ConsumerLabels, Gauge>::default();
+        for lag in &streams {
+            for (consumer, values) in &lag.durables {
+                let labels = ConsumerLabels { stream: lag.stream.clone(), consumer: consumer.clone() };
+                family.get_or_create(&labels).set(whole(values[i]));
+            }
+        }
+        registry.register(format!("consumer_{name}"), help, family);
+    }
+}

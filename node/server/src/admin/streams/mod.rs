@@ -1,0 +1,9 @@
+//! Routes about streams and their consumers, and the rollout of durability changes.
+
+pub(super) mod backup;
+pub(super) mod catalog;
+pub(crate) mod consumer_api;
+pub(super) mod consumers;
+pub(super) mod losses;
+pub(crate) mod planner;
+pub(crate) mod steps;
