@@ -61,7 +61,7 @@ upgrade: ## roll a loaded cluster from each release (built once, cached; FROM=co
 	@set -e; export HEADWATER_BIN=$(SHIPPED) HEADWATER_FORMER_BIN; for release in $(FROM); do \
 	  echo "upgrading processes from $$release"; \
 	  HEADWATER_FORMER_BIN=$$(tests/release/build $$release); \
-	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 upgrade::; \
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 releases::upgrade::; \
 	  if [ $$release = 641c74f ]; then tests/console/run without_a_console; tests/startup/run release_0_1_0; fi; \
 	done
 	@tests/e2e/upgrade $(addprefix --from=,$(FROM))
@@ -88,7 +88,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture soak
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads 1 \
-	  $(patsubst %,--skip %,soak:: upgrade:: $(SWEEPS))
+	  $(patsubst %,--skip %,crashes::soak:: releases::upgrade:: $(SWEEPS))
 	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster; done
 	@HEADWATER_LONG=1 $(CARGO) test --workspace --locked -q --test sim scenarios::
@@ -111,7 +111,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@tests/apiserver/cost
 
 # The long forms that try every step of something. `make soak` runs the others: see tests/cluster/tests/cluster/main.rs.
-SWEEPS = matrix::every_mode removals::a_removal_is_atomic operations::requests_take_effect_once durability::durability_changes_under_load
+SWEEPS = crashes::matrix::every_mode crashes::removals::a_removal_is_atomic crashes::disk_operations::requests_take_effect_once crashes::durability::durability_changes_under_load
 sweep: ## a node ends at each operation of its disk in turn, and at each change of durability; about 12 minutes
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \

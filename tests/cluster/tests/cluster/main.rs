@@ -11,54 +11,14 @@ use std::time::Duration;
 
 use headwater_cluster_tests::is_long;
 
-mod answers;
-mod applications;
-mod balance;
-mod basics;
-mod catch_up;
-mod clocks;
-mod consumers;
+use self::crashes::{power, soak};
+
 mod crashes;
-mod damage;
 mod disks;
-mod durability;
-mod erasure;
-mod failovers;
-mod finished_changes;
-mod health;
-mod io_faults;
-mod large_requests;
-mod links;
-mod low_space;
-mod matrix;
-mod membership;
-mod memory;
-mod mounts;
 mod operations;
-mod partitions;
-mod placement;
-mod power;
-mod push;
-mod reclaim;
-mod records;
-mod recover;
-mod rejoin;
-mod removals;
-mod resize;
-mod rolling;
-mod rules;
-mod scale;
-mod self_repair;
-mod sequences;
-mod shards;
-mod soak;
-mod storage_resources;
-mod stream_events;
-mod stream_features;
-mod transfers;
-mod upgrade;
-mod versions;
-mod wal_tail;
+mod releases;
+mod replication;
+mod streams;
 
 /// Runs one test on a runtime of its own, and panics with its error, so that the cluster's
 /// directory is kept: the cluster must be dropped while panicking.

@@ -9,7 +9,7 @@ use headwater_cluster_tests::Cluster;
 
 use crate::{RECOVERED, run_on};
 
-const SHIM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/clocks.c");
+const SHIM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/replication/clocks.c");
 
 /// Starts nodes whose clocks can be set ahead through files in `dir`.
 async fn start(dir: &Path, count: usize) -> anyhow::Result<Cluster> {

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use headwater_cluster_tests::Cluster;
 use serde_json::{Value, json};
 
-use crate::answers::call;
+use crate::replication::answers::call;
 use crate::{run, run_on, sleep};
 
 async fn next(subscriber: &mut async_nats::Subscriber) -> anyhow::Result<String> {

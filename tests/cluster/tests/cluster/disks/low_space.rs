@@ -8,7 +8,7 @@ use headwater_audit::Ledger;
 use headwater_cluster_tests::{Cluster, Load, LoadOptions, api};
 use serde_json::json;
 
-use crate::answers::{json_of, next};
+use crate::replication::answers::{json_of, next};
 use crate::{RECOVERED, run_on, sleep};
 
 const DISK_BYTES: u64 = 420 << 20;

@@ -4,7 +4,7 @@ use anyhow::ensure;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 
-use crate::answers::{call, json_of, next};
+use crate::replication::answers::{call, json_of, next};
 use crate::{RECOVERED, run, sleep};
 
 #[test]

@@ -9,8 +9,8 @@ use anyhow::{Context as _, ensure};
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Mode, Server};
 
+use super::versions::{NEWEST, change_build, roll_from_level_one};
 use crate::run_on;
-use crate::versions::{NEWEST, change_build, roll_from_level_one};
 
 const RECOVERED: Duration = Duration::from_secs(30);
 
@@ -135,5 +135,5 @@ fn a_crashed_node_comes_back_as_the_other_build() {
 /// The release leaves `noWait` in its replica files.
 #[test]
 fn a_stream_that_the_release_changed_to_always_recovers_as_always() {
-    crate::finished_changes::change_and_lose_a_node(&Build { binary: Some(released()), format_level: None });
+    crate::crashes::finished_changes::change_and_lose_a_node(&Build { binary: Some(released()), format_level: None });
 }

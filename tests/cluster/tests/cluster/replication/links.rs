@@ -10,8 +10,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-use crate::answers::{call, json_of};
-use crate::transfers::Publishers;
+use super::answers::{call, json_of};
+use super::transfers::Publishers;
 use crate::{RECOVERED, is_long, run, run_on, sleep};
 
 pub(crate) async fn status_is(cluster: &Cluster, node: usize, path: &str, wanted: u16) -> anyhow::Result<()> {

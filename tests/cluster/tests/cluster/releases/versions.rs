@@ -10,7 +10,7 @@ use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Load, LoadOptions, api};
 use serde_json::{Value, json};
 
-use crate::answers::call;
+use crate::replication::answers::call;
 use crate::{RECOVERED, run_on, sleep};
 
 /// The newest format level of the build under test.

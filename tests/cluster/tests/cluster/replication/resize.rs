@@ -7,7 +7,7 @@ use async_nats::jetstream::stream::Config;
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Node};
 
-use crate::transfers::Publishers;
+use super::transfers::Publishers;
 use crate::{RECOVERED, permutations, run, run_on, sleep};
 
 const STREAM: &str = "SIZE";

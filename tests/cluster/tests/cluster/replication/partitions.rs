@@ -121,10 +121,10 @@ fn a_moved_node_serves_while_dns_still_has_its_old_address() {
         cluster.stop(2)?;
         cluster.move_away(2)?;
         cluster.restart(2)?;
-        let is_ready = async |c: &mut Cluster| crate::links::status_is(c, 2, "/readyz", 200).await;
+        let is_ready = async |c: &mut Cluster| super::links::status_is(c, 2, "/readyz", 200).await;
         cluster.until(RECOVERED, "it is ready", is_ready).await?;
         let ack = cluster.client(2).await?.request(format!("{STREAM}.key"), "x".into()).await?;
-        ensure!(crate::answers::json_of(&ack)["seq"] == 1, "{ack:?}");
+        ensure!(super::answers::json_of(&ack)["seq"] == 1, "{ack:?}");
         cluster.wait_replicas(STREAM).await
     });
 }

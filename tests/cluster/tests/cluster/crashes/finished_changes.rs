@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use headwater_cluster_tests::{Build, Cluster, Durable, Mode};
 
-use crate::durability::{change, in_force};
+use super::durability::{change, in_force};
 use crate::{RECOVERED, run_on};
 
 /// Nodes of the build `before` change a stream from `noWait` to `always`, and are killed. Two nodes of the tested build

@@ -9,8 +9,8 @@ use headwater_cluster_tests::{Cluster, Mode};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use crate::answers::{call, json_of, next};
-use crate::durability::{change, in_force};
+use super::answers::{call, json_of, next};
+use crate::crashes::durability::{change, in_force};
 use crate::{RECOVERED, run, run_on, sleep};
 
 /// Keeps `window` publishes in flight, each behind one without a reply subject. Returns how many messages it sent.

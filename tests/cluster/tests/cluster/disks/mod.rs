@@ -1,0 +1,11 @@
+//! Disks that are corrupt, slow, failing or full, and the space that is reclaimed on them.
+
+mod damage;
+mod erasure;
+mod io_faults;
+mod low_space;
+mod reclaim;
+mod self_repair;
+mod storage_resources;
+mod stores;
+mod wal_tail;

@@ -1,0 +1,12 @@
+//! What clients use: streams, consumers and core NATS, across nodes and failovers.
+
+mod applications;
+mod basics;
+mod consumers;
+mod events;
+mod failovers;
+mod features;
+mod large_requests;
+mod push;
+mod rules;
+mod shards;
