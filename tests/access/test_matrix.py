@@ -7,6 +7,7 @@ from lib.client import first_answer, until_routed
 from lib.connection import Closed
 from lib.files import scratch
 from lib.logins import Nodes, user
+from lib.routes import flush_cluster
 from lib.waiting import eventually
 
 HEADWATER = "".join(
@@ -176,6 +177,8 @@ def transcript(nodes):
         eventually(lambda: outcome(admin.request("JOBS", "first")) == "ok")
         for number in range(2 * 3 * len(USERS)):
             admin.request("JOBS", f"job {number}")
+    if nodes.kind == "nats-server":
+        flush_cluster(nodes, {"user": "admin", "pass": "pw-admin"})
     for node in range(3):
         with nodes.client(node, "admin") as admin:
             eventually(lambda: admin.request("$JS.API.DIRECT.GET.ORDERS", {"seq": 1}) == "first")

@@ -13,6 +13,7 @@ import traceback
 
 from lib.connection import Conn, Timeout
 from lib.masks import mask_text
+from lib.routes import flush_routes
 from verdict import CLEANUP, EXCEPTION, UNMET
 
 CASES = []
@@ -77,6 +78,7 @@ class Transcript:
         self.names = {}
         self.conns = []
         self._main = None
+        self._routes = []
 
     # -- connections
     def connect(self, node=0, connect=None, handshake=True):
@@ -170,6 +172,8 @@ class Transcript:
                 self.await_stream(answer.get("config") or {})
             elif ".CREATE." in subject and answer.get("config", {}).get("deliver_subject") is None:
                 self.await_consumer(answer)
+            elif re.match(r"(STREAM|CONSUMER)\.(DURABLE\.)?(CREATE|UPDATE|DELETE)\.", subject):
+                self.await_routes()
         if log:
             if answer is None:
                 self.show(op)
@@ -186,6 +190,12 @@ class Transcript:
         if not answer or "error" in answer:
             raise RuntimeError(f"{subject}: {answer}")
 
+    def await_routes(self):
+        """In a nats-server cluster, until every server knows what the others subscribe to. Headwater gets no such help."""
+        if self.mode == "cluster" and self.c.info.get("go") != "rust":
+            self._routes = self._routes or [self.connect(node) for node in range(len(self.addresses))]
+            flush_routes(self._routes)
+
     def await_answer(self, subject, payload, headers=None, conn=None):
         """Until somebody answers: a leader was elected, and this node has heard of it."""
         conn = conn or self.c
@@ -200,12 +210,14 @@ class Transcript:
 
     def await_stream(self, config):
         """Asks with a publish that every stream refuses."""
+        self.await_routes()
         if self.mode == "cluster" and not config.get("no_ack") and config.get("subjects"):
             subject = config["subjects"][0].replace("*", "probe").replace(">", "probe")
             self.await_answer(subject, "", {"Nats-Expected-Stream": "none-of-that-name"})
 
     def await_consumer(self, info):
         """Asks with a pull request that every consumer refuses."""
+        self.await_routes()
         if self.mode == "cluster":
             for conn in (self.c, *map(self.connect, range(1, len(self.addresses)))):
                 self.await_answer(f"$JS.API.CONSUMER.MSG.NEXT.{info['stream_name']}.{info['name']}", '{"batch":', conn=conn)
@@ -227,15 +239,10 @@ class Transcript:
 
     def publish(self, subject, payload="", headers=None, log=True):
         """A publish with its ack."""
-        for _ in range(40):
-            try:
-                op = self.c.request(subject, payload, headers, timeout=3)
-            except Timeout:
-                op = ("(no answer)", "")
-                break
-            if self.mode != "cluster" or not op[4].startswith(b"NATS/1.0 503"):
-                break
-            time.sleep(0.1)
+        try:
+            op = self.c.request(subject, payload, headers, timeout=3)
+        except Timeout:
+            op = ("(no answer)", "")
         if log:
             self.log(f"> publish {subject} {payload!r}" + (f" {headers}" if headers else ""))
             try:
@@ -317,7 +324,7 @@ class Transcript:
 
         return self.stable(f"CONSUMER.INFO.{stream}.{name}", pick)
 
-    def pull(self, stream, consumer, body, timeout=3.0, log=True, most=10_000, conn=None):
+    def pull(self, stream, consumer, body, timeout=3.0, log=True, most=10_000, conn=None, due=1):
         """One pull request; returns what came until a status ended it (or nothing more came)."""
         conn = conn or self.c
         reply = conn.new_reply()
@@ -332,7 +339,7 @@ class Transcript:
             status = re.match(rb"NATS/1\.0 (\d\d\d)", op[4])
             return bool(status) and status.group(1) not in (b"100",)
 
-        ops = [op for op in conn.collect(timeout, ended, most) if op[1] == reply or op[3].startswith("$JS.ACK")]
+        ops = [op for op in conn.collect(timeout, ended, most, due) if op[1] == reply or op[3].startswith("$JS.ACK")]
         if log:
             self.answers(ops, reply)
         return [op for op in ops if op[3].startswith("$JS.ACK")]

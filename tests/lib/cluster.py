@@ -90,7 +90,7 @@ class Cluster:
                 status = process.returncode
                 sys.exit(f"{self.kind} n{i + 1} ended by itself ({status}); its log ends:\n{self.log_tail(i)}")
 
-    def get(self, i: int, path: str, timeout: float = 2) -> str:
+    def get(self, i: int, path: str, timeout: float = 10) -> str:
         with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[i][1]}{path}", timeout=timeout) as answer:
             return str(answer.read().decode())
 

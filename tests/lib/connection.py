@@ -166,12 +166,17 @@ class Conn:
             if op[0] == "-ERR":
                 raise Closed(op[1])
 
-    def collect(self, timeout: float, stop: Callable[[Op], object] | None = None, most: int = 10_000) -> list[Op]:
-        """Messages until `timeout` passes without one, `stop(op)` is true (that one included), or `most` came."""
+    def collect(
+        self, timeout: float, stop: Callable[[Op], object] | None = None, most: int = 10_000, due: int = 0
+    ) -> list[Op]:
+        """Messages until `timeout` passes without one, `stop(op)` is true (that one included), or `most` came.
+
+        The first `due` messages must come, and get at least 5 s each.
+        """
         ops: list[Op] = []
         try:
             while len(ops) < most:
-                op = self.op(timeout)
+                op = self.op(max(timeout, 5.0) if len(ops) < due else timeout)
                 ops.append(op)
                 if stop and stop(op):
                     break

@@ -37,7 +37,7 @@ class Nodes(Cluster):
         return Client(self.client_ports[node], name, **how)
 
     def page(self, node: int, path: str) -> Any:
-        return json.loads(self.get(node, path, timeout=10))
+        return json.loads(self.get(node, path))
 
     def log(self, node: int) -> str:
         return re.sub(r"\x1b\[[\d;]*m", "", (self.directory / f"n{node + 1}" / "log").read_text())

@@ -9,6 +9,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 from lib.processes import run
+from lib.routes import flush_cluster
 from lib.waiting import eventually
 from proxy import proxy
 from streams import Record, Streams, assert_same, cluster, command, headers, migrate
@@ -53,6 +54,7 @@ class Kills(unittest.TestCase):
             old.durable("JOBS", "worker")
             run(source.cli("", "kv", "add", "settings", "--history=3", "--replicas=3"))
             run(source.cli("", "object", "add", "files", "--replicas=3"))
+            flush_cluster(source)
             run(source.cli("", "object", "put", "files", str(file), "--name=a", "--no-progress"))
             trace = headers(b"Trace: 1", b"Region: eu")
             orders = old.store(
@@ -64,6 +66,7 @@ class Kills(unittest.TestCase):
             old.delete("ORDERS", deleted)
             old.ack(old.fetch("ORDERS", "billing", 40).values())
             old.durable("KV_settings", "recent", deliver_policy="last")
+            flush_cluster(source)
             pending = old.fetch("KV_settings", "recent", 1)
             report = migrate(source.urls, target.urls, "--cut-over", code=1)
             self.assertIn("shows no start position", report["KV_settings"]["blockers"][0])
@@ -109,6 +112,7 @@ class Kills(unittest.TestCase):
         for consumer in ("JOBS.worker", "ORDERS.billing"):
             api = f"CONSUMER.INFO.{consumer}"
             eventually(lambda api=api: anew(source, lambda c: c.api(api), 2).get("cluster", {}).get("leader"), 60)
+        flush_cluster(source)
         old = self.enterContext(Streams(source.client_ports[0]))
         old.delete("ORDERS", [3, 2000, 2001])
         done = {seq: message for seq, message in old.fetch("JOBS", "worker", 50).items() if seq not in (10, 30)}

@@ -97,7 +97,7 @@ def _(t):
     t.c.flush()
     t.c.pub("AG.a", "1", headers={ID: "gap", NUMBER: "1"})
     t.c.pub("AG.a", "3", headers={ID: "gap", NUMBER: "3"})
-    for op in t.c.collect(1.0):
+    for op in t.c.collect(1.0, due=1):
         advisory = json.loads(op[5])
         t.log(f"{op[1]} {advisory['type']} {advisory['stream']} {advisory['batch']} {advisory['reason']}")
 
@@ -152,7 +152,7 @@ def _(t):
         b.send(number, 1, f"FM.{number}")
     b.send(120, 2, "FM.last")
     # How many answers come in between depends on what came together.
-    last = t.c.collect(1.0)[-1]
+    last = t.c.collect(5, lambda op: b'"count"' in op[5])[-1]
     t.log(f"{last[5]}")
     t.state("FM")
 

@@ -4,6 +4,7 @@ import json
 import time
 
 from harness import case
+from lib.waiting import poll
 
 NS = 1_000_000_000
 X = {"durable_name": "X", "ack_policy": "explicit"}
@@ -24,14 +25,22 @@ def ask_and_wait(conn, stream, body):
     return reply
 
 
+def await_waiting(t, stream, count):
+    """Until consumer C has that many pull requests queued."""
+    # On a connection of its own: a request drops the messages that come before its reply.
+    conn = t.connect()
+    found = poll(lambda: t.api(f"CONSUMER.INFO.{stream}.C", log=False, conn=conn)["num_waiting"], 10, lambda found: found == count, 0.02)
+    t.check(f"waiting: {found}", found == count)
+
+
 def delete_under_a_request(t, stream, what):
     """Logs what a waiting pull request is told when what it waits for is deleted."""
     t.stream(stream)
     t.consumer(stream, "C")
     reply = ask_and_wait(t.c, stream, {"batch": 5, "expires": 10 * NS})
-    time.sleep(0.3)
+    await_waiting(t, stream, 1)
     t.connect(1).request(f"$JS.API.{what}")
-    t.answers(t.c.collect(1.0, most=1), reply)
+    t.answers(t.c.collect(5, most=1), reply)
 
 
 @case("consumer/create")
@@ -202,13 +211,12 @@ def _(t):
     t.stream("WF")
     t.consumer("WF", "C")
     other = t.connect(1)
-    reply = ask_and_wait(t.c, "WF", {"batch": 2, "expires": 5 * NS})
-    time.sleep(0.3)
+    reply = ask_and_wait(t.c, "WF", {"batch": 2, "expires": 20 * NS})
+    await_waiting(t, "WF", 1)
     for n in range(3):
         other.request("WF.x", f"m{n}")
         # Each is delivered before the next is stored, so that what is left behind it does not depend on chance.
-        time.sleep(0.3)
-    t.answers(t.c.collect(1.0), reply)
+        t.answers(t.c.collect(1.0, most=1, due=int(n < 2)), reply)
     t.consumer_state("WF", "C")
 
 
@@ -261,7 +269,7 @@ def _(t):
         reply = t.c.new_reply()
         t.c.pub("$JS.API.CONSUMER.MSG.NEXT.NEED.C", '{"batch":1,"no_wait":true}', reply, {"Nats-Required-Api-Level": level})
         t.log(f"> pull C, level {level}")
-        t.answers(t.c.collect(0.7, most=1), reply)
+        t.answers(t.c.collect(5, most=1), reply)
 
 
 @case("pull/bad-requests")
@@ -269,7 +277,7 @@ def _(t):
     t.stream("BR")
     t.consumer("BR", "C")
     for body in ('{"batch":', '{"batch":-1}', "x", '{"nonsense":1,"no_wait":true}', {"batch": 0, "no_wait": True}, {"batch": 1, "expires": -1}, {"batch": 2, "max_bytes": -1, "no_wait": True}):
-        t.pull("BR", "C", body, timeout=0.7)
+        t.pull("BR", "C", body, timeout=0.7, due=0)
     t.ask("$JS.API.CONSUMER.MSG.NEXT.BR.NONE", "1")
 
 
@@ -305,11 +313,11 @@ def _(t):
     held = [t.connect() for _ in range(2)]
     for conn in held:
         ask_and_wait(conn, "MW", {"batch": 1, "expires": 10 * NS})
-    time.sleep(0.3)
+    await_waiting(t, "MW", 2)
     t.pull("MW", "C", {"batch": 1, "expires": NS}, timeout=2)
     t.log(f"waiting: {t.api('CONSUMER.INFO.MW.C', log=False)['num_waiting']}")
     t.fill("MW.x", 2)
-    t.log(f"each waiting request got one: {[len([o for o in conn.collect(1.0, most=1)]) for conn in held]}")
+    t.log(f"each waiting request got one: {[len([o for o in conn.collect(5, most=1)]) for conn in held]}")
 
 
 @case("pull/waiting-served-in-turn")
@@ -317,11 +325,11 @@ def _(t):
     t.stream("RR")
     t.consumer("RR", "C")
     conns = [t.connect() for _ in range(3)]
-    for conn in conns:
+    for count, conn in enumerate(conns, 1):
         ask_and_wait(conn, "RR", {"batch": 2, "expires": 10 * NS})
-        time.sleep(0.1)
+        await_waiting(t, "RR", count)
     t.fill("RR.x", 6)
-    t.log(f"deliveries per request: {[len(conn.collect(0.7)) for conn in conns]}")
+    t.log(f"deliveries per request: {[len(conn.collect(0.7, due=2)) for conn in conns]}")
 
 
 @case("pull/gone-client-is-passed-over")
@@ -330,7 +338,7 @@ def _(t):
     t.consumer("GC", "C")
     gone = t.connect()
     ask_and_wait(gone, "GC", {"batch": 10, "expires": 20 * NS})
-    time.sleep(0.2)
+    await_waiting(t, "GC", 1)
     gone.close()
     time.sleep(0.5)
     t.fill("GC.x", 2)
@@ -489,7 +497,7 @@ def _(t):
     for body in ("+NXT", "+NXT 1", '+NXT {"batch":1,"no_wait":true}', '+NXT {"batch":1,"no_wait":true}'):
         reply = t.c.new_reply()
         t.c.pub(got[0][3], body, reply)
-        ops = t.c.collect(1.5, most=1)
+        ops = t.c.collect(5, most=1)
         t.log(f"> {body}")
         t.answers(ops, reply)
         got = [op for op in ops if op[3].startswith("$JS.ACK")]
@@ -525,7 +533,7 @@ def _(t):
     for _ in range(3):
         t.pull("MD1", "C", {"batch": 2, "expires": NS + NS // 2}, timeout=3, most=2)
     t.consumer_state("MD1", "C")
-    for op in advisories.collect(0.5):
+    for op in advisories.collect(0.5, due=2):
         advice = json.loads(op[5])
         t.log(f"advisory {op[1]} {advice.get('type')} {sorted(advice)} stream_seq {advice.get('stream_seq')} deliveries {advice.get('deliveries')}")
     t.fill("MD1.x", 1, start=3)

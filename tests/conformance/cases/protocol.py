@@ -134,8 +134,7 @@ def _(t):
     t.all(quiet.flush())
     t.c.pub("s", "other")
     t.c.flush()
-    time.sleep(0.1)
-    t.all(quiet.flush())
+    t.all(quiet.collect(0.1, due=1))
 
 
 @case("protocol/headers")
@@ -149,9 +148,8 @@ def _(t):
     plain.flush()
     t.c.pub("h", "body", headers=[("A", "1")])
     t.c.flush()
-    time.sleep(0.1)
     t.log("a client without headers:")
-    t.all(plain.flush())
+    t.all(plain.collect(0.1, due=1))
 
 
 @case("protocol/header-bytes-are-kept")
@@ -306,7 +304,7 @@ def _(t):
     conn = t.connect(handshake=False)
     conn.op()
     conn.send(b"PING\r\n")
-    t.show(conn.op(2))
+    t.show(conn.op())
 
 
 @case("protocol/request-many")
@@ -319,9 +317,9 @@ def _(t):
     for n in range(50):
         reply = t.c.new_reply()
         t.c.pub("echo", str(n), reply)
-        op = service.op(2)
+        op = service.op()
         service.pub(op[3], b"re " + op[5])
-        answers.append(t.c.op(2)[5])
+        answers.append(t.c.op()[5])
     t.check("answers in order", answers == [b're %d' % n for n in range(50)])
 
 
@@ -342,7 +340,7 @@ def _(t):
         t.c.pub("far.x", str(n), headers=[("N", str(n))], reply="back")
     t.c.pub("far.q", "grouped")
     t.c.flush()
-    ops = there.collect(0.5)
+    ops = there.collect(0.5, due=22)
     t.check("in order", [o[5] for o in ops[:20]] == [str(n).encode() for n in range(20)])
     t.show(ops[0])
     t.log(f"far.q: {sum(1 for o in ops if o[1] == 'far.q')} deliveries")

@@ -4,6 +4,7 @@ import json
 import time
 
 from harness import case
+from lib.waiting import poll
 
 ID = "Nats-Msg-Id"
 STREAM = "Nats-Expected-Stream"
@@ -26,8 +27,8 @@ def _(t):
     t.publish("PA.x", "")
     t.publish("PA.y.z", "three", headers={"A": "b"})
     t.c.pub("PA.x", "no reply wanted")
-    t.c.flush()
-    time.sleep(0.2)
+    conn = t.connect()
+    poll(lambda: t.api("STREAM.INFO.PA", log=False, conn=conn)["state"]["messages"] == 4, 10)
     t.state("PA")
     t.ask("PB.x", "nowhere")
 
@@ -51,8 +52,10 @@ def _(t):
     # Without a reply subject: whether an ack comes before or after the copy is nobody's promise.
     t.c.pub("BOTH.x", "both ways")
     t.c.pub("BOTH.x", "again", headers={"K": "v"})
-    ops = [op for op in t.c.flush() + t.c.collect(0.3) if op[1].startswith("BOTH")]
+    ops = [op for op in t.c.collect(0.3, due=2) if op[1].startswith("BOTH")]
     t.all([(o[0], o[1], o[2], "", o[4], o[5]) for o in ops])
+    conn = t.connect()
+    poll(lambda: t.api("STREAM.INFO.BOTH", log=False, conn=conn)["state"]["messages"] == 2, 10)
     t.state("BOTH", keys=("messages", "last_seq"))
 
 

@@ -19,7 +19,7 @@ def ask_for_many(t, stream, body):
     """A direct get whose answers end with an empty one."""
     reply = t.c.new_reply()
     t.c.pub(f"$JS.API.DIRECT.GET.{stream}", json.dumps(body), reply)
-    t.answers(t.c.collect(1.0, lambda op: not op[5]), reply)
+    t.answers(t.c.collect(1.0, lambda op: not op[5], due=1), reply)
 
 
 @case("get/by-sequence")
