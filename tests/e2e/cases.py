@@ -3,7 +3,8 @@
 Shards run in parallel, each on its own Kubernetes cluster, and each begins with the first case.
 The first one installs everything. Each of the others does something to the cluster while publishers are at work, and
 passes when the cluster is at rest again, nothing confirmed is lost, and publishing never stood still for long.
-docs/testing.md#fault-coverage lists the faults.
+docs/testing.md#fault-coverage lists the faults. HEADWATER_LONG=1 adds permutations; the soak recipe in the Makefile must
+name every case that has any.
 """
 
 import contextlib
@@ -26,7 +27,7 @@ import tutorial
 import user_objects
 from client import Client, LoginRefused, certificate, takes_changes
 from changed_stream import recovers_as_always
-from dead_nodes import replace_two_pods
+from dead_nodes import replace_pods
 from lost_stream import volume_lost_with_r1_stream
 from replica_files import interval_replica_is_kept
 from world import (CLUSTERS, IMAGE, LONGEST_GAP, NEXT_IMAGE, OPERATOR_SPACE, ROOT, SPACE, STREAMS, TIMEOUT, Failed, Ledgers, cluster_tool, condition,
@@ -36,6 +37,7 @@ from world import (CLUSTERS, IMAGE, LONGEST_GAP, NEXT_IMAGE, OPERATOR_SPACE, ROO
 ABSENT = "headwater:absent"
 # Publishing may stand still for so long when two things happen at once, in seconds.
 LONGEST_GAP_OF_TWO = 15
+LONG = "HEADWATER_LONG" in os.environ
 CASES = []
 current_shard = "rolls"
 
@@ -50,6 +52,13 @@ def case(function):
     """Registers a case; its doc string is what the report prints."""
     function.shard = current_shard
     CASES.append(function)
+    return function
+
+
+def long_only(function):
+    """Takes a registered case out of the short form."""
+    if not LONG:
+        CASES.remove(function)
     return function
 
 
@@ -220,19 +229,20 @@ def install_from_the_charts(world):
 
 @under_load
 def a_newer_build_is_rolled_out_by_operators_that_die(world):
-    """helm upgrade of both charts; back again after the first node, as both builds work together; then for good, and the operator dies at each step"""
-    install(world, config={"maxPayload": "2Mi"})
-    wait_until(60, "a node runs the newer build", lambda: NEXT_IMAGE in images(world))
-    helm("rollback", "headwater", "--namespace", SPACE)
-    helm("rollback", "headwater-operator", "--namespace", OPERATOR_SPACE, "--wait")
-    wait_until(120, "every node runs the older build", lambda: images(world) == {IMAGE})
-    world.settled()
-    expect(not world.cluster()["spec"].get("config"), f"the setting is still there: {world.cluster()['spec']}")
+    """helm upgrade of both charts, and the operator dies; in the long form it dies at each step, after an upgrade that is rolled back"""
+    if LONG:
+        install(world, config={"maxPayload": "2Mi"})
+        wait_until(60, "a node runs the newer build", lambda: NEXT_IMAGE in images(world))
+        helm("rollback", "headwater", "--namespace", SPACE)
+        helm("rollback", "headwater-operator", "--namespace", OPERATOR_SPACE, "--wait")
+        wait_until(120, "every node runs the older build", lambda: images(world) == {IMAGE})
+        world.settled()
+        expect(not world.cluster()["spec"].get("config"), f"the setting is still there: {world.cluster()['spec']}")
     before = uids(world)
     install(world)
     killed = set()
     end = time.monotonic() + 300
-    while len(killed) < 4:
+    while len(killed) < (4 if LONG else 1):
         now = operation(world)
         expect(time.monotonic() < end, f"the roll did not finish within 300 s: {now}")
         step = now.get("step")
@@ -249,6 +259,7 @@ def a_newer_build_is_rolled_out_by_operators_that_die(world):
     return f"the operator died at {', '.join(sorted(killed))}"
 
 
+@long_only
 @under_load
 def a_bad_image_is_repaired_by_the_next_good_one(world):
     """an image that does not exist, and a build that is too old by now, stop at the first pod and are rolled back; status says why"""
@@ -266,7 +277,7 @@ def a_bad_image_is_repaired_by_the_next_good_one(world):
 @functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
 @on_our_own
 def an_interrupted_roll_waits_and_resumes(world):
-    """a paused roll is resumed; it waits for a pod that crashes, goes on after 15 s without an API server, and past an operator that wakes up"""
+    """a paused roll is resumed, and waits for a pod that crashes; in the long form it outlasts a frozen API server and a frozen operator"""
     before = uids(world)
     kubectl("headwater", "roll", "--pause", "-n", SPACE)
     patch(CLUSTERS, "headwater", {"config": {"maxPayload": 2 << 20}})
@@ -285,37 +296,28 @@ def an_interrupted_roll_waits_and_resumes(world):
         expect("6 of 6 replicas have recovered" in shown, shown)
         wait_until(90, "the next one restarts", lambda: sum(uids(world).get(name) != uid for name, uid in before.items()) > 1)
 
-    holder = lease_holder()
-    cluster_tool("api", "freeze")
-    try:
-        time.sleep(15)
-    finally:
-        cluster_tool("api", "thaw")
-    # To the others, one that is frozen has crashed, until it wakes up.
-    second = wait_until(TIMEOUT, "another operator leads", lambda: lease_holder() not in ("", holder) and lease_holder())
-    frozen = leading_operator(world)
-    count = restarts(frozen, OPERATOR_SPACE)
-    tell_pod("freeze", OPERATOR_SPACE, frozen)
-    try:
-        wait_until(TIMEOUT, "a third one leads", lambda: lease_holder() not in ("", second))
-    finally:
-        tell_pod("thaw", OPERATOR_SPACE, frozen)
-    wait_until(TIMEOUT, "who was frozen ends", lambda: restarts(frozen, OPERATOR_SPACE) > count)
+    if LONG:
+        holder = lease_holder()
+        cluster_tool("api", "freeze")
+        try:
+            time.sleep(15)
+        finally:
+            cluster_tool("api", "thaw")
+        # To the others, one that is frozen has crashed, until it wakes up.
+        second = wait_until(TIMEOUT, "another operator leads", lambda: lease_holder() not in ("", holder) and lease_holder())
+        frozen = leading_operator(world)
+        count = restarts(frozen, OPERATOR_SPACE)
+        tell_pod("freeze", OPERATOR_SPACE, frozen)
+        try:
+            wait_until(TIMEOUT, "a third one leads", lambda: lease_holder() not in ("", second))
+        finally:
+            tell_pod("thaw", OPERATOR_SPACE, frozen)
+        wait_until(TIMEOUT, "who was frozen ends", lambda: restarts(frozen, OPERATOR_SPACE) > count)
     world.settled(180)
     all_new(world, before)
     for reason in ("RollGranted", "PodEvicted", "PodRecovered"):
         told("headwater", reason, contains=(first,), namespace=SPACE)
     told("headwater", "RollCompleted", namespace=SPACE)
-
-
-# Last in its shard, because it leaves two pods on one Kubernetes node.
-# A publisher on the dead pod loses its connection: it waits out its pings, and may redial that pod before another.
-@functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
-@on_our_own
-def pods_on_dead_nodes_are_replaced(world):
-    """rollout.replaceAfter and kubectl headwater replace wait for an R1 stream, keep the old volume, and survive the node's return"""
-    operator = wait_until(TIMEOUT, "an operator leads", lambda: leading_operator(world))
-    replace_two_pods(world, world.ledger.machine, get("pod", operator, OPERATOR_SPACE)["spec"]["nodeName"])
 
 
 # ---------------------------------------------------------------- durability
@@ -400,14 +402,14 @@ if os.environ.get("HEADWATER_LONG"):
 
 @under_load
 def each_kubernetes_node_is_drained(world):
-    """kubectl cordon takes leadership away from a machine; then each is drained in turn, the next at once: it waits until the last pod is back"""
+    """kubectl cordon takes leadership away from a machine; then two are drained in turn (all in the long form), the next at once: it waits until the last pod is back"""
     leader = get(STREAMS, "orders", SPACE)["status"]["leader"]
     first = machine_of(world, leader)
     kubectl("cordon", first)
     wait_until(TIMEOUT, f"{leader} leads nothing", lambda: next(pod for pod in world.cluster()["status"]["pods"] if pod["name"] == leader)["leaderOf"] == 0)
     expect(machine_of(world, leader) == first, f"{leader} has left {first}, which was only cordoned")
     with one_at_a_time():
-        for machine in sorted(machines(), key=lambda name: name != first):
+        for machine in sorted(machines(), key=lambda name: name != first)[:None if LONG else 2]:
             kubectl("drain", machine, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=90s", timeout=100)
             left = [name for name, pod in world.pods().items() if pod["spec"].get("nodeName") == machine]
             expect(not left, f"{left} still on {machine}")
@@ -467,6 +469,9 @@ def a_wiped_pod_waits_for_the_pod_with_the_messages(world):
     return f"{world.ledger.audit(sorted(world.pods()))} confirmed, none lost"
 
 
+shard("rolls")
+
+
 @functools.partial(under_load, longest_gap=20)
 def all_pods_are_deleted_at_once_and_recover(world):
     """all pods are deleted at once: they start together, wait for nobody, and serve again"""
@@ -506,8 +511,8 @@ shard("scale")
 @under_load
 @on_our_own
 def the_cluster_scales_to_five_nodes_and_back(world):
-    """kubectl scale to 5 and back, twice: then the new nodes find their old volumes, and two die as others leave; 1 is too few, and status says why"""
-    for wanted, dying in ((5, ()), (3, ()), (5, ()), (3, ("headwater-4",))):
+    """kubectl scale to 5 and back; 1 is too few, and status says why; in the long form twice: the new nodes find their old volumes, and two die as others leave"""
+    for wanted, dying in ((5, ()), (3, ()), (5, ()), (3, ("headwater-4",)))[:None if LONG else 2]:
         if dying:
             dying = (may_die_with("headwater-4"), *dying)
             # Frozen, it cannot finish leaving before it is killed.
@@ -530,12 +535,12 @@ def the_cluster_scales_to_five_nodes_and_back(world):
     kubectl("scale", f"{CLUSTERS}/headwater", "--replicas=1", "-n", SPACE)
     wait_until(TIMEOUT, "status says which streams need more nodes", blocked)
     kubectl("scale", f"{CLUSTERS}/headwater", "--replicas=3", "-n", SPACE)
-    return f"{' and '.join(dying)} died"
+    return f"{' and '.join(dying)} died" if dying else None
 
 
 # ---------------------------------------------------------------- what people get wrong, and Secrets
 
-shard("disks")
+shard("rolls")
 
 
 @under_load
@@ -715,7 +720,7 @@ def cable_pulled(world, dice):
         cluster_tool("link", machine, "up")
 
 
-shard("disks")
+shard("rolls")
 
 
 # Two things at once may cost a stream two of its three replicas.
@@ -786,6 +791,7 @@ def a_reinstall_serves_the_same_data(world):
     return found_again(world, cluster_id)
 
 
+@long_only
 @case
 def a_deleted_namespace_terminates_and_its_volumes_are_reused(world):
     """with the operator gone, kubectl delete namespace ends; bound anew, the volumes serve the same data, also of streams without an object"""
@@ -800,6 +806,19 @@ def a_deleted_namespace_terminates_and_its_volumes_are_reused(world):
     install(world)
     kubectl("apply", "-n", SPACE, "-f", ROOT / "examples/orders.yaml")
     return found_again(world, cluster_id)
+
+
+shard("rolls")
+
+
+# Last in its shard, because it leaves two pods on one Kubernetes node.
+# A publisher on the dead pod loses its connection: it waits out its pings, and may redial that pod before another.
+@functools.partial(under_load, longest_gap=LONGEST_GAP_OF_TWO)
+@on_our_own
+def pods_on_dead_nodes_are_replaced(world):
+    """rollout.replaceAfter waits for an R1 stream, keeps the old volume, and survives the node's return; in the long form so does kubectl headwater replace"""
+    operator = wait_until(TIMEOUT, "an operator leads", lambda: leading_operator(world))
+    replace_pods(world, world.ledger.machine, get("pod", operator, OPERATOR_SPACE)["spec"]["nodeName"])
 
 
 shard("disks")

@@ -111,25 +111,23 @@ def _by_timeout(world: World, node: str, pod: str) -> None:
 
 
 def _by_command(world: World, node: str, pod: str) -> None:
-    """The long form gives up an R1 stream, and starts from a pod that is Pending because of its local volume."""
-    if LONG:
-        _create_r1_stream_on(pod)
+    """Gives up an R1 stream, and starts from a pod that is Pending because of its local volume."""
+    _create_r1_stream_on(pod)
     with _replaced_while_dead(world, node, pod):
-        if LONG:
-            delete_pods(pod, flags=("--force", "--grace-period=0"))
-        flags = ["--accept-loss"] if LONG else []
-        wait_until(60, f"{pod} is replaced", lambda: "is kept" in _replace(pod, *flags))
+        delete_pods(pod, flags=("--force", "--grace-period=0"))
+        wait_until(60, f"{pod} is replaced", lambda: "is kept" in _replace(pod, "--accept-loss"))
         _delete_r1_streams()
 
 
-def replace_two_pods(world: World, client_node: str, operator_node: str) -> None:
-    """The two Kubernetes nodes without clients die in turn."""
+def replace_pods(world: World, client_node: str, operator_node: str) -> None:
+    """A Kubernetes node without clients dies, and in the long form the other one after it."""
     pods = {pod["spec"]["nodeName"]: name for name, pod in world.pods().items()}
     first, second = sorted(pods.keys() - {client_node}, key=lambda node: node == operator_node)
     # Keeps the first replacement off the node that dies next.
     kubectl("taint", "node", second, "dies-next:NoSchedule")
     try:
         _by_timeout(world, first, pods[first])
-        _by_command(world, second, pods[second])
+        if LONG:
+            _by_command(world, second, pods[second])
     finally:
         kubectl("taint", "node", second, "dies-next-")
