@@ -12,7 +12,7 @@ from lib.waiting import expect, wait_until
 
 VOLUME = {"persistentVolumeClaim": {"claimName": "backups"}}
 
-shard("copies")
+shard("durability")
 
 
 def succeeds(world: World, kind: str, name: str, job: str = "") -> Any:

@@ -41,6 +41,11 @@ def case(function):
     return function
 
 
+def long_case(function):
+    """Registers a case in the long form only."""
+    return case(function) if IS_LONG else function
+
+
 # ---------------------------------------------------------------- helpers
 
 def nats(world, *args, stdin=None, ok=True):
@@ -162,9 +167,8 @@ def crds_install_without_a_warning(world):
     """the CRDs install under strict validation without a warning"""
     files = sorted((ROOT / "crds/yaml").glob("*.yaml"))
     expect(len(files) == 9, f"nine files in crds/yaml, found {files}")
-    for file in files:
-        _, err = kubectl("apply", "--server-side", "--validate=strict", "-f", file)
-        expect("Warning" not in err, f"{file.name}: {err}")
+    _, err = kubectl("apply", "--server-side", "--validate=strict", "-f", ROOT / "crds/yaml")
+    expect("Warning" not in err, err)
     for name in (STREAMS, CLUSTERS):
         wait_until(TIMEOUT, f"{name} is established", is_condition("crd", name, "Established", "True"))
         # Non-structural parts show up here and not as a warning.
@@ -181,12 +185,13 @@ def operator_prints_the_same_crds(world):
 
 @case
 def bad_manifests_are_refused_with_the_field(world):
-    """bad manifests are refused, and the message names the field"""
+    """bad manifests are refused, and the message names the field; the short form tries every fourth"""
+    step = 1 if IS_LONG else 4
     with ThreadPoolExecutor(4) as pool:
-        wrong = [text for text in pool.map(refused, REFUSED) if text]
+        wrong = [text for text in pool.map(refused, REFUSED[::step]) if text]
         changes = [(STREAMS, stream, row) for row in REFUSED_CHANGES] + [(CLUSTERS, pods, row) for row in REFUSED_CLUSTER_CHANGES]
-        wrong += [text for text in pool.map(refused_change, enumerate(changes)) if text]
-    expect(not wrong, "\n  ".join([f"{len(wrong)} of {len(REFUSED) + len(changes)}:", *wrong]))
+        wrong += [text for text in pool.map(refused_change, enumerate(changes[::step])) if text]
+    expect(not wrong, "\n  ".join([f"{len(wrong)} are not refused as expected:", *wrong]))
 
 
 def refused(row):
@@ -534,7 +539,7 @@ def sync_modes_go_replica_by_replica(world):
     return ", ".join(took)
 
 
-@case
+@long_case
 def mixed_changes_go_replica_by_replica(world):
     """a change that strengthens one promise and weakens another, and one of the interval alone, go the same way"""
     took = [f"{follow_flip(world, wanted, wanted):.1f} s" for wanted in (
@@ -752,7 +757,7 @@ def retain_set_late_wins(world):
 @case
 def delete_and_apply_again_ends_as_the_last_manifest(world):
     """delete and re-create in quick succession ends with the last manifest, empty"""
-    rounds = 100 if IS_LONG else 5
+    rounds = 100 if IS_LONG else 3
     for round_ in range(rounds):
         apply(stream("phoenix", name="PHOENIX", subjects=["phoenix"], deletionPolicy="Delete", maxMsgs=10 + round_))
         if round_ == 0:
@@ -901,7 +906,7 @@ def container_says(state, last=None):
 
 @case
 def a_cluster_that_cannot_run_says_why(world):
-    """a missing Secret, no machine, no volume, a wrong image, a node that ends, a quota, a bad spec: each is in status"""
+    """a missing Secret, no machine, no volume (long form), a wrong image, a node that ends, a quota, a bad spec: each is in status"""
     took = []
     apply(pods("ill", auth={"secretName": "users"}))
     took.append(says_why("ill", "SecretNotFound", "auth.secretName", "default/users", "does not exist"))
@@ -914,9 +919,10 @@ def a_cluster_that_cannot_run_says_why(world):
     # An autoscaler may add a node, so this is not Stalled yet.
     wait_until(BEFORE_RESYNC, "the wait is named", is_condition(CLUSTERS, "ill", "Ready", "False", "Unschedulable", contains=("Insufficient cpu",)))
     expect(condition(get(CLUSTERS, "ill"), "Stalled")[0] == "False", "a pod that waits for capacity counts as a failure")
-    pods_say("ill", conditions=unschedulable("pod has unbound immediate PersistentVolumeClaims"))
-    wait_until(60, "the provisioner has had its time", is_condition(CLUSTERS, "ill", "Stalled", "True", "VolumeProblem"))
-    took.append(says_why("ill", "VolumeProblem", "kubectl describe pvc data-ill-0"))
+    if IS_LONG:
+        pods_say("ill", conditions=unschedulable("pod has unbound immediate PersistentVolumeClaims"))
+        wait_until(60, "the provisioner has had its time", is_condition(CLUSTERS, "ill", "Stalled", "True", "VolumeProblem"))
+        took.append(says_why("ill", "VolumeProblem", "kubectl describe pvc data-ill-0"))
     pods_say("ill", conditions=[], containerStatuses=container_says({"reason": "ImagePullBackOff", "message": "no such image"}))
     took.append(says_why("ill", "ImagePullFailed", "no such image", "spec.image"))
     pods_say("ill", containerStatuses=container_says({"reason": "CrashLoopBackOff", "message": "back-off"}, "starting\nno such setting: x\n"))
@@ -1081,7 +1087,7 @@ def the_charts_objects_are_accepted(world):
     expect(not wrong, "\n  ".join(wrong))
 
 
-@case
+@long_case
 def the_guard_speaks_up_where_data_goes(world):
     """deletions that destroy data cause a warning, or are denied until confirmed; others, and whole namespaces, go on"""
     kubectl("create", "namespace", "guarded")

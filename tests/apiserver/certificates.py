@@ -131,7 +131,7 @@ def the_operator_verifies_an_https_node(world: World) -> None:
         kubectl("delete", CLUSTERS, "https", "--ignore-not-found")
 
 
-shard("certificates")
+shard("security")
 case(a_provided_certificate_is_checked_first)
 case(the_operator_verifies_an_https_node)
 case(peer_tls_is_the_default_of_new_clusters_only)

@@ -6,7 +6,7 @@ from kinds import apply_all, converged, manifest, patch, poke, reaches, typed_ca
 from lib.kube import TIMEOUT
 from lib.waiting import expect, wait_until
 
-shard("copies")
+shard("durability")
 
 
 @typed_case

@@ -4,7 +4,7 @@ takes our kinds away."""
 import json
 import time
 
-from cases import CLUSTERS, STREAMS, case, create, current, is_condition, js, patch, publish, ready, replicas, settled, shard, stream_info
+from cases import CLUSTERS, STREAMS, case, create, current, is_condition, js, long_case, patch, publish, ready, replicas, settled, shard, stream_info
 from harness import apply
 from lib.kube import TIMEOUT, get, kubectl, told
 from lib.waiting import expect, wait_until
@@ -130,7 +130,7 @@ def a_stream_deleted_outside_the_operator_is_reported_as_lost(world):
     kubectl("delete", STREAMS, "gone")
 
 
-@case
+@long_case
 def an_unreachable_cluster_delays_no_other_cluster(world):
     """with 40 Streams on their way out of a cluster that does not answer, those of another one still come and go"""
     kubectl("create", "namespace", "dead")

@@ -170,7 +170,7 @@ def a_thousand_users_become_ready(world: World) -> str:
     return f"{seconds:.0f} s, a file of {len(secret(cluster.mounted)['auth.toml'])} bytes"
 
 
-shard("users")
+shard("security")
 case(users_may_do_what_was_granted)
 case(grants_follow_streams_and_cover_buckets)
 case(a_bad_user_blocks_no_other)
