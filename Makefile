@@ -62,15 +62,15 @@ upgrade: ## roll a loaded cluster from each release (built once, cached; FROM=co
 	  echo "upgrading processes from $$release"; \
 	  HEADWATER_FORMER_BIN=$$(tests/release/build $$release); \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 releases::upgrade::; \
-	  if [ $$release = 641c74f ]; then tests/console/run without_a_console; tests/startup/run release_0_1_0; fi; \
+	  if [ $$release = 641c74f ]; then tests/node/console/run without_a_console; tests/node/startup/run release_0_1_0; fi; \
 	done
-	@tests/e2e/upgrade $(addprefix --from=,$(FROM))
+	@tests/kubernetes/e2e/upgrade $(addprefix --from=,$(FROM))
 
 # Only a KUBECONFIG that is named here: one of the environment may well be somebody's production.
 e2e: ## both charts on three real Kubernetes nodes, under load and audited; needs root, or KUBECONFIG=file
 	@tests/tools/install kube
 	@$(CARGO) build --workspace --bins --locked -q
-	@tests/e2e/run --only "$(ONLY)" --rounds $(or $(ROUNDS),1) --seed $(SEED) $(if $(findstring command,$(origin KUBECONFIG)),--kubeconfig $(KUBECONFIG))
+	@tests/kubernetes/e2e/run --only "$(ONLY)" --rounds $(or $(ROUNDS),1) --seed $(SEED) $(if $(findstring command,$(origin KUBECONFIG)),--kubeconfig $(KUBECONFIG))
 
 SEEDS ?= 1000
 FIRST ?= 1
@@ -92,22 +92,22 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster; done
 	@HEADWATER_LONG=1 $(CARGO) test --workspace --locked -q --test sim scenarios::
-	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/histories/run
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/histories/run
 	@tests/tools/install nats
-	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/differential/run
-	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/mirrors/run
-	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/migrate/run
-	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/backup/run
-	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/dist/run Portable
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/differential/run
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/node/mirrors/run
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/node/migrate/run
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/node/backup/run
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/release/dist/run Portable
 	@$(MAKE) --no-print-directory sweep
 	@$(MAKE) --no-print-directory floods
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,leaders_even,canary_,broken_tls,encryption_,a_schedule
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=a_newer_build,a_bad_image_is,interrupted_roll,is_drained,pvc_is_deleted,scales_to,a_reinstall,a_deleted_namespace
 	@tests/tools/install all
-	@HEADWATER_LONG=1 tests/apiserver/run
+	@HEADWATER_LONG=1 tests/kubernetes/apiserver/run
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=logs_in_with_its_secret,users_are_enabled
-	@tests/apiserver/cost
+	@tests/kubernetes/apiserver/cost
 
 # The long forms that try every step of something. `make soak` runs the others: see tests/cluster/tests/cluster/main.rs.
 SWEEPS = crashes::matrix::every_mode crashes::removals::a_removal_is_atomic crashes::disk_operations::requests_take_effect_once crashes::durability::durability_changes_under_load
@@ -215,7 +215,7 @@ generate: ## write the CRDs from their types, docs/reference, and what is new in
 	@tests/tools/install nats
 	@$(CARGO) build --workspace --bins --locked -q
 	@$(TARGET_DIR)/debug/crdgen
-	@PATH="$(TOOLS_PATH):$$PATH" HEADWATER_BIN=$(TARGET_DIR)/debug/headwater tests/surface/generate
+	@PATH="$(TOOLS_PATH):$$PATH" HEADWATER_BIN=$(TARGET_DIR)/debug/headwater tests/release/surface/generate
 
 tools: ## install everything that the tests run against
 	@tests/tools/install all

@@ -1,5 +1,5 @@
 # Prometheus rules, as they are: `promtool check rules` reads this file.
-# Each alert has its runbook in docs/runbooks/alerts.md, under its own name; tests/charts compares the two.
+# Each alert has its runbook in docs/runbooks/alerts.md, under its own name; tests/kubernetes/charts compares the two.
 # `stream` is empty for the catalog, which every node keeps; `streamcluster` comes from the chart's PodMonitor.
 groups:
   # These fire within a minute: 3 s to notice, a scrape interval of up to 30 s, 5 s to evaluate and 20 s pending.
