@@ -60,7 +60,7 @@ enum Command {
 /// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     if let Err(why) = headwater_admin_client::files::check_variables(&["SSL_CERT_FILE"]) {
-        return cli::reject(&[why], 2);
+        return cli::reject(&[why.to_string()], 2);
     }
     if let Some(code) = cli::nats_server::run_if_meant() {
         return code;

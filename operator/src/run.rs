@@ -40,7 +40,7 @@ const FENCE_RELEASE_LIMIT: Duration = Duration::from_secs(3);
 /// # Errors
 /// When there is no usable kubeconfig, the address is taken, the Lease is lost, or a controller ends by itself.
 pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
-    headwater_admin_client::files::check_variables(&["KUBECONFIG", "SSL_CERT_FILE"]).map_err(anyhow::Error::msg)?;
+    headwater_admin_client::files::check_variables(&["KUBECONFIG", "SSL_CERT_FILE"])?;
     let mut config = Config::infer().await.context("no kubeconfig and not inside a cluster")?;
     if config.proxy_url.take().is_some() {
         warn!("not using the configured proxy: the operator connects directly to the API server and the nodes");

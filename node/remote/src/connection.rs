@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, Semaphore, broadcast};
 use tokio::time::Instant;
 
-use crate::login::Login;
+use crate::login::{LoadError, Login};
 use crate::reader::SharedPulls;
 use crate::socket::Socket;
 use crate::{Endpoint, Error, Settings};
@@ -166,7 +166,7 @@ impl Connection {
     async fn dial(&self, url: &str) -> Result<Client, Error> {
         let violations = self.violations.clone();
         let options = options(self.endpoint.settings())
-            .map_err(Error::Denied)?
+            .map_err(|why| Error::Denied(why.to_string()))?
             .name(&self.name)
             .connection_timeout(CONNECT_TIMEOUT)
             .ping_interval(PING_INTERVAL)
@@ -191,12 +191,12 @@ impl Connection {
     }
 }
 
-fn options(settings: &Settings) -> Result<ConnectOptions, String> {
+fn options(settings: &Settings) -> Result<ConnectOptions, LoadError> {
     let mut options = match settings.login()? {
         Login::Anonymous => ConnectOptions::new(),
         Login::Password { user, password } => ConnectOptions::with_user_and_password(user, password),
         Login::Token(token) => ConnectOptions::with_token(token),
-        Login::Nkey(key) => ConnectOptions::with_nkey(key.seed().map_err(|why| why.to_string())?),
+        Login::Nkey(key) => ConnectOptions::with_nkey(key.seed().map_err(LoadError::Seed)?),
         Login::Jwt(jwt, key) => {
             ConnectOptions::with_jwt(jwt, move |nonce| std::future::ready(key.sign(&nonce).map_err(AuthError::new)))
         }

@@ -20,6 +20,25 @@ const EXPECTED_TABLES: &str = "begin each remote with [[remotes]]";
 /// An offset in the file, and what is wrong there.
 type Problem = (usize, String);
 
+/// What is wrong with one `key = value` of a remote.
+#[derive(Debug, thiserror::Error)]
+enum BadSetting {
+    #[error("unknown key; expected one of {KEYS}")]
+    UnknownKey,
+    #[error("must be text in quotes")]
+    NotText,
+    #[error(r#"must be a list such as ["nats://HOST:4222"]"#)]
+    NotList,
+    #[error("must be true or false, without quotes")]
+    NotBool,
+    #[error("not a valid account name")]
+    InvalidAccount,
+    #[error("must be 1 to {NAME_BYTES_MAX} letters, digits, `_` or `-`")]
+    InvalidName,
+    #[error("`import` is reserved for headwater migrate")]
+    ReservedName,
+}
+
 /// The clusters that each local account may copy from.
 #[derive(Debug, Default)]
 pub struct RemotesFile(BTreeMap<(String, String), Endpoint>);
@@ -78,8 +97,8 @@ impl Remote {
         if remote.name.is_empty() { Err(at_start("this remote has no name")) } else { Ok(remote) }
     }
 
-    fn set(&mut self, key: &str, value: &DeValue<'_>, directory: &Path) -> Result<(), String> {
-        let text = || value.as_str().map(str::to_owned).ok_or("must be text in quotes");
+    fn set(&mut self, key: &str, value: &DeValue<'_>, directory: &Path) -> Result<(), BadSetting> {
+        let text = || value.as_str().map(str::to_owned).ok_or(BadSetting::NotText);
         let path = || text().map(|path| Some(directory.join(path)));
         let list =
             || value.as_array()?.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect::<Option<_>>();
@@ -87,8 +106,8 @@ impl Remote {
         let settings = &mut self.settings;
         match key {
             "name" => self.name = checked_name(text()?)?,
-            "account" => self.account = Some(text()?).filter(is_account).ok_or("not a valid account name")?,
-            "urls" => settings.urls = list().ok_or(r#"must be a list such as ["nats://HOST:4222"]"#)?,
+            "account" => self.account = Some(text()?).filter(is_account).ok_or(BadSetting::InvalidAccount)?,
+            "urls" => settings.urls = list().ok_or(BadSetting::NotList)?,
             "user" => settings.user = Some(text()?),
             "password" => settings.password = Some(text()?),
             "token" => settings.token = Some(text()?),
@@ -97,19 +116,19 @@ impl Remote {
             "ca_file" => settings.ca_file = path()?,
             "cert_file" => settings.cert_file = path()?,
             "key_file" => settings.key_file = path()?,
-            "tls_first" => settings.tls_first = value.as_bool().ok_or("must be true or false, without quotes")?,
-            _ => return Err(format!("unknown key; expected one of {KEYS}")),
+            "tls_first" => settings.tls_first = value.as_bool().ok_or(BadSetting::NotBool)?,
+            _ => return Err(BadSetting::UnknownKey),
         }
         Ok(())
     }
 }
 
-fn checked_name(name: String) -> Result<String, String> {
+fn checked_name(name: String) -> Result<String, BadSetting> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
-        Err(format!("must be 1 to {NAME_BYTES_MAX} letters, digits, `_` or `-`"))
+        Err(BadSetting::InvalidName)
     } else if name == "import" {
-        Err("`import` is reserved for headwater migrate".to_owned())
+        Err(BadSetting::ReservedName)
     } else {
         Ok(name)
     }

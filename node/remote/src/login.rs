@@ -1,6 +1,6 @@
 //! Reads the files of an endpoint. Each new connection does so, to use their current content.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use headwater_credentials::{credential_file, tls_files};
@@ -19,8 +19,23 @@ pub(crate) enum Login {
     Jwt(String, KeyPair),
 }
 
+/// Why the credentials or the TLS configuration cannot be loaded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error("{}: {why}", path.display())]
+    File { path: PathBuf, why: Cause },
+    #[error("this system has no CA certificates: install them, or name the server's CA file")]
+    NoSystemCertificates,
+    #[error("{0}")]
+    Tls(rustls::Error),
+    #[error("{0}")]
+    Seed(nkeys::error::Error),
+}
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
 impl Settings {
-    pub(crate) fn login(&self) -> Result<Login, String> {
+    pub(crate) fn login(&self) -> Result<Login, LoadError> {
         Ok(if let (Some(user), Some(password)) = (self.user.clone(), self.password.clone()) {
             Login::Password { user, password }
         } else if let Some(token) = &self.token {
@@ -43,7 +58,7 @@ impl Settings {
         self.tls_first || has_files || self.urls.iter().any(|url| url.starts_with("tls:"))
     }
 
-    pub(crate) fn tls(&self) -> Result<ClientConfig, String> {
+    pub(crate) fn tls(&self) -> Result<ClientConfig, LoadError> {
         if let Some(ca) = &self.ca_file {
             let paths = [&self.cert_file, &self.key_file, &self.ca_file].map(Option::as_deref);
             let texts: Result<Vec<_>, _> = paths.iter().map(|path| path.map_or(Ok(String::new()), read)).collect();
@@ -52,10 +67,10 @@ impl Settings {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         if roots.is_empty() {
-            return Err("this system has no CA certificates: install them, or name the server's CA file".to_owned());
+            return Err(LoadError::NoSystemCertificates);
         }
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().map_err(|why| why.to_string())?;
+        let builder = builder.with_safe_default_protocol_versions().map_err(LoadError::Tls)?;
         let builder = builder.with_root_certificates(roots);
         let (Some(cert), Some(key)) = (&self.cert_file, &self.key_file) else {
             return Ok(builder.with_no_client_auth());
@@ -75,13 +90,13 @@ fn key(text: &str) -> Option<KeyPair> {
     KeyPair::from_seed(line(text, "SU")?).ok()
 }
 
-fn read(path: &Path) -> Result<String, String> {
+fn read(path: &Path) -> Result<String, LoadError> {
     let bytes = std::fs::File::open(path).and_then(credential_file::read_limited).map_err(|why| at(path, why))?;
     let text = credential_file::decode(&bytes).map_err(|why| at(path, why))?;
     // An empty certificate or key would mean that there is none.
     if text.is_empty() { Err(at(path, "the file is empty")) } else { Ok(text) }
 }
 
-fn at(path: &Path, why: impl std::fmt::Display) -> String {
-    format!("{}: {why}", path.display())
+fn at(path: &Path, why: impl Into<Cause>) -> LoadError {
+    LoadError::File { path: path.to_owned(), why: why.into() }
 }

@@ -3,6 +3,7 @@
 //! The command keeps no state. A copy's last sequence is its cursor, and its metadata names its origin.
 
 mod args;
+mod blocker;
 mod compare;
 mod consumers;
 mod copy;

@@ -83,7 +83,7 @@ pub(crate) async fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
 pub(super) fn read_token(path: &str) -> anyhow::Result<AdminToken> {
     let flag = || format!("--admin-token-file {path:?}");
     let bytes = headwater_admin_client::files::read(path.as_ref()).with_context(flag)?;
-    let (token, warnings) = AdminToken::with_warnings(&bytes).map_err(anyhow::Error::msg).with_context(flag)?;
+    let (token, warnings) = AdminToken::with_warnings(&bytes).with_context(flag)?;
     for warning in warnings {
         eprintln!("headwater: warning: {}: {warning}", flag());
     }

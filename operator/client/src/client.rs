@@ -61,12 +61,18 @@ impl AdminToken {
     ///
     /// # Errors
     /// As [`Self::from_file`], with those lines named.
-    pub fn with_warnings(bytes: &[u8]) -> Result<(Self, Vec<String>), String> {
-        let text = credential_file::decode(bytes).map_err(|why| why.to_string())?;
-        let token = Self::from_file(bytes).map_err(|why| credential_file::explain(why, &text))?;
+    pub fn with_warnings(bytes: &[u8]) -> Result<(Self, Vec<String>), InvalidTokenFile> {
+        let text = credential_file::decode(bytes).map_err(|why| InvalidTokenFile(why.to_string()))?;
+        let token = Self::from_file(bytes).map_err(|why| InvalidTokenFile(credential_file::explain(why, &text)))?;
         Ok((token, credential_file::warnings(&text)))
     }
 }
+
+/// Why a file holds no usable token. It names lines, and never quotes them.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+#[non_exhaustive]
+pub struct InvalidTokenFile(String);
 
 impl std::fmt::Debug for AdminToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -8,7 +8,7 @@ pub mod files;
 #[cfg(feature = "tls")]
 mod server_identity;
 
-pub use client::{AdminClient, AdminToken, Member};
+pub use client::{AdminClient, AdminToken, InvalidTokenFile, Member};
 pub use error::{ClientError, FailureClass, without_login};
 #[doc(hidden)]
 pub use headwater_credentials::toml_errors;

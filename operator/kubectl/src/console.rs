@@ -133,7 +133,7 @@ impl Upstream {
     }
 
     async fn get(&self, uri: &Uri) -> anyhow::Result<Response> {
-        let url = self.node.url.as_ref().map_err(|why| anyhow!("{}: {why}", self.node.name))?;
+        let url = self.node.url.as_ref().map_err(|why| anyhow!("{}: {why:#}", self.node.name))?;
         let path: Vec<&str> = uri.path().split('/').skip(1).collect();
         let answer = self.client.get_raw(url, &path, uri.query()).await?;
         let (status, headers) = (answer.status(), answer.headers().clone());

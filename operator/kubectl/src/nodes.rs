@@ -34,7 +34,7 @@ pub(crate) struct Node {
     /// Its name, or its URL in an external cluster.
     pub(crate) name: String,
     /// The URL of its admin API, or why it cannot be reached.
-    pub(crate) url: Result<String, String>,
+    pub(crate) url: anyhow::Result<String>,
     _forward: Option<Forward>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn reach(kubernetes: &Kubernetes, pod: &Pod) -> Node {
     let opened = tokio::task::spawn_blocking(move || open(command)).await;
     match opened.map_err(anyhow::Error::from).and_then(|opened| opened) {
         Ok((forward, port)) => Node { name, url: Ok(format!("{scheme}://127.0.0.1:{port}")), _forward: Some(forward) },
-        Err(why) => Node { name, url: Err(format!("{why:#}")), _forward: None },
+        Err(why) => Node { name, url: Err(why), _forward: None },
     }
 }
 

@@ -90,7 +90,7 @@ impl Kubernetes {
         })?;
         let value =
             secret.data.unwrap_or_default().remove(key).with_context(|| format!("Secret {name} has no key {key}"))?;
-        let token = AdminToken::with_warnings(&value.0).map(|(token, _)| token).map_err(anyhow::Error::msg);
+        let token = AdminToken::with_warnings(&value.0).map(|(token, _)| token);
         token.with_context(|| format!("key {key} of Secret {name} does not hold a token"))
     }
 

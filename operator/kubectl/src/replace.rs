@@ -38,7 +38,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
     let member = member.with_context(|| format!("StreamCluster {cluster} has no pod {pod}"))?;
     let target = found.targets.get(pod).with_context(|| format!("{pod} does not exist yet, or has no bound volume"))?;
 
-    let check = check(kubernetes, cluster, pod, &found.members).await;
+    let check = check(kubernetes, cluster, pod, &found.members).await.map_err(|why| format!("{why:#}"));
     let decision = decide(member, &found.members, &check, Trigger::Command { accept_loss: args.accept_loss });
     if let Err(refusal) = &decision
         && !refusal.can_be_accepted()
@@ -72,21 +72,21 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
 }
 
 /// Asks the other pods in turn. Those on dead Kubernetes nodes are skipped, because a port-forward to them hangs.
-async fn check(kubernetes: &Kubernetes, cluster: &str, pod: &str, members: &[Member]) -> Result<ReplaceCheck, String> {
-    let (_, pods) = kubernetes.pods(cluster).await.map_err(|error| format!("{error:#}"))?;
-    let client = nodes::reader(kubernetes, cluster, &pods).await.map_err(|error| format!("{error:#}"))?;
+async fn check(kubernetes: &Kubernetes, cluster: &str, pod: &str, members: &[Member]) -> anyhow::Result<ReplaceCheck> {
+    let (_, pods) = kubernetes.pods(cluster).await?;
+    let client = nodes::reader(kubernetes, cluster, &pods).await?;
     let mut why = "no other pod is running".to_owned();
     for member in members.iter().filter(|member| member.name != pod && member.dead_since.is_none()) {
         let Some(other) = pods.iter().find(|pod| pod.metadata.name.as_ref() == Some(&member.name)) else { continue };
         let node = nodes::reach(kubernetes, other).await;
         let answer = match &node.url {
             Ok(url) => client.replace_check(url, pod).await.map_err(|error| error.to_string()),
-            Err(error) => Err(error.clone()),
+            Err(error) => Err(format!("{error:#}")),
         };
         match answer {
             Ok(check) => return Ok(check),
             Err(error) => why = format!("{}: {error}", member.name),
         }
     }
-    Err(why)
+    bail!(why)
 }

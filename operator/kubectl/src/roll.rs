@@ -88,7 +88,7 @@ async fn ask(client: &AdminClient, node: &Node) -> NodeAnswers {
     let at = now();
     let url = match &node.url {
         Ok(url) => url,
-        Err(why) => return NodeAnswers::none(why, at),
+        Err(why) => return NodeAnswers::none(&format!("{why:#}"), at),
     };
     let (recovery, restart) = futures::join!(client.recovery(url), client.restart_check(url));
     NodeAnswers { at, recovery: recovery.map_err(|e| e.to_string()), restart: restart.map_err(|e| e.to_string()) }

@@ -70,7 +70,7 @@ async fn find(client: &AdminClient, endpoints: &[Node], name: &str) -> anyhow::R
         match &node.url {
             Ok(url) if node.name == name => return Ok(url.clone()),
             Ok(url) if client.recovery(url).await.is_ok_and(|report| report.node == name) => return Ok(url.clone()),
-            Err(why) if node.name == name => bail!("{name} cannot be reached: {why}"),
+            Err(why) if node.name == name => bail!("{name} cannot be reached: {why:#}"),
             Ok(_) | Err(_) => {}
         }
     }

@@ -13,7 +13,7 @@ use headwater_plan::access::{ADMIN_LOGIN, Credentials as _, Sources, Verdict, au
 use headwater_plan::cluster::Problem;
 
 use super::passwords::Passwords;
-use super::secrets::{Edit, Error, readable, split, value};
+use super::secrets::{Edit, Error, Refusal, readable, split, value};
 use crate::clock::now;
 use crate::observer::ClusterKey;
 use crate::ownership::is_ours;
@@ -54,7 +54,7 @@ pub(crate) async fn ensure(context: &Context, cluster: &StreamCluster) -> kube_c
         }
         Err(error) => Err(error.into()),
     };
-    Ok(split(ensured)?.map_err(|why| Problem::new(ClusterReason::Refused, format!("users.enabled: {why}"))))
+    Ok(split(ensured)?.map_err(|Refusal(why)| Problem::new(ClusterReason::Refused, format!("users.enabled: {why}"))))
 }
 
 /// Renders the file, and writes it if it has changed.

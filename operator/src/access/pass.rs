@@ -15,7 +15,7 @@ use headwater_plan::access::{self, NodeRevision, Obstacle, Progress, Verdict};
 
 use super::auth_file::{self, Stored};
 use super::report::Reporter;
-use super::secrets::split;
+use super::secrets::{Refusal, split};
 use super::user_secret::{Checks, UserSecrets};
 use crate::clock::now;
 use crate::kubernetes::writes::code;
@@ -61,7 +61,7 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
     };
     let Stored { revision, passwords, accounts, users } = match stored {
         Ok(stored) => stored,
-        Err(why) => {
+        Err(Refusal(why)) => {
             tracing::warn!(namespace = key.namespace, cluster = key.name, why, "the auth file cannot be written");
             reject_all(context, &objects, &Obstacle::new(AccessReason::AuthFileUnavailable, why)).await?;
             return Ok(Next::new(Outcome::Stalled, context.resync));

@@ -12,6 +12,7 @@ use headwater_plan::access::{Obstacle, Progress, Report, Verdict, conditions};
 use headwater_plan::events::Reason;
 use headwater_plan::status::subject_warning;
 
+use super::secrets::Refusal;
 use super::user_secret::{Check, UserSecrets};
 use crate::clock::now;
 use crate::kubernetes::writes::write_status;
@@ -45,7 +46,7 @@ impl Reporter<'_> {
         if let Some(secrets) = self.secrets.as_ref().filter(|_| report.is_loaded) {
             let check = last.insert(secrets.check(user, last.as_ref()).await?);
             secret = check.outcome.is_ok().then(|| user.secret_name());
-            if let Err(why) = &check.outcome {
+            if let Err(Refusal(why)) = &check.outcome {
                 report.obstacle = Some(Obstacle::new(AccessReason::SecretUnavailable, why));
             }
         }

@@ -30,11 +30,15 @@ impl Error {
     }
 }
 
+/// The message of an [`Error::Refused`], for a status.
+#[derive(Clone, Debug)]
+pub(super) struct Refusal(pub(super) String);
+
 /// Makes a refusal the inner error.
-pub(super) fn split<T>(result: Result<T, Error>) -> kube_client::Result<Result<T, String>> {
+pub(super) fn split<T>(result: Result<T, Error>) -> kube_client::Result<Result<T, Refusal>> {
     match result {
         Ok(value) => Ok(Ok(value)),
-        Err(Error::Refused(why)) => Ok(Err(why)),
+        Err(Error::Refused(why)) => Ok(Err(Refusal(why))),
         Err(Error::Failed(error)) => Err(error),
     }
 }

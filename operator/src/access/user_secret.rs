@@ -14,7 +14,7 @@ use headwater_plan::access::Credentials as _;
 use headwater_plan::cluster::names::client_url;
 
 use super::passwords::Passwords;
-use super::secrets::{Edit, Error, readable, split, value};
+use super::secrets::{Edit, Error, Refusal, readable, split, value};
 use crate::observer::ClusterKey;
 use crate::reconciler::backoff;
 use crate::reconciler::context::Context;
@@ -32,7 +32,7 @@ pub(super) type Checks = HashMap<String, Check>;
 pub(super) struct Check {
     content: u64,
     until: Instant,
-    pub(super) outcome: Result<(), String>,
+    pub(super) outcome: Result<(), Refusal>,
 }
 
 /// Writes the Secrets of one cluster's Users.

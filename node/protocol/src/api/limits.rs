@@ -41,6 +41,18 @@ pub fn check_consumer(wanted: &ConsumerConfig, current: Option<&ConsumerConfig>)
     check(wanted, current).map_err(error::consumer_create)
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Violation {
+    #[error("{field}: a subject has {bytes} bytes, maximum allowed is {SUBJECT_BYTES_MAX}")]
+    LongSubject { field: &'static str, bytes: usize },
+    #[error("{field}: {size} {unit}, maximum allowed is {max}")]
+    TooMany { field: &'static str, size: usize, unit: &'static str, max: usize },
+    #[error("configuration: {bytes} bytes, maximum allowed is {CONFIG_BYTES_MAX}")]
+    TooLarge { bytes: usize },
+    #[error("metadata key {key:?}: the prefix {RESERVED_PREFIX:?} is reserved")]
+    ReservedKey { key: String },
+}
+
 /// The field, its size, the unit and the limit.
 type Size = (&'static str, usize, &'static str, usize);
 
@@ -51,24 +63,24 @@ trait Limited: Serialize {
     fn metadata(&self) -> &Metadata;
 }
 
-fn check<T: Limited>(wanted: &T, current: Option<&T>) -> Result<(), String> {
+fn check<T: Limited>(wanted: &T, current: Option<&T>) -> Result<(), Violation> {
     let is_long = |(_, text): &(&str, &String)| text.len() > SUBJECT_BYTES_MAX;
     let known: HashSet<_> = current.into_iter().flat_map(|old| old.subjects()).map(|(_, text)| text).collect();
     if let Some((field, text)) = wanted.subjects().filter(is_long).find(|(_, text)| !known.contains(text)) {
-        return Err(format!("{field}: a subject has {} bytes, maximum allowed is {SUBJECT_BYTES_MAX}", text.len()));
+        return Err(Violation::LongSubject { field, bytes: text.len() });
     }
     for (nth, (field, size, unit, max)) in wanted.counts().into_iter().enumerate() {
         if size > max && current.is_none_or(|old| size > old.counts()[nth].1) {
-            return Err(format!("{field}: {size} {unit}, maximum allowed is {max}"));
+            return Err(Violation::TooMany { field, size, unit, max });
         }
     }
     let bytes = json::to_string(wanted).len();
     if bytes > CONFIG_BYTES_MAX && current.is_none_or(|old| bytes > updated_bytes_max(json::to_string(old).len())) {
-        return Err(format!("configuration: {bytes} bytes, maximum allowed is {CONFIG_BYTES_MAX}"));
+        return Err(Violation::TooLarge { bytes });
     }
     let is_new = |key: &&String| current.is_none_or(|old| !old.metadata().contains_key(*key));
     match wanted.metadata().keys().filter(|key| key.starts_with(RESERVED_PREFIX)).find(is_new) {
-        Some(key) => Err(format!("metadata key {key:?}: the prefix {RESERVED_PREFIX:?} is reserved")),
+        Some(key) => Err(Violation::ReservedKey { key: key.clone() }),
         None => Ok(()),
     }
 }
@@ -167,7 +179,7 @@ mod tests {
             let [at, above, further] = [0, 1, 2].map(|excess| serde_json::from_value::<T>(make(excess)).unwrap());
             assert_eq!(check(&at, None), Ok(()), "{says}");
             for (wanted, current) in [(&above, None), (&above, Some(&at)), (&further, Some(&above))] {
-                let why = check(wanted, current).unwrap_err();
+                let why = check(wanted, current).unwrap_err().to_string();
                 assert!(why.starts_with(says), "{says}: {why}");
             }
             assert_eq!((check(&above, Some(&above)), check(&at, Some(&above))), (Ok(()), Ok(())), "{says}");

@@ -253,11 +253,11 @@ impl Manifests {
                     self.streams.push(desired);
                     self.places.push(place.clone());
                 }
-                Err(why) => errors.push(why),
+                Err(why) => errors.push(why.to_string()),
             },
             Ok(Ok(Valid::Consumer(desired))) => match server_rules::consumer(&desired) {
                 Ok(_) => self.consumers.push(desired),
-                Err(why) => errors.push(why),
+                Err(why) => errors.push(why.to_string()),
             },
         }
         self.objects.push(written);

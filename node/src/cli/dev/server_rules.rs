@@ -24,16 +24,29 @@ use super::keeper::label;
 const BODY_BYTES_MAX: usize = 1 << 20;
 const ANY_CLUSTER: Context = Context { clustered: true, nodes: usize::MAX, pedantic: false };
 
+/// Why a node would reject a manifest.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error("spec: has {bytes} bytes as JSON, and the server accepts at most {BODY_BYTES_MAX}")]
+    TooLarge { bytes: usize },
+    #[error("spec: {0}")]
+    Malformed(json::JsonError),
+    #[error("spec: {0}")]
+    Invalid(ApiError),
+}
+
 /// The configuration that a node would store for this stream, or why it would reject it.
-pub(super) fn stream(desired: &Desired) -> Result<StreamConfig, String> {
+pub(super) fn stream(desired: &Desired) -> Result<StreamConfig, Rejection> {
     let config: StreamConfig = received(desired.new_config().cloned().unwrap_or_default(), desired)?;
-    limits::check_stream(&config, None).and_then(|()| validate_stream_config(config, &ANY_CLUSTER)).map_err(rejected)
+    limits::check_stream(&config, None)
+        .and_then(|()| validate_stream_config(config, &ANY_CLUSTER))
+        .map_err(Rejection::Invalid)
 }
 
 /// Checks a consumer's limits. [`DesiredConsumer::new`] has checked the other rules that need no stream.
-pub(super) fn consumer(desired: &DesiredConsumer) -> Result<ConsumerConfig, String> {
+pub(super) fn consumer(desired: &DesiredConsumer) -> Result<ConsumerConfig, Rejection> {
     let config: ConsumerConfig = received(desired.new_config(), &desired.object)?;
-    limits::check_consumer(&config, None).map_err(rejected)?;
+    limits::check_consumer(&config, None).map_err(Rejection::Invalid)?;
     Ok(config)
 }
 
@@ -45,7 +58,7 @@ pub(super) fn together(streams: &[Desired], consumers: &[DesiredConsumer]) -> Ve
     let mut errors = Vec::new();
     for (name, config) in &streams {
         if let Err(error) = check_origins(config, |origin| streams.get(origin).cloned()) {
-            errors.push((format!("stream {name}"), rejected(error)));
+            errors.push((format!("stream {name}"), Rejection::Invalid(error).to_string()));
         }
     }
     let consumers: Vec<(&DesiredConsumer, ConsumerConfig)> =
@@ -56,7 +69,7 @@ pub(super) fn together(streams: &[Desired], consumers: &[DesiredConsumer]) -> Ve
         let Some(stream) = streams.get(desired.stream.as_str()) else { continue };
         let place = format!("consumer {}", label(desired));
         if let Err(error) = validate_consumer_config(config.clone(), stream, true) {
-            errors.push((place, rejected(error)));
+            errors.push((place, Rejection::Invalid(error).to_string()));
         } else if stream.retention == Retention::WorkQueue {
             let (taken, owners) = queues.entry(desired.stream.as_str()).or_default();
             let filters = if config.filters().is_empty() { vec![">"] } else { config.filters() };
@@ -74,16 +87,11 @@ pub(super) fn together(streams: &[Desired], consumers: &[DesiredConsumer]) -> Ve
 }
 
 /// The configuration as a node reads it from the admin request.
-fn received<T: DeserializeOwned>(config: Value, desired: &Desired) -> Result<T, String> {
+fn received<T: DeserializeOwned>(config: Value, desired: &Desired) -> Result<T, Rejection> {
     let put = StreamPut { config, owner: Some(desired.owner.clone()), generation: 0, fence: 0 };
     let bytes = serde_json::to_vec(&put).map_or(0, |body| body.len());
     if bytes > BODY_BYTES_MAX {
-        return Err(format!("spec: has {bytes} bytes as JSON, and the server accepts at most {BODY_BYTES_MAX}"));
+        return Err(Rejection::TooLarge { bytes });
     }
-    json::from_value(put.config).map_err(|error| format!("spec: {error}"))
-}
-
-fn rejected(error: ApiError) -> String {
-    let ApiError { description, err_code, .. } = error;
-    format!("spec: {description} ({err_code})")
+    json::from_value(put.config).map_err(Rejection::Malformed)
 }

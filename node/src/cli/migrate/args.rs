@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use headwater_remote::{Endpoint, Settings};
 
 use crate::cli::home;
@@ -65,7 +66,7 @@ pub(crate) struct MigrateArgs {
 
 impl MigrateArgs {
     /// The source and the target.
-    pub(super) fn endpoints(&self) -> Result<(Endpoint, Endpoint), String> {
+    pub(super) fn endpoints(&self) -> anyhow::Result<(Endpoint, Endpoint)> {
         let from = Settings {
             credentials_file: self.from_creds.clone(),
             nkey_file: self.from_nkey.clone(),
@@ -80,17 +81,17 @@ impl MigrateArgs {
     }
 }
 
-fn endpoint(flag: &str, urls: &str, tls_dir: Option<&PathBuf>, mut settings: Settings) -> Result<Endpoint, String> {
+fn endpoint(flag: &str, urls: &str, tls_dir: Option<&PathBuf>, mut settings: Settings) -> anyhow::Result<Endpoint> {
     settings.urls = urls.split(',').map(str::to_owned).collect();
     if urls.contains('@') && settings.urls.len() > 1 && !settings.urls.iter().all(|url| url.contains("://")) {
-        return Err(format!("{flag}: give each URL a scheme, and write a comma in a password as %2C"));
+        bail!("{flag}: give each URL a scheme, and write a comma in a password as %2C");
     }
     if let Some(dir) = tls_dir {
         [settings.ca_file, settings.cert_file, settings.key_file] =
             ["ca.crt", "tls.crt", "tls.key"].map(|name| Some(dir.join(name)).filter(|path| path.exists()));
         if settings.ca_file.is_none() && settings.cert_file.is_none() {
-            return Err(format!("{flag}-tls-dir {}: neither ca.crt nor tls.crt is there", dir.display()));
+            bail!("{flag}-tls-dir {}: neither ca.crt nor tls.crt is there", dir.display());
         }
     }
-    Endpoint::new(settings).map_err(|why| format!("{flag}: {why}"))
+    Endpoint::new(settings).map_err(|why| anyhow!("{flag}: {why}"))
 }

@@ -16,6 +16,7 @@ use headwater_remote::StreamInfo;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
+use super::blocker::Blocker;
 use super::consumers::Consumer;
 use super::report::{Report, Stage};
 
@@ -27,7 +28,6 @@ const META_THROUGH: &str = "_nats.headwater.migrated_through";
 const META_USAGE: &str = "_nats.headwater.migrated_usage";
 /// How far the clocks of two machines may differ.
 const SKEW_NS: u64 = 60_000_000_000;
-const AFTER_CUT_OVER: &str = "to keep the target's stream, --exclude it; to migrate it again, delete it on the target";
 
 /// What the plans of all streams share.
 pub(super) struct Setting<'a> {
@@ -71,12 +71,12 @@ impl Plan {
             Self { source, source_consumers, config: StreamConfig::default(), consumers: Vec::new(), report };
         match existing.map_or(Ok(Stage::Planned), |(existing, is_copy)| plan.stage_of(existing, is_copy)) {
             Ok(stage) => plan.report.stage = stage,
-            Err(why) => plan.report.blockers.push(why),
+            Err(why) => plan.report.blockers.push(why.to_string()),
         }
         let replicas = setting.replicas.map(i64::from).or_else(|| existing?.0.config["num_replicas"].as_i64());
         match plan.plan_stream(replicas, setting) {
             Ok(()) => plan.plan_consumers(setting),
-            Err(why) => plan.report.blockers.push(why),
+            Err(why) => plan.report.blockers.push(why.to_string()),
         }
         plan
     }
@@ -124,37 +124,30 @@ impl Plan {
         }
     }
 
-    fn stage_of(&self, existing: &StreamInfo, is_same_origin: bool) -> Result<Stage, String> {
+    fn stage_of(&self, existing: &StreamInfo, is_same_origin: bool) -> Result<Stage, Blocker> {
         let number = |key: &str| existing.config["metadata"][key].as_str()?.parse::<u64>().ok();
         let (last, copied) = (self.source.state.last_seq, existing.state.last_seq);
         if existing.config["mirror"]["external"]["api"] != IMPORT_API {
             return match number(META_THROUGH).filter(|_| is_same_origin) {
-                None => Err("the target already has a stream of this name".to_owned()),
+                None => Err(Blocker::NameTaken),
                 Some(through) if through == last && existing.config["metadata"][META_USAGE] == self.usage() => {
                     Ok(Stage::Promoted)
                 }
-                Some(through) if through == last => {
-                    Err(format!("it was cut over, but the source was used since; {AFTER_CUT_OVER}"))
-                }
-                Some(through) => Err(format!(
-                    "it was cut over at sequence {through}, but the source is now at {last}; {AFTER_CUT_OVER}"
-                )),
+                Some(through) if through == last => Err(Blocker::UsedAfterCutOver),
+                Some(through) => Err(Blocker::MovedAfterCutOver { through, last }),
             };
         }
         if !is_same_origin {
-            Err("the target has a copy of another stream of this name; delete the copy to start again".to_owned())
+            Err(Blocker::CopyOfAnother)
         } else if copied > last {
-            Err(format!(
-                "the source went back from sequence {copied} to {last}, so the copy may hold messages that the source \
-                 has lost: to keep them, --exclude it; to start again, delete the copy"
-            ))
+            Err(Blocker::SourceWentBack { copied, last })
         } else {
             Ok(Stage::Copying)
         }
     }
 
-    fn plan_stream(&mut self, replicas: Option<i64>, setting: &Setting<'_>) -> Result<(), String> {
-        self.config = StreamConfig::deserialize(&self.source.config).map_err(unsupported)?;
+    fn plan_stream(&mut self, replicas: Option<i64>, setting: &Setting<'_>) -> Result<(), Blocker> {
+        self.config = StreamConfig::deserialize(&self.source.config).map_err(Blocker::Unsupported)?;
         self.config.num_replicas = replicas.unwrap_or(self.config.num_replicas);
         self.report.notes = notes(&self.config, setting);
         let usage = self.usage();
@@ -166,25 +159,20 @@ impl Plan {
         config.metadata.insert(META_THROUGH.to_owned(), self.source.state.last_seq.to_string());
         for StreamSource { name, external, consumer, .. } in config.mirror.iter().chain(&config.sources) {
             if external.is_some() || consumer.is_some() {
-                return Err(format!("it copies from {name} through an external API or a named consumer"));
+                return Err(Blocker::ExternalOrigin { origin: name.clone() });
             }
             if !setting.selected.contains(name) {
-                return Err(format!(
-                    "it copies from {name}, which is not part of this migration; migrate or exclude both"
-                ));
+                return Err(Blocker::OriginNotSelected { origin: name.clone() });
             }
         }
         if config.num_replicas > 1 && !setting.is_clustered {
-            return Err(format!(
-                "it has {} replicas and the target is a single node; use --replicas 1",
-                config.num_replicas
-            ));
+            return Err(Blocker::SingleNode { replicas: config.num_replicas });
         }
         let context = Context { clustered: setting.is_clustered, nodes: usize::MAX, pedantic: false };
         validate_stream_config(self.import_config(), &context)
             .and_then(|import| validate_stream_update(&import, self.config.clone(), &context))
             .and_then(|config| limits::check_stream(&config, None))
-            .map_err(|why| why.to_string())
+            .map_err(Blocker::Invalid)
     }
 
     fn plan_consumers(&mut self, setting: &Setting<'_>) {
@@ -222,20 +210,16 @@ fn consumer_config(
     consumer: &Consumer,
     stream: &StreamConfig,
     setting: &Setting<'_>,
-) -> Result<ConsumerConfig, String> {
-    let mut config = ConsumerConfig::deserialize(&consumer.config).map_err(unsupported)?;
+) -> Result<ConsumerConfig, Blocker> {
+    let mut config = ConsumerConfig::deserialize(&consumer.config).map_err(Blocker::Unsupported)?;
     config.metadata.retain(|key, _| !key.starts_with(META_SERVER_PREFIX));
     config.name.clone_from(&consumer.name);
     if config.num_replicas > stream.num_replicas || (config.num_replicas > 0 && stream.retention != Retention::Limits) {
         config.num_replicas = stream.num_replicas;
     }
-    limits::check_consumer(&config, None).map_err(|why| why.to_string())?;
-    validate_consumer_config(config.clone(), stream, setting.is_clustered).map_err(|why| why.to_string())?;
+    limits::check_consumer(&config, None)?;
+    validate_consumer_config(config.clone(), stream, setting.is_clustered)?;
     Ok(config)
-}
-
-fn unsupported(why: serde_json::Error) -> String {
-    format!("unsupported setting: {}", why.to_string().split(", expected").next().unwrap_or_default())
 }
 
 /// What changes on the way, without stopping the migration.

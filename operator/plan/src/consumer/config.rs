@@ -7,6 +7,7 @@ use headwater_crds::jetstream::FieldChange;
 use headwater_crds::{Consumer, ConsumerSpec, GoDuration, Stream};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
+use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::rfc3339::ApiTime;
@@ -73,7 +74,7 @@ impl DesiredConsumer {
         let desired = Self { object, was_seen, stream: spec.stream_name.clone(), keys };
         match completed(desired.new_config(), &Value::Null) {
             Ok(_) => Ok(desired),
-            Err(message) => Err(Problems(vec![Problem { field: "spec".to_owned(), message }])),
+            Err(why) => Err(Problems(vec![Problem { field: "spec".to_owned(), message: why.to_string() }])),
         }
     }
 
@@ -120,15 +121,21 @@ pub(super) fn is_fixed(change: &FieldChange) -> bool {
     switches_mode || FIXED.contains(&change.field.as_str())
 }
 
+/// Why a server would reject a configuration.
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    #[error(transparent)]
+    Invalid(#[from] ApiError),
+}
+
 /// The configuration as a stream with these consumer limits would store it.
-fn completed(config: Value, limits: &Value) -> Result<Value, String> {
-    let config: ConsumerConfig = serde_json::from_value(config).map_err(|error| error.to_string())?;
+fn completed(config: Value, limits: &Value) -> Result<Value, Rejection> {
+    let config: ConsumerConfig = serde_json::from_value(config)?;
     let consumer_limits = serde_json::from_value(limits.clone()).unwrap_or_default();
     let stream = StreamConfig { num_replicas: 5, consumer_limits, ..StreamConfig::default() };
-    match validate_consumer_config(config, &stream, true) {
-        Ok(config) => Ok(json!(config)),
-        Err(error) => Err(format!("{} ({})", error.description, error.err_code)),
-    }
+    Ok(json!(validate_consumer_config(config, &stream, true)?))
 }
 
 /// A form that is equal whenever the meaning is.
