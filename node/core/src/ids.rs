@@ -111,6 +111,25 @@ id!(
     RaftNodeId
 );
 id!(
+    /// A node, by its *incarnation*: the random id of its store. A node that starts on an empty disk gets a new one.
+    ///
+    /// A replica that rejoins gets a new [`RaftNodeId`] on the same node, so a member's node must be looked up, with a
+    /// `node_of` method:
+    ///
+    /// ```compile_fail,E0308
+    /// # use headwater_core::catalog::{Catalog, Replica};
+    /// fn is_registered(catalog: &Catalog, replica: &Replica) -> bool {
+    ///     catalog.node_by_id(replica.raft_id).is_some()
+    /// }
+    /// ```
+    ///
+    /// Released signatures and fields cannot change their types, and carry an [`UntypedNodeId`]. Convert where such a
+    /// value enters or leaves, and use this type in between. The transport and the broker know no members, and stay
+    /// untyped inside.
+    #[doc(hidden)]
+    NodeId
+);
+id!(
     /// Version of a desired configuration; an older one is refused.
     Generation
 );
@@ -118,6 +137,45 @@ id!(
     /// A length in bytes.
     ByteLen
 );
+
+/// A [`NodeId`] in a released signature or field, where the compiler cannot tell it from a member's id.
+#[doc(hidden)]
+pub type UntypedNodeId = RaftNodeId;
+
+impl NodeId {
+    /// Takes a node's id from a released signature or field.
+    pub const fn from_untyped(id: UntypedNodeId) -> Self {
+        Self(id.0)
+    }
+
+    /// Passes the id to a released signature or field.
+    pub const fn untyped(self) -> UntypedNodeId {
+        RaftNodeId(self.0)
+    }
+
+    /// The node's Raft id in the catalog's group, and the first Raft id of each replica that is placed on it with a new
+    /// stream or a new store.
+    pub const fn member_id(self) -> RaftNodeId {
+        RaftNodeId(self.0)
+    }
+
+    /// The inverse of [`member_id`](Self::member_id). Wrong for a replica that has rejoined.
+    pub const fn from_member_id(id: RaftNodeId) -> Self {
+        Self(id.0)
+    }
+}
+
+impl std::fmt::LowerHex for NodeId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::LowerHex::fmt(&self.0, f)
+    }
+}
+
+impl std::fmt::UpperHex for NodeId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::UpperHex::fmt(&self.0, f)
+    }
+}
 
 impl std::fmt::LowerHex for RaftNodeId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -63,7 +63,7 @@ pub(super) async fn resolve(member: Member, wal: Wal, group: GroupId) {
 
 /// Where the log of `voter` ends, or its id if it does not answer or returns an error.
 async fn ask(member: &Member, group: GroupId, voter: RaftNodeId) -> Result<LogPos, RaftNodeId> {
-    let node = member.net.directory.node_of(group, voter).ok_or(voter)?;
+    let node = member.net.node_of(group, voter).ok_or(voter)?;
     let mut request = BytesMut::from(&[group.get(), voter.get()].map(u64::to_le_bytes).concat()[..]);
     codec::put_vote_request(&mut request, &inquiry());
     let answer = member.net.transport.request(node, Kind::PreVote, &[request.freeze()], ANSWER_TIMEOUT).await;

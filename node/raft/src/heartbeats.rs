@@ -13,12 +13,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use headwater_core::ids::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::codec::BadMessage;
 use headwater_core::codec::SharedReader;
-use headwater_transport::{NodeId, Rejection};
+use headwater_transport::Rejection;
 
 /// How long a heartbeat waits for others to the same peer. It is far below any election timeout, and below the
 /// heartbeat's own timeout.

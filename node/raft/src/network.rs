@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::Fuse;
 use futures::{Stream, StreamExt};
 use headwater_core::codec::SharedReader;
-use headwater_core::ids::{GroupId, LogIndex, RaftNodeId};
+use headwater_core::ids::{GroupId, LogIndex, NodeId, RaftNodeId, UntypedNodeId};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
@@ -38,7 +38,7 @@ use super::notices::Notices;
 use super::transfer;
 use super::types::*;
 use super::window::{InFlight, Windows};
-use headwater_transport::{Asked, Kind, NodeId, Rejection, RequestError, Transport};
+use headwater_transport::{Asked, Kind, NodeTransport, Rejection, RequestError, Transport};
 
 /// A replication stream fails after waiting this long for an answer, or for space in the window that it shares with
 /// other streams (see `window`).
@@ -61,14 +61,14 @@ const LOG_ENTRIES_TO_KEEP: u64 = 256;
 
 /// Finds the node that hosts a group member, according to the catalog.
 pub trait Directory: Send + Sync + 'static {
-    fn node_of(&self, group: GroupId, raft_id: RaftNodeId) -> Option<NodeId>;
+    fn node_of(&self, group: GroupId, raft_id: RaftNodeId) -> Option<UntypedNodeId>;
 }
 
 /// The network state that all groups of the node share.
 #[derive(Clone)]
 pub struct RaftNet {
-    pub(super) transport: Transport,
-    pub(super) directory: Arc<dyn Directory>,
+    pub(super) transport: NodeTransport,
+    directory: Arc<dyn Directory>,
     pub(super) log_entries_to_keep: u64,
     heartbeats: Heartbeats,
     windows: Arc<Windows>,
@@ -85,7 +85,7 @@ impl RaftNet {
         // one.
         let next_stream = Arc::new(AtomicU64::new(tokio::random()));
         Self {
-            transport,
+            transport: NodeTransport::new(transport),
             directory,
             log_entries_to_keep: LOG_ENTRIES_TO_KEEP,
             heartbeats: Heartbeats::default(),
@@ -94,6 +94,11 @@ impl RaftNet {
             next_stream,
             releases: Arc::default(),
         }
+    }
+
+    /// The node that hosts a group member.
+    pub(super) fn node_of(&self, group: GroupId, member: RaftNodeId) -> Option<NodeId> {
+        self.directory.node_of(group, member).map(NodeId::from_untyped)
     }
 
     /// Sets how many log entries a group keeps before `persisted` for lagging followers.
@@ -167,7 +172,6 @@ pub(super) struct Client {
 impl Client {
     fn node(&self) -> Result<NodeId, Unreachable<TypeConfig>> {
         self.net
-            .directory
             .node_of(self.group, self.target)
             .ok_or_else(|| unreachable(format!("no node hosts member {} of group {}", self.target, self.group)))
     }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 use headwater_core::codec::SharedReader;
-use headwater_core::ids::{GroupId, RaftNodeId};
+use headwater_core::ids::{GroupId, NodeId, RaftNodeId, UntypedNodeId};
 use headwater_storage::blocks::passes;
 use headwater_storage::disk::{Disk, RealDisk};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
@@ -37,7 +37,7 @@ use super::sleep::Sleepers;
 use super::timing::HEARTBEAT_ANSWER_MAX;
 use super::transfer;
 use super::types::*;
-use headwater_transport::{Kind, NodeId, Rejection, Respond, Socket};
+use headwater_transport::{Kind, Rejection, Respond, Socket};
 
 /// Requests of one replication stream that may wait for openraft. The sender keeps at most half as many in flight.
 const STREAM_WINDOW: usize = 256;
@@ -146,19 +146,20 @@ impl Receiver {
     }
 
     /// The link to `node` is lost. Ends its replication streams, and wakes the groups that sleep with it.
-    pub fn on_down(&self, node: NodeId) {
+    pub fn on_down(&self, node: UntypedNodeId) {
+        let node = NodeId::from_untyped(node);
         self.streams.lock().retain(|(from, _), _| *from != node);
         self.sleepers.on_down(node);
     }
 
     /// Handles an `AppendClose` message: the sender has ended a replication stream.
-    pub fn on_close(&self, from: NodeId, body: Bytes) {
+    pub fn on_close(&self, from: UntypedNodeId, body: Bytes) {
         let mut r = SharedReader::new(body);
         let (Ok(group), Ok(stream)) = (r.u64().map(GroupId::new), r.u64()) else {
             tracing::warn!(from = from.get(), "the end of a replication stream does not parse");
             return;
         };
-        self.end(from, group, stream);
+        self.end(NodeId::from_untyped(from), group, stream);
     }
 
     fn end(&self, from: NodeId, group: GroupId, stream: u64) {
@@ -210,7 +211,8 @@ impl Receiver {
     }
 
     /// Handles any Raft request from a peer.
-    pub fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond) {
+    pub fn on_request(&self, from: UntypedNodeId, kind: Kind, body: Bytes, respond: Respond) {
+        let from = NodeId::from_untyped(from);
         if kind == Kind::Append {
             if let Err((respond, why)) = self.append(from, body, respond) {
                 respond.send(Err(Rejection::failed(why)));

@@ -20,8 +20,7 @@ pub(super) mod wire;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use headwater_core::ids::GroupId;
-use headwater_transport::NodeId;
+use headwater_core::ids::{GroupId, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use headwater_core::ids::{RaftNodeId, Term};
-use headwater_transport::NodeId;
+use headwater_core::ids::{NodeId, RaftNodeId, Term};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, fence};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-use headwater_transport::NodeId;
+use headwater_core::ids::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;

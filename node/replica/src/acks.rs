@@ -124,6 +124,7 @@ impl AckWriter {
         }
         for ((node, _), acks) in batches {
             // If the link is down, the other node has already abandoned the batch.
+            #[expect(clippy::disallowed_methods, reason = "the node comes untyped from `AckTo`")]
             self.peers.send(node, PeerMessage::PublishAcks, acks.finish());
         }
     }

@@ -81,8 +81,8 @@ impl Env {
     ) -> BTreeMap<RaftNodeId, Option<Standing>> {
         let others = entry.members().filter(|replica| replica.raft_id != own);
         let answers = join_all(others.map(|replica| async {
-            let (node, body) = (entry.incarnation_of(replica), encode_numbers([entry.id.get(), replica.raft_id.get()]));
-            let answer = self.peers.request(node, PeerRequest::Standing, body, PEER_TIMEOUT).await.ok();
+            let (node, body) = (entry.node_of(replica), encode_numbers([entry.id.get(), replica.raft_id.get()]));
+            let answer = self.request(node, PeerRequest::Standing, body, PEER_TIMEOUT).await.ok();
             (replica.raft_id, answer.and_then(|json| serde_json::from_slice::<Option<Standing>>(&json).ok()?))
         }));
         answers.await.into_iter().collect()

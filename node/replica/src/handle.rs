@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use headwater_core::consumer::EndReason;
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::{NodeId, RaftNodeId, UntypedNodeId};
 use headwater_core::replica::lifecycle::Failure;
 use headwater_raft::{GroupState, RaftGroup};
 use headwater_storage::FileError;
@@ -21,7 +21,6 @@ use headwater_storage::FileError;
 pub use self::transfer::Parked;
 use crate::driver::Driver;
 use crate::machine::failure_of;
-use crate::ports::NodeId;
 use crate::{AckWriter, ReplicaSpec};
 
 /// One replica of one stream. Calls run directly on the caller's thread. Clones refer to the same replica.
@@ -69,8 +68,8 @@ impl Replica {
         self.0.status.is_configured()
     }
 
-    pub fn followed_leader(&self) -> Option<NodeId> {
-        self.0.status.leader()
+    pub fn followed_leader(&self) -> Option<UntypedNodeId> {
+        self.0.status.leader().map(NodeId::untyped)
     }
 
     /// Whether [`followed_leader`](Self::followed_leader) is more reliable than what other nodes announce.

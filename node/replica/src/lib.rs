@@ -43,6 +43,7 @@ mod handle;
 mod machine;
 pub mod membership;
 pub mod no_sync_mutex;
+mod nodes;
 pub mod panics;
 pub mod ports;
 pub mod recorder;

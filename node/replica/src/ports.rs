@@ -29,7 +29,8 @@ use tokio_util::sync::CancellationToken;
 use crate::recorder::Start;
 use crate::{Replica, ReplicaSpec};
 
-/// A node, by its *incarnation*: the id of its store. A node that starts on an empty disk gets a new one.
+/// A node, by its *incarnation*: the id of its store. A node that starts on an empty disk gets a new one. Behind
+/// the ports it has the distinct type `headwater_core::ids::NodeId`.
 pub type NodeId = RaftNodeId;
 
 /// Why a port failed. Replicas log it and retry.

@@ -146,7 +146,7 @@ async fn remove_files(env: &Arc<Env>, id: StreamId, groups: BTreeSet<GroupId>) -
 /// Whether the catalog places the replica on a store that this node had before its current one, as before its disk was
 /// replaced.
 fn is_on_former_store(env: &Env, entry: &StreamEntry) -> bool {
-    entry.replica_on(env.node.name.as_str()).is_some_and(|replica| entry.incarnation_of(replica) != env.node.id)
+    entry.replica_on(env.node.name.as_str()).is_some_and(|replica| entry.node_of(replica) != env.own_id())
 }
 
 /// Whether the replica was moved from a former store to this one before this node had a copy of the catalog.

@@ -22,6 +22,7 @@ mod test_support;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod typed;
 
 #[cfg(test)]
 extern crate self as headwater_transport;
@@ -60,9 +61,11 @@ pub use rejection::{Rejection, Response};
 pub use rustls::pki_types::ServerName;
 pub use secret::{ClusterSecret, InvalidSecret};
 pub use tls::{Duplex, PeerCertificates, PeerTls, Socket};
+#[doc(hidden)]
+pub use typed::NodeTransport;
 
 /// A node's incarnation: a random number that identifies its store. It is also the node's member id in the catalog's
-/// Raft group.
+/// Raft group. Code that also handles Raft ids uses the distinct type `headwater_core::ids::NodeId`.
 pub type NodeId = headwater_core::ids::RaftNodeId;
 
 /// Bytes that may wait for one peer.

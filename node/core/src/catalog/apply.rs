@@ -486,7 +486,7 @@ impl Catalog {
             let fits = self
                 .nodes
                 .get(&replica.node)
-                .is_some_and(|node| node.state != NodeState::Removed && node.incarnation == replica.raft_id);
+                .is_some_and(|node| node.state != NodeState::Removed && node.id().member_id() == replica.raft_id);
             if twice || !(fits || kept.contains(replica)) {
                 return Err(CatalogRefusal::BadReplica { node: replica.node.clone() });
             }

@@ -45,7 +45,7 @@ pub use topology::Topology;
 use headwater_protocol::subject;
 
 use crate::format_level::FormatLevel;
-use crate::ids::{GroupId, LogIndex, RaftNodeId, StreamId, Timestamp};
+use crate::ids::{GroupId, LogIndex, NodeId, RaftNodeId, StreamId, Timestamp};
 
 /// The id of the catalog's Raft group. The groups of streams are numbered from 1.
 pub const META_GROUP: u64 = 0;
@@ -122,7 +122,13 @@ impl Catalog {
 
     /// The node whose current incarnation this is.
     pub fn node_by_incarnation(&self, incarnation: RaftNodeId) -> Option<&NodeEntry> {
-        self.nodes.values().find(|node| node.incarnation == incarnation)
+        self.node_by_id(NodeId::from_untyped(incarnation))
+    }
+
+    /// The node whose current id this is.
+    #[doc(hidden)]
+    pub fn node_by_id(&self, id: NodeId) -> Option<&NodeEntry> {
+        self.nodes.values().find(|node| node.id() == id)
     }
 
     /// The number of replicas on a node, without those that are leaving it.
@@ -188,7 +194,7 @@ impl Catalog {
     /// Whether a replica's node still has the store that the replica was placed on. True for a node that is not
     /// registered yet.
     pub fn hosts(&self, stream: &StreamEntry, replica: &Replica) -> bool {
-        let hosted = |node: &NodeEntry| node.incarnation == stream.incarnation_of(replica) && !node.is_lost();
+        let hosted = |node: &NodeEntry| node.id() == stream.node_of(replica) && !node.is_lost();
         self.node(&replica.node).is_none_or(hosted)
     }
 

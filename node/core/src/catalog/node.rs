@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{RaftNodeId, Timestamp};
+use crate::ids::{NodeId, RaftNodeId, Timestamp};
 
 /// A node's configured name: stable over restarts and new disks.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -58,7 +58,7 @@ pub enum NodeState {
 pub struct NodeEntry {
     /// Its name.
     pub name: NodeName,
-    /// The random Raft id of its current store. A new disk gives the node a new incarnation.
+    /// The random id of its current store. A new disk gives the node a new incarnation.
     pub incarnation: RaftNodeId,
     /// Incarnations that are never valid again, for this node or any other: its earlier ones, and the current one if it
     /// was declared lost.
@@ -83,6 +83,12 @@ pub struct NodeEntry {
 }
 
 impl NodeEntry {
+    /// Its current incarnation.
+    #[doc(hidden)]
+    pub fn id(&self) -> NodeId {
+        NodeId::from_untyped(self.incarnation)
+    }
+
     /// Whether an administrator has declared this incarnation permanently lost, so that it is never admitted again.
     pub fn is_lost(&self) -> bool {
         self.past.contains(&self.incarnation)

@@ -78,7 +78,7 @@ pub fn place(catalog: &Catalog, key: &StreamKey, request: &PlacementRequest) -> 
             node.name.clone(),
         )
     });
-    Ok(chosen.into_iter().map(|node| Replica { node: node.name.clone(), raft_id: node.incarnation }).collect())
+    Ok(chosen.into_iter().map(|node| Replica { node: node.name.clone(), raft_id: node.id().member_id() }).collect())
 }
 
 /// Chooses the nodes of a stream whose replica count changes. Scaling up keeps all existing replicas. Scaling down

@@ -71,7 +71,9 @@ impl Catalog {
                 // A store that is gone cannot abandon its reservations.
                 self.restores.retain(|_, Reservation { replica, .. }| {
                     let node = self.nodes.get(&replica.node);
-                    node.is_some_and(|node| node.incarnation == replica.raft_id && node.state != NodeState::Removed)
+                    node.is_some_and(|node| {
+                        node.id().member_id() == replica.raft_id && node.state != NodeState::Removed
+                    })
                 });
                 let (id, group) = (StreamId::new(index.get()), self.next_group());
                 self.restores.insert(id, Reservation { replica, group });

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::node::NodeName;
-use crate::ids::{Generation, GroupId, LogIndex, RaftNodeId, StreamId, Timestamp};
+use crate::ids::{Generation, GroupId, LogIndex, NodeId, RaftNodeId, StreamId, Timestamp};
 
 /// A stream's name within its account.
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -44,6 +44,14 @@ pub struct Rejoined {
     pub incarnation: RaftNodeId,
     /// It has caught up and was promoted to voter.
     pub votes: bool,
+}
+
+impl Rejoined {
+    /// The node that the replica is on.
+    #[doc(hidden)]
+    pub fn node(&self) -> NodeId {
+        NodeId::from_untyped(self.incarnation)
+    }
 }
 
 /// Records that a stream left its previous group and continued from one replica's data: after a forced recovery, when
@@ -173,7 +181,13 @@ impl StreamEntry {
 
     /// The incarnation of the node that a replica is on.
     pub fn incarnation_of(&self, replica: &Replica) -> RaftNodeId {
-        self.rejoined.get(&replica.raft_id).map_or(replica.raft_id, |rejoined| rejoined.incarnation)
+        self.node_of(replica).untyped()
+    }
+
+    /// The node that a replica is on.
+    #[doc(hidden)]
+    pub fn node_of(&self, replica: &Replica) -> NodeId {
+        self.rejoined.get(&replica.raft_id).map_or(NodeId::from_member_id(replica.raft_id), Rejoined::node)
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::RaftNodeId;
+use crate::ids::NodeId;
 
 const SECOND: i64 = 1_000_000_000;
 /// Clocks that differ by no more than this agree. It exceeds the error of a peer's reading.
@@ -30,7 +30,7 @@ pub struct Clocks {
     /// That step, and the uptime when it was first seen.
     step: Option<(i64, i64)>,
     /// Each peer's own clock, and the uptime when it was read.
-    peers: BTreeMap<RaftNodeId, (i64, i64)>,
+    peers: BTreeMap<NodeId, (i64, i64)>,
     /// The last result of `choose`.
     chosen: i64,
 }
@@ -47,7 +47,7 @@ impl Clocks {
     }
 
     /// Records a peer's [own](Self::own) clock.
-    pub fn observe_peer(&mut self, peer: RaftNodeId, clock: i64, uptime: i64) {
+    pub fn observe_peer(&mut self, peer: NodeId, clock: i64, uptime: i64) {
         self.peers.insert(peer, (clock, uptime));
     }
 
@@ -122,7 +122,7 @@ mod tests {
             (HOUR, &[HOUR, 0, 0, 0], 0),
         ] {
             let mut clocks = Clocks::new(own);
-            (1..).zip(peers).for_each(|(id, clock)| clocks.observe_peer(RaftNodeId::new(id), *clock, 0));
+            (1..).zip(peers).for_each(|(id, clock)| clocks.observe_peer(NodeId::new(id), *clock, 0));
             assert_eq!((clocks.choose(own, 0), clocks.own()), (chosen, own), "{own} among {peers:?}");
         }
     }
@@ -130,9 +130,9 @@ mod tests {
     #[test]
     fn an_overruled_clock_stays_so_while_one_peer_is_left() {
         let mut clocks = Clocks::new(HOUR);
-        (1..=2).for_each(|id| clocks.observe_peer(RaftNodeId::new(id), 0, 0));
+        (1..=2).for_each(|id| clocks.observe_peer(NodeId::new(id), 0, 0));
         assert_eq!(clocks.choose(HOUR, 0), 0);
-        clocks.observe_peer(RaftNodeId::new(1), 0, 100 * SECOND);
+        clocks.observe_peer(NodeId::new(1), 0, 100 * SECOND);
         assert_eq!(clocks.choose(HOUR, 100 * SECOND), 0);
         assert_eq!(clocks.choose(HOUR, 200 * SECOND), HOUR);
     }

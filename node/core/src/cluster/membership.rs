@@ -68,8 +68,8 @@ pub fn stays_learner(catalog: &Catalog, voters: &BTreeSet<RaftNodeId>, own: Raft
 pub fn replicas_on_new_stores(catalog: &Catalog, stream: &StreamEntry) -> Option<Vec<Replica>> {
     let replacement = |replica: &Replica| {
         let node = catalog.node(&replica.node).filter(|node| node.state != NodeState::Removed)?;
-        (node.incarnation != stream.incarnation_of(replica))
-            .then(|| Replica { node: replica.node.clone(), raft_id: node.incarnation })
+        (node.id() != stream.node_of(replica))
+            .then(|| Replica { node: replica.node.clone(), raft_id: node.id().member_id() })
     };
     let has_changed =
         stream.members().count() > 1 && stream.replicas.iter().any(|replica| replacement(replica).is_some());

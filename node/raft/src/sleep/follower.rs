@@ -10,8 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 use headwater_core::codec::SharedReader;
-use headwater_core::ids::{GroupId, RaftNodeId};
-use headwater_transport::NodeId;
+use headwater_core::ids::{GroupId, NodeId, RaftNodeId};
 use tokio::time::{Instant, timeout};
 
 use super::wire::{self, Keepalive};

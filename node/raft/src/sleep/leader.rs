@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use headwater_core::codec::SharedReader;
-use headwater_core::ids::{GroupId, RaftNodeId, Term};
+use headwater_core::ids::{GroupId, NodeId, RaftNodeId, Term};
 use headwater_core::replica::leader_lease::PROPOSAL_WAIT_MS;
-use headwater_transport::{Kind, NodeId, Transport};
+use headwater_transport::{Kind, NodeTransport};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Instant as _, RaftMetrics, ServerState};
@@ -37,7 +37,7 @@ const FALLING_ASLEEP_MAX: usize = 512;
 /// The groups that sleep with a follower on one node. One keepalive is in flight at a time.
 pub(super) struct Session {
     id: u64,
-    transport: Transport,
+    transport: NodeTransport,
     next_number: u64,
     is_waiting: bool,
     pulse: Pulse,
@@ -49,7 +49,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    fn new(transport: &Transport) -> Self {
+    fn new(transport: &NodeTransport) -> Self {
         Self {
             id: tokio::random(),
             transport: transport.clone(),
@@ -113,7 +113,7 @@ impl Sleepers {
     pub(crate) fn try_sleep(&self, group: GroupId, member: &Member) {
         let sessions = &mut *self.0.lock();
         let Some((heartbeat, followers)) = last_heartbeat(member) else { return };
-        let node_of = |id| member.net.directory.node_of(group, id).map(|node| (id, node));
+        let node_of = |id| member.net.node_of(group, id).map(|node| (id, node));
         let Some(followers) = followers.into_iter().map(node_of).collect::<Option<Vec<_>>>() else { return };
         // Two members on one node, as during a rejoin, would share an entry of its session.
         let is_alone = |node| followers.iter().filter(|(_, other)| *other == node).count() == 1;

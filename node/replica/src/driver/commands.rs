@@ -114,7 +114,7 @@ impl Driver {
             self.complete_change(generation, self.spec.raft_id);
         } else if let Some(leader) = self.status.leader() {
             let body = encode_numbers([self.spec.stream.get(), generation.get(), self.spec.raft_id.get()]);
-            self.env.peers.send(leader, PeerMessage::Drained, body);
+            self.env.send(leader, PeerMessage::Drained, body);
         }
     }
 

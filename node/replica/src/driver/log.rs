@@ -129,15 +129,15 @@ impl Driver {
     }
 
     pub(crate) fn is_low_on_space(&self) -> bool {
-        self.env.host.is_low_on_space(self.env.node.id)
+        self.env.is_low_on_space(self.env.own_id())
     }
 
     pub(crate) fn capacity(&self, group: Option<&GroupState>) -> Capacity {
         let env = &self.env;
         let voters = group.map_or_else(|| [self.spec.raft_id].into(), |group| group.members.voters());
-        let low = voters.iter().filter(|voter| env.host.is_low_on_space(env.peers.node_of(**voter))).count();
+        let low = voters.iter().filter(|voter| env.is_low_on_space(env.node_of(**voter))).count();
         let peers = group.iter().flat_map(|group| &group.members.nodes).filter(|id| **id != self.spec.raft_id);
-        let peer_pressure = peers.map(|id| env.host.memory_pressure(env.peers.node_of(*id))).max().unwrap_or_default();
+        let peer_pressure = peers.map(|id| env.memory_pressure(env.node_of(*id))).max().unwrap_or_default();
         Capacity {
             peer_pressure,
             is_wal_stalled: is_wal_stalled(env.wal.queued_bytes(), env.wal.queue_bytes_max()),

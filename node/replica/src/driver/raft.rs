@@ -161,7 +161,7 @@ impl Driver {
             if awaits_readmission {
                 self.readmit_if_led(group, &role_state);
             }
-            self.status.set_leader(role_state.leader.map(|leader| self.env.peers.node_of(leader)));
+            self.status.set_leader(role_state.leader.map(|leader| self.env.node_of(leader)));
             self.follow_role((role_state.role == Role::Leader).then_some(role_state.term));
             if role_state.role == Role::Leader && !self.propose_sealed(group).await {
                 delayed_since.get_or_insert_with(Instant::now);

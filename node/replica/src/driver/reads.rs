@@ -50,9 +50,9 @@ impl Driver {
     }
 
     async fn ask_read_index(&self) -> Option<(Duration, ReadIndex)> {
-        let leader = self.env.routing.remote_leader(self.spec.stream)?;
+        let leader = self.env.remote_leader(self.spec.stream)?;
         let (asked_at, request) = (self.env.node.started.elapsed(), encode_numbers([self.spec.stream.get()]));
-        let answer = self.env.peers.request(leader, PeerRequest::ReadIndex, request, LEASE / 2).await.ok()?;
+        let answer = self.env.request(leader, PeerRequest::ReadIndex, request, LEASE / 2).await.ok()?;
         let [index, seq] = decode_numbers(&answer)?;
         Some((asked_at, ReadIndex { index: LogIndex::new(index), seq: StreamSeq::new(seq) }))
     }

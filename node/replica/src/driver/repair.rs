@@ -24,11 +24,10 @@ impl Driver {
             let Some(entry) = env.entry(self.spec.stream) else { continue };
             let others = env.ask_standings(&entry, own).await;
             let is_intact = |id| matches!(others.get(&id), Some(Some(Standing::Sound { repairing: false, .. })));
-            let intact =
-                entry.members().find(|other| is_intact(other.raft_id)).map(|other| entry.incarnation_of(other));
+            let intact = entry.members().find(|other| is_intact(other.raft_id)).map(|other| entry.node_of(other));
             if let Some(node) = intact.filter(|_| self.status.leads()) {
                 // A rejoining member copies everything from the leader, so an intact replica must lead.
-                let _retried = env.routing.transfer_leadership(Replica(Arc::clone(&self)), vec![node]).await;
+                let _retried = env.transfer_leadership(Replica(Arc::clone(&self)), vec![node]).await;
             }
             let is_next =
                 !others.range(..own).any(|(_, other)| matches!(other, Some(Standing::Sound { repairing: true, .. })));

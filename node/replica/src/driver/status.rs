@@ -2,8 +2,9 @@
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use headwater_core::ids::NodeId;
+
 use crate::machine::Machine;
-use crate::ports::NodeId;
 
 const LEADS: u8 = 1;
 const ENDED: u8 = 2;

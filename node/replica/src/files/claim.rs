@@ -57,7 +57,7 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
     }
     // A replica that was placed at the stream's creation has its node's id. Only such a replica keeps files that no
     // member file claims, as those of a restored backup.
-    let is_first_member = spec.raft_id == env.node.id;
+    let is_first_member = spec.raft_id == env.own_id().member_id();
     if found.is_some() || !is_first_member {
         // The files are removed first, then the log, and the new id is written last. A crash in between repeats all of
         // it.

@@ -94,7 +94,7 @@ impl Replica {
             let known = modes.replicas().get(&id);
             wire::Voter {
                 node: name(id),
-                node_id: env.peers.node_of(id).get(),
+                node_id: env.node_of(id).get(),
                 effective: effective(modes.effective(id)),
                 generation: known.map_or(modes.generation(), |known| known.generation).get(),
                 granted: known.and_then(|known| known.granted).map(Generation::get),

@@ -138,8 +138,8 @@ impl Quarantine<'_> {
     async fn leave_group(&self, leader: RaftNodeId) -> Result<(), PortError> {
         let leader =
             self.entry.members().find(|member| member.raft_id == leader).ok_or("the leader is not a member")?;
-        let (node, body) = (self.entry.incarnation_of(leader), encode_numbers([self.entry.id.get(), self.own.get()]));
-        self.set.env.peers.request(node, PeerRequest::RemoveLearner, body, PEER_TIMEOUT).await.map(drop)
+        let (node, body) = (self.entry.node_of(leader), encode_numbers([self.entry.id.get(), self.own.get()]));
+        self.set.env.request(node, PeerRequest::RemoveLearner, body, PEER_TIMEOUT).await.map(drop)
     }
 
     /// Explains the wait in the replica's status. A corrupt replica keeps its status, which already names the
@@ -182,7 +182,7 @@ impl Quarantine<'_> {
             // may lead. A peer that is down misses the message, but restarts anyway.
             if member.raft_id != self.own {
                 let body = [&self.entry.id.get().to_le_bytes()[..], &[u8::from(member.raft_id == leader)]].concat();
-                self.set.env.peers.send(self.entry.incarnation_of(member), PeerMessage::StartOver, body.into());
+                self.set.env.send(self.entry.node_of(member), PeerMessage::StartOver, body.into());
             }
         }
     }

@@ -62,8 +62,8 @@ impl Replicas {
             Some(Change::SetVoters(voters)) if is_fewer(&voters) && !self.poll_verified(replica) => {}
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
-                let staying = wanted.iter().map(|member| env.peers.node_of(*member)).collect();
-                if let Err(error) = env.routing.transfer_leadership(replica.clone(), staying).await {
+                let staying = wanted.iter().map(|member| env.node_of(*member)).collect();
+                if let Err(error) = env.transfer_leadership(replica.clone(), staying).await {
                     tracing::warn!(stream = spec.name, %error, "the leader must leave, but no remaining voter took over");
                 }
             }
@@ -129,8 +129,7 @@ async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) ->
 
 /// How many streams have a replica that is catching up.
 fn moving_streams(env: &Env) -> usize {
-    let is_up = |node| node == env.node.id || env.peers.is_up(node);
-    let catches_up = |member: &Rejoined| !member.votes && is_up(member.incarnation);
+    let catches_up = |member: &Rejoined| !member.votes && env.is_up(member.node());
     env.read_catalog(|catalog| catalog.streams().filter(|entry| entry.rejoined.values().any(catches_up)).count())
 }
 

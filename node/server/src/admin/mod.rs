@@ -14,8 +14,7 @@ pub(crate) mod streams;
 
 use std::fmt::Debug;
 
-use headwater_core::ids::Account;
-use headwater_transport::NodeId;
+use headwater_core::ids::{Account, NodeId};
 
 /// The path for leadership transfers.
 pub(crate) const LEADERSHIP_TRANSFER: &str = "/v1/leadership/transfer";

@@ -8,7 +8,7 @@ use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use headwater_broker::Broker;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 
 use super::LEADERSHIP_TRANSFER;
 use super::cluster::fence::Fences;
@@ -68,7 +68,7 @@ extractable! {
     config: Arc<NodeConfig>,
     space: Arc<Space>,
     memory: Arc<Memory>,
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,

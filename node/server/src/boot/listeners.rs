@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use headwater_broker::Broker;
+use headwater_core::ids::NodeId;
 use headwater_host::descriptors::DescriptorBudget;
 use headwater_host::shard_threads::ShardThreads;
-use headwater_transport::NodeId;
 use tokio::net::TcpListener;
 
 use crate::admin::monitoring::health::Probes;

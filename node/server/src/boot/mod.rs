@@ -78,7 +78,7 @@ async fn run_node(
     listeners.record_ports(&mut config).context("cannot read the bound ports")?;
     let _until_the_end = nats_process::ProcessFiles::write(&config)?;
     let config = Arc::new(config);
-    let (node_id, boot) = (store.identity().node_id(), store.identity().boot_epoch());
+    let (node_id, boot) = (store.node_id(), store.identity().boot_epoch());
     tracing::info!(node = config.name, node_id = node_id.get(), boot, store = %config.store_dir.display(), "starting");
     let pool = machine.start_read_pool().context("no threads for the read pool")?;
     store.wal().attach(&Resources::new(Arc::clone(&config.budget), DescriptorBudget::of_process().block_files, pool));

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use headwater_broker::Broker;
 use headwater_core::ban::Ban;
 use headwater_core::catalog::{Catalog, CatalogRefusal};
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{NodeId, StreamId, UntypedNodeId};
 use headwater_core::memory::MemoryBudget;
 use headwater_raft::Receiver;
 use headwater_replica::ports::PeerRequest;
 use headwater_transport::{
-    BulkStream, ClusterSecret, Kind, LocalHello, NodeId, PeerHandler, PeerHello, PeerTls, Refusal, Rejection, Respond,
+    BulkStream, ClusterSecret, Kind, LocalHello, PeerHandler, PeerHello, PeerTls, Refusal, Rejection, Respond,
     in_account,
 };
 
@@ -146,38 +146,40 @@ impl PeerHandler for PeerRouter {
 
     fn on_up(&self, peer: &PeerHello) {
         let Some(to) = self.recipients.get() else { return };
-        let (node, streams) = (peer.node_id, Arc::clone(&to.streams));
+        let (node, streams) = (peer.node(), Arc::clone(&to.streams));
         to.joiner.on_peer_up(peer);
-        to.broker.peer_up(node);
+        to.broker.peer_up(node.untyped());
         to.account_watch.on_peer_up();
         to.nodes.clear_leaving(node);
         spawn(async move { streams.for_each_replica(|replica| streams.leadership().announce_to(node, replica)).await });
         to.meta.replica().notify_changed();
     }
 
-    fn on_down(&self, node: NodeId) {
+    fn on_down(&self, node: UntypedNodeId) {
+        let node = NodeId::from_untyped(node);
         let Some(to) = self.recipients.get() else { return };
-        to.receiver.on_down(node);
+        to.receiver.on_down(node.untyped());
         let (threads, at) = (to.streams.threads(), Instant::now());
         for index in 0..threads.count() {
             let streams = Arc::clone(&to.streams);
             threads.post(index, 0, move || streams.forwards().on_down(node, at));
         }
         threads.wake();
-        to.broker.peer_down(node);
+        to.broker.peer_down(node.untyped());
         to.space_watch.on_peer_down(node);
         to.account_watch.on_peer_down(node);
         to.nodes.clear_leaving(node);
     }
 
-    fn on_message(&self, from: NodeId, kind: Kind, body: Bytes) {
+    fn on_message(&self, from: UntypedNodeId, kind: Kind, body: Bytes) {
+        let from = NodeId::from_untyped(from);
         let Some(to) = self.unless_lost(from) else { return };
         let Some((account, kind, body)) = in_account::open(kind, body) else {
             return tracing::warn!(from = from.get(), "an account's message from a peer does not parse");
         };
         match kind {
-            Kind::AppendClose => to.receiver.on_close(from, body),
-            _ if kind.is_broker() => to.broker.on_peer_message(from, &account, kind, body),
+            Kind::AppendClose => to.receiver.on_close(from.untyped(), body),
+            _ if kind.is_broker() => to.broker.on_peer_message(from.untyped(), &account, kind, body),
             Kind::PublishBatch => to.at_home(body, move |to, body| to.ingress.on_publish_batch(from, body)),
             Kind::PublishAcks => {
                 let shard = to.streams.forwards().shard_of(first_number(&body));
@@ -201,16 +203,17 @@ impl PeerHandler for PeerRouter {
         }
     }
 
-    fn on_request(&self, from: NodeId, kind: Kind, body: Bytes, respond: Respond) {
+    fn on_request(&self, from: UntypedNodeId, kind: Kind, body: Bytes, respond: Respond) {
+        let from = NodeId::from_untyped(from);
         match self.recipients.get() {
             None => respond.send(Err(Rejection::Starting)),
             Some(_) if self.admission.is_lost(from) => respond.send(Err(Rejection::failed(CatalogRefusal::NodeLost))),
-            Some(to) if kind.is_raft() => to.receiver.on_request(from, kind, body, respond),
+            Some(to) if kind.is_raft() => to.receiver.on_request(from.untyped(), kind, body, respond),
             Some(to) => route_request(Arc::clone(to), from, kind, body, respond),
         }
     }
 
-    fn on_turn_end(&self, _from: NodeId) {
+    fn on_turn_end(&self, _from: UntypedNodeId) {
         if let Some(to) = self.recipients.get() {
             to.ingress.turn_end();
         }
@@ -220,7 +223,8 @@ impl PeerHandler for PeerRouter {
         self.recipients.get().is_some_and(|to| to.broker.is_behind() || to.streams.threads().is_behind())
     }
 
-    fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
+    fn on_bulk(&self, from: UntypedNodeId, bulk: BulkStream) {
+        let from = NodeId::from_untyped(from);
         let Some(to) = self.unless_lost(from).cloned() else { return };
         spawn(async move {
             if bulk.header.starts_with(crate::store::repair::REQUEST) {

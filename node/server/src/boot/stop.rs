@@ -10,7 +10,7 @@ use std::time::Duration;
 use headwater_broker::Broker;
 use headwater_replica::Replica;
 use headwater_storage::identity::Identity;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -30,7 +30,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// Notifies clients, transfers leadership, persists everything, and marks the stop as clean.
 pub(crate) struct Stopper {
     store: Arc<Store>,
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
@@ -40,7 +40,7 @@ pub(crate) struct Stopper {
 impl Stopper {
     pub(crate) fn new(
         store: &Arc<Store>,
-        transport: &Transport,
+        transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use headwater_core::cluster::admission::WalSynced;
 use headwater_raft::RaftNet;
 use headwater_replica::Replica;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 
 use crate::cluster::members::MemberKeeper;
 use crate::meta::Meta;
@@ -22,7 +22,7 @@ const TICKS_PER_CHECKPOINT: u64 = 50;
 /// One timer for all replicas.
 pub(crate) struct Ticker {
     store: Arc<Store>,
-    transport: Transport,
+    transport: NodeTransport,
     net: RaftNet,
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
@@ -33,7 +33,7 @@ pub(crate) struct Ticker {
 impl Ticker {
     pub(crate) fn new(
         store: &Arc<Store>,
-        transport: &Transport,
+        transport: &NodeTransport,
         net: &RaftNet,
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,
@@ -67,7 +67,7 @@ impl Ticker {
                 reported = Some(end);
             }
             if let Some(state) = self.meta.state() {
-                self.meta.replica().observe_phase(identity.node_id(), &state);
+                self.meta.replica().observe_phase(self.store.node_id(), &state);
             }
             let ticks = self.streams.on_each(self.streams.replicas().begin_tick(), Replica::tick);
             if self.shutdown.stopped.run_until_cancelled(ticks).await.is_none() {

@@ -10,7 +10,7 @@ use headwater_host::shard_threads::ShardThreads;
 use headwater_raft::{RaftNet, Receiver};
 use headwater_replica::Replicas;
 use headwater_replica::ports::{Env, Node};
-use headwater_transport::Transport;
+use headwater_transport::{NodeTransport, Transport};
 
 use super::listeners::{Listeners, serve_clients, start_broker};
 use super::nats_process::announce;
@@ -117,13 +117,14 @@ pub(super) fn assemble(
     pressure: tokio::sync::watch::Receiver<Pressure>,
     shard_threads: &ShardThreads,
 ) -> Assembled {
-    let (node_id, wal) = (store.identity().node_id(), store.wal().clone());
+    let (node_id, wal) = (store.node_id(), store.wal().clone());
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size.clone()));
     let memory = Memory::new(node_id, &config.budget, config.nats.max_memory_store.clone());
     let admission = PeerAdmission::new(&config, &store, &meta_replica);
     let peer_router = PeerRouter::new(&admission, &config.budget);
     let transport =
         Transport::start_on_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
+    let transport = NodeTransport::new(transport);
     let broker = start_broker(&config, node_id);
 
     // meta
@@ -134,7 +135,7 @@ pub(super) fn assemble(
     let placer = Placer::new(&space, &memory, &meta, &nodes);
 
     // shard
-    let net = RaftNet::new(transport.clone(), Arc::<Nodes>::clone(&nodes));
+    let net = RaftNet::new(Transport::clone(&transport), Arc::<Nodes>::clone(&nodes));
     let receiver = Receiver::staging_on(Arc::clone(store.disk()));
     let threads = Threads::new(shard_threads, &config.budget);
     let routes = Routes::new(node_id);
@@ -322,7 +323,7 @@ pub(super) fn assemble(
     broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
     spawn(broker.clone().store_emitted());
     spawn(Arc::clone(&clock_watch).run(shutdown));
-    broker.set_transport(transport.clone());
+    broker.set_transport(Transport::clone(&transport));
     let targets = dial_targets(&config, &meta, &transport);
     peer_router.connect(Recipients {
         broker,
@@ -355,7 +356,7 @@ pub(super) fn assemble(
 fn this_boot(config: &NodeConfig, store: &Store) -> Node {
     let last_run = store.last_run();
     Node {
-        id: store.identity().node_id(),
+        id: store.node_id().untyped(),
         name: NodeName::new(&*config.name),
         store_dir: config.store_dir.clone(),
         boot_epoch: store.identity().boot_epoch(),

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use headwater_broker::Broker;
 use headwater_core::account::storage::StreamSize;
-use headwater_core::ids::Account;
+use headwater_core::ids::{Account, NodeId};
 use headwater_core::stream::StorageKind;
 use headwater_replica::Replica;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 use parking_lot::Mutex;
 
 use crate::meta::Meta;
@@ -30,7 +30,7 @@ const CONNECTIONS_PAUSE: Duration = Duration::from_millis(2);
 
 /// Sends nothing unless an account limits its connections or its bytes.
 pub(crate) struct AccountWatch {
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     accounts: Arc<Accounts>,
@@ -41,7 +41,7 @@ pub(crate) struct AccountWatch {
 
 impl AccountWatch {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         accounts: &Arc<Accounts>,

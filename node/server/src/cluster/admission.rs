@@ -13,8 +13,9 @@ use std::sync::Arc;
 
 use headwater_core::catalog::NodeName;
 use headwater_core::cluster::admission::{Applicant, LocalView, Rejection, WalSynced, admit};
+use headwater_core::ids::NodeId;
 use headwater_host::watched_files::Watched;
-use headwater_transport::{ClusterSecret, LocalHello, NodeId, PeerHello, Refusal};
+use headwater_transport::{ClusterSecret, LocalHello, PeerHello, Refusal};
 use parking_lot::Mutex;
 
 use crate::config::NodeConfig;
@@ -77,8 +78,8 @@ impl PeerAdmission {
             last_boot_epoch: peer.last_boot_epoch,
             wal_end: peer.log_end,
         };
-        let (cluster_id, is_declared_lost) = (self.store.identity().cluster_id(), self.is_lost(peer.node_id));
-        let wal_synced = self.wal_synced.lock().get(&peer.node_id).copied();
+        let (cluster_id, is_declared_lost) = (self.store.identity().cluster_id(), self.is_lost(peer.node()));
+        let wal_synced = self.wal_synced.lock().get(&peer.node()).copied();
         let (verdict, is_member) = self.meta_replica.read(|catalog| {
             let local = LocalView {
                 name: &self.config.name,
@@ -102,7 +103,7 @@ impl PeerAdmission {
     /// Whether an administrator has declared the node lost in a forced recovery of the catalog. A link that was up at
     /// the time stays up, so the caller must also check this for every frame.
     pub(crate) fn is_lost(&self, node: NodeId) -> bool {
-        self.store.identity().is_lost(node)
+        self.store.identity().is_lost(node.untyped())
     }
 
     /// Records how far the peer has fsynced its WAL. A later boot of the peer is banned if its WAL is shorter, unless

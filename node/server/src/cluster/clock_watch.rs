@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use headwater_core::cluster::clocks::Clocks;
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::NodeId;
 use headwater_host::clock;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -29,13 +30,13 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 /// Keeps [`clock::now`] on the time that the cluster agrees on.
 pub(crate) struct ClockWatch {
-    transport: Transport,
+    transport: NodeTransport,
     formats: Arc<Formats>,
     clocks: Mutex<Clocks>,
 }
 
 impl ClockWatch {
-    pub(crate) fn new(transport: &Transport, formats: &Arc<Formats>) -> Arc<Self> {
+    pub(crate) fn new(transport: &NodeTransport, formats: &Arc<Formats>) -> Arc<Self> {
         let system = clock::system_offset_ns();
         clock::steer(system);
         let clocks = Mutex::new(Clocks::new(system));
@@ -74,7 +75,7 @@ impl ClockWatch {
         let started = Instant::now();
         while shutdown.sleep(if started.elapsed() < FIRST_POLLS_FOR { STEER_EVERY } else { POLL }).await {
             if self.formats.allows(FormatLevel::STREAM_FEATURES) {
-                join_all(self.transport.peers().into_iter().map(|peer| self.read_peer(peer.node_id))).await;
+                join_all(self.transport.peers().into_iter().map(|peer| self.read_peer(peer.node()))).await;
             }
         }
     }

@@ -13,7 +13,8 @@ use futures::future::join_all;
 use headwater_core::cluster::bootstrap::Move;
 use headwater_core::cluster::membership::META_VOTERS_MAX;
 use headwater_core::cluster::routes::{RouteGraph, Wait, seeds};
-use headwater_transport::{NodeId, Rejection, RequestError, Transport};
+use headwater_core::ids::NodeId;
+use headwater_transport::{NodeTransport, Rejection, RequestError};
 
 use super::follow::{dial_targets, update_targets};
 use crate::config::{NodeConfig, Routes};
@@ -44,7 +45,7 @@ pub(super) enum Blocked {
 
 pub(crate) struct Discovery {
     config: Arc<NodeConfig>,
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     older_peer_warning: Once,
@@ -53,7 +54,7 @@ pub(crate) struct Discovery {
 impl Discovery {
     pub(crate) fn new(
         config: &Arc<NodeConfig>,
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
     ) -> Arc<Self> {
@@ -98,7 +99,8 @@ impl Discovery {
     /// replies by node name.
     async fn survey(&self, routes: &Routes) -> BTreeMap<String, (NodeId, RoutesReply)> {
         let calls = self.transport.peers().into_iter().map(|peer| async move {
-            let reply = match peer::call(&self.transport, peer.node_id, &RoutesQuery {}, CALL_TIMEOUT).await {
+            let node = peer.node();
+            let reply = match peer::call(&self.transport, node, &RoutesQuery {}, CALL_TIMEOUT).await {
                 // Release 0.1.0 (level 2) has no routes, but its handshake names its cluster.
                 Err(CallError::Link(RequestError::Remote(Rejection::UnknownRequest(_)))) => {
                     if peer.cluster_id.is_none() && self.nodes.cluster_id().is_none() {
@@ -119,7 +121,7 @@ impl Discovery {
                 }
                 reply => reply.ok()?,
             };
-            Some((peer.node_name, (peer.node_id, reply)))
+            Some((peer.node_name, (node, reply)))
         });
         let replies: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();
         *routes.gossip.lock() = replies.values().flat_map(|(_, reply)| reply.peers.clone()).collect();
@@ -160,7 +162,7 @@ impl Discovery {
         }
         let others = replies.into_iter().map(|(name, (id, _))| (name, id));
         let voters = [(own.to_owned(), self.nodes.own_id())].into_iter().chain(others);
-        Ok(Move::Found { voters: voters.take(META_VOTERS_MAX).collect() })
+        Ok(Move::Found { voters: voters.take(META_VOTERS_MAX).map(|(name, node)| (name, node.member_id())).collect() })
     }
 }
 

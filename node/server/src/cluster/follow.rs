@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use headwater_broker::Broker;
 use headwater_core::catalog::{Catalog, NodeName, NodeState};
-use headwater_transport::{NodeId, Target, Transport};
+use headwater_core::ids::NodeId;
+use headwater_transport::{NodeTransport, Target};
 
 use super::quarantine::Quarantine;
 use crate::config::NodeConfig;
@@ -21,7 +22,7 @@ const RECHECK: Duration = Duration::from_secs(5);
 /// Reacts to changes of the catalog.
 pub(crate) struct CatalogFollower {
     config: Arc<NodeConfig>,
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     formats: Arc<Formats>,
@@ -32,7 +33,7 @@ pub(crate) struct CatalogFollower {
 impl CatalogFollower {
     pub(crate) fn new(
         config: &Arc<NodeConfig>,
-        transport: &Transport,
+        transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         formats: &Arc<Formats>,
@@ -78,7 +79,7 @@ impl CatalogFollower {
     fn hang_up_on_removed(&self) {
         let removed: Vec<NodeId> = self
             .meta
-            .read(|c| c.nodes().filter(|node| node.state == NodeState::Removed).map(|node| node.incarnation).collect());
+            .read(|c| c.nodes().filter(|node| node.state == NodeState::Removed).map(|node| node.id()).collect());
         for node in removed {
             self.transport.hang_up(node);
         }
@@ -87,7 +88,7 @@ impl CatalogFollower {
 
 /// Records which node has answered at each of nats-server's configured routes, and gives the transport the current dial
 /// targets.
-pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) {
+pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &NodeTransport) {
     if let Some(routes) = &config.nats.routes {
         routes.learn(transport);
     }
@@ -97,7 +98,7 @@ pub(super) fn update_targets(config: &NodeConfig, meta: &Meta, transport: &Trans
 /// The nodes to dial. The host name of a *seed* (a peer in the configuration) is resolved at every dial, so it survives
 /// address changes. The address of any other node comes from the catalog, from peers, or from the link that the node
 /// opened to this one. A joining node always connects first.
-pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transport) -> Vec<Target> {
+pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &NodeTransport) -> Vec<Target> {
     let mut targets = BTreeMap::new();
     let gossip = config.nats.routes.as_ref().map(|routes| routes.gossip.lock().clone()).unwrap_or_default();
     meta.read(|c| {
@@ -107,8 +108,8 @@ pub(crate) fn dial_targets(config: &NodeConfig, meta: &Meta, transport: &Transpo
         targets.extend(gossip);
         for caller in transport.callers() {
             // Of two nodes with one name, the one that is running keeps it.
-            let known = c.node(&NodeName::new(&*caller.node_name)).map(|node| node.incarnation);
-            if known.is_none_or(|id| id == caller.node_id || !transport.is_up(id)) {
+            let known = c.node(&NodeName::new(&*caller.node_name)).map(|node| node.id());
+            if known.is_none_or(|id| id == caller.node() || !transport.is_up(id)) {
                 targets.insert(caller.node_name, caller.cluster_addr);
             }
         }

@@ -16,8 +16,9 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use headwater_core::catalog::{Addresses, CatalogCommand, CatalogRefusal, CatalogResponse, NodeName};
 use headwater_core::cluster::bootstrap::{Heard, Move, decide};
+use headwater_core::ids::{NodeId, RaftNodeId};
 use headwater_storage::identity::IdentityError;
-use headwater_transport::{NodeId, PeerHello, Transport};
+use headwater_transport::{NodeTransport, PeerHello};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +48,7 @@ const LINK_POLL: Duration = Duration::from_millis(20);
 pub(crate) struct Joiner {
     config: Arc<NodeConfig>,
     store: Arc<Store>,
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     level_raiser: Arc<LevelRaiser>,
@@ -82,7 +83,7 @@ impl Joiner {
     pub(crate) fn new(
         config: &Arc<NodeConfig>,
         store: &Arc<Store>,
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         level_raiser: &Arc<LevelRaiser>,
@@ -111,7 +112,7 @@ impl Joiner {
         while self.nodes.cluster_id().is_none() {
             let next = match &self.config.nats.routes {
                 Some(routes) => self.discovery.next_move(routes).await,
-                None => Ok(decide(self.nodes.own_name(), self.nodes.own_id(), &seeds, &self.heard.lock())),
+                None => Ok(decide(self.nodes.own_name(), self.nodes.own_id().member_id(), &seeds, &self.heard.lock())),
             };
             if self.nodes.cluster_id().is_some() {
                 break;
@@ -180,7 +181,7 @@ impl Joiner {
         };
         let command = CatalogCommand::RegisterNode {
             name: NodeName::new(hello.node_name),
-            incarnation: node_id,
+            incarnation: node_id.untyped(),
             addresses: Addresses { client: hello.client_addr, cluster: hello.cluster_addr, http: hello.http_addr },
             boot_epoch: hello.boot_epoch,
             // An empty store has no earlier boot to compare. The node registers its tags and zone once it has joined.
@@ -207,8 +208,8 @@ impl Joiner {
     /// Invites the members that were empty when their links came up.
     pub(super) async fn repeat_invitations(&self) {
         for peer in self.transport.peers() {
-            if peer.cluster_id.is_none() && self.nodes.is_member(peer.node_id) {
-                self.try_invite(peer.node_id).await;
+            if peer.cluster_id.is_none() && self.nodes.is_member(peer.node()) {
+                self.try_invite(peer.node()).await;
             }
         }
     }
@@ -222,7 +223,7 @@ impl Joiner {
         }
     }
 
-    async fn bootstrap(&self, voters: Vec<(String, NodeId)>) -> anyhow::Result<()> {
+    async fn bootstrap(&self, voters: Vec<(String, RaftNodeId)>) -> anyhow::Result<()> {
         let cluster_id = format!("{:016x}", rand::random::<u64>());
         tracing::info!(cluster_id, ?voters, "bootstrapping the cluster");
         let raft = self.meta_member.open().await?;
@@ -233,7 +234,8 @@ impl Joiner {
             bail!("the catalog's Raft group could not be bootstrapped: {why}");
         }
         self.save_cluster_id(cluster_id.clone()).await?;
-        for (_, node) in voters {
+        for (_, voter) in voters {
+            let node = NodeId::from_member_id(voter);
             if node != self.nodes.own_id() {
                 self.try_invite(node).await;
             }
@@ -255,7 +257,7 @@ impl Joiner {
     async fn ask_to_join(&self, last_error: &mut Option<String>) {
         let request = JoinRequest { node_id: self.nodes.own_id(), name: self.nodes.own_name().to_owned() };
         for peer in self.transport.peers() {
-            let Err(error) = peer::call(&self.transport, peer.node_id, &request, CALL_TIMEOUT).await else { return };
+            let Err(error) = peer::call(&self.transport, peer.node(), &request, CALL_TIMEOUT).await else { return };
             let error = error.to_string();
             if last_error.as_ref() != Some(&error) {
                 tracing::warn!(peer = peer.node_name, error, "not admitted yet");
@@ -267,7 +269,7 @@ impl Joiner {
     async fn await_link(&self, node: NodeId) -> Option<PeerHello> {
         let deadline = Instant::now() + LINK_TIMEOUT;
         loop {
-            let linked = self.transport.peers().into_iter().find(|peer| peer.node_id == node);
+            let linked = self.transport.peers().into_iter().find(|peer| peer.node() == node);
             if linked.is_some() || Instant::now() >= deadline {
                 return linked;
             }

@@ -13,8 +13,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use headwater_core::catalog::{CatalogCommand, CatalogResponse};
 use headwater_core::format_level::{FormatLevel, next_level};
-use headwater_core::ids::StreamId;
-use headwater_transport::{NodeId, Transport};
+use headwater_core::ids::{NodeId, StreamId};
+use headwater_transport::NodeTransport;
 
 use crate::meta::Meta;
 use crate::meta::formats::{Formats, LevelError};
@@ -29,7 +29,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Raises the level while this node leads the catalog, and serves the requests of the catalog's leader.
 pub(crate) struct LevelRaiser {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
@@ -53,7 +53,7 @@ pub(crate) enum NotReady {
 
 impl LevelRaiser {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
@@ -96,9 +96,9 @@ impl LevelRaiser {
     async fn raise(&self, steps: &[LevelStep]) {
         let Some(state) = self.meta.state() else { return };
         let mut members = self.meta.current_nodes();
-        members.extend(&state.members.nodes);
+        members.extend(state.members.nodes.iter().copied().map(NodeId::from_member_id));
         let mut supported: HashMap<NodeId, FormatLevel> =
-            self.transport.peers().into_iter().map(|peer| (peer.node_id, peer.format_level)).collect();
+            self.transport.peers().into_iter().map(|peer| (peer.node(), peer.format_level)).collect();
         supported.insert(self.nodes.own_id(), self.formats.supported());
         let current = self.meta.read(|c| c.format_level());
         let Some(level) = next_level(current, members.iter().map(|node| supported.get(node).copied())) else { return };
@@ -111,7 +111,8 @@ impl LevelRaiser {
                 return tracing::debug!(%why, %level, "the format level cannot be raised yet");
             }
         }
-        match self.meta.write(None, CatalogCommand::RaiseFormatLevel { to: level, ready: members }).await {
+        let ready = members.into_iter().map(NodeId::untyped).collect();
+        match self.meta.write(None, CatalogCommand::RaiseFormatLevel { to: level, ready }).await {
             Ok(CatalogResponse::Refused(why)) => tracing::info!(%why, "the format level cannot be raised yet"),
             Ok(_) => tracing::info!(%level, "every node is ready: raised the cluster's format level"),
             Err(error) => tracing::info!(%error, "the format level cannot be raised yet"),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use headwater_core::catalog::CatalogCommand;
 use headwater_core::cluster::membership::{MetaMembers, MetaStep, next_meta_step, replicas_on_new_stores};
-use headwater_core::ids::LogIndex;
+use headwater_core::ids::{LogIndex, NodeId};
 use headwater_replica::membership::{Change, carry_out, next_change};
 
 use super::join::Joiner;
@@ -97,7 +97,8 @@ impl MemberKeeper {
     async fn keep_meta_members(&self) {
         let Some(raft) = self.meta.raft().filter(|_| self.meta.has_leader_lease()) else { return };
         let (state, lost) = (raft.state(), self.store.identity().lost());
-        let step = self.meta.read(|c| next_meta_step(c, &state.members.voters(), &lost, |id| self.nodes.is_up(id)));
+        let is_up = |member| self.nodes.is_up(NodeId::from_member_id(member));
+        let step = self.meta.read(|c| next_meta_step(c, &state.members.voters(), &lost, is_up));
         let MetaMembers { voters, learners } = match step {
             MetaStep::Converge(members) => members,
             // A forced recovery banned these nodes only on the survivors that were connected. The rest learn it here.
@@ -108,7 +109,8 @@ impl MemberKeeper {
         };
         match next_change(&state, &voters, &learners) {
             Some(Change::HandOver) => {
-                if let Err(why) = self.streams.leadership().transfer_meta(&raft, |node| voters.contains(&node)).await {
+                let stays = |node: NodeId| voters.contains(&node.member_id());
+                if let Err(why) = self.streams.leadership().transfer_meta(&raft, stays).await {
                     tracing::warn!(%why, "this node is leaving, but cannot transfer leadership of the catalog; check `headwater nodes`");
                 }
             }

@@ -47,7 +47,7 @@ impl MetaMember {
         let params = GroupParams {
             kind: GroupKind::Meta,
             group: meta::GROUP,
-            raft_id: self.store.identity().node_id(),
+            raft_id: self.store.node_id().member_id(),
             wal: self.store.wal().clone(),
             // Unlike a stream's replica, this member cannot rejoin under a new Raft id after it has lost entries.
             sync: EffectiveSync::new(SyncMode::Always),

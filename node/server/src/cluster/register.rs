@@ -73,7 +73,7 @@ impl Registration {
     /// The command that updates this node's entry, or `None` if the entry is current.
     fn command(&self) -> Option<CatalogCommand> {
         let (config, identity) = (&self.config, self.store.identity());
-        let (name, incarnation, boot_epoch) = (NodeName::new(&*config.name), identity.node_id(), identity.boot_epoch());
+        let (name, id, boot_epoch) = (NodeName::new(&*config.name), self.store.node_id(), identity.boot_epoch());
         let addresses = Addresses {
             client: config.client_advertise.clone(),
             cluster: config.cluster_advertise.clone(),
@@ -82,7 +82,7 @@ impl Registration {
         let (tags, zone) = (config.spread.topology.registered_tags(), config.spread.topology.zone.clone());
         let is_current = self.meta.read(|c| {
             c.node(&name).is_some_and(|n| {
-                n.incarnation == incarnation
+                n.id() == id
                     && n.addresses == addresses
                     && n.boot_epoch == boot_epoch
                     && n.tags == tags
@@ -92,7 +92,7 @@ impl Registration {
         let last_boot_epoch = Some(self.store.last_run().boot_epoch);
         (!is_current).then_some(CatalogCommand::RegisterNode {
             name,
-            incarnation,
+            incarnation: id.untyped(),
             addresses,
             boot_epoch,
             last_boot_epoch,

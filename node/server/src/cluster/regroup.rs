@@ -24,12 +24,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, NodeName, Replica, StreamEntry};
-use headwater_core::ids::{GroupId, LogIndex, LogPosition, RaftNodeId};
+use headwater_core::ids::{GroupId, LogIndex, LogPosition, NodeId, RaftNodeId};
 use headwater_core::regroup::{Known, Member, Order, RegroupRefusal, decide};
 use headwater_core::rejoin::Standing;
 use headwater_raft::{GroupState, RaftGroup, Role, force_recovery};
 use headwater_storage::identity::IdentityError;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 
 use super::meta_member::MetaMember;
 use crate::meta::nodes::Nodes;
@@ -48,7 +48,7 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// Plans and runs forced recoveries. A node runs only one recovery of the catalog at a time.
 pub(crate) struct ForcedRecovery {
     store: Arc<Store>,
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     streams: Arc<LocalStreams>,
@@ -96,7 +96,7 @@ pub(crate) struct Plan {
 impl ForcedRecovery {
     pub(crate) fn new(
         store: &Arc<Store>,
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         streams: &Arc<LocalStreams>,
@@ -139,7 +139,7 @@ impl ForcedRecovery {
         if !entry.is_replicated() {
             return Err(ForcedRecoveryError::OneReplica(entry.key.name));
         }
-        let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.incarnation_of(r))).collect();
+        let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.node_of(r))).collect();
         let plan = self.plan(group, &members, order).await?;
         Ok((entry, plan))
     }
@@ -185,8 +185,8 @@ impl ForcedRecovery {
         let state = self.meta.state().ok_or(ForcedRecoveryError::NoSuchGroup(meta::GROUP))?;
 
         let voters = state.members.voters().into_iter();
-        // In the catalog's Raft group, a member's Raft id is also its node id.
-        let members: Vec<_> = voters.map(|id| (NodeName::new(self.nodes.label(id)), id, id)).collect();
+        let members: Vec<_> =
+            voters.map(|id| (NodeName::new(self.nodes.label(id)), id, NodeId::from_member_id(id))).collect();
         self.plan(meta::GROUP, &members, order).await
     }
 
@@ -204,7 +204,8 @@ impl ForcedRecovery {
         let is_named = |id: &RaftNodeId| {
             self.nodes.name_of(*id).is_some_and(|name| order.named.iter().any(|n| n.as_str() == name))
         };
-        let stays = |id: &RaftNodeId| *id == self.nodes.own_id() || is_named(id);
+        let own = self.nodes.own_id().member_id();
+        let stays = |id: &RaftNodeId| *id == own || is_named(id);
         let lost: BTreeSet<RaftNodeId> = state.members.voters().into_iter().filter(|id| !stays(id)).collect();
         // Learners stay members. One that is down learns of the recovery when it reconnects.
         let survivors: BTreeSet<RaftNodeId> =
@@ -220,10 +221,10 @@ impl ForcedRecovery {
         // Raft must not run while its log is written directly. The member is reopened even if that write fails.
         self.meta.stop_member().await;
         self.meta.replica().reopen();
-        let (wal, own_id) = (self.store.wal().clone(), self.nodes.own_id());
+        let wal = self.store.wal().clone();
         let changed = tokio::task::spawn_blocking(move || {
             let vote = wal.group(meta::GROUP).and_then(|log| log.vote);
-            force_recovery::force_single_voter(&wal, meta::GROUP, own_id, &survivors, vote)
+            force_recovery::force_single_voter(&wal, meta::GROUP, own, &survivors, vote)
         })
         .await;
         if let Err(error) = self.meta_member.open().await {
@@ -238,7 +239,7 @@ impl ForcedRecovery {
     /// Serves the source's request to ban the lost nodes: saves their ids in this node's hard state, after which this
     /// node rejects their handshakes and ignores their frames. This cannot be undone.
     pub(crate) async fn record_lost(&self, DeclareLost(lost): DeclareLost) -> Result<(), RecordLostError> {
-        if lost.contains(&self.nodes.own_id()) {
+        if lost.contains(&self.nodes.own_id().untyped()) {
             return Err(RecordLostError::NamesThisNode);
         }
         tracing::warn!(?lost, "an administrator has declared these incarnations lost");
@@ -250,7 +251,7 @@ impl ForcedRecovery {
             return (Some(Standing::Damaged), None);
         }
         let raft = self.meta.raft();
-        let standing = raft.as_ref().map(|raft| match raft.state().members.voters().contains(&self.nodes.own_id()) {
+        let standing = raft.as_ref().map(|raft| match raft.state().members.voters().contains(&raft.raft_id()) {
             // `decide` reads only `last`. The two flags serve the rejoin and repair of stream replicas.
             true => Standing::Sound { last: self.log_end(meta::GROUP), repairing: false, leads: false },
             false => Standing::Rejoining,
@@ -326,10 +327,11 @@ impl ForcedRecovery {
         survivors: &BTreeSet<RaftNodeId>,
         lost: &BTreeSet<RaftNodeId>,
     ) -> Result<(), ForcedRecoveryError> {
-        let request = DeclareLost(lost.clone());
-        let calls = survivors.iter().filter(|node| self.nodes.is_linked(**node)).map(|node| async {
-            let answer = peer::call(&self.transport, *node, &request, ASK_TIMEOUT).await;
-            let name = self.nodes.label(*node);
+        let request = &DeclareLost(lost.clone());
+        let nodes = survivors.iter().copied().map(NodeId::from_member_id);
+        let calls = nodes.filter(|node| self.nodes.is_linked(*node)).map(|node| async move {
+            let answer = peer::call(&self.transport, node, request, ASK_TIMEOUT).await;
+            let name = self.nodes.node_label(node);
             answer.map_err(|e| ForcedRecoveryError::NotDeclared(NodeName::new(name), e.to_string()))
         });
         for result in join_all(calls).await {

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_core::ids::NodeId;
 use headwater_core::memory::Reading;
 use headwater_core::stream::StorageKind;
 use headwater_replica::Replica;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 
 use crate::meta::Meta;
 use crate::peer;
@@ -30,7 +31,7 @@ pub(crate) struct SpaceWatch {
     store: Arc<Store>,
     space: Arc<Space>,
     memory: Arc<Memory>,
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     advisories: Arc<Advisories>,
     streams: Arc<LocalStreams>,
@@ -41,7 +42,7 @@ impl SpaceWatch {
         store: &Arc<Store>,
         space: &Arc<Space>,
         memory: &Arc<Memory>,
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         advisories: &Arc<Advisories>,
         streams: &Arc<LocalStreams>,

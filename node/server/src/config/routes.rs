@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 use parking_lot::Mutex;
 
 /// The configured routes, and what has been learned through them.
@@ -21,7 +21,7 @@ impl Routes {
     }
 
     /// Records which node has answered at each address.
-    pub(crate) fn learn(&self, transport: &Transport) {
+    pub(crate) fn learn(&self, transport: &NodeTransport) {
         for (address, name) in self.names.lock().iter_mut() {
             *name = transport.name_at(address).or_else(|| name.take());
         }

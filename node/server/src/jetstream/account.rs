@@ -14,7 +14,7 @@ use headwater_protocol::api::page::StreamListRequest;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::Storage;
 use headwater_replica::View;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 
 use super::api::{Answer, ok};
 use super::client_api::ApiStats;
@@ -34,7 +34,7 @@ const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sums up the usage that each node reports.
 pub(crate) struct AccountApi {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     accounts: Arc<Accounts>,
@@ -56,7 +56,7 @@ impl StreamUsage {
 impl AccountApi {
     #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         accounts: &Arc<Accounts>,
@@ -159,7 +159,7 @@ impl AccountApi {
     /// The usage of all streams, with one request per node.
     async fn by_node(&self, account: &Account) -> Vec<StreamUsage> {
         let asked = self.transport.peers().into_iter().map(|peer| async move {
-            peer::call_in(&self.transport, account, peer.node_id, &UsageQuery, USAGE_TIMEOUT).await.ok()
+            peer::call_in(&self.transport, account, peer.node(), &UsageQuery, USAGE_TIMEOUT).await.ok()
         });
         let (here, peers) = tokio::join!(self.led_here(account), futures::future::join_all(asked));
         peers.into_iter().flatten().chain([here]).collect()

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::ids::Account;
+use headwater_core::ids::{Account, NodeId};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::{envelope, error, level};
 use headwater_protocol::subject::ROUTED_BYTES_MAX;
-use headwater_transport::{NodeId, RequestError, Transport};
+use headwater_transport::{NodeTransport, RequestError};
 
 use super::endpoints::Endpoints;
 use crate::meta::Meta;
@@ -42,7 +42,7 @@ const SUBJECT_TOO_LONG: ApiError = ApiError::new(400, 10_003, "the request's sub
 
 /// Finds the node that must answer a request, and retries while leadership moves.
 pub(crate) struct ApiRelay {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     streams: Arc<LocalStreams>,
@@ -56,7 +56,7 @@ pub(crate) fn ok<T: serde::Serialize>(route: &ApiRoute<'_>, payload: &T) -> Answ
 
 impl ApiRelay {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         streams: &Arc<LocalStreams>,

@@ -68,8 +68,9 @@ impl Removals {
     /// Makes a node leave the cluster, as `headwater nodes leave` does.
     pub(super) async fn server(&self, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
         let request = self.parse(payload)?;
-        let is_wanted =
-            |node: &&NodeEntry| node.state != NodeState::Removed && is_named(&request, &node.name, node.incarnation);
+        let is_wanted = |node: &&NodeEntry| {
+            node.state != NodeState::Removed && is_named(&request, &node.name, node.id().member_id())
+        };
         let name = self.meta.read(|c| c.nodes().find(is_wanted).map(|node| node.name.clone()));
         let name = name.ok_or(error::CLUSTER_SERVER_NOT_MEMBER)?;
         match self.meta.write(None, CatalogCommand::SetNodeState { name, state: NodeState::Draining }).await {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use headwater_broker::{Bottleneck, ConnHandle, Inbound, JetStream, Turn};
-use headwater_core::ids::{Account, StreamId};
+use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_storage::wal::Wal;
 
@@ -109,7 +109,7 @@ async fn until_relieved(streams: &LocalStreams, bottleneck: Bottleneck) {
                 replica.until_not_full().await;
             }
         }
-        Bottleneck::Link(node) => streams.forwards().until_not_full(node).await,
+        Bottleneck::Link(node) => streams.forwards().until_not_full(NodeId::from_untyped(node)).await,
         Bottleneck::Shard(index) => streams.threads().until_not_full(index).await,
         Bottleneck::HeldPublishes(stream) => streams.held().until_drained((stream, Lane::Publish)).await,
         Bottleneck::HeldReads(stream) => streams.held().until_drained((stream, Lane::Read)).await,

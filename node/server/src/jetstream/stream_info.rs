@@ -23,7 +23,7 @@ use headwater_protocol::api::{envelope, error, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use headwater_replica::{Replica, View};
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 use tokio::sync::Semaphore;
 
 use super::api::{Answer, ok};
@@ -59,7 +59,7 @@ struct ListResponse {
 
 /// Describes the streams that are led here, and asks other leaders for theirs.
 pub(crate) struct StreamInfos {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     streams: Arc<LocalStreams>,
@@ -69,7 +69,7 @@ pub(crate) struct StreamInfos {
 
 impl StreamInfos {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         streams: &Arc<LocalStreams>,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use headwater_core::cluster::admission::LevelTooLow;
 use headwater_core::format_level::FormatLevel;
 use headwater_storage::identity::IdentityError;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 
 use super::Meta;
 use crate::config::NodeConfig;
@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(5);
 /// The current level. Reading it is cheap enough to do for every message.
 pub(crate) struct Formats {
     store: Arc<Store>,
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     level: AtomicU16,
     supported: FormatLevel,
@@ -53,7 +53,12 @@ pub(crate) struct LevelRequired {
 }
 
 impl Formats {
-    pub(crate) fn new(config: &NodeConfig, store: &Arc<Store>, transport: &Transport, meta: &Arc<Meta>) -> Arc<Self> {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        store: &Arc<Store>,
+        transport: &NodeTransport,
+        meta: &Arc<Meta>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             store: Arc::clone(store),
             transport: transport.clone(),
@@ -95,7 +100,7 @@ impl Formats {
         }
         // Close the links that older builds opened before the level rose.
         for peer in self.transport.callers().into_iter().filter(|peer| peer.format_level < level) {
-            self.transport.hang_up(peer.node_id);
+            self.transport.hang_up(peer.node());
         }
         Ok(())
     }

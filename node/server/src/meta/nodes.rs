@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use headwater_core::catalog::{NodeName, StreamEntry};
-use headwater_core::ids::{GroupId, RaftNodeId};
+use headwater_core::ids::{GroupId, NodeId, RaftNodeId, UntypedNodeId};
 use headwater_storage::identity::Identity;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 use parking_lot::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 
@@ -30,7 +30,7 @@ pub(crate) struct Nodes {
     started: Instant,
     identity: Arc<Identity>,
     meta: Arc<Meta>,
-    transport: Transport,
+    transport: NodeTransport,
     /// The node of each stream replica that has *rejoined*: it got its Raft id after the stream was created, so that id
     /// may differ from its node's. Any other member's Raft id is its node's incarnation.
     rejoined: RwLock<HashMap<RaftNodeId, NodeId>>,
@@ -44,11 +44,11 @@ impl Nodes {
         config: &NodeConfig,
         identity: &Arc<Identity>,
         meta: &Arc<Meta>,
-        transport: &Transport,
+        transport: &NodeTransport,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
-            own_id: identity.node_id(),
+            own_id: NodeId::from_untyped(identity.node_id()),
             own_name: config.name.clone(),
             seed_count: config.peers.len(),
             has_routes: config.nats.routes.is_some(),
@@ -110,7 +110,8 @@ impl Nodes {
 
     /// Whether `node` is a current member, according to the catalog or to the membership of the catalog's Raft group.
     pub(crate) fn is_member(&self, node: NodeId) -> bool {
-        self.meta.current_nodes().contains(&node) || self.meta.state().is_some_and(|s| s.members.nodes.contains(&node))
+        self.meta.current_nodes().contains(&node)
+            || self.meta.state().is_some_and(|s| s.members.nodes.contains(&node.member_id()))
     }
 
     /// Whether a node, which may be this one, is about to stop.
@@ -133,22 +134,21 @@ impl Nodes {
     /// Nodes that are down or about to stop.
     pub(crate) fn unreachable(&self) -> BTreeSet<NodeName> {
         let is_away = |node| !self.is_up(node) || self.is_leaving(node);
-        self.meta.read(|c| c.nodes().filter(|n| is_away(n.incarnation)).map(|n| n.name.clone()).collect())
+        self.meta.read(|c| c.nodes().filter(|n| is_away(n.id())).map(|n| n.name.clone()).collect())
     }
 
     pub(crate) fn id_of(&self, name: &NodeName) -> Option<NodeId> {
-        self.meta.read(|c| c.node(name).map(|node| node.incarnation))
+        self.meta.read(|c| c.node(name).map(|node| node.id()))
     }
 
     /// The node that hosts a group member.
     pub(crate) fn node_of(&self, member: RaftNodeId) -> NodeId {
-        self.rejoined.read().get(&member).copied().unwrap_or(member)
+        self.rejoined.read().get(&member).copied().unwrap_or(NodeId::from_member_id(member))
     }
 
     /// The name of the node that hosts a group member.
     pub(crate) fn name_of(&self, member: RaftNodeId) -> Option<String> {
-        let node = self.node_of(member);
-        self.meta.read(|c| c.nodes().find(|n| n.incarnation == node).map(|n| n.name.to_string()))
+        self.node_name(self.node_of(member))
     }
 
     /// As [`Nodes::name_of`], with the id in place of an unknown name.
@@ -156,16 +156,25 @@ impl Nodes {
         self.name_of(member).unwrap_or_else(|| member.to_string())
     }
 
+    /// A node's name, or its id if the name is unknown.
+    pub(crate) fn node_label(&self, node: NodeId) -> String {
+        self.node_name(node).unwrap_or_else(|| node.to_string())
+    }
+
+    fn node_name(&self, node: NodeId) -> Option<String> {
+        self.meta.read(|c| c.node_by_id(node).map(|n| n.name.to_string()))
+    }
+
     /// Records which nodes host the stream's rejoined members.
     pub(crate) fn learn_members(&self, stream: &StreamEntry) {
         if !stream.rejoined.is_empty() {
-            self.rejoined.write().extend(stream.rejoined.iter().map(|(id, member)| (*id, member.incarnation)));
+            self.rejoined.write().extend(stream.rejoined.iter().map(|(id, member)| (*id, member.node())));
         }
     }
 }
 
 impl headwater_raft::Directory for Nodes {
-    fn node_of(&self, _group: GroupId, raft_id: RaftNodeId) -> Option<NodeId> {
-        Some(Nodes::node_of(self, raft_id))
+    fn node_of(&self, _group: GroupId, raft_id: RaftNodeId) -> Option<UntypedNodeId> {
+        Some(Nodes::node_of(self, raft_id).untyped())
     }
 }

@@ -77,10 +77,10 @@ impl Placer {
     ) -> Result<T, ApiError> {
         let unreachable = self.nodes.unreachable();
         self.meta.read(|catalog| {
-            let low = catalog.nodes().filter(|node| self.space.is_low_at(node.incarnation));
+            let low = catalog.nodes().filter(|node| self.space.is_low_at(node.id()));
             let low_on_space = low.map(|node| node.name.clone()).collect();
             let conditions = Conditions { unreachable, low_on_space, seed_count: self.nodes.seed_count() };
-            let full = catalog.nodes().filter(|node| !self.memory.pressure_at(node.incarnation).admits(Growth::Stream));
+            let full = catalog.nodes().filter(|node| !self.memory.pressure_at(node.id()).admits(Growth::Stream));
             let full: BTreeSet<NodeName> = full.map(|node| node.name.clone()).collect();
             conditions.place(catalog, replicas, |avoid| choose(catalog, &avoid | &full)).or_else(|_| {
                 // Memory is the cause only if placement succeeds without regard to it.

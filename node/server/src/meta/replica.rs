@@ -19,7 +19,7 @@ use headwater_admin::RecoveryCause;
 use headwater_admin::wire::RecoveryRecord;
 use headwater_core::catalog::Catalog;
 use headwater_core::cluster::membership::stays_learner;
-use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
+use headwater_core::ids::{LogIndex, NodeId, StreamId};
 use headwater_core::recovery::{Phase, PhaseLatch, Progress, RecoveryPlan};
 use headwater_raft::{LogPos, Members, SnapshotHead};
 use headwater_replica::log_check;
@@ -65,8 +65,8 @@ struct Inner {
 impl Inner {
     /// Completes the recovery record. Filling an empty store counts as a repair only if the node had another store
     /// before, so a new node gets no record.
-    fn finish_recovery(&mut self, own: RaftNodeId) {
-        let Some(node) = self.catalog.node_by_incarnation(own) else { return };
+    fn finish_recovery(&mut self, own: NodeId) {
+        let Some(node) = self.catalog.node_by_id(own) else { return };
         if self.is_new_store && node.past.is_empty() {
             self.recorder.cancel();
         } else {
@@ -244,7 +244,8 @@ impl MetaReplica {
     /// Advances the recovery phase, and starts a checkpoint if the phase is waiting for one. The replica counts as
     /// recovered only once a checkpoint covers the *barrier*, the first commit index that it learned from a leader in
     /// this boot.
-    pub(crate) fn observe_phase(self: &Arc<Self>, own: RaftNodeId, raft: &headwater_raft::GroupState) {
+    pub(crate) fn observe_phase(self: &Arc<Self>, own: NodeId, raft: &headwater_raft::GroupState) {
+        let member = own.member_id();
         let waits = {
             let mut inner = self.inner.lock();
             let index = |at: Option<LogPos>| at.map_or(LogIndex::new(0), |p| p.index);
@@ -254,9 +255,9 @@ impl MetaReplica {
                 persisted,
                 committed: raft.committed.max(applied),
                 leader_known: raft.commit_known,
-                counts: raft.members.counts(own) || stays_learner(&inner.catalog, &raft.members.voters(), own),
+                counts: raft.members.counts(member) || stays_learner(&inner.catalog, &raft.members.voters(), member),
             };
-            inner.leads = raft.leader == Some(own);
+            inner.leads = raft.leader == Some(member);
             if inner.phase.observe(progress) {
                 tracing::info!(phase = inner.phase.phase().as_str(), "the catalog entered a new recovery phase");
             }

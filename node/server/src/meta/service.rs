@@ -11,10 +11,10 @@ use headwater_core::catalog::{
     Catalog, CatalogCommand, CatalogEntry, CatalogResponse, FenceNumber, ParsedConfig, StreamEntry, StreamKey,
     UnreadableConfig,
 };
-use headwater_core::ids::{Account, StreamId};
+use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_raft::timing::Timing;
 use headwater_raft::{GroupKind, GroupState, RaftGroup, Role, WriteError};
-use headwater_transport::{NodeId, Rejection, Transport};
+use headwater_transport::{NodeTransport, Rejection};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -46,11 +46,11 @@ pub(crate) struct Meta {
     replica: Arc<MetaReplica>,
     /// The Raft member, and the token that ends its supervisor task.
     raft: Mutex<Option<(RaftGroup, CancellationToken)>>,
-    transport: Transport,
+    transport: NodeTransport,
 }
 
 impl Meta {
-    pub(crate) fn new(replica: Arc<MetaReplica>, transport: Transport) -> Self {
+    pub(crate) fn new(replica: Arc<MetaReplica>, transport: NodeTransport) -> Self {
         Self { replica, raft: Mutex::default(), transport }
     }
 
@@ -97,9 +97,9 @@ impl Meta {
         })
     }
 
-    /// The leader's node id. In the catalog's Raft group, a member's Raft id is its node id.
+    /// The leader's node.
     pub(crate) fn leader(&self) -> Option<NodeId> {
-        self.state().and_then(|s| s.leader)
+        self.state().and_then(|s| s.leader).map(NodeId::from_member_id)
     }
 
     pub(crate) fn read<T>(&self, f: impl FnOnce(&Catalog) -> T) -> T {
@@ -222,7 +222,7 @@ impl Meta {
         self.read(|c| {
             c.nodes()
                 .filter(|n| n.state != headwater_core::catalog::NodeState::Removed && !n.is_lost())
-                .map(|n| n.incarnation)
+                .map(|n| n.id())
                 .collect()
         })
     }

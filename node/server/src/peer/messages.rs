@@ -5,9 +5,9 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use headwater_core::cluster::admission::WalSynced;
 use headwater_core::codec::SharedReader;
-use headwater_core::ids::{StreamId, Term};
+use headwater_core::ids::{NodeId, StreamId, Term};
 use headwater_core::memory::Reading;
-use headwater_transport::{Kind, NodeId};
+use headwater_transport::Kind;
 
 use super::{Malformed, Message, Payload, words};
 

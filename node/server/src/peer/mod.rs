@@ -11,8 +11,8 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::ids::Account;
-use headwater_transport::{Kind, NodeId, RequestError, Respond, Transport};
+use headwater_core::ids::{Account, NodeId};
+use headwater_transport::{Kind, NodeTransport, RequestError, Respond};
 use serde::Serialize;
 
 use crate::runtime::spawn;
@@ -59,19 +59,19 @@ pub(crate) enum CallError {
 
 /// Sends a one-way message, or drops it if the link is down. That is safe because every message is repeated, is sent
 /// again when the link comes up, or has a timeout.
-pub(crate) fn send<M: Message>(transport: &Transport, to: NodeId, message: &M) {
+pub(crate) fn send<M: Message>(transport: &NodeTransport, to: NodeId, message: &M) {
     let _down = transport.send(to, M::KIND, &parts(message));
 }
 
 /// Sends to every peer that is up.
-pub(crate) fn broadcast<M: Message>(transport: &Transport, message: &M) {
+pub(crate) fn broadcast<M: Message>(transport: &NodeTransport, message: &M) {
     for peer in transport.peers() {
-        send(transport, peer.node_id, message);
+        send(transport, peer.node(), message);
     }
 }
 
 pub(crate) async fn call<R: Request>(
-    transport: &Transport,
+    transport: &NodeTransport,
     to: NodeId,
     request: &R,
     timeout: Duration,
@@ -81,7 +81,7 @@ pub(crate) async fn call<R: Request>(
 
 /// As [`call`], for a request that is about one account.
 pub(crate) async fn call_in<R: Request>(
-    transport: &Transport,
+    transport: &NodeTransport,
     account: &Account,
     to: NodeId,
     request: &R,

@@ -6,10 +6,10 @@ use std::fmt::Debug;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use headwater_core::codec::SharedReader;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{GroupId, LogIndex, StreamId, Term};
+use headwater_core::ids::{GroupId, LogIndex, NodeId, StreamId, Term, UntypedNodeId};
 use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::stream::StreamInfo;
-use headwater_transport::{Kind, NodeId};
+use headwater_transport::Kind;
 use serde::{Deserialize, Serialize};
 
 use super::{JsonPayload, Malformed, Payload, Request, words};
@@ -252,7 +252,7 @@ impl JsonPayload for MemberReport {}
 
 /// Declares these incarnations permanently lost. Answered once the receiver's hard state records them.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DeclareLost(pub(crate) BTreeSet<NodeId>);
+pub(crate) struct DeclareLost(pub(crate) BTreeSet<UntypedNodeId>);
 
 impl JsonPayload for DeclareLost {}
 

@@ -3,9 +3,8 @@
 use bytes::Bytes;
 use headwater_core::cluster::admission::WalSynced;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{GroupId, LogIndex, StreamId, Term};
+use headwater_core::ids::{GroupId, LogIndex, NodeId, StreamId, Term};
 use headwater_core::memory::{Pressure, Reading};
-use headwater_transport::NodeId;
 
 use super::Payload;
 use super::messages::{LeaderAnnouncement, Leads, Leaving, LowSpace, PauseId, PauseStep, TransferStep};
@@ -56,7 +55,7 @@ fn payloads_keep_their_wire_format() {
         MemberReport { standing: None, committed: LogIndex::new(4), heard_ms: Some(2) },
         br#"{"standing":null,"committed":4,"heard_ms":2}"#,
     );
-    check(DeclareLost([node].into()), b"[9]");
+    check(DeclareLost([node.untyped()].into()), b"[9]");
     check(InfoQuery("S".into()), b"S");
     check(
         ApiCall { hops: 1, subject: "su".into(), headers: "hdr".into(), payload: "p".into() },

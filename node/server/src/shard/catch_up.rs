@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::LogIndex;
-use headwater_transport::{NodeId, Rejection, Transport};
+use headwater_core::ids::{LogIndex, NodeId};
+use headwater_transport::{NodeTransport, Rejection};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,7 +32,7 @@ const COMMIT_DELAY: Duration = Duration::from_millis(20);
 
 /// Every wait for another node has a timeout, after which the caller continues with what this node knows.
 pub(crate) struct CatchUp {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
@@ -43,7 +43,7 @@ pub(crate) struct CatchUp {
 
 impl CatchUp {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
@@ -97,7 +97,7 @@ impl CatchUp {
     pub(crate) async fn on_every_node(&self) {
         self.timed_out.lock().retain(|_, at| at.elapsed() < SKIP_AFTER_TIMEOUT);
         let index = self.meta.read(|c| c.applied());
-        let peers = self.transport.peers().into_iter().map(|peer| self.on_peer(peer.node_id, index));
+        let peers = self.transport.peers().into_iter().map(|peer| self.on_peer(peer.node(), index));
         let _behind = tokio::join!(self.serve_barrier(CatalogBarrier(index)), futures::future::join_all(peers));
     }
 

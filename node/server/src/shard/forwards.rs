@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use headwater_broker::{Broker, ConnHandle, Inbound};
-use headwater_core::ids::{Account, StreamId};
+use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_core::memory::{MemoryBudget, RequestBytes};
 use headwater_core::stream::PubRefusal;
 use headwater_protocol::fast_ingest;
 use headwater_replica::forward::{BatchBuilder, read_acks, read_batch};
 use headwater_replica::{AckWriter, PublishOutcome};
-use headwater_transport::{Kind, NodeId, Transport};
+use headwater_transport::{Kind, NodeTransport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -42,7 +42,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Batches publishes by leader and stream.
 pub(crate) struct Forwards {
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     routes: Arc<Routes>,
@@ -96,7 +96,7 @@ impl Inner {
 
 impl Forwards {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         routes: &Arc<Routes>,

@@ -13,9 +13,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use headwater_broker::Inbound;
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{NodeId, StreamId};
 use headwater_core::memory::{MemoryBudget, RequestBytes};
-use headwater_transport::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 

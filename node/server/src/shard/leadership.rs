@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use headwater_core::catalog::NodeName;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{RaftNodeId, StreamId, Term};
+use headwater_core::ids::{NodeId, RaftNodeId, StreamId, Term};
 use headwater_raft::{RaftGroup, Role};
 use headwater_replica::Replica;
-use headwater_transport::{Kind, NodeId, Transport};
+use headwater_transport::{Kind, NodeTransport};
 
 use super::pauses::{Pause, Pauses};
 use super::routes::Routes;
@@ -48,7 +48,7 @@ const POLL_MAX: Duration = Duration::from_millis(20);
 /// Announces and transfers the leadership of groups.
 #[derive(Clone)]
 pub(crate) struct Leadership {
-    transport: Transport,
+    transport: NodeTransport,
     nodes: Arc<Nodes>,
     routes: Arc<Routes>,
     formats: Arc<Formats>,
@@ -78,7 +78,7 @@ pub(crate) enum TransferError {
 
 impl Leadership {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         nodes: &Arc<Nodes>,
         routes: &Arc<Routes>,
         formats: &Arc<Formats>,

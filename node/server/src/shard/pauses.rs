@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use headwater_core::ids::StreamId;
-use headwater_transport::{NodeId, Transport};
+use headwater_core::ids::{NodeId, StreamId};
+use headwater_transport::NodeTransport;
 use parking_lot::Mutex;
 
 use super::forwards::Forwards;
@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Current and recent pauses, by stream. The pauses of successive leaders can overlap. While there are none, a publish
 /// takes no lock here.
 pub(crate) struct Pauses {
-    transport: Transport,
+    transport: NodeTransport,
     nodes: Arc<Nodes>,
     routes: Arc<Routes>,
     held: Arc<Held>,
@@ -47,7 +47,7 @@ struct Record {
 
 impl Pauses {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         nodes: &Arc<Nodes>,
         routes: &Arc<Routes>,
         held: &Arc<Held>,
@@ -108,7 +108,7 @@ impl Pauses {
     /// Makes every node hold its clients' requests for the stream, until the result is dropped.
     pub(super) fn begin(&self, stream: StreamId) -> Pause<'_> {
         let id = PauseId(rand::random());
-        let peers: BTreeSet<NodeId> = self.transport.peers().iter().map(|peer| peer.node_id).collect();
+        let peers: BTreeSet<NodeId> = self.transport.peers().iter().map(|peer| peer.node()).collect();
         self.add(stream, id, self.nodes.own_id(), peers.clone());
         for peer in &peers {
             self.send(*peer, PauseStep::Pause, stream, id);

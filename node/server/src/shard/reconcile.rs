@@ -65,7 +65,7 @@ impl LocalStreams {
             Ok(config) => self.copies().update(&account, entry.id, &config.api),
             Err(_) => self.copies().note_unknown_origins(entry.id),
         }
-        let r1 = r1.map(|only| entry.incarnation_of(only));
+        let r1 = r1.map(|only| entry.node_of(only));
         let (routes, router, replicas) =
             (Arc::clone(&self.routes), broker.router(&account).into_owned(), self.replicas.clone());
         // One job on the home thread adds the route, the subjects and the replica, so that no request there finds the

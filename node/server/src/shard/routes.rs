@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::ids::{Account, LogIndex, StreamId};
+use headwater_core::ids::{Account, LogIndex, NodeId, StreamId};
 use headwater_replica::Replica;
-use headwater_transport::NodeId;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
@@ -72,7 +71,7 @@ impl Routes {
             Some(replica) if replica.leads() => return LeaderLocation::Here(replica.clone()),
             // Prefer the leader that Raft knows. Otherwise use the announcement, which can arrive before the new
             // leader's first entry, closely followed by a client that has just learned of the stream.
-            Some(replica) if replica.knows_its_leader() => replica.followed_leader(),
+            Some(replica) if replica.knows_its_leader() => replica.followed_leader().map(NodeId::from_untyped),
             _ => route.r1_node.or(route.announcement.map(|announcement| announcement.node)),
         };
         leader.filter(|node| *node != self.own).map_or(LeaderLocation::Unavailable, LeaderLocation::Node)

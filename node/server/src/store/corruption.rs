@@ -7,14 +7,13 @@ use std::fmt::Debug;
 use std::io;
 use std::path::Path;
 
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{NodeId, StreamId};
 use headwater_replica::log_check::Lost;
 use headwater_storage::checkpoint::MetaCheckpoint;
 use headwater_storage::disk::{Disk, publish, read_file};
 use headwater_storage::set_aside::is_interrupted;
 use headwater_storage::wal::WalError;
 use headwater_storage::{FileError, layout};
-use headwater_transport::NodeId;
 
 /// The file that records which WAL segment the last start found truncated, and where.
 const TRUNCATION_NOTE: &str = "wal-truncated";

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use headwater_core::ids::NodeId;
 use headwater_core::memory::{MemoryBudget, PeerMemory, Pressure, Reading};
-use headwater_transport::NodeId;
 use parking_lot::Mutex;
 
 use crate::config::StoreLimit;

@@ -10,6 +10,7 @@ pub(crate) mod space;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use headwater_core::ids::NodeId;
 use headwater_storage::disk::Disk;
 use headwater_storage::flusher::Flusher;
 use headwater_storage::identity::{Identity, IdentityError};
@@ -49,6 +50,10 @@ impl Store {
     /// but in the WAL. Changing it blocks, so on a data thread use [`Store::update_identity`].
     pub(crate) fn identity(&self) -> &Arc<Identity> {
         &self.identity
+    }
+
+    pub(crate) fn node_id(&self) -> NodeId {
+        NodeId::from_untyped(self.identity.node_id())
     }
 
     pub(crate) fn wal(&self) -> &Wal {

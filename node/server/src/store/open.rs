@@ -17,7 +17,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::LogIndex;
+use headwater_core::ids::{LogIndex, NodeId};
 use headwater_core::recovery::{Doubts, Stop};
 use headwater_replica::log_check;
 use headwater_storage::FileError;
@@ -26,7 +26,6 @@ use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_s
 use headwater_storage::identity::Identity;
 use headwater_storage::layout;
 use headwater_storage::wal::{LastStop, Wal, WalError, WalFailure, WalOptions};
-use headwater_transport::NodeId;
 
 use super::Store;
 use super::corruption::{Corruption, check_store};

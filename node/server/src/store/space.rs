@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use headwater_admin::wire::StoreSpace;
+use headwater_core::ids::NodeId;
 use headwater_core::space::{Room, SpaceGuard, is_at_cap};
-use headwater_transport::NodeId;
 use parking_lot::Mutex;
 
 use crate::config::StoreLimit;

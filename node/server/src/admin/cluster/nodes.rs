@@ -16,8 +16,7 @@ use headwater_core::catalog::{
     Catalog, CatalogCommand, CatalogResponse, FenceNumber, NodeEntry, NodeName, NodeState, Replica, StreamEntry,
 };
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::RaftNodeId;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 use serde_json::json;
 
 use crate::admin::http::address::admin_url;
@@ -35,7 +34,7 @@ const WAITS_MAX: usize = 20;
 
 /// Describes nodes and changes their state.
 pub(crate) struct NodeAdmin {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
@@ -107,7 +106,7 @@ pub(crate) async fn forget(
 
 impl NodeAdmin {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,
@@ -166,22 +165,21 @@ impl NodeAdmin {
     }
 
     fn describe(&self, catalog: &Catalog, node: &NodeEntry) -> NodeReport {
-        let id = node.incarnation;
-        let is_up = |id: RaftNodeId| self.nodes.is_up(id);
+        let id = node.id();
         let role = match self.meta.state() {
-            Some(state) if state.members.voters().contains(&id) => CatalogueRole::Voter,
-            Some(state) if state.members.nodes.contains(&id) => CatalogueRole::Learner,
+            Some(state) if state.members.voters().contains(&id.member_id()) => CatalogueRole::Voter,
+            Some(state) if state.members.nodes.contains(&id.member_id()) => CatalogueRole::Learner,
             _ => CatalogueRole::None,
         };
         let held = || catalog.streams().filter(|stream| stream.replica_on(node.name.as_str()).is_some());
         let down: BTreeSet<NodeName> =
-            catalog.nodes().filter(|node| !is_up(node.incarnation)).map(|node| node.name.clone()).collect();
+            catalog.nodes().filter(|node| !self.nodes.is_up(node.id())).map(|node| node.name.clone()).collect();
         let wait = |stream: &StreamEntry| StreamWait {
             account: stream.key.account.clone(),
             stream: stream.key.name.clone(),
             why: waits_for(catalog, stream, &down),
         };
-        let hello = self.transport.peers().into_iter().find(|peer| peer.node_id == id);
+        let hello = self.transport.peers().into_iter().find(|peer| peer.node() == id);
         let (version, format_level) = match hello {
             _ if id == self.nodes.own_id() => {
                 (Some(env!("CARGO_PKG_VERSION").to_owned()), Some(self.formats.supported()))
@@ -196,12 +194,12 @@ impl NodeAdmin {
             client: node.addresses.client.clone(),
             cluster: node.addresses.cluster.clone(),
             admin: admin_url(self.scheme, node),
-            up: is_up(id),
+            up: self.nodes.is_up(id),
             replicas: held().count() as u64,
             catalogue: role,
             version,
             format_level: format_level.map(FormatLevel::get),
-            refused: if is_up(id) { None } else { self.admission.last_rejection(node.name.as_str()) },
+            refused: if self.nodes.is_up(id) { None } else { self.admission.last_rejection(node.name.as_str()) },
             waits: if node.state == NodeState::Draining {
                 held().take(WAITS_MAX).map(wait).collect()
             } else {

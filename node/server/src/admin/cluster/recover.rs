@@ -79,7 +79,7 @@ async fn catalog(
 ) -> Result<Response, Refusal> {
     let plan = forced_recovery.plan_catalog(order).await?;
     if plan.source.as_str() != nodes.own_name() {
-        return admin_relay.forward(call, plan.source_id).await;
+        return admin_relay.forward(call, nodes.node_of(plan.source_id)).await;
     }
     let mut answer = answer(meta::GROUP, "", &plan);
     answer.lost_streams = meta.read(|c| {

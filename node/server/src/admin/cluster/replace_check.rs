@@ -10,9 +10,9 @@ use headwater_admin::redundancy;
 use headwater_admin::redundancy::{PlacedGroup, ReplaceCheck};
 use headwater_admin::wire::RecoveryReport;
 use headwater_core::catalog::{Catalog, NodeName, StreamEntry};
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::NodeId;
 use headwater_protocol::api::stream_config::Storage;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 
 use crate::admin::http::address;
 use crate::admin::http::error::Refusal;
@@ -31,7 +31,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Compares two rounds of reports from every node.
 pub(crate) struct ReplaceChecker {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     reporter: Arc<Reporter>,
@@ -50,7 +50,7 @@ pub(crate) async fn get(
 
 impl ReplaceChecker {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         reporter: &Arc<Reporter>,
@@ -79,12 +79,12 @@ impl ReplaceChecker {
     }
 
     async fn as_leader(&self, name: &str) -> Result<ReplaceCheck, Refusal> {
-        let peers = self.transport.peers().into_iter().map(|hello| hello.node_id).collect::<Vec<_>>();
+        let peers = self.transport.peers().into_iter().map(|hello| hello.node()).collect::<Vec<_>>();
         let earlier = self.collect(peers).await;
         tokio::time::sleep(IN_FLIGHT).await;
         let answered = earlier
             .iter()
-            .map(|report| RaftNodeId::new(report.node_id))
+            .map(|report| NodeId::new(report.node_id))
             .filter(|id| *id != self.nodes.own_id())
             .collect::<Vec<_>>();
         let reports = self.collect(answered).await;
@@ -92,7 +92,7 @@ impl ReplaceChecker {
         // The catalog is read last, so that a stream created meanwhile is not overlooked.
         let state = self.meta.state().filter(|state| state.leads_a_majority() && state.commit_known);
         let state = state.ok_or_else(|| Refusal::no_leader("the catalog has no leader with a quorum"))?;
-        let incarnation = self.meta.read(|c| c.node(&NodeName::new(name)).map(|node| node.incarnation));
+        let incarnation = self.meta.read(|c| c.node(&NodeName::new(name)).map(|node| node.id()));
         let incarnation = incarnation.ok_or_else(|| unknown(name))?;
         let nodes = state.members.voters().into_iter().map(|id| self.nodes.name_of(id).unwrap_or_default()).collect();
         let mut groups = vec![PlacedGroup { group: meta::GROUP.get(), stream: String::new(), nodes, held: true }];
@@ -108,7 +108,7 @@ impl ReplaceChecker {
         Ok(blocking(move || redundancy::check(&name, up, &groups, &earlier, &reports)).await)
     }
 
-    async fn collect(&self, peers: Vec<RaftNodeId>) -> Vec<RecoveryReport> {
+    async fn collect(&self, peers: Vec<NodeId>) -> Vec<RecoveryReport> {
         let asked =
             peers.into_iter().map(|id| self.admin_relay.get::<RecoveryReport>(id, "/v1/recovery", REPORT_TIMEOUT));
         let mut reports: Vec<RecoveryReport> = join_all(asked).await.into_iter().flatten().collect();
@@ -118,10 +118,10 @@ impl ReplaceChecker {
 }
 
 /// An R1 memory stream has nothing in the store, nor has an R1 stream that was lost with an earlier one.
-fn is_held(catalog: &Catalog, stream: &StreamEntry, name: &str, incarnation: RaftNodeId) -> bool {
+fn is_held(catalog: &Catalog, stream: &StreamEntry, name: &str, incarnation: NodeId) -> bool {
     let is_in_memory = matches!(catalog.config(stream.id), Some(Ok(config)) if config.api.storage == Storage::Memory);
     stream.replica_on(name).is_some_and(|replica| {
-        stream.members().count() > 1 || (stream.incarnation_of(replica) == incarnation && !is_in_memory)
+        stream.members().count() > 1 || (stream.node_of(replica) == incarnation && !is_in_memory)
     })
 }
 

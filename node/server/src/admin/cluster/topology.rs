@@ -10,8 +10,7 @@ use axum::extract::{Path, State};
 use headwater_admin::topology::{BalancePause, NodeSpread, NodeTopology, TopologyReport, concentrations};
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, NodeState, StreamEntry, Topology};
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::StreamId;
-use headwater_transport::NodeId;
+use headwater_core::ids::{NodeId, StreamId};
 
 use crate::admin::http::call::Call;
 use crate::admin::http::error::Refusal;
@@ -44,7 +43,7 @@ pub(crate) async fn get(
     let spreads = meta.read(|c| {
         let mut nodes = Vec::new();
         for node in c.nodes().filter(|node| node.state != NodeState::Removed) {
-            if catalog_voters.contains(&node.incarnation) {
+            if catalog_voters.contains(&node.id().member_id()) {
                 voters.push((String::new(), vec![node.name.clone()]));
             }
             nodes.push(NodeSpread {
@@ -52,7 +51,7 @@ pub(crate) async fn get(
                 effective: to_wire(c.topology(&node.name)),
                 assigned: to_wire(c.assigned_topology(&node.name)),
                 replicas: c.replicas_on(&node.name) as u64,
-                leaders: leaders.get(&node.incarnation).copied().unwrap_or(0),
+                leaders: leaders.get(&node.id()).copied().unwrap_or(0),
             });
         }
         nodes

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_admin::wire::{NodeReport, RecoveryReport};
-use headwater_transport::NodeId;
+use headwater_core::ids::NodeId;
 
 use super::sample::{Details, ReplicaSample, Summary, Usage};
 use super::sampler::Sampler;

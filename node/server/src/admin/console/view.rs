@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::join_all;
 use headwater_admin::wire::NodeReport;
+use headwater_core::ids::NodeId;
 use headwater_host::clock;
-use headwater_transport::NodeId;
 use serde::Serialize;
 use tokio::sync::Mutex;
 

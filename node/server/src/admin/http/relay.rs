@@ -15,8 +15,9 @@ use axum::response::Response;
 use bytes::Bytes;
 use headwater_admin::wire::ErrorBody;
 use headwater_core::catalog::{NodeEntry, NodeState};
+use headwater_core::ids::NodeId;
 use headwater_protocol::json;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 use serde::Serialize;
 use tower::ServiceExt;
 
@@ -36,7 +37,7 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Calls other nodes' admin APIs.
 pub(crate) struct AdminRelay {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
 }
@@ -57,7 +58,7 @@ pub(crate) enum PeerError {
 }
 
 impl AdminRelay {
-    pub(crate) fn new(transport: &Transport, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
+    pub(crate) fn new(transport: &NodeTransport, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
         Arc::new(Self { transport: transport.clone(), meta: Arc::clone(meta), nodes: Arc::clone(nodes) })
     }
 
@@ -82,7 +83,7 @@ impl AdminRelay {
 
     /// Forwards a call to `node`, unless it has been forwarded already.
     pub(crate) async fn forward(&self, call: &Call, node: NodeId) -> Result<Response, Refusal> {
-        let entry = self.meta.read(|c| c.node_by_incarnation(node).cloned());
+        let entry = self.meta.read(|c| c.node_by_id(node).cloned());
         let Some(NodeEntry { name, .. }) = entry.filter(|n| n.state != NodeState::Removed) else {
             return Err(Refusal::no_leader(format!("node {node} leads, and the catalog does not know it")));
         };

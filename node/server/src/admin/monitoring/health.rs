@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use headwater_admin::ReplicaPhase;
 use headwater_admin::qualified_name;
 use headwater_core::ids::Account;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ type Health = (StatusCode, Json<Value>);
 
 /// Finds what keeps this node from being healthy or ready.
 pub(crate) struct Probes {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     streams: Arc<LocalStreams>,
@@ -112,7 +112,7 @@ pub(crate) async fn healthz(
 
 impl Probes {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         streams: &Arc<LocalStreams>,
@@ -186,7 +186,7 @@ impl Probes {
 
     /// Why a starting node is not a working member of the cluster yet.
     fn joining(&self) -> Option<String> {
-        if self.meta.read(|c| c.node_by_incarnation(self.nodes.own_id()).is_none()) {
+        if self.meta.read(|c| c.node_by_id(self.nodes.own_id()).is_none()) {
             // No stream could be placed here.
             return Some("the catalog does not have this node yet".to_owned());
         }

@@ -11,7 +11,7 @@ use headwater_broker::stats::Subs;
 use headwater_core::catalog::NodeState;
 use headwater_core::memory::Limit;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_transport::{PeerHello, Transport};
+use headwater_transport::{NodeTransport, PeerHello};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -31,7 +31,7 @@ const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez ac
 /// Builds `/varz`.
 pub(crate) struct Varz {
     config: Arc<NodeConfig>,
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
@@ -66,7 +66,7 @@ pub(crate) async fn varz(State(varz): State<Arc<Varz>>) -> Json<Value> {
 impl Varz {
     pub(crate) fn new(
         config: &Arc<NodeConfig>,
-        transport: &Transport,
+        transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
@@ -166,7 +166,7 @@ impl Varz {
     fn connect_urls(&self) -> Vec<String> {
         let mut nodes: Vec<_> = self.meta.read(|c| {
             let members = c.nodes().filter(|n| n.state != NodeState::Removed);
-            members.map(|n| (n.incarnation, reachable(n, &n.addresses.client))).collect()
+            members.map(|n| (n.id(), reachable(n, &n.addresses.client))).collect()
         });
         nodes.retain(|(id, _)| self.nodes.is_up(*id));
         nodes.sort_by_key(|(id, _)| *id != self.nodes.own_id());
@@ -193,7 +193,7 @@ pub(crate) struct RoutezQuery {
 
 pub(crate) async fn routez(
     State(config): State<Arc<NodeConfig>>,
-    State(transport): State<Transport>,
+    State(transport): State<NodeTransport>,
     State(broker): State<Broker>,
     State(nodes): State<Arc<Nodes>>,
     Query(q): Query<RoutezQuery>,
@@ -202,7 +202,7 @@ pub(crate) async fn routez(
     Ok(respond(move || routes(&config, &transport, &broker, &nodes, subs)).await)
 }
 
-fn routes(config: &NodeConfig, transport: &Transport, broker: &Broker, nodes: &Nodes, subs: Subs) -> Value {
+fn routes(config: &NodeConfig, transport: &NodeTransport, broker: &Broker, nodes: &Nodes, subs: Subs) -> Value {
     let mut peers = transport.peers();
     peers.sort_by(|a, b| a.node_name.cmp(&b.node_name));
     let wants: std::collections::HashMap<_, _> = broker.peer_interest_counts().into_iter().collect();
@@ -221,7 +221,7 @@ fn routes(config: &NodeConfig, transport: &Transport, broker: &Broker, nodes: &N
 
 fn route(
     config: &NodeConfig,
-    transport: &Transport,
+    transport: &NodeTransport,
     broker: &Broker,
     peer: &PeerHello,
     subscriptions: usize,
@@ -229,13 +229,13 @@ fn route(
 ) -> Value {
     let (ip, port) = peer.cluster_addr.rsplit_once(':').unwrap_or((peer.cluster_addr.as_str(), "0"));
     let mut out = json!({
-        "remote_id": format!("HW{:X}", peer.node_id),
+        "remote_id": format!("HW{:X}", peer.node()),
         "remote_name": peer.node_name,
         "did_solicit": true,
         "is_configured": config.seeds().iter().any(|seed| seed.name == peer.node_name),
         "ip": ip,
         "port": port.parse::<u16>().unwrap_or(0),
-        "pending_size": transport.queued_bytes(peer.node_id),
+        "pending_size": transport.queued_bytes(peer.node()),
         "subscriptions": subscriptions,
         "version": peer.version,
         "http": peer.http_addr,

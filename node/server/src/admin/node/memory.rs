@@ -12,8 +12,7 @@ use crate::meta::Meta;
 use crate::store::memory::Memory;
 
 pub(crate) async fn get(State(memory): State<Arc<Memory>>, State(meta): State<Arc<Meta>>) -> Json<MemoryReport> {
-    let entry =
-        |node: &NodeEntry| Some((node.name.as_str().to_owned(), describe(memory.reading_of(node.incarnation)?)));
+    let entry = |node: &NodeEntry| Some((node.name.as_str().to_owned(), describe(memory.reading_of(node.id())?)));
     Json(MemoryReport {
         nodes: meta.read(|catalog| catalog.nodes().filter_map(entry).collect()),
         limits: Limit::ALL.map(|limit| (limit.label().to_owned(), memory.budget().limits().max(limit))).into(),

@@ -177,7 +177,7 @@ impl Reporter {
     pub(crate) fn meta_report(&self) -> GroupReport {
         let name = |id: RaftNodeId| match self.nodes.name_of(id) {
             Some(name) => name,
-            None if id == self.nodes.own_id() => self.nodes.own_name().to_owned(),
+            None if id == self.nodes.own_id().member_id() => self.nodes.own_name().to_owned(),
             None => id.to_string(),
         };
         // Read the lowest watermark first. They only grow, so the values then keep their order (I-4).

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use headwater_admin::redundancy::summary;
 use headwater_core::catalog::Verdict;
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{NodeId, StreamId};
 use headwater_storage::set_aside;
-use headwater_transport::{BulkStream, NodeId};
+use headwater_transport::BulkStream;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -74,7 +74,7 @@ impl Repairs {
 
     /// How many members are down with a corrupt store. They serve no metrics, so their peers report them.
     pub(crate) fn corrupt_peers(&self) -> usize {
-        let is_current = |id: NodeId| self.meta.read(|c| c.node_by_incarnation(id).is_some());
+        let is_current = |id: NodeId| self.meta.read(|c| c.node_by_id(id).is_some());
         let mut peers = self.corrupt_peers.lock();
         peers.retain(|id| is_current(*id) && self.nodes.is_member(*id) && !self.nodes.is_linked(*id));
         peers.len()
@@ -130,7 +130,7 @@ impl Repairs {
     }
 
     async fn answer(&self, from: NodeId, streams: &[StreamId]) -> Answer {
-        let Some(name) = self.meta.read(|c| c.node_by_incarnation(from).map(|n| n.name.clone())) else {
+        let Some(name) = self.meta.read(|c| c.node_by_id(from).map(|n| n.name.clone())) else {
             return Answer::NotYet("the catalog does not list this store as a member".to_owned());
         };
         self.corrupt_peers.lock().insert(from);

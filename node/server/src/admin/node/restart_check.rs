@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use headwater_admin::restart_check::{FetchError, Reports, check};
 use headwater_core::catalog::NodeState;
-use headwater_transport::NodeId;
+use headwater_core::ids::NodeId;
 
 use super::recovery::Reporter;
 use crate::admin::http::relay::AdminRelay;
@@ -35,7 +35,7 @@ pub(crate) async fn get(
 async fn ask(meta: &Meta, nodes: &Nodes, admin_relay: &AdminRelay) -> Reports {
     let others: Vec<(String, NodeId)> = meta.read(|c| {
         let others = c.nodes().filter(|n| n.state != NodeState::Removed && n.name.as_str() != nodes.own_name());
-        others.map(|n| (n.name.as_str().to_owned(), n.incarnation)).collect()
+        others.map(|n| (n.name.as_str().to_owned(), n.id())).collect()
     });
     let asked = others.into_iter().map(|(name, node)| async move {
         let report = admin_relay.get(node, "/v1/recovery", DEADLINE).await;

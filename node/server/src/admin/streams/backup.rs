@@ -28,7 +28,7 @@ fn administrator(account: &str, stream: &str) -> Result<Caller, Refusal> {
 }
 
 fn with_url(backups: &Backups, config: &NodeConfig, Transfer { id, .. }: Transfer) -> Transfer {
-    let url = backups.meta.read(|c| Some(admin_url(config.admin_port.scheme(), c.node_by_incarnation(node_of(&id)?)?)));
+    let url = backups.meta.read(|c| Some(admin_url(config.admin_port.scheme(), c.node_by_id(node_of(&id)?)?)));
     Transfer { id, url }
 }
 

@@ -12,14 +12,13 @@ use axum::{Extension, Json};
 use headwater_admin::consumer::{ConsumerPage, ConsumerReport};
 use headwater_admin::wire::{StreamDelete, StreamPut};
 use headwater_core::consumer::ConsumerOp;
-use headwater_core::ids::Account;
+use headwater_core::ids::{Account, NodeId};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::error;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_replica::Replica;
-use headwater_transport::NodeId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -15,9 +15,8 @@ use headwater_admin::request::rollout_request;
 use headwater_admin::{NodeAnswer, Now, Request, ServerStream, Step, StreamView, WaitingOn, assemble, render, rollout};
 use headwater_core::catalog::{NodeState, StreamEntry};
 use headwater_core::durability::Durability;
-use headwater_core::ids::{Account, Generation, LogIndex, StreamId};
+use headwater_core::ids::{Account, Generation, LogIndex, NodeId, StreamId};
 use headwater_replica::{Replica, View};
-use headwater_transport::NodeId;
 
 use super::catalog::stream_report;
 use super::steps::Steps;
@@ -155,7 +154,7 @@ impl Planner {
     async fn collect_reports(&self) -> Vec<NodeAnswer> {
         let nodes: Vec<(String, NodeId)> = self.meta.read(|c| {
             let current = c.nodes().filter(|n| n.state != NodeState::Removed);
-            current.map(|n| (n.name.as_str().to_owned(), n.incarnation)).collect()
+            current.map(|n| (n.name.as_str().to_owned(), n.id())).collect()
         });
         join_all(nodes.into_iter().map(|(name, node)| async move {
             let report = if node == self.nodes.own_id() {

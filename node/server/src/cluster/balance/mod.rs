@@ -14,8 +14,9 @@ use futures::future::{join_all, try_join_all};
 use headwater_core::balance::{Balancer as Policy, NodeLoad, Pace, Reports};
 use headwater_core::catalog::{CatalogRefusal, NodeName};
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::NodeId;
 use headwater_replica::Replica;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 
 use self::holds::Holds;
 use self::mover::Mover;
@@ -36,7 +37,7 @@ const CONCURRENCY: usize = 32;
 
 /// Plans moves while this node leads the catalog, and serves the requests of the catalog's leader.
 pub(crate) struct Balancer {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     holds: Arc<Holds>,
@@ -47,7 +48,7 @@ pub(crate) struct Balancer {
 
 impl Balancer {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         holds: &Arc<Holds>,
@@ -93,7 +94,7 @@ impl Balancer {
 
     fn nodes_up(&self) -> BTreeMap<NodeName, NodeId> {
         let mut nodes: BTreeMap<NodeName, NodeId> =
-            self.meta.read(|c| c.nodes().map(|node| (node.name.clone(), node.incarnation)).collect());
+            self.meta.read(|c| c.nodes().map(|node| (node.name.clone(), node.id())).collect());
         nodes.retain(|_, id| self.nodes.is_up(*id));
         nodes
     }

@@ -58,7 +58,7 @@ impl Backups {
 
     async fn reserve(&self, transfer: &str) -> Result<(StreamId, GroupId), ApiError> {
         let _until_recorded = self.transfers.reserving.read().await;
-        let replica = Replica { node: NodeName::new(self.nodes.own_name()), raft_id: self.nodes.own_id() };
+        let replica = Replica { node: NodeName::new(self.nodes.own_name()), raft_id: self.nodes.own_id().member_id() };
         let written = self.meta.write(None, CatalogCommand::Restore(RestoreCommand::Reserve { replica })).await;
         let Ok(CatalogResponse::Created { id, group }) = written else { return Err(CLUSTER_NOT_AVAILABLE) };
         self.transfers.record_reservation(transfer, id);
@@ -116,7 +116,7 @@ impl Backups {
         let learners = || entry.rejoined.values().filter(|member| !member.votes);
         let is_replicated = entry.replicas.len() >= entry.wanted_replicas()
             && 2 * learners().count() < entry.replicas.len()
-            && !learners().any(|member| self.nodes.is_up(member.incarnation));
+            && !learners().any(|member| self.nodes.is_up(member.node()));
         if is_replicated { self.stream_infos.ready_info(account, &entry).await.ok() } else { None }
     }
 }

@@ -15,11 +15,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use headwater_core::catalog::UnreadableConfig;
-use headwater_core::ids::{Account, StreamSeq};
+use headwater_core::ids::{Account, NodeId, StreamSeq};
 use headwater_core::memory::MemoryBudget;
 use headwater_protocol::api::backup::{Inventory, InventoryEntry, RestoreOptions};
 use headwater_protocol::api::error::ApiError;
-use headwater_transport::{NodeId, Transport};
+use headwater_transport::NodeTransport;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::transfers::{Transfers, node_of};
@@ -43,7 +43,7 @@ pub(crate) struct Backups {
     pub(crate) store: Arc<Store>,
     pub(crate) space: Arc<Space>,
     pub(crate) budget: Arc<MemoryBudget>,
-    pub(crate) transport: Transport,
+    pub(crate) transport: NodeTransport,
     pub(crate) meta: Arc<Meta>,
     pub(crate) nodes: Arc<Nodes>,
     pub(crate) accounts: Arc<Accounts>,

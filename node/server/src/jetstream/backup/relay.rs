@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::NodeId;
 use headwater_protocol::api::backup::unavailable;
 use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
-use headwater_transport::NodeId;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
@@ -45,9 +45,10 @@ impl Backups {
                         Ok(reply) if reply.head.is_empty() => Ok(reply.data),
                         Ok(reply) => Err(serde_json::from_slice(&reply.head).unwrap_or_else(unavailable)),
                         Err(_) if is_repeatable => Err(CLUSTER_NOT_AVAILABLE),
-                        Err(error) => {
-                            Err(unavailable(format_args!("node {} does not answer: {error}", self.nodes.label(node))))
-                        }
+                        Err(error) => Err(unavailable(format_args!(
+                            "node {} does not answer: {error}",
+                            self.nodes.node_label(node)
+                        ))),
                     }
                 }
                 None => Err(CLUSTER_NOT_AVAILABLE),

@@ -36,7 +36,7 @@ impl Backups {
     }
 
     async fn abandon_reservations(&self) {
-        let reserved: Vec<StreamId> = self.meta.read(|c| c.restores_on(self.nodes.own_id()).collect());
+        let reserved: Vec<StreamId> = self.meta.read(|c| c.restores_on(self.nodes.own_id().untyped()).collect());
         drop(self.transfers.reserving.write().await);
         for id in reserved {
             if !self.transfers.is_restoring(id) {

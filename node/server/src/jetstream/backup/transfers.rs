@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{NodeId, StreamId};
 use headwater_protocol::api::backup::unavailable;
 use headwater_protocol::api::error::ApiError;
 use headwater_replica::Export;
 use headwater_replica::panics::contain;
-use headwater_transport::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -10,7 +10,7 @@ use headwater_protocol::api::envelope::{self, ResponseType};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::Batch;
 use headwater_replica::Replica;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 
 use super::remotes::Remotes;
 use crate::jetstream::api::Response;
@@ -30,7 +30,7 @@ const NOT_IMPORTING: ApiError =
     ApiError::new(400, 10_003, "the stream takes no imports: its mirror.external.api is not $JS.import.API");
 
 pub(crate) struct CopyApi {
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
     pub(super) remotes: Arc<Remotes>,
@@ -43,7 +43,7 @@ pub(crate) fn imported_stream(subject: &[u8]) -> Option<&str> {
 
 impl CopyApi {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,
         remotes: &Arc<Remotes>,

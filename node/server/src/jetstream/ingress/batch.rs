@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_broker::Inbound;
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{NodeId, StreamId};
 use headwater_replica::forward::{AckBuilder, Forwarded, read_batch};
 use headwater_replica::{AckTo, PublishOutcome};
-use headwater_transport::{Kind, NodeId};
+use headwater_transport::Kind;
 
 use super::{BACKPRESSURE_TIMEOUT, Ingress};
 use crate::shard::held::{Attempt, Lane, Request};
@@ -97,7 +97,8 @@ impl Request for Batch {
             let accepted = match &m.fast_reply {
                 Some(reply) => replica.publish_fast(&m.subject, &m.headers, &m.payload, reply),
                 None => {
-                    let to = m.wants_ack.then_some(AckTo::Peer { node: self.from, batch: self.number, message });
+                    let to =
+                        m.wants_ack.then_some(AckTo::Peer { node: self.from.untyped(), batch: self.number, message });
                     replica.publish(&m.subject, &m.headers, &m.payload, to)
                 }
             };

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use headwater_broker::{ConnHandle, Inbound, Turn};
 use headwater_core::codec::Reader;
-use headwater_core::ids::{Account, StreamId};
+use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::subject::ROUTED_BYTES_MAX;
-use headwater_transport::{Kind, NodeId};
+use headwater_transport::Kind;
 
 use super::{Ingress, taken_if};
 use crate::jetstream::{consumer_input, direct};
@@ -156,7 +156,7 @@ impl Ingress {
 
     fn forward(&self, account: &Account, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
         // The reply would be lost at a node that does not know the inbox yet.
-        let can_reply = msg.reply.is_none() || self.broker.is_peer_up(to);
+        let can_reply = msg.reply.is_none() || self.broker.is_peer_up(to.untyped());
         matches!(origin, Origin::Client(_))
             && can_reply
             && self.transport.send_in(account, to, Kind::Service, &[encode(msg)]).is_ok()

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use headwater_broker::{Bottleneck, Broker, ConnHandle, Inbound, Turn};
 use headwater_core::ids::StreamId;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 
 use self::handoff::Handoffs;
 use crate::meta::Meta;
@@ -24,7 +24,7 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The entry point for messages to streams, from clients and from peers.
 pub(crate) struct Ingress {
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
@@ -35,7 +35,7 @@ pub(crate) struct Ingress {
 
 impl Ingress {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,

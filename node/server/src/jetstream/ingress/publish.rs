@@ -72,7 +72,9 @@ impl Ingress {
     fn bottleneck(&self, leader: &LeaderLocation, stream: StreamId) -> Option<Bottleneck> {
         match leader {
             LeaderLocation::Here(replica) => replica.is_full().then_some(Bottleneck::Replica(stream)),
-            LeaderLocation::Node(node) => self.streams.forwards().is_full(*node).then_some(Bottleneck::Link(*node)),
+            LeaderLocation::Node(node) => {
+                self.streams.forwards().is_full(*node).then_some(Bottleneck::Link(node.untyped()))
+            }
             LeaderLocation::Unavailable => None,
         }
     }

@@ -2,12 +2,11 @@
 
 use headwater_core::account::storage::StreamSize;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, RestoreCommand, StreamKey};
-use headwater_core::ids::{Account, StreamId, Timestamp};
+use headwater_core::ids::{Account, NodeId, StreamId, Timestamp};
 use headwater_protocol::api::backup::{STREAM_EXISTS, rejected, unavailable};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 use headwater_protocol::api::stream_rules;
-use headwater_transport::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, StreamCatalog, account_limits, required_tags};
@@ -34,7 +33,8 @@ impl StreamCatalog {
         self.admit_restore(&key, &config)?;
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
         let replicas = self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags)?;
-        let node = replicas.iter().map(|replica| replica.raft_id).find(|node| self.nodes.is_up(*node));
+        let node =
+            replicas.iter().map(|replica| self.nodes.node_of(replica.raft_id)).find(|node| self.nodes.is_up(*node));
         Ok((config, node.ok_or(error::CLUSTER_NO_PEERS)?))
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use headwater_core::ids::{StreamId, Timestamp};
+use headwater_core::ids::{NodeId, StreamId, Timestamp, UntypedNodeId};
 use headwater_core::memory::Pressure;
 use headwater_core::recovery::Doubts;
 use headwater_core::stream::StorageKind;
@@ -11,7 +11,6 @@ use headwater_replica::ReplicaSpec;
 use headwater_replica::ports::Host;
 use headwater_storage::blocks::FlushJob;
 use headwater_storage::flusher::FlushCallback;
-use headwater_transport::NodeId;
 use tokio::sync::Semaphore;
 
 use crate::meta::accounts::Accounts;
@@ -85,12 +84,12 @@ impl Host for HostPort {
         self.accounts.available_bytes(&replica.account, storage == StorageKind::Memory, replica.stream)
     }
 
-    fn memory_pressure(&self, node: NodeId) -> Pressure {
-        self.memory.pressure_at(node)
+    fn memory_pressure(&self, node: UntypedNodeId) -> Pressure {
+        self.memory.pressure_at(NodeId::from_untyped(node))
     }
 
-    fn is_low_on_space(&self, node: NodeId) -> bool {
-        self.space.is_low_at(node)
+    fn is_low_on_space(&self, node: UntypedNodeId) -> bool {
+        self.space.is_low_at(NodeId::from_untyped(node))
     }
 
     fn free_bytes(&self) -> Option<u64> {

@@ -5,40 +5,40 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::{NodeId, RaftNodeId, UntypedNodeId};
 use headwater_protocol::api::stream::PeerInfo;
 use headwater_raft::GroupState;
 use headwater_replica::ReplicaSpec;
 use headwater_replica::ports::{PeerMessage, PeerRequest, Peers, PortError};
-use headwater_transport::{Kind, NodeId, Transport};
+use headwater_transport::{Kind, NodeTransport};
 
 use crate::meta::nodes::Nodes;
 
 /// Maps the replicas' messages to frame kinds.
 pub(crate) struct PeersPort {
-    transport: Transport,
+    transport: NodeTransport,
     nodes: Arc<Nodes>,
 }
 
 impl PeersPort {
-    pub(crate) fn new(transport: &Transport, nodes: &Arc<Nodes>) -> Arc<Self> {
+    pub(crate) fn new(transport: &NodeTransport, nodes: &Arc<Nodes>) -> Arc<Self> {
         Arc::new(Self { transport: transport.clone(), nodes: Arc::clone(nodes) })
     }
 }
 
 impl Peers for PeersPort {
-    fn send(&self, to: NodeId, kind: PeerMessage, body: Bytes) {
+    fn send(&self, to: UntypedNodeId, kind: PeerMessage, body: Bytes) {
         let kind = match kind {
             PeerMessage::PublishAcks => Kind::PublishAcks,
             PeerMessage::Drained => Kind::Drained,
             PeerMessage::StartOver => Kind::StartOver,
         };
-        let _down = self.transport.send(to, kind, &[body]);
+        let _down = self.transport.send(NodeId::from_untyped(to), kind, &[body]);
     }
 
     fn request(
         &self,
-        to: NodeId,
+        to: UntypedNodeId,
         kind: PeerRequest,
         body: Bytes,
         timeout: Duration,
@@ -49,15 +49,15 @@ impl Peers for PeersPort {
             PeerRequest::ReadIndex => Kind::ReadIndex,
             PeerRequest::OpenBatches => Kind::OpenBatches,
         };
-        Box::pin(async move { Ok(self.transport.request(to, kind, &[body], timeout).await?) })
+        Box::pin(async move { Ok(self.transport.request(NodeId::from_untyped(to), kind, &[body], timeout).await?) })
     }
 
-    fn is_up(&self, node: NodeId) -> bool {
-        self.transport.is_up(node)
+    fn is_up(&self, node: UntypedNodeId) -> bool {
+        self.transport.is_up(NodeId::from_untyped(node))
     }
 
-    fn node_of(&self, member: RaftNodeId) -> NodeId {
-        self.nodes.node_of(member)
+    fn node_of(&self, member: RaftNodeId) -> UntypedNodeId {
+        self.nodes.node_of(member).untyped()
     }
 
     fn name_of(&self, member: RaftNodeId) -> Option<String> {

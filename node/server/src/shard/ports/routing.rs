@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use headwater_core::ids::{StreamId, Term};
+use headwater_core::ids::{NodeId, StreamId, Term, UntypedNodeId};
 use headwater_replica::Replica;
 use headwater_replica::ports::{PortError, Routing};
-use headwater_transport::NodeId;
 
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::Leadership;
@@ -43,15 +42,16 @@ impl Routing for RoutingPort {
         self.routes.signal_progress(stream);
     }
 
-    fn remote_leader(&self, stream: StreamId) -> Option<NodeId> {
+    fn remote_leader(&self, stream: StreamId) -> Option<UntypedNodeId> {
         match self.routes.leader(stream) {
-            LeaderLocation::Node(node) => Some(node),
+            LeaderLocation::Node(node) => Some(node.untyped()),
             LeaderLocation::Here(_) | LeaderLocation::Unavailable => None,
         }
     }
 
-    fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>> {
-        Box::pin(async move { Ok(self.leadership.transfer_where(&replica, |node| to.contains(&node)).await?) })
+    fn transfer_leadership(&self, replica: Replica, to: Vec<UntypedNodeId>) -> BoxFuture<'_, Result<(), PortError>> {
+        let is_wanted = move |node: NodeId| to.contains(&node.untyped());
+        Box::pin(async move { Ok(self.leadership.transfer_where(&replica, is_wanted).await?) })
     }
 
     fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()> {

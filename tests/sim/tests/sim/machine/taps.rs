@@ -55,6 +55,7 @@ impl Node {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "passes each call on as it is")]
 impl Host for Tap<dyn Host> {
     fn flush(&self, job: FlushJob, done: FlushCallback) {
         self.node.io.on_flush(&job);
@@ -120,6 +121,7 @@ impl Host for Tap<dyn Host> {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "passes each call on as it is")]
 impl Routing for Tap<dyn Routing> {
     fn replica_changed(&self, stream: StreamId, replica: Option<Replica>) {
         if let Some(replica) = replica.as_ref().filter(|replica| !replica.is_stopped()) {

@@ -116,6 +116,7 @@ fn a_replica_does_not_answer_for_another_member() {
         let (id, own) = (spec.stream.get(), spec.raft_id.get());
         for (numbers, answers) in [(vec![id], true), (vec![id, own], true), (vec![id, own + 1], false)] {
             let body: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
+            #[expect(clippy::disallowed_methods, reason = "the simulator has the port, and no `Env`")]
             let json = peers.request(asked, PeerRequest::Standing, body.into(), Duration::from_secs(1)).await;
             let json = json.map_err(|error| anyhow!("{error}"))?;
             let answer: Option<Standing> = serde_json::from_slice(&json)?;

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use headwater_core::ids::StreamId;
-use headwater_transport::NodeId;
+use headwater_core::ids::{NodeId, StreamId};
 
 use super::Probes;
 use crate::runtime::TimeSlice;
@@ -20,8 +19,8 @@ impl Probes {
         }
         let callers = self.transport.callers();
         let is_awaited =
-            |node: NodeId| self.nodes.is_member(node) && callers.iter().all(|caller| caller.node_id != node);
-        self.transport.peers().into_iter().find(|peer| is_awaited(peer.node_id)).map(|peer| peer.node_name)
+            |node: NodeId| self.nodes.is_member(node) && callers.iter().all(|caller| caller.node() != node);
+        self.transport.peers().into_iter().find(|peer| is_awaited(peer.node())).map(|peer| peer.node_name)
     }
 
     /// Whether this node can reach the leader of some stream. If so, it is useful even while the catalog has no leader.

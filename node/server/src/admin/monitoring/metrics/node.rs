@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use headwater_core::memory::MemoryBudget;
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -20,7 +20,7 @@ use crate::meta::nodes::Nodes;
 /// Reads the values at each scrape.
 pub(crate) struct NodeMetrics {
     config: Arc<NodeConfig>,
-    transport: Transport,
+    transport: NodeTransport,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
     formats: Arc<Formats>,
@@ -31,7 +31,7 @@ pub(crate) struct NodeMetrics {
 impl NodeMetrics {
     pub(crate) fn new(
         config: &Arc<NodeConfig>,
-        transport: &Transport,
+        transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         formats: &Arc<Formats>,

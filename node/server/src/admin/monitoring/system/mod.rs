@@ -12,7 +12,7 @@ use headwater_core::catalog::{NodeEntry, NodeState};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, GLOBAL_ACCOUNT};
 use headwater_credentials::auth_file::{Lists, SYSTEM_ACCOUNT};
-use headwater_transport::Transport;
+use headwater_transport::NodeTransport;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -40,7 +40,7 @@ const FETCHING_MAX: usize = 2;
 pub(crate) struct SystemApi(Arc<Inner>);
 
 struct Inner {
-    transport: Transport,
+    transport: NodeTransport,
     broker: Broker,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
@@ -56,7 +56,7 @@ struct Inner {
 
 impl SystemApi {
     pub(crate) fn new(
-        transport: &Transport,
+        transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
@@ -114,7 +114,7 @@ impl Inner {
     fn members(&self) -> Vec<NodeEntry> {
         let mut nodes: Vec<_> =
             self.meta.read(|c| c.nodes().filter(|n| n.state != NodeState::Removed).cloned().collect());
-        nodes.retain(|node| self.nodes.is_up(node.incarnation));
+        nodes.retain(|node| self.nodes.is_up(node.id()));
         nodes
     }
 
@@ -140,7 +140,7 @@ impl Inner {
         if target.account.is_some_and(|account| account != GLOBAL_ACCOUNT)
             && !self.formats.allows(FormatLevel::STREAM_FEATURES)
         {
-            nodes.retain(|node| node.incarnation == self.nodes.own_id());
+            nodes.retain(|node| node.id() == self.nodes.own_id());
         }
         nodes.retain(|node| {
             let cluster = if self.nodes.is_clustered() { self.nodes.cluster_name() } else { "" };
@@ -162,11 +162,11 @@ impl Inner {
     /// `None` if the node does not answer.
     async fn fetch(&self, node: &NodeEntry, path: &str) -> Option<Result<AdminReply, FetchError>> {
         let call = AdminCall { method: "GET".to_owned(), path: path.to_owned(), body: String::new() };
-        if node.incarnation == self.nodes.own_id() {
+        if node.id() == self.nodes.own_id() {
             return Some(relay::serve(self.routes.clone(), call).await.map_err(FetchError::Here));
         }
-        match peer::call(&self.transport, node.incarnation, &call, PEER_TIMEOUT).await {
-            Err(_) if !self.nodes.is_up(node.incarnation) => None,
+        match peer::call(&self.transport, node.id(), &call, PEER_TIMEOUT).await {
+            Err(_) if !self.nodes.is_up(node.id()) => None,
             fetched => Some(fetched.map_err(FetchError::There)),
         }
     }
@@ -193,7 +193,7 @@ enum FetchError {
 }
 
 fn server_id(node: &NodeEntry) -> String {
-    format!("HW{:X}", node.incarnation)
+    format!("HW{:X}", node.id())
 }
 
 /// Wraps one node's page as nats-server would. `None` if no reply is to be sent for that node.

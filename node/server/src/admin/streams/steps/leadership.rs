@@ -69,7 +69,7 @@ impl Steps {
                 Ok(StepOutcome::Done)
             }
             LeaderLocation::Node(leader) => {
-                let name = self.nodes.label(leader);
+                let name = self.nodes.node_label(leader);
                 if Some(&name) == body.to.as_ref() {
                     // The target already leads, so this is a retry of a call that succeeded.
                     return Ok(StepOutcome::Done);
