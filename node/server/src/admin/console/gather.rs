@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_admin::wire::{NodeReport, RecoveryReport};
-use headwater_transport::NodeId;
+use headwater_core::ids::NodeId;
 
 use super::sample::{Details, ReplicaSample, Summary, Usage};
 use super::sampler::Sampler;
 use super::status::Group;
-use crate::admin::relay::{AdminRelay, PeerError};
+use crate::admin::http::relay::{AdminRelay, PeerError};
 use crate::runtime::blocking;
 
 /// A node that takes longer is shown as unreachable.
