@@ -46,6 +46,12 @@ pub struct Loss {
     pub accepted: bool,
 }
 
+impl Loss {
+    fn covers(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.first <= other.first && other.last <= self.last
+    }
+}
+
 /// All losses of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -80,6 +86,26 @@ impl Losses {
             None => self.0.push(loss),
         }
         true
+    }
+
+    /// Adds what another replica knows. A loss is accepted if either has accepted a range that covers it. Returns
+    /// whether anything changed.
+    #[doc(hidden)]
+    pub fn merge(&mut self, theirs: &Self) -> bool {
+        let before = self.clone();
+        for loss in theirs.iter() {
+            if self.0.iter().any(|known| known.covers(loss)) {
+                self.0.iter_mut().filter(|known| loss.covers(known)).for_each(|known| known.accepted |= loss.accepted);
+                continue;
+            }
+            self.0.retain(|known| !loss.covers(known));
+            if self.0.len() < LOSSES_MAX {
+                self.0.push(loss.clone());
+            } else if !loss.accepted {
+                self.add(loss.clone());
+            }
+        }
+        *self != before
     }
 
     /// The losses to report: those that reach `first_seq`, the stream's first sequence, and are not accepted.
@@ -134,6 +160,35 @@ mod tests {
         assert_eq!(losses.since(StreamSeq::FIRST).count(), 1);
         losses.forget_before(StreamSeq::new(21));
         assert!(losses.is_empty());
+    }
+
+    #[test]
+    fn merged_records_agree_and_keep_every_acceptance() {
+        let open = |first, last| loss(LossKind::Unsynced, first, last);
+        let accepted = |first, last| Loss { accepted: true, ..open(first, last) };
+        let full = |make: &dyn Fn(u64, u64) -> Loss| (1..=LOSSES_MAX as u64).map(|seq| make(seq, seq)).collect();
+        let cases = [
+            (vec![], vec![open(7, 7)], vec![7]),
+            (vec![open(7, 7)], vec![Loss { since: Timestamp::new(2), ..open(7, 7) }], vec![7]),
+            (vec![accepted(7, 7)], vec![open(7, 7), open(9, 9)], vec![9]),
+            (vec![accepted(5, 9)], vec![open(7, 7)], vec![]),
+            (vec![accepted(7, 7)], vec![open(7, 9)], vec![9]),
+            (full(&accepted), full(&open), vec![]),
+            (full(&accepted), vec![open(50, 50)], vec![50]),
+        ];
+        for (one, other, reported) in cases {
+            for (ours, theirs) in [(&one, &other), (&other, &one)] {
+                let (mut ours, mut theirs) = (Losses(ours.clone()), Losses(theirs.clone()));
+                ours.merge(&theirs);
+                theirs.merge(&ours);
+                ours.merge(&theirs);
+                assert!(!theirs.merge(&ours) && !ours.merge(&theirs), "{ours:?} and {theirs:?} keep changing");
+                for losses in [ours, theirs] {
+                    assert_eq!(Vec::from_iter(losses.since(StreamSeq::FIRST).map(|loss| loss.last.get())), reported);
+                    assert!(losses.iter().count() <= LOSSES_MAX);
+                }
+            }
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod effects;
 mod flush;
 mod local;
 mod log;
+mod loss_copies;
 mod raft;
 mod reads;
 mod repair;
@@ -38,6 +39,8 @@ use tokio::sync::Notify;
 use self::background::SideFiles;
 use self::consumers::ConsumerTask;
 use self::log::LogDriver;
+use self::loss_copies::LossCopies;
+pub(crate) use self::loss_copies::pass_on_losses;
 use self::status::Status;
 use crate::machine::{Effects, Machine};
 use crate::no_sync_mutex::NoSyncMutex;
@@ -72,6 +75,8 @@ pub(crate) struct Driver {
     machine: NoSyncMutex<(Machine, Effects)>,
     clients: Arc<dyn Clients>,
     side_files: SideFiles,
+    /// Held while the record of losses is being sent to other members.
+    loss_copies: tokio::sync::Mutex<LossCopies>,
     /// Wakes the task that proposes frames. `log_task_soon` does so after a short delay.
     log_task: Notify,
     log_task_soon: Notify,
@@ -108,6 +113,7 @@ impl Driver {
             machine: NoSyncMutex::new((machine, Effects::default())),
             clients,
             side_files: SideFiles::new(file),
+            loss_copies: tokio::sync::Mutex::default(),
             log_task: Notify::new(),
             log_task_soon: Notify::new(),
             waiters: Notify::new(),

@@ -179,6 +179,9 @@ pub enum PeerMessage {
 pub enum PeerRequest {
     /// `stream u64 | raft id u64`, answered with that member's [`Standing`](headwater_core::rejoin::Standing) as JSON:
     /// whether it is healthy, and where its log ends. `null` counts as no answer.
+    ///
+    /// If the sender's [`Losses`](headwater_core::loss::Losses) follow as JSON, the member merges them into its own,
+    /// and answers with those instead once they are on disk.
     Standing,
     /// `stream u64 | raft id u64`, answered once that learner has left the group.
     RemoveLearner,

@@ -73,6 +73,7 @@ kinds! {
     /// `boot epoch u64 | segment u64 | offset u64`: how far the sender's WAL is synced.
     Synced = 0x2e,
     /// `stream u64`, answered with the state of the receiver's replica, as JSON.
+    /// With `raft id u64` and a JSON list after it, it exchanges the stream's losses instead.
     Standing = 0x2f,
     /// `stream u64 | may stand for election u8`: readmits quarantined replicas with their logs as they are.
     StartOver = 0x30,

@@ -34,7 +34,7 @@ impl Driver {
         if group.as_ref().is_some_and(|group| group.leader.map(|id| env.peers.node_of(id)) != self.status.leader()) {
             self.log_task.notify_one();
         }
-        let (has_recovered, drained) = self.turn(|machine, fx| {
+        let (has_recovered, drained, has_losses) = self.turn(|machine, fx| {
             let has_recovered =
                 machine.observe_recovery(group.as_ref()) && *machine.health().phase.phase() == Phase::Recovered;
             self.record_phase(machine, now);
@@ -65,8 +65,11 @@ impl Driver {
             } else {
                 self.ticks.request(self.spec.stream);
             }
-            (has_recovered, drained)
+            (has_recovered, drained, !machine.health().losses.is_empty())
         });
+        if has_losses && self.spec.is_replicated {
+            self.copy_losses_later();
+        }
         if has_recovered && let Some(group) = self.log.group() {
             group.clear_staging(Arc::clone(&env.disk));
         }

@@ -87,9 +87,16 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
 /// Removes everything that a stream has on this disk. It is idempotent.
 pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
     let (disk, store) = (&*env.disk, &env.node.store_dir);
-    // The directory goes before the log, because a checkpoint without its log would keep the node from starting. The
-    // member file goes last, because it shows that something is left.
-    folders::remove(disk, &env.dir_of(stream))?;
+    remove_data(env, stream, groups)?;
+    loss_file::save(&Losses::default(), disk, store, stream)?;
+    // The member file goes last, because it shows that something is left.
+    Ok(ReplicaFile::remove(disk, store, stream)?)
+}
+
+/// As [`remove`], but keeps the record of losses and the member file.
+pub(crate) fn remove_data(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
+    // The directory goes before the log, because a checkpoint without its log would keep the node from starting.
+    folders::remove(&*env.disk, &env.dir_of(stream))?;
     for (group, log) in groups.into_iter().filter_map(|group| Some((group, env.wal.group(group)?))) {
         if let (Some(first), Some(last)) = (log.first, log.last)
             && may_erase(&env.wal, group, first..last.index.next())
@@ -98,8 +105,7 @@ pub(crate) fn remove(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>) -> 
         }
         clear_log(&env.wal, group)?;
     }
-    loss_file::save(&Losses::default(), disk, store, stream)?;
-    Ok(ReplicaFile::remove(disk, store, stream)?)
+    Ok(())
 }
 
 /// Whether the log erases (securely deletes) a message, or cannot be read. A follower's replica can be removed before

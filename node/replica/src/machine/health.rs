@@ -11,7 +11,7 @@ use headwater_core::stream::{Live as _, Lost, StreamState};
 use headwater_storage::FileError;
 use headwater_storage::blocks::passes;
 
-use super::{Log, Machine};
+use super::{FileUse, Log, Machine};
 
 /// Classifies a read error. Running out of file descriptors, for example, is transient.
 pub(crate) fn failure_of(error: &FileError) -> Failure {
@@ -130,6 +130,25 @@ impl Machine {
         self.health.losses.accept();
         self.health.has_unsaved_losses = true;
         count
+    }
+
+    /// The losses that the stream has not moved past, including accepted ones.
+    pub(crate) fn current_losses(&self) -> Losses {
+        let mut losses = self.health.losses.clone();
+        losses.forget_before(self.state.first_seq());
+        losses
+    }
+
+    /// Merges another replica's record into this one, for the caller to save. `None` if the replica has ended, because
+    /// its files may be about to be deleted.
+    pub(crate) fn adopt_losses(&mut self, mut theirs: Losses) -> Option<FileUse> {
+        if self.lifecycle.has_ended() {
+            return None;
+        }
+        theirs.forget_before(self.state.first_seq());
+        self.health.losses.forget_before(self.state.first_seq());
+        self.health.has_unsaved_losses |= self.health.losses.merge(&theirs);
+        Some(self.flush.use_files())
     }
 
     pub(crate) fn take_unsaved_losses(&mut self) -> Option<Losses> {

@@ -15,6 +15,9 @@ use crate::forward::read_batch;
 use crate::ports::PeerRequest;
 use crate::{Replica, Replicas};
 
+/// Where the losses begin in a [`PeerRequest::Standing`] that carries some.
+const LOSSES_AT: usize = 2 * size_of::<u64>();
+
 /// Why a peer's request was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
@@ -29,12 +32,21 @@ pub enum ServeError {
 }
 
 impl Replicas {
-    /// Only [`PeerRequest::RemoveLearner`] ever suspends.
+    /// Only [`PeerRequest::RemoveLearner`] and a request that carries losses ever suspend.
     pub async fn serve(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, ServeError> {
         let malformed = || ServeError::Malformed(request);
         let [stream] = decode_numbers(&body).ok_or_else(malformed)?.map(StreamId::new);
         let leader = || self.get(stream).filter(Replica::leads).ok_or(ServeError::NotLeader);
         match request {
+            PeerRequest::Standing if body.len() > LOSSES_AT => {
+                let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
+                let theirs = serde_json::from_slice(&body[LOSSES_AT..]).map_err(|_| malformed())?;
+                let saved = match self.get(stream).filter(|replica| replica.spec().raft_id == member) {
+                    Some(replica) => replica.0.adopt_losses(theirs).await,
+                    None => None,
+                };
+                Ok(serde_json::to_vec(&saved).expect("plain data").into())
+            }
             PeerRequest::Standing => {
                 // A peer whose catalog is ahead must not mistake this member's log for its successor's, so the request
                 // names a member. Release 0.1.0 (format level 2) names none.

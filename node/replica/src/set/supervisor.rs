@@ -5,7 +5,7 @@
 //! After corruption or another permanent failure, it *repairs* a replica that has peers: the replica is quarantined,
 //! and rejoins as a new member with their data (see `rejoin`). Without peers, it is left to an administrator. A replica
 //! that may have lost acknowledged entries is quarantined before it runs. When the stream has moved to other nodes, the
-//! supervisor deletes its files and ends.
+//! supervisor passes on its record of losses, deletes its files and ends.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use headwater_storage::replica_file::ReplicaFile;
 use super::open::{Opened, open};
 use super::rejoin::{Quarantine, Release};
 use super::{groups_of, is_on_former_store, remove_files, resize};
-use crate::driver::Recovery;
-use crate::files::OpenError;
+use crate::driver::{Recovery, pass_on_losses};
+use crate::files::{OpenError, claim};
 use crate::machine::Machine;
 use crate::panics::contain;
 use crate::recorder::{Start, cause_of};
@@ -105,18 +105,45 @@ impl Supervisor {
     }
 
     /// Removes the remaining files of a stream that has no replica on this node.
-    async fn withdraw(&self, entry: &StreamEntry, has_files: bool) -> Next {
-        let env = &self.set.env;
-        if (has_files || entry.left.contains(&env.node.name))
-            && let Err(error) = remove_files(env, self.stream, groups_of(entry)).await
-        {
+    async fn withdraw(&mut self, entry: &StreamEntry, has_files: bool) -> Next {
+        let (env, stream, groups) = (&self.set.env, self.stream, groups_of(entry));
+        let may_have_files = has_files || entry.left.contains(&env.node.name);
+        // Boxed, so that healthy streams do not carry its state.
+        let keeps_losses = may_have_files && !Box::pin(pass_on_losses(env, stream)).await;
+        let removed = if keeps_losses {
+            tracing::info!(stream = entry.key.name, "the record of losses stays here until a replica has saved it");
+            env.blocking(move |env| claim::remove_data(env, stream, groups)).await
+        } else if may_have_files {
+            remove_files(env, stream, groups).await
+        } else {
+            Ok(())
+        };
+        if let Err(error) = removed {
             tracing::error!(stream = entry.key.name, %error, "the files of a moved replica could not be deleted");
             return Continue(RETRY);
         }
         self.set.end_supervision(self.stream);
         // It may have been placed here again meanwhile.
         env.catalog.reconcile_again(self.stream);
-        Break(())
+        if keeps_losses { Box::pin(self.retry_passing_on_losses()).await } else { Break(()) }
+    }
+
+    /// Supervises the stream again once its record of losses may be deleted. Until then the stream has no supervisor,
+    /// so it does not count as a replica that has yet to open, and gets a new one if it is placed here again.
+    async fn retry_passing_on_losses(&mut self) -> Next {
+        let (env, stream) = (&self.set.env, self.stream);
+        let is_elsewhere = |entry: StreamEntry| entry.replica_on(env.node.name.as_str()).is_none();
+        loop {
+            env.pause(RETRY).await;
+            if self.is_node_stopped() || !env.entry(stream).is_some_and(is_elsewhere) {
+                return Break(());
+            }
+            if pass_on_losses(env, stream).await {
+                let Some(recovery) = self.set.begin_supervision(stream) else { return Break(()) };
+                self.recovery = recovery;
+                return AT_ONCE;
+            }
+        }
     }
 
     /// Waits while it is unclear which member this node hosts. The files may be newer than this node's copy of the

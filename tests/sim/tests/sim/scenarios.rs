@@ -8,6 +8,7 @@ mod damage;
 mod deletions;
 mod durability;
 mod finished_changes;
+mod loss_reports;
 mod partitions;
 mod reads;
 mod rejoins;

@@ -4,14 +4,15 @@ use anyhow::{Result, ensure};
 use headwater_admin::wire::{GroupReport, Loss, LossKind, RecoveryReport};
 
 use crate::stream::Stream;
+use crate::world::host_of;
 
 pub(super) fn check_none_false(stream: &Stream, host: usize, group: &GroupReport) -> Result<()> {
     let all = stream.world.witness.facts();
     for loss in &group.losses {
         match loss.kind {
             LossKind::Unsynced => ensure!(
-                all.streams.get(&stream.id).is_some_and(|facts| facts.may_have_lost && facts.risked.contains(&host)),
-                "no fault has hit this replica and a majority in a mode that allows a loss"
+                all.streams.get(&stream.id).is_some_and(|facts| facts.may_have_lost),
+                "no fault has hit a majority in a mode that allows a loss"
             ),
             // The nemesis corrupts only streams with peers, and those must keep an intact copy when they shrink.
             LossKind::Damaged => ensure!(
@@ -23,23 +24,22 @@ pub(super) fn check_none_false(stream: &Stream, host: usize, group: &GroupReport
     Ok(())
 }
 
-/// `reports` has the answer of every node.
+/// Every replica reports every loss. `reports` has the answer of every node.
 pub(super) fn check_none_missing(stream: &Stream, reports: &[RecoveryReport]) -> Result<()> {
-    let (key, world) = (stream.entry().key, &stream.world);
-    let groups = reports.iter().filter_map(|report| report.stream(&key.account, &key.name));
-    let losses = Vec::from_iter(groups.flat_map(|group| &group.losses));
+    let (entry, world) = (stream.entry(), &stream.world);
+    let groups =
+        entry.members().map(|member| reports[host_of(&member.node)].stream(&entry.key.account, &entry.key.name));
+    let losses = Vec::from_iter(groups.map(|group| group.map_or(&[][..], |group| &group.losses)));
     let told_losses = stream.audit.lock().history.told_losses.clone();
     for first in told_losses {
-        if losses.iter().any(|loss| covers(loss, first)) {
+        if losses.iter().all(|losses| losses.iter().any(|loss| covers(loss, first))) {
             world.journal.count("loss-reported", 1);
             continue;
         }
-        // A report is stored by the replicas that recorded it, and is not copied to those that replace them.
         let facts = world.witness.facts();
-        let has_departed =
-            facts.streams.get(&stream.id).is_some_and(|facts| facts.departed.range(..=first).count() > 0);
-        ensure!(has_departed, "the messages from {first} on were lost, and the nodes report {losses:?}");
-        world.journal.count("loss-report-departed", 1);
+        let is_excused = facts.streams.get(&stream.id).is_some_and(|facts| facts.excused.range(..=first).count() > 0);
+        ensure!(is_excused, "the messages from {first} on were lost, and the replicas report {losses:?}");
+        world.journal.count("loss-report-excused", 1);
     }
     Ok(())
 }

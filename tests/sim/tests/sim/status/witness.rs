@@ -39,14 +39,12 @@ pub(super) struct HostFacts {
 #[derive(Default)]
 pub(super) struct StreamFacts {
     pub(super) members: BTreeMap<RaftNodeId, Member>,
-    /// The hosts whose replica has ever been at risk.
-    pub(super) risked: BTreeSet<usize>,
     /// Whether the faults have ever exposed a majority while a replica was at risk.
     pub(super) may_have_lost: bool,
     /// The first sequences of the losses that each host's replica has reported.
     reported: BTreeMap<usize, BTreeSet<u64>>,
-    /// Those whose replica has since been removed, or has lost its disk.
-    pub(super) departed: BTreeSet<u64>,
+    /// Those whose disk was lost before any other replica reported them.
+    pub(super) excused: BTreeSet<u64>,
 }
 
 pub(super) struct Member {
@@ -73,7 +71,6 @@ impl Facts {
             for member in facts.members.values_mut().filter(|member| member.host == host) {
                 if member.mode >= mode {
                     member.at_risk = member.at_risk.max(Some(member.mode));
-                    facts.risked.insert(host);
                 } else if member.has_tightened {
                     world.journal.count("crashed-after-tightening", 1);
                 }
@@ -101,7 +98,12 @@ impl StreamFacts {
 
     fn forget_host(&mut self, host: usize) {
         self.members.retain(|_, member| member.host != host);
-        self.departed.extend(self.reported.remove(&host).into_iter().flatten());
+    }
+
+    fn lose_reports(&mut self, host: usize) {
+        let lost = self.reported.remove(&host).unwrap_or_default();
+        let others = || self.members.values().filter_map(|member| self.reported.get(&member.host));
+        self.excused.extend(lost.into_iter().filter(|first| !others().any(|reported| reported.contains(first))));
     }
 }
 
@@ -187,13 +189,16 @@ impl Witness {
 
     /// An administrator has accepted whatever a forced recovery loses, so no report of it is due.
     pub(crate) fn on_loss_accepted(&self, stream: StreamId) {
-        self.facts().streams.entry(stream).or_default().departed.insert(0);
+        self.facts().streams.entry(stream).or_default().excused.insert(0);
     }
 
     pub(crate) fn on_wiped(&self, host: usize) {
         let mut facts = self.facts();
         facts.hosts.entry(host).or_default().is_harmed = true;
-        facts.streams.values_mut().for_each(|facts| facts.forget_host(host));
+        for facts in facts.streams.values_mut() {
+            facts.forget_host(host);
+            facts.lose_reports(host);
+        }
     }
 
     /// Follows the replicas' switches and loss reports, and returns the first violation.
@@ -218,7 +223,7 @@ impl Witness {
                     }
                 }
                 if condition(world, host).1 {
-                    facts.departed.extend(facts.reported.remove(&host).into_iter().flatten());
+                    facts.lose_reports(host);
                 }
             }
         }
