@@ -78,7 +78,7 @@ fn a_loss_report_outlives_its_replicas_until_it_is_accepted() {
         // n2 misses the acceptance, and n1 is the only one left to tell it.
         world.stop(2).await?;
         let path = format!("/v1/streams/%24G/{}/losses", stream.name);
-        let answer = http::request(0, "DELETE", &path, &[], &Value::Null).await.context("no answer")?;
+        let answer = http::request(0, "DELETE", &path, &Value::Null).await.context("no answer")?;
         ensure!(answer.body["accepted"].as_u64() > Some(0), "{answer:?}");
         ensure!(!reports_loss(&stream, 1), "the acceptance has not reached n1");
         world.stop(0).await?;
