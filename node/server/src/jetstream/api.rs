@@ -9,7 +9,7 @@ use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::{envelope, error, level};
 use headwater_protocol::subject::ROUTED_BYTES_MAX;
-use headwater_transport::{NodeTransport, RequestError};
+use headwater_transport::{NodeTransport, Rejection, RequestError};
 
 use super::endpoints::Endpoints;
 use crate::meta::Meta;
@@ -32,7 +32,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// The result of one request: the JSON after `type`, or an error.
+/// The result of one request: the JSON after `type`, or an error. [`error::CLUSTER_NOT_AVAILABLE`] makes the relay
+/// execute the request again, so a change that may have taken effect fails with [`error::outcome_unknown`] instead.
 pub(crate) type Answer = Result<String, ApiError>;
 
 /// The body of a response: `Err` if the request failed.
@@ -115,11 +116,9 @@ impl ApiRelay {
                         Ok(body) if envelope::is_failure(route.response_type(), &body) => return Err(body),
                         Ok(body) if !body.is_empty() => return Ok(body),
                         Ok(_) => {}
-                        Err(CallError::Link(RequestError::LinkLost | RequestError::Timeout))
-                            if !is_repeatable(&route) =>
-                        {
-                            return fail(&error::outcome_unknown());
-                        }
+                        Err(CallError::Link(
+                            RequestError::LinkLost | RequestError::Timeout | RequestError::Remote(Rejection::Dropped),
+                        )) if !is_repeatable(&route) => return fail(&error::outcome_unknown()),
                         Err(error) => tracing::debug!(%error, %node, "api call to a peer failed"),
                     }
                 }
@@ -215,17 +214,22 @@ impl ApiRelay {
     }
 }
 
-/// Whether a request may be sent again when it is unknown whether it was executed. A second delete would report "not
-/// found", or remove what was created in between.
+/// Whether a request may be sent again when it is unknown whether it was executed. A second create, update or delete
+/// would undo what another client did in between, or be rejected although the first took effect.
 fn is_repeatable(route: &ApiRoute<'_>) -> bool {
     use ApiRoute as R;
     !matches!(
         route,
-        R::StreamDelete { .. }
+        R::StreamCreate { .. }
+            | R::StreamUpdate { .. }
+            | R::StreamDelete { .. }
             | R::StreamPurge { .. }
             | R::StreamMsgDelete { .. }
             | R::StreamPeerRemove { .. }
+            | R::ConsumerCreate { .. }
+            | R::ConsumerDurableCreate { .. }
             | R::ConsumerDelete { .. }
+            | R::ConsumerPause { .. }
             | R::ConsumerReset { .. }
             | R::ConsumerUnpin { .. }
     )

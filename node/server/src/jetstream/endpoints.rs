@@ -104,7 +104,13 @@ impl Endpoints {
         };
         let Some(replica) = self.streams.replica_named(account, stream) else { return answer };
         let is_settled = if shows_consumers { replica.consumers_settled().await } else { replica.settled().await };
-        if is_settled { answer } else { Err(error::CLUSTER_NOT_AVAILABLE) }
+        match route {
+            _ if is_settled => answer,
+            R::ConsumerCreate { .. } | R::ConsumerDurableCreate { .. } if answer.is_ok() => {
+                Err(error::outcome_unknown())
+            }
+            _ => Err(error::CLUSTER_NOT_AVAILABLE),
+        }
     }
 
     async fn dispatch(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {

@@ -195,16 +195,17 @@ impl StreamCatalog {
             replicas,
             owner,
         };
-        let is_new = match self.meta.write_as_leader(fence, command).await? {
-            CatalogResponse::Created { .. } => true,
-            CatalogResponse::Existing { .. } => false,
+        let (id, is_new) = match self.meta.write_as_leader(fence, command).await? {
+            CatalogResponse::Created { id, .. } => (id, true),
+            CatalogResponse::Existing { id } => (id, false),
             CatalogResponse::Refused(why) => return Err(why.into()),
             other => return Err(MetaError::Unknown(format!("{other:?}")).into()),
         };
         if is_new {
             self.advisories.stream_created(account, &key.name);
         }
-        let entry = self.meta.read(|c| c.stream_by_name(&key).cloned()).ok_or(CatalogRefusal::StreamNotFound)?;
+        let entry = self.meta.read(|c| c.stream(id).cloned());
+        let entry = entry.ok_or_else(|| MetaError::Unknown("the stream was deleted meanwhile".to_owned()))?;
         // The stream may have been updated already, so return the configuration of this request.
         Ok(Created { entry: StreamEntry { config, ..entry }, is_new })
     }

@@ -112,11 +112,9 @@ impl StreamInfos {
                     return Ok(WithOrigins { info: StreamInfo { config: config.api.for_response(), ..info }, origins });
                 }
             }
-            if Instant::now() >= deadline {
-                return Err(error::CLUSTER_NOT_AVAILABLE);
-            }
-            if self.meta.read(|c| c.stream(entry.id).is_none()) {
-                return Err(error::STREAM_NOT_FOUND);
+            // The change is in the catalog, so the error must not say that it was rejected.
+            if Instant::now() >= deadline || self.meta.read(|c| c.stream(entry.id).is_none()) {
+                return Err(error::outcome_unknown());
             }
             self.streams.routes().progress(Some(entry.id)).await;
         }

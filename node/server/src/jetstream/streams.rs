@@ -70,6 +70,14 @@ pub(crate) fn command_error(e: &CommandError) -> ApiError {
     }
 }
 
+/// Converts the failure of a catalog change into an API error. The relay must not retry one that may have taken effect.
+fn change_error(e: ChangeError) -> ApiError {
+    match e {
+        ChangeError::Meta(MetaError::Unknown(_)) => error::outcome_unknown(),
+        e => e.into(),
+    }
+}
+
 impl StreamApi {
     #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
@@ -99,8 +107,8 @@ impl StreamApi {
         stream_rules::check_subject_name(stream, &request.config)?;
         let permit =
             timeout(CREATION_WAIT_MAX, self.creations.acquire()).await.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
-        let created =
-            self.stream_catalog.create_in_catalog(account, request.config, request.pedantic, None, None).await?;
+        let created = self.stream_catalog.create_in_catalog(account, request.config, request.pedantic, None, None);
+        let created = created.await.map_err(change_error)?;
         // An existing stream takes no new memory, and may be unavailable for a long time.
         let until_open = created.is_new.then_some(permit);
         let info = self.stream_infos.ready_info(account, &created.entry).await?;
@@ -114,20 +122,17 @@ impl StreamApi {
     pub(crate) async fn update(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         let request = StreamConfigRequest::parse(payload)?;
         stream_rules::check_subject_name(stream, &request.config)?;
-        let entry =
-            self.stream_catalog.update_in_catalog(account, request.config, request.pedantic, None, None, None).await?;
+        let updated =
+            self.stream_catalog.update_in_catalog(account, request.config, request.pedantic, None, None, None);
+        let entry = updated.await.map_err(change_error)?;
         let (info, ()) = tokio::join!(self.stream_infos.ready_info(account, &entry), self.catch_up.on_every_node());
         ok(route, &info?.map(|info| StreamCreateResponse { info, did_create: false }))
     }
 
     pub(crate) async fn delete(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         expect_no_body(payload)?;
-        match self.stream_catalog.delete_in_catalog(account, stream, None, None).await {
-            Ok(()) => ok(route, &Success::YES),
-            // Unlike a create or an update, it must not be retried.
-            Err(ChangeError::Meta(MetaError::Unknown(_))) => Err(error::outcome_unknown()),
-            Err(e) => Err(e.into()),
-        }
+        self.stream_catalog.delete_in_catalog(account, stream, None, None).await.map_err(change_error)?;
+        ok(route, &Success::YES)
     }
 
     pub(crate) async fn purge(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {

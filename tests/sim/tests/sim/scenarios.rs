@@ -9,6 +9,7 @@ mod deletions;
 mod durability;
 mod finished_changes;
 mod loss_reports;
+mod lost_answers;
 mod partitions;
 mod reads;
 mod rejoins;

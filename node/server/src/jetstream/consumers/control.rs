@@ -75,7 +75,7 @@ impl ConsumerApi {
             let info = describe(&self.nodes, &replica, consumer).await;
             replica.resume_consumer(consumer);
             applied.map_err(|e| command_error(&e))?;
-            ok(route, &ResetResponse { info: info.ok_or_else(|| missing(&replica))?, reset_seq: next.get() })
+            ok(route, &ResetResponse { info: info.ok_or_else(error::outcome_unknown)?, reset_seq: next.get() })
         };
         replica.change_consumers(reset).await
     }

@@ -88,7 +88,7 @@ impl ConsumerApi {
         let next_op =
             |view: &View<'_>| decide(&router, view, &stream, config.clone(), action, author, config.name == generated);
         let change = async {
-            let mut is_new = false;
+            let (mut is_new, mut is_changed) = (false, false);
             loop {
                 replica.between_entries().await;
                 let Some(mut op) = replica.read(next_op)? else { break };
@@ -104,11 +104,13 @@ impl ConsumerApi {
                 is_new = matches!(outcome, Some(CreateOutcome::Created(_)));
                 // After a conflict, the request is decided again against the consumer that came first.
                 if !matches!(outcome, Some(CreateOutcome::Conflict(_))) {
+                    is_changed = true;
                     break;
                 }
             }
-            let info =
-                super::describe(&self.nodes, &replica, &config.name).await.ok_or_else(|| super::missing(&replica))?;
+            let Some(info) = super::describe(&self.nodes, &replica, &config.name).await else {
+                return Err(if is_changed { error::outcome_unknown() } else { super::missing(&replica) });
+            };
             if is_new && author != Author::Migration {
                 replica.resume_consumer(&config.name);
             }

@@ -49,6 +49,6 @@ impl ConsumerApi {
         replica.change_consumers(replica.consumer_ops(&ops)).await.map_err(|e| command_error(&e))?;
         let info = describe(&self.nodes, &replica, &name).await;
         replica.resume_consumer(&name);
-        ok(route, &info.ok_or_else(|| missing(&replica))?)
+        ok(route, &info.ok_or_else(error::outcome_unknown)?)
     }
 }

@@ -186,11 +186,7 @@ impl Churn {
         let (op, effect) = match answer.as_ref().map(error_code) {
             Some(None) => (self.answered(action, sent), effect),
             Some(Some(STREAM_EXISTS)) => (self.answered(Action::Present, sent), "stream-exists"),
-            Some(Some(NO_STREAM)) => {
-                // A create or update can take effect, and the stream be deleted before the answer describes it.
-                name.ops.lock().extend(tag_of(action).map(|_| Op { action, sent, answered: None }));
-                (self.answered(Action::Absent, sent), "stream-not-found")
-            }
+            Some(Some(NO_STREAM)) => (self.answered(Action::Absent, sent), "stream-not-found"),
             _ => (Op { action, sent, answered: None }, "stream-change-unknown"),
         };
         tracing::info!("{}: {action:?} through n{} gives {op:?}: {answer:?}", name.name, connection.host);
@@ -283,9 +279,7 @@ impl Churn {
         let op = match code.filter(|_| stream.is_some()) {
             Some(None) => self.answered(action, sent),
             Some(Some(CONSUMER_EXISTS)) => self.answered(Action::Present, sent),
-            Some(Some(NO_CONSUMER_TO_UPDATE)) => self.answered(Action::Absent, sent),
-            // After a create or update, this answer means that the consumer was deleted before it could be described.
-            Some(Some(NO_CONSUMER)) if action == Action::Delete => self.answered(Action::Absent, sent),
+            Some(Some(NO_CONSUMER_TO_UPDATE | NO_CONSUMER)) => self.answered(Action::Absent, sent),
             _ => Op { action, sent, answered: None },
         };
         tracing::info!("{}: consumer {action:?} through n{} gives {op:?}: {answer:?}", name.name, connection.host);
