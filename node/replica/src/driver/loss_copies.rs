@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use headwater_core::ids::{RaftNodeId, StreamId};
+use headwater_core::ids::{NodeId, RaftNodeId, StreamId};
 use headwater_core::loss::Losses;
 use headwater_storage::{FileError, loss_file};
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Driver;
 use crate::env::{PEER_TIMEOUT, encode_numbers};
 use crate::machine::Machine;
-use crate::ports::{Env, NodeId, PeerRequest};
+use crate::ports::{Env, PeerRequest};
 
 /// The least time between two attempts to reach the members that lack the record.
 const RETRY: Duration = Duration::from_secs(1);
@@ -98,8 +98,8 @@ pub(crate) async fn pass_on_losses(env: &Arc<Env>, stream: StreamId) -> bool {
 fn other_members(env: &Env, stream: StreamId) -> Vec<(NodeId, RaftNodeId)> {
     env.read_catalog(|catalog| {
         let Some(entry) = catalog.stream(stream) else { return Vec::new() };
-        let members = entry.members().map(|member| (entry.incarnation_of(member), member.raft_id));
-        members.filter(|(node, _)| *node != env.node.id).collect()
+        let members = entry.members().map(|member| (entry.node_of(member), member.raft_id));
+        members.filter(|(node, _)| *node != env.own_id()).collect()
     })
 }
 
@@ -107,6 +107,6 @@ fn other_members(env: &Env, stream: StreamId) -> Vec<(NodeId, RaftNodeId)> {
 async fn send(env: &Env, stream: StreamId, (node, member): (NodeId, RaftNodeId), losses: &Losses) -> Option<Losses> {
     let mut body = encode_numbers([stream.get(), member.get()]).to_vec();
     body.extend(serde_json::to_vec(losses).expect("plain data"));
-    let answer = env.peers.request(node, PeerRequest::Standing, body.into(), PEER_TIMEOUT).await.ok()?;
+    let answer = env.request(node, PeerRequest::Standing, body.into(), PEER_TIMEOUT).await.ok()?;
     serde_json::from_slice(&answer).ok()
 }
