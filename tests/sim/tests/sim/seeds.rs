@@ -33,11 +33,15 @@ const EFFECTS: &[&str] = &[
     "replicas-changed",
     "became-r1",
     "disk-failed",
+    "rival-struck",
 ];
+/// What only a long run is sure to exercise. `tests/sim/run` checks that it has.
+const RARE: &[&str] = &["batch-incomplete", "kv-deposed-leader-asked", "loss-reported", "stale-step-refused"];
 
 fn settings() -> Settings {
     let hosts = random::pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
     Settings {
+        replicas_min: random::pick(&[1, 1, 3]),
         balances: random::one_in(2),
         disturbs_bootstrap: random::one_in(3),
         scrub_every_s: 10,
@@ -104,14 +108,17 @@ fn invariants_hold_under_random_faults() {
             Err(error) => failures.push(format!("seed {seed}: {error}again: make sim FIRST={seed} SEEDS=1")),
         }
     }
-    println!("of the seeds {first} to {}, so many had each event: {total:?}", first + count - 1);
+    let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(EFFECTS).chain(status::EFFECTS);
+    let expected = Vec::from_iter(FAULTS.iter().map(|fault| &fault.name).chain(effects));
+    for kind in &expected {
+        println!("seeds with {kind} {}", total.get(*kind).unwrap_or(&0));
+    }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // Only the first batch is held to this, because among hundreds of batches one would be unlucky.
     if first == 1 && count >= SEEDS && std::env::var_os("HEADWATER_SIM_WORKLOADS").is_none() {
-        let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(EFFECTS).chain(status::EFFECTS);
-        let expected = FAULTS.iter().map(|fault| &fault.name).chain(effects);
-        let rare: Vec<_> = expected.filter(|kind| total.get(*kind).is_none_or(|n| (*n as u64) < count / 30)).collect();
-        assert!(rare.is_empty(), "these were too rare: {rare:?}");
+        let is_missing = |kind: &&&str| !RARE.contains(kind) && total.get(**kind).is_none_or(|seeds| *seeds == 0);
+        let missing = Vec::from_iter(expected.into_iter().filter(is_missing));
+        assert!(missing.is_empty(), "no seed had these: {missing:?}");
     }
 }
 

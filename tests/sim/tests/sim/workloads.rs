@@ -44,5 +44,5 @@ pub(crate) const WORKLOADS: &[Workload] = &[
 
 /// Mostly three replicas.
 fn random_replicas(world: &World) -> i64 {
-    random::pick(&[1, 3, 3, 3, 5]).min(world.hosts().len()) as i64
+    random::pick(&[1, 1, 3, 3, 3, 3, 5]).max(world.settings.replicas_min).min(world.hosts().len()) as i64
 }

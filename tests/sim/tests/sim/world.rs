@@ -43,6 +43,8 @@ pub(crate) enum Phase {
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) hosts: usize,
+    /// The fewest replicas that a random run gives a stream. A whole store may be damaged only if all have three.
+    pub(crate) replicas_min: usize,
     /// Whether the nodes move leaders and replicas by themselves.
     pub(crate) balances: bool,
     pub(crate) disturbs_bootstrap: bool,
@@ -59,6 +61,7 @@ impl Settings {
     pub(crate) fn quiet(hosts: usize) -> Self {
         Self {
             hosts,
+            replicas_min: 1,
             balances: false,
             disturbs_bootstrap: false,
             format_level: FormatLevel::NEWEST,

@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::client::http;
 use crate::disk::store_path;
 use crate::stream::Stream;
-use crate::world::{World, name_of};
+use crate::world::{Crash, World, name_of};
 
 /// The header of a block or a WAL segment.
 const HEADER_BYTES: u64 = 4096;
@@ -149,9 +149,10 @@ impl Damage {
         Some(())
     }
 
-    /// Corrupts the WAL of a node that is down, mostly in its last records, which can pass for a torn write.
+    /// Kills a node and corrupts its WAL, mostly in its last records, which can pass for a torn write.
     pub(super) fn flip_wal_bit(&mut self) -> Option<()> {
-        (!self.has_hit_store && self.world.node(self.victim).is_none() && self.is_store_redundant()).then_some(())?;
+        (!self.has_hit_store && self.is_store_redundant()).then_some(())?;
+        self.world.crash(self.victim, Crash::Kill);
         let disk = self.world.host(self.victim).disk.clone();
         let scan = Wal::scan(&disk, &store_path("wal"), LastStop::PowerLost).ok()?;
         let segment = scan.segments.iter().rfind(|segment| segment.records > 0)?;

@@ -125,7 +125,8 @@ impl Nemesis {
     }
 
     fn resize(&mut self, at: Target) -> Option<()> {
-        let replicas = random::pick(&[1, 1, 2, 3, 3, 5]).min(self.world.hosts().len()) as i64;
+        let replicas = random::pick(&[1, 1, 2, 3, 3, 5]).max(self.world.settings.replicas_min);
+        let replicas = replicas.min(self.world.hosts().len()) as i64;
         let is_allowed = at.stream.changes().replicas && (replicas >= 3 || self.damage.allows_shrinking());
         is_allowed.then(|| self.update(&at, |config| config.num_replicas = replicas))
     }

@@ -45,6 +45,7 @@ pub(super) const WORKLOAD: Workload = Workload {
         "kv-leader-read",
         "kv-direct-get",
         "kv-not-found",
+        "kv-deposed-leader-asked",
         "kv-unanswered-write-stored",
     ],
 };
