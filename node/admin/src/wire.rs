@@ -95,7 +95,8 @@ pub struct GroupReport {
     pub effective: Durability,
     /// The target durability in the group's Raft log.
     pub desired: Durability,
-    /// What the group promises: its weakest voter's durability.
+    /// What the group promises: its weakest voter's durability. The weakest there is, if this replica does not know the
+    /// voters.
     pub promise: Durability,
     /// Generation of `desired`.
     pub generation: u64,
@@ -111,6 +112,15 @@ pub struct GroupReport {
     /// The nodes of the learners: replicas that do not vote yet.
     #[serde(default)]
     pub learners: Vec<String>,
+}
+
+impl GroupReport {
+    /// Whether the replica knows its group's voters, and so its promise. It does not before it has opened and received
+    /// the membership, nor while it is quarantined or stopped.
+    #[doc(hidden)]
+    pub fn knows_promise(&self) -> bool {
+        self.role != ReplicaRole::Unknown && !self.voters.is_empty()
+    }
 }
 
 /// How messages were lost.

@@ -9,6 +9,11 @@ use headwater_core::watermark::Watermarks;
 use headwater_protocol::rfc3339;
 use headwater_raft::Role;
 
+/// The promise in the report of a replica that does not know it. Every group keeps this one.
+#[doc(hidden)]
+pub const WEAKEST_PROMISE: wire::Durability =
+    wire::Durability { sync_mode: headwater_admin::SyncMode::NoWait, sync_interval_ms: None, allow_async_flush: true };
+
 pub fn role(role: Role) -> ReplicaRole {
     match role {
         Role::Leader => ReplicaRole::Leader,

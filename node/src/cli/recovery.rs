@@ -259,7 +259,7 @@ fn cells(node: &str, group: &GroupReport, committed: u64) -> Vec<String> {
         group.snapshot.map_or_else(|| "-".to_owned(), snapshot),
         if group.effective.allow_async_flush { "async" } else { "sync" }.to_owned(),
         sync(group.effective),
-        group.promise.to_string(),
+        if group.knows_promise() { group.promise.to_string() } else { "-".to_owned() },
     ]
 }
 
@@ -299,7 +299,7 @@ pub(crate) fn is_recovered(seen: &[Seen], stream: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use headwater_crds::SyncMode;
-    use headwater_plan::wire::{StoreSpace, Watermarks};
+    use headwater_plan::wire::{StoreSpace, Voter, Watermarks};
 
     use super::*;
 
@@ -324,7 +324,7 @@ mod tests {
             generation: 1,
             barrier: None,
             quorum_acked_ms: None,
-            voters: Vec::new(),
+            voters: vec![Voter { node: "n1".into(), node_id: 1, effective: durability, generation: 1, granted: None }],
             learners: Vec::new(),
         };
         let report = RecoveryReport {
@@ -345,6 +345,15 @@ mod tests {
         assert!(render_text(&all, &[]).contains("\nBEHIND: committed entries"));
         keep_only(&mut all, "OTHER");
         assert!(!render_text(&all, &[]).contains("BEHIND:"));
+    }
+
+    #[test]
+    fn a_replica_that_does_not_know_the_voters_shows_no_promise() {
+        let snapshot = Snapshot { index: 5, r#async: false, missing: 0 };
+        let mut all = [seen("n1", ReplicaRole::Unknown, 7, snapshot), seen("n2", ReplicaRole::Learner, 7, snapshot)];
+        all[1].report.iter_mut().for_each(|report| report.groups[0].voters.clear());
+        let table = render(&all, None);
+        assert_eq!(table.lines().filter(|row| row.ends_with(" -")).count(), 2, "{table}");
     }
 
     #[test]

@@ -105,7 +105,7 @@ impl Replica {
             (other, _) => other,
         };
         let ahead = machine.log().mark().filter(|mark| mark.is_async(marks.persisted));
-        wire::GroupReport {
+        let own = wire::GroupReport {
             group: spec.group.get(),
             stream: spec.name.clone(),
             account: spec.account.clone(),
@@ -140,6 +140,7 @@ impl Replica {
                 .copied()
                 .map(name)
                 .collect(),
-        }
+        };
+        if own.knows_promise() { own } else { wire::GroupReport { promise: report::WEAKEST_PROMISE, ..own } }
     }
 }

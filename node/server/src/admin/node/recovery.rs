@@ -165,7 +165,8 @@ impl Reporter {
             losses: lost.map(|(since, why)| Loss::total(rfc3339::format(since.get()), why)).into_iter().collect(),
             effective: desired,
             desired,
-            promise: desired,
+            // The catalog does not record how far a change has come.
+            promise: report::WEAKEST_PROMISE,
             generation: 0,
             barrier: None,
             quorum_acked_ms: None,

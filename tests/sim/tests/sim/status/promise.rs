@@ -42,7 +42,10 @@ fn settings_in_use(replica: &Replica) -> Durability {
         let change = view.state.durability();
         let is_granted = change.replicas().get(&spec.raft_id).is_some_and(|own| own.granted.is_some());
         let settings = if is_granted { change.desired() } else { change.effective(spec.raft_id) };
-        settings.effective(spec.is_replicated, view.state.settings().storage).durability
+        let settings = settings.effective(spec.is_replicated, view.state.settings().storage).durability;
+        // Until it applies the first configuration, a replica acknowledges log entries but has no message to flush.
+        let is_configured = view.state.generation().get() > 0;
+        if is_configured { settings } else { Durability { flush: FlushMode::Sync, ..settings } }
     })
 }
 
@@ -60,8 +63,13 @@ fn keeps(used: Durability, promise: wire::Durability) -> bool {
 
 pub(super) fn check(stream: &Stream, before: &Moment, group: &GroupReport) -> Result<()> {
     let (promise, after) = (group.promise, Moment::of(stream));
+    if group.role == ReplicaRole::Unknown || group.voters.is_empty() {
+        let is_weakest = sync_mode(promise) == SyncMode::NoWait && promise.allow_async_flush;
+        ensure!(is_weakest, "a replica that does not know the voters makes a promise");
+        return Ok(());
+    }
     let weakest_listed = group.voters.iter().map(|voter| sync_mode(voter.effective)).max();
-    ensure!(weakest_listed.is_none_or(|mode| mode == sync_mode(promise)), "the promise is not the weakest voter's");
+    ensure!(weakest_listed == Some(sync_mode(promise)), "the promise is not the weakest voter's");
 
     let has_lease = group.voters.len() == 1 || group.quorum_acked_ms.is_some_and(|ms| ms < LEASE_MS);
     let is_current = group.role == ReplicaRole::Leader && group.phase.serves() && has_lease;
