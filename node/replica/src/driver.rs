@@ -19,6 +19,7 @@ mod loss_copies;
 mod raft;
 mod reads;
 mod repair;
+mod resumed;
 mod slices;
 mod state_machine;
 mod status;

@@ -107,8 +107,11 @@ impl Replicas {
             return Some(match replica {
                 // It was reopened as a new member, which has none of that log.
                 Some(replica) if replica.spec().raft_id != member => (replica.spec().raft_id, Standing::Rejoining),
-                // Its log grows after it has resumed.
-                replica => (member, standing.with_log(replica.map(|replica| replica.0.log_end()))),
+                // Its log grows after it has resumed, and stays if it then stops.
+                _ => {
+                    let same = self.get(stream).filter(|replica| replica.spec().raft_id == member);
+                    (member, standing.with_log(same.map(|replica| replica.0.log_end())))
+                }
             });
         }
         let (replica, group) = (replica?, group?);

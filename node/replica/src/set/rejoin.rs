@@ -10,7 +10,8 @@
 //!   leader has kept its quorum without it.
 //! - *Resume*, if the healthy peers are no quorum, every peer has answered, none still leads a quorum, and no replica
 //!   is quarantined as corrupt. All replicas restart with the logs and ids that they have, and only the one with the
-//!   *longest* log (by term, then index) may campaign. At most a suffix of the stream is lost.
+//!   *longest* log (by term, then index) may campaign. At most a suffix of the stream is lost. If that one is lost
+//!   before its election, the quarantine begins again (see `driver::resumed`).
 //! - Otherwise the replica waits, and its status says why.
 //!
 //! A restart does not end the quarantine for a possible loss, because a flag on disk records it. The files are
@@ -36,8 +37,8 @@ const POLL: Duration = Duration::from_secs(1);
 pub(super) enum Release {
     /// The catalog has a new id for the replica.
     NewMember,
-    /// The replica continues with its log as it is. Only the member with the `longest` log is `eligible` to campaign.
-    Resume { eligible: bool, longest: LogPosition },
+    /// The replica continues with its log as it is. Only `leader`, which has the `longest` log, may campaign.
+    Resume { leader: RaftNodeId, longest: LogPosition },
     /// The stream was closed, or the node stops.
     Cancelled,
 }
@@ -103,7 +104,7 @@ impl Quarantine<'_> {
                     tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
                     // Peers still see this replica as quarantined, because its log proves nothing until there is a
                     // leader.
-                    return Release::Resume { eligible: leader == own, longest: last };
+                    return Release::Resume { leader, longest: last };
                 }
                 Next::Wait { .. } | Next::Stuck => {}
             }

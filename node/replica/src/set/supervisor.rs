@@ -230,9 +230,10 @@ impl Supervisor {
                     return AT_ONCE;
                 }
                 Release::Cancelled => return Break(()),
-                Release::Resume { eligible, longest } => {
-                    let log_end = driver.log_end().index;
+                Release::Resume { leader, longest } => {
+                    let (eligible, log_end) = (leader == driver.spec.raft_id, driver.log_end().index);
                     driver.turn(|machine, _| machine.resume_after_loss(longest.term, eligible, log_end));
+                    driver.spawn(Arc::clone(driver).await_election_of(leader));
                 }
             }
         }

@@ -61,6 +61,41 @@ fn a_second_replica_crashes_during_the_promotion_of_the_first() {
     });
 }
 
+/// Only the replica with the longest log may campaign after a resumption, and its node stops before the election.
+#[test]
+fn resumed_replicas_choose_again_when_the_longest_log_is_lost() {
+    each(3, [true, false], async |world, stays_down| {
+        let stream = Stream::create(world, config(NO_WAIT), 0..3).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        stream.publish_now("a.0", 0).await?;
+        world.run_for(1000).await?;
+        let longest = stream.leader()?;
+        let others = [1, 2].map(|offset| (longest + offset) % 3);
+        others.into_iter().for_each(|host| world.crash(host, Crash::Kill));
+        ensure!(tokio::time::timeout(Duration::from_millis(500), stream.publish_now("a.1", 0)).await.is_err());
+        world.crash(longest, Crash::Kill);
+        world.start_all();
+        let has_resumed = |host| stream.replica(host).is_some_and(|replica| replica.raft().is_some());
+        // An election fits between two polls of `until`.
+        let deadline = world.now_ms() + RECOVERED_MS;
+        while !others.into_iter().any(has_resumed) {
+            ensure!(world.now_ms() < deadline, "no shorter log resumes");
+            world.run_for(1).await?;
+        }
+        world.crash(longest, Crash::Kill);
+        if stays_down {
+            let reason = format!("waits to hear from {}", name_of(longest));
+            let waits =
+                |host| stream.replica(host).and_then(|r| r.report().phase_why).is_some_and(|why| why.contains(&reason));
+            world.until(REJOINED_MS, "both name the missing node", || others.into_iter().all(waits)).await?;
+        }
+        stream.distrust(longest);
+        world.wipe(longest);
+        world.start(longest);
+        world.until_healthy(2 * REJOINED_MS).await
+    });
+}
+
 /// The hosts that vote in the catalog's group, once it has its full number of voters.
 async fn catalog_voters(world: &World) -> Result<Vec<usize>> {
     for _ in 0..RECOVERED_MS / 200 {
