@@ -76,15 +76,18 @@ pub(super) fn open(
     });
 
     let mut phase = PhaseLatch::new(&verdict.plan, log_last);
-    if let Some(why) = verdict.quarantine {
-        phase.quarantined(format!("it may have lost acknowledged entries ({why}); asking the other replicas"));
-    }
     let fault = match (log_check::check_stream(disk, &dir, |_| log_last), verdict.plan) {
         (Err(short_log), _) => Some(short_log.to_string()),
         (_, RecoveryPlan::Repair { why }) => Some(format!("needs its peers' data: {why}")),
         (_, RecoveryPlan::Refuse { why }) => Some(why.to_string()),
         _ => None,
     };
+    // A quarantine would hide the fault in the status, where an administrator looks for the corrupt replica.
+    let quarantine = verdict.quarantine.filter(|_| fault.is_none());
+    let needs_quarantine = quarantine.is_some();
+    if let Some(why) = quarantine {
+        phase.quarantined(format!("it may have lost acknowledged entries ({why}); asking the other replicas"));
+    }
     let losses = loss_file::load(disk, &env.node.store_dir, spec.stream).unwrap_or_else(|error| {
         tracing::error!(stream = spec.name, %error, "the record of earlier losses cannot be read");
         Losses::default()
@@ -97,7 +100,6 @@ pub(super) fn open(
     if driver.save_losses().is_ok() && verdict.is_final {
         driver.update_member_file(|file| file.judged = env.node.boot_epoch);
     }
-    let needs_quarantine = verdict.quarantine.is_some() && fault.is_none();
     if let Some(why) = fault {
         driver.fail(Failure::permanent(why));
     }
