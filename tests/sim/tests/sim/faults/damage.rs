@@ -124,12 +124,19 @@ impl Damage {
             self.world.journal.event("quorum-forced", &stream.name);
             self.world.witness.on_loss_accepted(stream.id);
             stream.distrust(self.victim);
-            let survivors = entry.members().filter(|m| entry.votes(m.raft_id) && m.node != name_of(self.victim));
-            let body = json!({"voters": Vec::from_iter(survivors.map(|m| &m.node)), "accept_loss": true});
+            let survivors = entry.members().filter(|m| m.node != name_of(self.victim));
+            let (mut voters, mut learners): (Vec<_>, Vec<_>) = survivors.cloned().partition(|m| entry.votes(m.raft_id));
             let (path, journal) = (format!("/v1/groups/{}/recover", entry.group), Arc::clone(&self.world.journal));
             tokio::spawn(async move {
-                let answer = http::request(host, "POST", &path, &body).await;
-                journal.event("forced-recovery-answered", format_args!("{answer:?}"));
+                loop {
+                    let body = json!({"voters": Vec::from_iter(voters.iter().map(|m| &m.node)), "accept_loss": true});
+                    let answer = format!("{:?}", http::request(host, "POST", &path, &body).await);
+                    journal.event("forced-recovery-answered", &answer);
+                    // The catalog learns of a promotion late, so the refusal may name one of its learners.
+                    let newer = learners.iter().position(|m| answer.contains(&format!("{} also answers", m.node)));
+                    let Some(newer) = newer else { return };
+                    voters.push(learners.remove(newer));
+                }
             });
         }
     }
