@@ -20,7 +20,9 @@ use crate::stream::Stream;
 use crate::world::{Crash, HEAL_MS, Phase, World, name_of};
 
 /// How long an administrator gives a node to repair its store by itself.
-const REPLACE_AFTER_MS: u64 = 20_000;
+const REPLACE_AFTER_MS: u64 = 15_000;
+/// How much longer a stream then gets to elect a leader by itself.
+const FORCE_AFTER_MS: u64 = 20_000;
 
 /// One kind of fault or change.
 #[derive(Clone, Copy)]
@@ -228,6 +230,8 @@ impl Nemesis {
         let is_healed = || {
             if world.now_ms() >= replace_at_ms {
                 self.damage.replace_refused_store();
+            }
+            if world.now_ms() >= replace_at_ms + FORCE_AFTER_MS {
                 self.damage.force_quorums();
             }
             // A node that refuses its store is restarted with a delay, as by Kubernetes.
