@@ -307,7 +307,8 @@ pub fn failed(phase: ReplicaPhase) -> bool {
 /// Combines the answers of all nodes into the observed state of one stream.
 ///
 /// The group's own facts come from its leader: the replica that claims to lead in the highest term,
-/// if its node answered recently. Two claims in one term are a fault, and then there is no leader.
+/// if its node answered recently. Two claims in one term are a fault, and then there is no leader. A leader that does not
+/// know the promise yet does not count either.
 pub fn assemble(account: &str, stream: &str, answers: &[NodeAnswer], entry: StreamView, now: Now) -> Observed {
     let nodes: Vec<NodeView> = answers.iter().map(|answer| node_view(answer, now)).collect();
     let groups: Vec<(&NodeView, &RecoveryReport, &GroupReport)> = nodes
@@ -410,6 +411,9 @@ fn find_leader<'a>(groups: &[Answering<'a>]) -> (Option<Answering<'a>>, Option<S
         let first = first.map(|(node, _, _)| node.name.as_str()).unwrap_or_default();
         let why = format!("both {first} and {} claim term {highest}", second.name);
         return (None, Some(why));
+    }
+    if let Some((node, _, _)) = first.filter(|(_, _, group)| !group.knows_promise()) {
+        return (None, Some(format!("{} is elected, but has not applied the stream's configuration yet", node.name)));
     }
     (first, None)
 }

@@ -96,7 +96,7 @@ pub struct GroupReport {
     /// The target durability in the group's Raft log.
     pub desired: Durability,
     /// What the group promises: its weakest voter's durability. The weakest there is, if this replica does not know the
-    /// voters.
+    /// voters or the stream's configuration.
     pub promise: Durability,
     /// Generation of `desired`.
     pub generation: u64,
@@ -115,11 +115,12 @@ pub struct GroupReport {
 }
 
 impl GroupReport {
-    /// Whether the replica knows its group's voters, and so its promise. It does not before it has opened and received
-    /// the membership, nor while it is quarantined or stopped.
+    /// Whether the replica knows its group's promise. It does not before it has the membership and the first
+    /// configuration, nor while it is quarantined or stopped. A known promise has the sync mode of a voter.
     #[doc(hidden)]
     pub fn knows_promise(&self) -> bool {
-        self.role != ReplicaRole::Unknown && !self.voters.is_empty()
+        let is_a_voters = self.voters.iter().any(|voter| voter.effective.sync_mode == self.promise.sync_mode);
+        self.role != ReplicaRole::Unknown && is_a_voters
     }
 }
 

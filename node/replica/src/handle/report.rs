@@ -141,6 +141,8 @@ impl Replica {
                 .map(name)
                 .collect(),
         };
-        if own.knows_promise() { own } else { wire::GroupReport { promise: report::WEAKEST_PROMISE, ..own } }
+        // Until the first configuration is applied, the state may hold the default mode instead of the stream's.
+        let is_known = own.knows_promise() && state.generation().get() > 0;
+        if is_known { own } else { wire::GroupReport { promise: report::WEAKEST_PROMISE, ..own } }
     }
 }

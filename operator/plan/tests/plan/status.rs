@@ -1,12 +1,12 @@
 //! The conditions and fields of `Stream.status`.
 
 use headwater_crds::conditions::find;
-use headwater_crds::{ConditionType, FlushMode, ReplicaPhase, StreamStatus};
+use headwater_crds::{ConditionType, FlushMode, ReplicaPhase, StreamStatus, SyncMode};
 use headwater_plan::events::object_events;
 use headwater_plan::wire::{Loss, LossKind};
-use headwater_plan::{Desired, Problems, plan, status};
+use headwater_plan::{Desired, Problems, assemble, plan, status};
 
-use crate::world::{World, desired_state, manifest};
+use crate::world::{NAME, World, desired_state, manifest};
 
 const ASYNC: &str = "replicas: 3, allowAsyncFlush: true";
 const SYNC: &str = "replicas: 3, allowAsyncFlush: false";
@@ -55,6 +55,18 @@ fn an_idle_stream_is_ready_and_has_no_abnormal_condition() {
     assert_eq!(status.observed_generation, Some(1));
     assert!(status.conditions.iter().all(|c| c.observed_generation == Some(1)));
     assert!(status.last_applied.is_some());
+}
+
+#[test]
+fn a_leader_without_its_first_configuration_gives_no_promise_and_is_not_ready() {
+    let (world, wanted) = (idle().0, desired_state(ASYNC));
+    let mut answers = world.answers();
+    answers[0].report.as_mut().unwrap().groups[0].promise.sync_mode = SyncMode::NoWait;
+    let seen = assemble("$G", NAME, &answers, world.entry(), world.now());
+    let status = status::report(&wanted, &seen, &plan(&wanted, &seen, world.now()), None, world.now());
+    assert!(status.promise.is_none());
+    let ready = find(&status.conditions, ConditionType::Ready).unwrap();
+    assert_eq!(ready.message, "no leader: n1 is elected, but has not applied the stream's configuration yet");
 }
 
 #[test]

@@ -25,9 +25,16 @@ pub(super) struct Moment {
 impl Moment {
     pub(super) fn of(stream: &Stream) -> Self {
         let entry = stream.entry();
+        // A removed replica runs on with its old settings until its node learns of the removal. The catalog, too, learns
+        // of it only after the leader.
+        let leader = stream.leader().ok().and_then(|host| stream.replica(host)?.raft_state());
+        let is_member = |id| {
+            entry.replicas.iter().any(|member| member.raft_id == id)
+                || leader.as_ref().is_some_and(|group| group.members.voters().contains(&id))
+        };
         let votes = |replica: &Replica| {
             let (spec, takes_part) = (replica.spec(), replica.raft().is_some() || !replica.is_replicated());
-            takes_part && spec.group == entry.group && entry.votes(spec.raft_id)
+            takes_part && spec.group == entry.group && is_member(spec.raft_id) && entry.votes(spec.raft_id)
         };
         let voters = stream.replicas().map(|(_, replica)| replica).filter(votes);
         let weakest = voters.map(|replica| settings_in_use(&replica)).reduce(Durability::weakest);
@@ -63,9 +70,9 @@ fn keeps(used: Durability, promise: wire::Durability) -> bool {
 
 pub(super) fn check(stream: &Stream, before: &Moment, group: &GroupReport) -> Result<()> {
     let (promise, after) = (group.promise, Moment::of(stream));
-    if group.role == ReplicaRole::Unknown || group.voters.is_empty() {
+    if !group.knows_promise() {
         let is_weakest = sync_mode(promise) == SyncMode::NoWait && promise.allow_async_flush;
-        ensure!(is_weakest, "a replica that does not know the voters makes a promise");
+        ensure!(is_weakest, "the promise is neither a voter's nor the weakest there is");
         return Ok(());
     }
     let weakest_listed = group.voters.iter().map(|voter| sync_mode(voter.effective)).max();
