@@ -413,7 +413,7 @@ fn find_leader<'a>(groups: &[Answering<'a>]) -> (Option<Answering<'a>>, Option<S
         return (None, Some(why));
     }
     if let Some((node, _, _)) = first.filter(|(_, _, group)| !group.knows_promise()) {
-        return (None, Some(format!("{} is elected, but has not applied the stream's configuration yet", node.name)));
+        return (None, Some(format!("{} is elected, but has not applied the stream's log yet", node.name)));
     }
     (first, None)
 }

@@ -95,8 +95,7 @@ pub struct GroupReport {
     pub effective: Durability,
     /// The target durability in the group's Raft log.
     pub desired: Durability,
-    /// What the group promises: its weakest voter's durability. The weakest there is, if this replica does not know the
-    /// voters or the stream's configuration.
+    /// What the group promises: its weakest voter's durability. The weakest there is, if this replica does not know it.
     pub promise: Durability,
     /// Generation of `desired`.
     pub generation: u64,
@@ -116,7 +115,8 @@ pub struct GroupReport {
 
 impl GroupReport {
     /// Whether the replica knows its group's promise. It does not before it has the membership and the first
-    /// configuration, nor while it is quarantined or stopped. A known promise has the sync mode of a voter.
+    /// configuration, while it is quarantined or stopped, or as a leader that has applied no entry of its term. A known
+    /// promise has the sync mode of a voter.
     #[doc(hidden)]
     pub fn knows_promise(&self) -> bool {
         let is_a_voters = self.voters.iter().any(|voter| voter.effective.sync_mode == self.promise.sync_mode);

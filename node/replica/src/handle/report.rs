@@ -7,7 +7,7 @@ use headwater_admin::ReplicaRole;
 use headwater_admin::wire;
 use headwater_core::ids::{Generation, LogIndex, RaftNodeId};
 use headwater_core::watermark::Watermarks;
-use headwater_raft::GroupState;
+use headwater_raft::{GroupState, Role};
 
 use crate::machine::{LOCAL_TERM, Log, Machine};
 use crate::{Replica, report};
@@ -141,8 +141,11 @@ impl Replica {
                 .map(name)
                 .collect(),
         };
+        // The previous leader may have committed a switch to a weaker mode. A new one has applied all such entries only
+        // once it has applied the first of its own term.
+        let is_taking_over = group.is_some_and(|group| group.role == Role::Leader && state.applied().term < group.term);
         // Until the first configuration is applied, the state may hold the default mode instead of the stream's.
-        let is_known = own.knows_promise() && state.generation().get() > 0;
+        let is_known = own.knows_promise() && state.generation().get() > 0 && !is_taking_over;
         if is_known { own } else { wire::GroupReport { promise: report::WEAKEST_PROMISE, ..own } }
     }
 }

@@ -66,7 +66,7 @@ fn a_leader_without_its_first_configuration_gives_no_promise_and_is_not_ready() 
     let status = status::report(&wanted, &seen, &plan(&wanted, &seen, world.now()), None, world.now());
     assert!(status.promise.is_none());
     let ready = find(&status.conditions, ConditionType::Ready).unwrap();
-    assert_eq!(ready.message, "no leader: n1 is elected, but has not applied the stream's configuration yet");
+    assert_eq!(ready.message, "no leader: n1 is elected, but has not applied the stream's log yet");
 }
 
 #[test]
