@@ -161,8 +161,6 @@ async fn remove_learner(leader: &Replica, learner: RaftNodeId) -> Result<(), Ser
     if members.is_joint() || members.voters().contains(&learner) {
         return Err(ServeError::NotALearner);
     }
-    if members.nodes.contains(&learner) {
-        group.remove_learners([learner].into()).await?;
-    }
-    Ok(())
+    // Also if it is no member: only a commit proves that no other leader, now or later, counts on its vote.
+    Ok(group.remove_learners([learner].into()).await?)
 }

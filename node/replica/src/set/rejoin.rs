@@ -59,7 +59,8 @@ impl Quarantine<'_> {
         let (began, mut logged) = (Instant::now(), None);
         while set.is_known(entry.id) && !env.stopping.is_cancelled() {
             let (is_catalog_current, current) = (env.catalog.is_current(), env.entry(entry.id));
-            let votes = votes_by_log || current.as_ref().is_none_or(|entry| entry.votes(own));
+            let votes_by_catalog = current.as_ref().is_none_or(|entry| entry.votes(own));
+            let votes = votes_by_log || votes_by_catalog;
             // No commit depended on a learner, and it cannot be elected, so peers need not consider its log.
             let why = if votes || standing == Standing::Damaged { standing } else { Standing::Rejoining };
             *self.recovery.quarantine.lock() = Some((own, if votes { why } else { Standing::Rejoining }));
@@ -81,6 +82,9 @@ impl Quarantine<'_> {
                 latest.entry.members_change(own) || env.entry(entry.id).is_some_and(|now| now.members_change(own));
             let next = match decide(own, why, votes, &others) {
                 Next::Rejoin if votes && members_change => decide_by_leader(own, why, &others, absent),
+                // The log may lack the entry that took this replica's vote away, and then the leader never loses its
+                // quorum. So the replica asks to be removed as a learner, which a leader refuses to a voter.
+                Next::Wait { .. } if !votes_by_catalog => decide(own, why, false, &others),
                 next => next,
             };
             if logged != Some((next.clone(), is_catalog_current)) {

@@ -202,6 +202,35 @@ fn a_leader_whose_vote_the_catalog_has_missed_resumes_during_a_promotion() {
     });
 }
 
+/// The replica's log still makes it a voter, but the leader has a quorum without it.
+#[test]
+fn a_quarantined_replica_that_missed_its_removal_rejoins_when_the_stream_grows_again() {
+    each(3, [1, 2], async |world, offset| {
+        let stream = loaded(world, NO_WAIT, 3).await?;
+        let host = (stream.leader()? + offset) % 3;
+        // Keeps the removed replicas in the catalog under their Raft ids.
+        *world.is_proposal_lost.lock() = Some(|command| {
+            matches!(command, CatalogCommand::MembersLeft { .. } | CatalogCommand::RejoinReplica { .. })
+        });
+        world.crash(host, Crash::Kill);
+        world.run_for(4000).await?;
+        stream.resize(1).await?;
+        let has_shrunk = || {
+            let mut states = stream.replicas().filter_map(|(_, replica)| replica.raft_state());
+            states.any(|state| state.members.voters().len() == 1)
+        };
+        world.until(REJOINED_MS, "the group has one voter", has_shrunk).await?;
+        world.start(host);
+        world.run_for(4000).await?;
+        stream.resize(3).await?;
+        world.until(REJOINED_MS, "the removed replicas are kept", || stream.entry().replicas.len() == 3).await?;
+        // The other one learns that it has no vote.
+        world.run_for(5000).await?;
+        *world.is_proposal_lost.lock() = None;
+        world.until_healthy(REJOINED_MS).await
+    });
+}
+
 /// The group cannot shrink while a replica that stays is down, so the replaced member keeps its vote.
 #[test]
 fn a_rejoining_member_stays_listed_while_its_predecessor_votes() {
