@@ -169,6 +169,24 @@ pub fn decide_by_leader(
     decide(own, standing, true, &without_votes.collect())
 }
 
+/// Checks a [`Next::Resume`] that chose `chosen` against what the `others` report after they were told to restart their
+/// Raft tasks. Returns where the chosen log ends, or `None` if the replica must stay in quarantine.
+///
+/// A leader that has regained its quorum does not restart, and a silent peer may not have. Either could still count on
+/// entries that this replica has lost.
+#[doc(hidden)]
+pub fn confirm_resume(
+    own: RaftNodeId,
+    standing: Standing,
+    others: &BTreeMap<RaftNodeId, Option<Standing>>,
+    chosen: RaftNodeId,
+) -> Option<LogPosition> {
+    match decide_by_leader(own, standing, others, LEADERLESS_AFTER) {
+        Next::Resume { leader, last } if leader == chosen => Some(last),
+        _ => None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -248,6 +266,16 @@ mod tests {
         );
         assert_eq!(decide_by_leader(id(1), own, &leaderless, LEADERLESS_AFTER), resume);
         assert_eq!(decide_by_leader(id(1), Standing::Damaged, &leaderless, LEADERLESS_AFTER), Next::Stuck);
+    }
+
+    #[test]
+    fn a_replica_does_not_resume_beside_a_leader_that_has_regained_its_quorum() {
+        let own = Standing::MayHaveLost { last: at(3, 90) };
+        let confirm = |second| confirm_resume(id(1), own, &others(&[(2, second), (3, healthy(at(3, 92)))]), id(2));
+        assert_eq!(confirm(healthy(at(3, 95))), Some(at(3, 95)));
+        assert_eq!(confirm(Some(Standing::Sound { last: at(3, 95), repairing: false, leads: true })), None);
+        assert_eq!(confirm(None), None, "it may have missed the request to restart");
+        assert_eq!(confirm(healthy(at(3, 91))), None, "the wrong replica was told to campaign");
     }
 
     #[test]

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::ids::{LogPosition, RaftNodeId};
-use headwater_core::rejoin::{Next, Standing, decide, decide_by_leader};
+use headwater_core::rejoin::{Next, Standing, confirm_resume, decide, decide_by_leader};
 use headwater_raft::force_recovery::last_members;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
@@ -100,15 +100,16 @@ impl Quarantine<'_> {
                     Ok(()) => self.ask_for_new_id().await,
                     Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
                 },
-                Next::Resume { leader, last } => {
+                Next::Resume { leader, .. } => {
                     latest.restart_others(leader);
-                    // A link delivers in order. Once the peers answer this, they have handled the restart request, so
-                    // no former leader expects entries that were lost here.
-                    env.ask_standings(latest.entry, own).await;
-                    tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
-                    // Peers still see this replica as quarantined, because its log proves nothing until there is a
-                    // leader.
-                    return Release::Resume { leader, longest: last };
+                    // A link delivers in order, so a peer that answers this has handled the restart request.
+                    let others = env.ask_standings(latest.entry, own).await;
+                    if let Some(longest) = confirm_resume(own, why, &others, leader) {
+                        tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
+                        // Peers still see this replica as quarantined, because its log proves nothing until there is a
+                        // leader.
+                        return Release::Resume { leader, longest };
+                    }
                 }
                 Next::Wait { .. } | Next::Stuck => {}
             }
