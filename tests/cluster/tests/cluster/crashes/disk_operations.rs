@@ -16,7 +16,7 @@ use crate::{is_long, permutations, run};
 /// The requests and the clean stop after them take fewer disk operations than this.
 const OPERATIONS_MAX: u64 = 300;
 /// The short form tries one operation in this many.
-const SAMPLE: usize = 15;
+const SAMPLE: usize = 30;
 /// A client retries a request after this long.
 const RETRY_AFTER: Duration = Duration::from_millis(700);
 /// Within this time every request must succeed, whichever node died, and a restarted node must recover.
@@ -136,7 +136,7 @@ async fn kill_at(cluster: &mut Cluster, nth: u64, leads: bool) -> anyhow::Result
 /// Sends publishes, acks, a delete, an update and a purge, and then stops a node cleanly, while the leader or a
 /// follower dies at a disk operation. Every acknowledged request takes effect exactly once.
 ///
-/// The short form tries one operation in fifteen, at the leader. The long form tries each, also at a follower.
+/// The short form tries one operation in thirty, at the leader. The long form tries each, also at a follower.
 #[test]
 fn requests_take_effect_once_at_whichever_disk_operation_a_node_dies() {
     run(async |cluster| {

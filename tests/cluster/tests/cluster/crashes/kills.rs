@@ -11,7 +11,7 @@ use headwater_cluster_tests::{
 };
 use serde_json::json;
 
-use crate::{RECOVERED, permutations, resumed, run, sleep};
+use crate::{RECOVERED, is_long, permutations, resumed, run, sleep};
 
 /// The timeout for replicas that may have lost acknowledged entries. They wait for all their peers, and some refetch
 /// the whole stream.
@@ -70,7 +70,7 @@ fn killing_a_follower_and_the_leader_loses_nothing_in_always_long() {
 
 /// The sync mode is set through stream metadata, as a plain NATS client would do it.
 #[test]
-fn killing_a_follower_and_the_leader_loses_nothing_in_interval() {
+fn killing_a_follower_and_the_leader_loses_nothing_in_interval_long() {
     run(async |cluster| {
         let mut config = Cluster::stream_config("KI", 3);
         config.metadata.insert("headwater.sync_mode".into(), "interval".into());
@@ -202,7 +202,7 @@ fn an_r1_stream_has_every_acknowledged_message_in_its_first_answer_after_a_kill(
             let stream = config.name.clone();
             cluster.create_stream(config).await?;
             let ledger = Ledger::new();
-            for _ in 0..2 {
+            for _ in 0..if is_long() { 2 } else { 1 } {
                 let load = Load::start(cluster, &stream, &ledger, LoadOptions::on(&stream)).await?;
                 sleep(700).await;
                 let owner = cluster.leader_of(&stream).await?;
@@ -295,14 +295,14 @@ fn the_audit_notices_a_missing_message() {
 }
 
 /// A leader is paused while another is elected. When it resumes, it must not serve an overwritten value, even to
-/// requests that were queued during the pause.
+/// requests that were queued during the pause. The short form stops after the first pause that yields enough answers.
 #[test]
 fn a_leader_deposed_while_paused_serves_no_stale_read() {
     run(async |cluster| {
         let mut config = Cluster::stream_config("LAST", 3);
         config.max_messages_per_subject = 1;
         cluster.create_stream(config).await?;
-        let mut answered = 0;
+        let (mut answered, enough) = (0, if is_long() { 20 } else { 6 });
         for _ in 0..3 {
             cluster.wait_replicas("LAST").await?;
             let old = cluster.leader_of("LAST").await?;
@@ -327,8 +327,11 @@ fn a_leader_deposed_while_paused_serves_no_stale_read() {
                 let seq = answer["message"]["seq"].as_u64();
                 ensure!(seq == Some(acknowledged), "message {seq:?} for {acknowledged}: {answer}");
             }
+            if answered > enough && !is_long() {
+                break;
+            }
         }
-        ensure!(answered > 20 || !cluster.is_headwater(), "only {answered} answers");
+        ensure!(answered > enough || !cluster.is_headwater(), "only {answered} answers");
         Ok(())
     });
 }

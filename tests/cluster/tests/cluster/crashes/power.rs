@@ -11,7 +11,7 @@ use futures::StreamExt as _;
 use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cause, Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Loss, Mode, Moment, promise};
 
-use crate::{run_on, sleep};
+use crate::{permutations, run_on, sleep};
 
 const DISK_BYTES: u64 = 1 << 30;
 /// Time for all nodes to start and replay. They may have to wait for each other first.
@@ -39,12 +39,12 @@ pub(crate) fn rounds() -> u32 {
 
 /// All three nodes lose power at once, after acknowledged entries have been purged from the Raft log. Each mode loses
 /// no more than it allows, and `always` loses nothing. `always` runs separately, because its fsyncs of the shared WAL
-/// would protect the other streams.
+/// would protect the other streams. The short form tries only `always`.
 #[test]
 fn a_power_cut_after_a_log_purge_loses_no_more_than_each_mode_allows() {
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         let turns: [&[Mode]; 2] = [&[Mode::Always], &[Mode::Interval, Mode::NoWait]];
-        for (round, modes) in (1..=rounds()).flat_map(|round| turns.map(|modes| (round, modes))) {
+        for (round, modes) in (1..=rounds()).flat_map(|round| permutations(1, turns).map(move |modes| (round, modes))) {
             let mut streams = Vec::new();
             for &mode in modes {
                 let name = format!("ALL{round}-{}", mode.name());
@@ -128,7 +128,7 @@ fn a_power_cut_during_slow_fsyncs_loses_nothing_in_always() {
 
 /// The leader loses power in `interval`. It rejoins as a new member, and nothing is lost.
 #[test]
-fn a_power_cut_of_the_leader_loses_nothing_in_interval() {
+fn a_power_cut_of_the_leader_loses_nothing_in_interval_long() {
     run_on(Cluster::on_power_disks(3, DISK_BYTES), async |cluster| {
         cluster.create_stream(config("MINOR", 3, "interval")).await?;
         let ledger = Ledger::new();

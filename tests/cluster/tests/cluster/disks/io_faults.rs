@@ -43,7 +43,7 @@ fn a_kill_at_a_disk_operation_under_load_loses_nothing_long() {
 /// On both followers, an fsync takes longer than a leader may go without hearing from a quorum. Publishers wait, and
 /// none gets an error.
 #[test]
-fn publishers_wait_for_stalled_disks() {
+fn publishers_wait_for_stalled_disks_long() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("STILL", 3)).await?;
         cluster.wait_replicas("STILL").await?;
@@ -68,7 +68,7 @@ fn publishers_wait_for_stalled_disks() {
 /// The leader is dead, and one of the two remaining nodes cannot sync its WAL for a while. A power cut would erase that
 /// node's vote, for itself or the other, so neither may lead before the vote is on disk.
 #[test]
-fn a_vote_counts_only_once_it_is_on_disk() {
+fn a_vote_counts_only_once_it_is_on_disk_long() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("VOTE", 3)).await?;
         cluster.wait_replicas("VOTE").await?;

@@ -10,7 +10,7 @@ use anyhow::ensure;
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Stopwatch};
 
-use crate::{RECOVERED, permutations, run, run_on, sleep};
+use crate::{RECOVERED, run, run_on, sleep};
 
 const DISK_BYTES: u64 = 420 << 20;
 
@@ -58,10 +58,9 @@ fn a_leader_with_a_full_disk_steps_down_and_recovers_when_space_is_freed() {
 }
 
 /// Two of three disks fill, and a node is killed and restarted. Nothing is acknowledged that a majority cannot store,
-/// nothing acknowledged is lost, and the cluster recovers by itself once space is freed. The long form then fills all
-/// three.
+/// nothing acknowledged is lost, and the cluster recovers by itself once space is freed. Then all three fill.
 #[test]
-fn a_majority_of_full_disks_stops_writes_until_space_is_freed() {
+fn a_majority_of_full_disks_stops_writes_until_space_is_freed_long() {
     run_on(Cluster::on_small_disks(DISK_BYTES), async |cluster| {
         cluster.create_stream(Cluster::stream_config("FULL", 3)).await?;
         let ledger = Ledger::new();
@@ -69,7 +68,7 @@ fn a_majority_of_full_disks_stops_writes_until_space_is_freed() {
         sleep(1000).await;
         let leader = cluster.leader_of("FULL").await?;
         let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
-        for full in permutations(1, [vec![leader, one], vec![leader, one, other]]) {
+        for full in [vec![leader, one], vec![leader, one, other]] {
             for node in &full {
                 cluster.disk(*node).fill()?;
             }

@@ -124,7 +124,7 @@ fn a_replica_with_a_corrupt_checkpoint_is_repaired_from_its_peers_long() {
 /// A replica reports `Recovered` only once it votes, so another may fail as soon as it does. Wipes and corruption
 /// alternate without a pause.
 #[test]
-fn another_replica_may_fail_as_soon_as_the_previous_one_has_recovered() {
+fn another_replica_may_fail_as_soon_as_the_previous_one_has_recovered_long() {
     run(async |cluster| {
         if !cluster.is_headwater() {
             return Ok(());

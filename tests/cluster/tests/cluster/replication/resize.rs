@@ -182,7 +182,7 @@ fn a_stream_recovers_from_a_kill_of_all_nodes_before_its_learners_are_promoted_l
 
 /// Three replicas shrink to one, whose disk is slow. Its power is cut as soon as it is alone, and nothing is lost.
 #[test]
-fn the_last_replica_has_everything_on_disk_after_a_shrink() {
+fn the_last_replica_has_everything_on_disk_after_a_shrink_long() {
     run_on(Cluster::on_power_disks(3, 1 << 30), async |cluster| {
         cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         let ledger = Ledger::new();
