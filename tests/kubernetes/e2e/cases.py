@@ -432,6 +432,7 @@ def a_pod_whose_pvc_is_deleted_rejoins_and_catches_up(world):
     expect(incarnation() != before, f"{name} has an empty disk and is still incarnation {before}")
 
 
+@long_only
 @case
 def a_wiped_pod_waits_for_the_pod_with_the_messages(world):
     """a node that lost its disk and one that was away when the last messages came never agree to go on without the third"""
@@ -549,6 +550,7 @@ def canary_with_a_rejected_value(world):
     return bad_changes.stops_at_one_pod(world, bad_changes.REJECTED_VALUE, "delete")
 
 
+@long_only
 @under_load
 @on_our_own
 def canary_that_rejects_writes(world):
