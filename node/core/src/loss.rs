@@ -37,7 +37,7 @@ pub struct Loss {
     /// The number of lost messages in that range, or 0 if it is unknown. After overlapping losses were merged, it is
     /// the greater of their numbers.
     pub messages: u64,
-    /// When it was noticed.
+    /// When it was noticed. For an accepted [`Unsynced`](LossKind::Unsynced) loss, when it was accepted.
     pub since: Timestamp,
     /// The explanation for an administrator. For damage, it names the file and offset.
     pub why: String,
@@ -49,6 +49,16 @@ pub struct Loss {
 impl Loss {
     fn covers(&self, other: &Self) -> bool {
         self.kind == other.kind && self.first <= other.first && other.last <= self.last
+    }
+
+    /// Whether this record replaces `known`, which covers the same sequences. Damage stays accepted. But a stream can
+    /// lose its end twice at one sequence, so an unsynced loss that is noticed after the acceptance is a new one.
+    fn supersedes(&self, known: &Self) -> bool {
+        self.accepted != known.accepted
+            && match self.kind {
+                LossKind::Damaged => self.accepted,
+                LossKind::Unsynced => (self.since, self.accepted) > (known.since, known.accepted),
+            }
     }
 }
 
@@ -65,8 +75,12 @@ impl Losses {
         let overlaps =
             |known: &&mut Loss| known.kind == loss.kind && known.first <= loss.last && loss.first <= known.last;
         if let Some(known) = self.0.iter_mut().find(overlaps) {
-            if known.first <= loss.first && loss.last <= known.last {
-                return false;
+            if known.covers(&loss) {
+                let is_new = !loss.accepted && loss.supersedes(known);
+                if is_new {
+                    (known.since, known.accepted) = (loss.since, false);
+                }
+                return is_new;
             }
             known.first = known.first.min(loss.first);
             known.last = known.last.max(loss.last);
@@ -88,14 +102,16 @@ impl Losses {
         true
     }
 
-    /// Adds what another replica knows. A loss is accepted if either has accepted a range that covers it. Returns
-    /// whether anything changed.
+    /// Adds what another replica knows. A loss is accepted if either has accepted a range that covers it, unless it
+    /// has happened again since. Returns whether anything changed.
     #[doc(hidden)]
     pub fn merge(&mut self, theirs: &Self) -> bool {
         let before = self.clone();
         for loss in theirs.iter() {
             if self.0.iter().any(|known| known.covers(loss)) {
-                self.0.iter_mut().filter(|known| loss.covers(known)).for_each(|known| known.accepted |= loss.accepted);
+                for known in self.0.iter_mut().filter(|known| loss.covers(known) && loss.supersedes(known)) {
+                    known.clone_from(loss);
+                }
                 continue;
             }
             self.0.retain(|known| !loss.covers(known));
@@ -121,6 +137,15 @@ impl Losses {
     /// Marks all losses as accepted by an administrator.
     pub fn accept(&mut self) {
         self.0.iter_mut().for_each(|loss| loss.accepted = true);
+    }
+
+    /// As [`accept`](Self::accept), and notes the time, which tells a later loss from a late copy of an accepted one.
+    #[doc(hidden)]
+    pub fn accept_at(&mut self, now: Timestamp) {
+        for loss in self.0.iter_mut().filter(|loss| loss.kind == LossKind::Unsynced && !loss.accepted) {
+            loss.since = loss.since.max(now);
+        }
+        self.accept();
     }
 
     /// Forgets the losses that end before `first_seq`, the stream's first sequence.
@@ -189,6 +214,20 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_second_loss_at_an_accepted_sequence_is_reported_by_every_replica() {
+        let noticed = |at| Loss { since: Timestamp::new(at), ..loss(LossKind::Unsynced, 7, 7) };
+        let is_reported = |losses: &Losses| losses.since(StreamSeq::FIRST).count() == 1;
+        let (mut ours, mut theirs) = (Losses(vec![noticed(10)]), Losses(vec![noticed(11)]));
+        ours.accept_at(Timestamp::new(20));
+        assert!(!ours.merge(&theirs) && theirs.merge(&ours), "both noticed the first loss before its acceptance");
+        assert!(!is_reported(&ours) && !is_reported(&theirs));
+
+        assert!(ours.add(noticed(30)));
+        assert!(!ours.merge(&theirs) && theirs.merge(&ours));
+        assert!(is_reported(&ours) && is_reported(&theirs));
     }
 
     #[test]

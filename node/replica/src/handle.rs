@@ -136,7 +136,8 @@ impl Replica {
     /// Records that an administrator accepts the known losses, tells the replicas that answer, and returns how many
     /// there were. The others learn of it when they are back.
     pub async fn accept_losses(&self) -> Result<usize, FileError> {
-        let (count, driver) = (self.0.turn(|machine, _| machine.accept_losses()), Arc::clone(&self.0));
+        let now = self.0.env.host.now();
+        let (count, driver) = (self.0.turn(|machine, _| machine.accept_losses(now)), Arc::clone(&self.0));
         self.0.env.blocking(move |_| driver.save_losses()).await?;
         self.0.copy_losses().await;
         Ok(count)

@@ -125,9 +125,9 @@ impl Machine {
     }
 
     /// Accepts the known losses, which ends their reporting. Returns how many were being reported.
-    pub(crate) fn accept_losses(&mut self) -> usize {
+    pub(crate) fn accept_losses(&mut self, now: Timestamp) -> usize {
         let count = self.health.losses.since(self.state.first_seq()).count();
-        self.health.losses.accept();
+        self.health.losses.accept_at(now);
         self.health.has_unsaved_losses = true;
         count
     }

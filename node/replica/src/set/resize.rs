@@ -97,7 +97,7 @@ async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) ->
             && health.integrity.corruption().or(health.corruption_loss(machine.state())).is_some()
     });
     if is_corrupt_r1 {
-        // New replicas would not know what it has lost.
+        // New replicas cannot copy the messages that it has lost.
         tracing::debug!(stream, "a corrupt R1 stream is not copied");
         return false;
     }
