@@ -30,9 +30,11 @@ impl Driver {
                 // A peer leads.
                 Next::Rejoin | Next::RejoinWithout(_) => false,
                 Next::Resume { leader, .. } => leader != chosen,
-                Next::Wait { .. } | Next::Stuck => true,
+                // The election needs only a majority, whereas a new quarantine would wait for every replica.
+                Next::Wait { .. } => chosen != own && others.get(&chosen).is_none_or(Option::is_none),
+                Next::Stuck => true,
             };
-            if is_hopeless && !self.log.state().is_some_and(|group| group.leads_a_majority()) {
+            if is_hopeless && !self.log.state().is_some_and(|group| group.has_leader()) {
                 return self.turn(|machine, fx| {
                     machine.show_quarantined("it may have lost acknowledged entries; asking the other replicas again");
                     machine.stop_to_reopen("its group has resumed, but has elected no leader", fx);

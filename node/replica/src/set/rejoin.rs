@@ -20,6 +20,7 @@
 use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogPosition, RaftNodeId};
 use headwater_core::rejoin::{Next, Standing, confirm_resume, decide, decide_by_leader};
 use headwater_raft::force_recovery::last_members;
@@ -84,7 +85,10 @@ impl Quarantine<'_> {
                 Next::Rejoin if votes && members_change => decide_by_leader(own, why, &others, absent),
                 // The log may lack the entry that took this replica's vote away, and then the leader never loses its
                 // quorum. So the replica asks to be removed as a learner, which a leader refuses to a voter.
-                Next::Wait { .. } if !votes_by_catalog => decide(own, why, false, &others),
+                // Before level 4, a leader may agree without a commit.
+                Next::Wait { .. } if !votes_by_catalog && env.catalog.format_level() >= FormatLevel::FOUR => {
+                    decide(own, why, false, &others)
+                }
                 next => next,
             };
             if logged != Some((next.clone(), is_catalog_current)) {
