@@ -233,9 +233,8 @@ impl<B: Source> ByteReader<B> {
 /// If `bytes` is too short. The caller checks the layout's length first.
 #[inline]
 pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    let mut raw = [0; 4];
-    raw.copy_from_slice(&bytes[at..at + 4]);
-    u32::from_le_bytes(raw)
+    // Without link-time optimization, `copy_from_slice` can become a call to `memcpy`.
+    u32::from_le_bytes(*bytes[at..].first_chunk().expect("the caller has checked the length"))
 }
 
 /// The `u64` at offset `at` of a fixed layout.
@@ -244,9 +243,7 @@ pub fn u32_at(bytes: &[u8], at: usize) -> u32 {
 /// If `bytes` is too short. The caller checks the layout's length first.
 #[inline]
 pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    let mut raw = [0; 8];
-    raw.copy_from_slice(&bytes[at..at + 8]);
-    u64::from_le_bytes(raw)
+    u64::from_le_bytes(*bytes[at..].first_chunk().expect("the caller has checked the length"))
 }
 
 #[cfg(test)]

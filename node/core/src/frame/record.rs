@@ -75,6 +75,7 @@ pub struct Record<'a> {
 impl<'a> Record<'a> {
     /// Parses the record at the start of `bytes`, which may continue beyond it. This validates the lengths but not the
     /// CRC (see [`Record::check_crc`]).
+    #[inline]
     pub(super) fn parse(bytes: &'a [u8], base_seq: StreamSeq, base_ts: Timestamp) -> Result<Self, FrameError> {
         if bytes.len() < RECORD_HEADER_LEN {
             return Err(FrameError::RecordTruncated);
@@ -169,6 +170,7 @@ impl StoredRecord {
     }
 
     /// The borrowed view.
+    #[inline]
     pub fn as_record(&self) -> Record<'_> {
         Record::parse(&self.bytes, self.base_seq, self.base_ts).expect("lengths were checked when this record was made")
     }
