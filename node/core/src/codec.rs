@@ -246,6 +246,15 @@ pub fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(*bytes[at..].first_chunk().expect("the caller has checked the length"))
 }
 
+/// Overwrites the field at offset `at` of a fixed layout.
+///
+/// # Panics
+/// If `bytes` is too short.
+#[inline]
+pub(crate) fn set_at<const N: usize>(bytes: &mut [u8], at: usize, field: [u8; N]) {
+    *bytes[at..].first_chunk_mut().expect("the layout has room for the field") = field;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@ use super::{
     COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LEVEL_4_RULES, LZ4, RECORD_HEADER_LEN, RecordFlags,
     VERSION, u32_at,
 };
+use crate::codec::set_at;
 use crate::crc::crc32c;
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
@@ -91,12 +92,12 @@ impl FrameBuilder {
         let start = self.buf.len();
         let seq_delta = self.offsets.len() as u32;
         let mut head = [0u8; RECORD_HEADER_LEN];
-        head[4..8].copy_from_slice(&(len as u32).to_le_bytes());
-        head[8..12].copy_from_slice(&seq_delta.to_le_bytes());
-        head[12..16].copy_from_slice(&ts_delta.to_le_bytes());
-        head[16..18].copy_from_slice(&subject_len.to_le_bytes());
+        set_at(&mut head, 4, (len as u32).to_le_bytes());
+        set_at(&mut head, 8, seq_delta.to_le_bytes());
+        set_at(&mut head, 12, ts_delta.to_le_bytes());
+        set_at(&mut head, 16, subject_len.to_le_bytes());
         head[18] = flags.bits();
-        head[20..24].copy_from_slice(&(headers.len() as u32).to_le_bytes());
+        set_at(&mut head, 20, (headers.len() as u32).to_le_bytes());
         if flags.has(RecordFlags::COMPRESSED) {
             self.buf[11] = LZ4;
         }
@@ -107,7 +108,7 @@ impl FrameBuilder {
         self.buf.put_slice(payload);
         self.buf.put_slice(b"\r\n");
         let crc = crc32c(&self.buf[start + 4..]);
-        self.buf[start..start + 4].copy_from_slice(&crc.to_le_bytes());
+        set_at(&mut self.buf, start, crc.to_le_bytes());
         self.offsets.push(start as u32);
         Ok(StreamSeq::new(self.base_seq.get() + u64::from(seq_delta)))
     }
@@ -157,15 +158,15 @@ impl FrameBuilder {
             self.buf.put_u32_le(*offset);
         }
         let len = self.buf.len() as u32;
-        self.buf[0..4].copy_from_slice(&len.to_le_bytes());
-        self.buf[56..60].copy_from_slice(&count.to_le_bytes());
-        self.buf[60..64].copy_from_slice(&(table as u32).to_le_bytes());
+        set_at(&mut self.buf, 0, len.to_le_bytes());
+        set_at(&mut self.buf, 56, count.to_le_bytes());
+        set_at(&mut self.buf, 60, (table as u32).to_le_bytes());
         let mut crc = FrameCrc::new(&self.buf[8..HEADER_LEN]);
         for offset in &self.offsets {
             crc.record(u32_at(&self.buf, *offset as usize).to_le_bytes());
         }
         let crc = crc.finish(&self.buf[table..]);
-        self.buf[4..8].copy_from_slice(&crc.to_le_bytes());
+        set_at(&mut self.buf, 4, crc.to_le_bytes());
         self.buf.freeze()
     }
 }

@@ -57,7 +57,7 @@ pub use parse::{Frame, FrameError, Records};
 pub use record::{OwnedRecord, Record, RecordFlags, StoredRecord};
 pub use scan::{FrameScan, scan};
 
-use crate::codec::{u32_at, u64_at};
+use crate::codec::{set_at, u32_at, u64_at};
 use crate::crc::{crc32c, crc32c_append};
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
@@ -162,7 +162,7 @@ impl FrameCrc {
             self.crc = crc32c_append(self.crc, &self.pending);
             self.used = 0;
         }
-        self.pending[self.used..self.used + 4].copy_from_slice(&crc_bytes);
+        set_at(&mut self.pending, self.used, crc_bytes);
         self.used += 4;
     }
 
