@@ -214,24 +214,22 @@ impl ApiRelay {
     }
 }
 
-/// Whether a request may be sent again when it is unknown whether it was executed. A second create, update or delete
-/// would undo what another client did in between, or be rejected although the first took effect.
+/// Whether a request may be sent again when it is unknown whether it was executed. Only reads may. A second change
+/// could undo what another client did in between, or be rejected although the first took effect. That includes a
+/// step-down, which would depose the new leader, or fail because the preferred node already leads.
 fn is_repeatable(route: &ApiRoute<'_>) -> bool {
     use ApiRoute as R;
-    !matches!(
+    matches!(
         route,
-        R::StreamCreate { .. }
-            | R::StreamUpdate { .. }
-            | R::StreamDelete { .. }
-            | R::StreamPurge { .. }
-            | R::StreamMsgDelete { .. }
-            | R::StreamPeerRemove { .. }
-            | R::ConsumerCreate { .. }
-            | R::ConsumerDurableCreate { .. }
-            | R::ConsumerDelete { .. }
-            | R::ConsumerPause { .. }
-            | R::ConsumerReset { .. }
-            | R::ConsumerUnpin { .. }
+        R::Info
+            | R::StreamNames
+            | R::StreamList
+            | R::StreamInfo { .. }
+            | R::StreamMsgGet { .. }
+            | R::DirectGet { .. }
+            | R::ConsumerNames { .. }
+            | R::ConsumerList { .. }
+            | R::ConsumerInfo { .. }
     )
 }
 
@@ -288,6 +286,17 @@ pub(super) fn not_served(route: &ApiRoute<'_>) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_read_is_repeated_after_a_lost_answer_but_a_step_down_is_not() {
+        let repeats = |endpoint| is_repeatable(&ApiRoute::parse(format!("$JS.API.{endpoint}").as_bytes()).unwrap());
+        for read in ["INFO", "STREAM.LIST", "STREAM.INFO.S", "STREAM.MSG.GET.S", "CONSUMER.INFO.S.C"] {
+            assert!(repeats(read), "{read}");
+        }
+        for step_down in ["STREAM.LEADER.STEPDOWN.S", "CONSUMER.LEADER.STEPDOWN.S.C", "META.LEADER.STEPDOWN"] {
+            assert!(!repeats(step_down), "{step_down}");
+        }
+    }
 
     #[test]
     fn an_unsupported_endpoint_is_named_as_in_its_subject() {

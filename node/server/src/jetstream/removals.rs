@@ -12,9 +12,9 @@ use headwater_protocol::api::stream::PeerRequest;
 use super::api::{Answer, ok};
 use super::streams::leader_of;
 use crate::cluster::balance::mover::Mover;
-use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
+use crate::meta::{Meta, MetaError};
 use crate::shard::LocalStreams;
 
 /// The endpoints that take replicas off a node.
@@ -76,7 +76,9 @@ impl Removals {
         match self.meta.write(None, CatalogCommand::SetNodeState { name, state: NodeState::Draining }).await {
             Ok(CatalogResponse::Refused(why)) => Err(because(error::PEER_REMAP_FAILED, why)),
             Ok(_) => ok(route, &Success::YES),
-            Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
+            Err(MetaError::NoLeader) => Err(error::CLUSTER_NOT_AVAILABLE),
+            // A repetition could drain a node whose removal an administrator has cancelled in between.
+            Err(MetaError::Unknown(_)) => Err(error::outcome_unknown()),
         }
     }
 
