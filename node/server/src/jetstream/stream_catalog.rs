@@ -60,6 +60,9 @@ pub(crate) enum ChangeError {
     Refused(#[from] CatalogRefusal),
     #[error(transparent)]
     Meta(#[from] MetaError),
+    /// The create succeeded, but there is no stream left to describe.
+    #[error("the stream was created, but another request has already deleted it")]
+    DeletedDuringCreate,
 }
 
 impl From<ApiError> for ChangeError {
@@ -88,6 +91,8 @@ impl From<ChangeError> for ApiError {
             ChangeError::Refused(CatalogRefusal::WrongGeneration { .. }) => error::CLUSTER_NOT_AVAILABLE,
             ChangeError::Refused(why) => error::stream_invalid_config(why),
             ChangeError::Meta(_) => error::CLUSTER_NOT_AVAILABLE,
+            // The create took effect, so the client must not see a rejection, and the relay must not repeat it.
+            ChangeError::DeletedDuringCreate => error::outcome_unknown(),
         }
     }
 }
@@ -204,8 +209,7 @@ impl StreamCatalog {
         if is_new {
             self.advisories.stream_created(account, &key.name);
         }
-        let entry = self.meta.read(|c| c.stream(id).cloned());
-        let entry = entry.ok_or_else(|| MetaError::Unknown("the stream was deleted meanwhile".to_owned()))?;
+        let entry = self.meta.read(|c| c.stream(id).cloned()).ok_or(ChangeError::DeletedDuringCreate)?;
         // The stream may have been updated already, so return the configuration of this request.
         Ok(Created { entry: StreamEntry { config, ..entry }, is_new })
     }

@@ -151,6 +151,8 @@ impl From<ChangeError> for Refusal {
             ChangeError::Api(e) => Self::api(&e),
             ChangeError::Refused(e) => e.into(),
             ChangeError::Meta(e) => e.into(),
+            // Not `not_found`, which for a create means that the account does not exist.
+            ChangeError::DeletedDuringCreate => Self::conflict("stale_generation", e.to_string()),
         }
     }
 }
@@ -170,5 +172,17 @@ impl From<CommandError> for Refusal {
             CommandError::Rejected(Rejection::Removed | Rejection::NotFound) => Self::not_found(message),
             CommandError::Rejected(_) => Self::conflict("refused", message),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_deleted_during_its_create_is_a_conflict_here_and_an_unknown_outcome_in_jetstream() {
+        let refusal = Refusal::from(ChangeError::DeletedDuringCreate);
+        assert_eq!((refusal.status, refusal.code.as_str()), (StatusCode::CONFLICT, "stale_generation"));
+        assert_eq!(ApiError::from(ChangeError::DeletedDuringCreate), error::outcome_unknown());
     }
 }
