@@ -188,15 +188,24 @@ pub fn publish(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Durably removes a published file, and the temporary file that a failed [`publish`] may have left. Either may be
 /// missing.
 pub(crate) fn unpublish(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let mut has_removed = false;
-    for file in [&temp_of(path), path] {
-        match disk.remove(file) {
-            Ok(()) => has_removed = true,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
+    ignore_missing(disk.remove(&temp_of(path)))?;
+    remove_durably(disk, path)
+}
+
+/// Removes a file and syncs its directory. Either may be missing.
+///
+/// The directory is synced even if the file is missing, because an earlier call may have removed it and then failed or
+/// been killed before the sync.
+pub(crate) fn remove_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+    ignore_missing(disk.remove(path))?;
+    path.parent().map_or(Ok(()), |dir| ignore_missing(disk.sync_dir(dir)))
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
     }
-    path.parent().filter(|_| has_removed).map_or(Ok(()), |dir| disk.sync_dir(dir))
 }
 
 fn temp_of(path: &Path) -> std::path::PathBuf {

@@ -114,7 +114,7 @@ impl ReplicaFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::SimDisk;
+    use crate::disk::{Fault, SimDisk};
 
     #[test]
     fn removal_takes_the_remains_of_a_failed_save_with_it() {
@@ -124,6 +124,21 @@ mod tests {
         disk.create(&dir.join("5.replica.tmp")).unwrap();
         ReplicaFile::remove(&disk, store, stream).unwrap();
         assert!(disk.list(&dir).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_removal_that_is_repeated_after_a_failure_survives_a_power_loss() {
+        let (store, stream) = (Path::new("/d"), StreamId::new(5));
+        // The first attempt fails at the removal or at the directory's sync.
+        for failing_op in 0..2 {
+            let disk = SimDisk::new();
+            ReplicaFile::new(RaftNodeId::new(77)).save(&disk, store, stream).unwrap();
+            disk.fail_op(failing_op, Fault::Eio);
+            ReplicaFile::remove(&disk, store, stream).unwrap_err();
+            ReplicaFile::remove(&disk, store, stream).unwrap();
+            disk.crash(0);
+            assert_eq!(ReplicaFile::load(&disk, store, stream).unwrap(), None, "operation {failing_op} failed");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::checkpoint::Checkpoint;
-use crate::disk::Disk;
+use crate::disk::{Disk, remove_durably};
 use crate::envelope::FileError;
 
 /// Durably removes all of a stream's files. Call it only once this node's copy is no longer needed. After a crash it
@@ -14,11 +14,7 @@ use crate::envelope::FileError;
 pub fn remove_stream(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     // Remove the checkpoint first. One that outlived its blocks would look like corruption.
     let checkpoint = Checkpoint::path(dir);
-    match disk.remove(&checkpoint) {
-        Ok(()) => disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(FileError::io("remove", &checkpoint, error)),
-    }
+    remove_durably(disk, &checkpoint).map_err(|error| FileError::io("remove", &checkpoint, error))?;
     disk.remove_dir_all(dir).map_err(|error| FileError::io("remove", dir, error))?;
     match dir.parent().map(|parent| (parent, disk.sync_dir(parent))) {
         Some((parent, Err(error))) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -26,5 +22,30 @@ pub fn remove_stream(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
         }
         // If the parent directory does not exist, there is nothing to sync.
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Fault, SimDisk, publish};
+
+    #[test]
+    fn the_checkpoint_does_not_outlive_the_blocks_when_a_removal_is_repeated() {
+        let dir = Path::new("/d/streams/5");
+        let checkpoint = Checkpoint::path(dir);
+        for stop in 0..4 {
+            let disk = SimDisk::new();
+            disk.create_dir_all(dir).unwrap();
+            publish(&disk, &checkpoint, b"checkpoint").unwrap();
+            // The sync after the checkpoint's removal fails.
+            disk.fail_op(1, Fault::Eio);
+            remove_stream(&disk, dir).unwrap_err();
+            disk.stop_after(stop);
+            let _may_be_cut_short = remove_stream(&disk, dir);
+            let has_removed_rest = disk.list(dir).is_err();
+            disk.crash(0);
+            assert!(!has_removed_rest || disk.open(&checkpoint).is_err(), "stopped after {stop} operations");
+        }
     }
 }
