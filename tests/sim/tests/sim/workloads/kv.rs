@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use headwater_core::ids::Term;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_sim::{random, sleep_ms};
 use tokio::time::timeout;
 
 use self::bucket::{Bucket, NAME, PREFIX};
-use self::judge::{Answer, Operation, Request, judge};
+use self::judge::{Answer, Operation, Request, is_complete, judge};
 use super::{Check, Workload};
 use crate::stream::{Changes, MODES, Stream, config};
 use crate::world::{HEAL_MS, World};
@@ -170,20 +170,17 @@ impl Clients {
             }
         }))
         .await;
+        let keeps_all = self.bucket.stream.config().max_msgs_per_subject < 0;
         let log = loop {
-            match self.bucket.scan().await? {
-                Some(log) => break log,
-                None => sleep_ms(250).await,
+            if let Some((scan, log)) = self.bucket.scan().await?
+                && (!keeps_all || is_complete(&self.bucket.history.lock(), &scan, &log)?)
+            {
+                break log;
             }
+            sleep_ms(250).await;
         };
         let history = self.bucket.history.lock();
         judge(&history, &log)?;
-        if self.bucket.stream.config().max_msgs_per_subject < 0 {
-            let answers = history.iter().filter_map(|operation| operation.completed);
-            let last = answers.map(|(_, answer)| answer.seq()).max().unwrap_or(0);
-            let is_whole = log.iter().map(|version| version.seq).take(last as usize).eq(1..=last);
-            ensure!(is_whole, "a bucket that keeps every version lacks one of the first {last}");
-        }
         let unanswered = log.iter().filter(|version| history[version.value].completed.is_none());
         self.world.journal.count("kv-unanswered-write-stored", unanswered.count());
         Ok(())

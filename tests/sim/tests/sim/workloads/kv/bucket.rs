@@ -114,9 +114,17 @@ impl Bucket {
         Ok(Version { seq, key, value: str::from_utf8(value)?.parse()? })
     }
 
-    /// Every message in the stream, which shows what became of unanswered writes. `None` if the batch breaks off.
-    pub(super) async fn scan(&self) -> Result<Option<Vec<Version>>> {
+    /// Reads every message in the stream, which shows what became of unanswered writes. Returns the direct get and the
+    /// messages, or `None` if the batch breaks off.
+    pub(super) async fn scan(&self) -> Result<Option<(Operation, Vec<Version>)>> {
         let connection = self.client.any().await;
+        let scan = Operation {
+            host: connection.host,
+            key: 0,
+            request: Request::DirectGet,
+            invoked: self.now(),
+            completed: None,
+        };
         let (mut inbox, mut log) = (connection.inbox(), Vec::<Version>::new());
         let all = json!({"seq": 1, "next_by_subj": format!("{PREFIX}>"), "batch": 100_000}).to_string();
         connection.publish(&format!("$JS.API.DIRECT.GET.{NAME}"), Some(&inbox.subject), &[], all.as_bytes());
@@ -128,7 +136,7 @@ impl Bucket {
             }
             match message.status() {
                 None => log.push(self.direct_version(&message)?),
-                Some(status) => return Ok(matches!(status, 204 | 404).then_some(log)),
+                Some(status) => return Ok(matches!(status, 204 | 404).then_some((scan, log))),
             }
         }
         Ok(None)

@@ -111,6 +111,20 @@ pub(super) fn judge(history: &[Operation], log: &[Version]) -> Result<()> {
     history.iter().try_for_each(|operation| order.check_answer(operation).with_context(|| operation.describe()))
 }
 
+/// Whether `log` has every sequence that an answer has shown. `scan` is the direct get that read it from a bucket that
+/// keeps every version, so it may miss concurrent and recent writes. Fails if it misses any other.
+pub(super) fn is_complete(history: &[Operation], scan: &Operation, log: &[Version]) -> Result<bool> {
+    if let Some((seq, _)) = (1_u64..).zip(log).find(|(seq, version)| version.seq != *seq) {
+        bail!("a bucket that keeps every version lacks sequence {seq}");
+    }
+    let end = log.last().map_or(0, |version| version.seq);
+    let missed = || history.iter().filter(|operation| operation.seq() > end);
+    if let Some(earlier) = missed().find(|earlier| earlier.binds(scan)) {
+        bail!("a bucket that keeps every version ends at {end} after {}", earlier.describe());
+    }
+    Ok(missed().next().is_none())
+}
+
 /// What is known about each sequence.
 struct Order<'a> {
     history: &'a [Operation],

@@ -108,3 +108,17 @@ fn what_a_direct_get_shows_is_durable() {
     fails(&[write, get, at(20, Put, Stored(1))], "sequence 1 holds");
     fails(&[write, get, at(3000, DirectGet, NotFound)], "stale");
 }
+
+#[test]
+fn a_scan_has_no_gap_and_misses_only_what_a_direct_get_may_miss() {
+    let history = [at(0, Put, Stored(1)), at(10, Put, Stored(2))];
+    let log = [Version { seq: 1, key: 0, value: 0 }, Version { seq: 2, key: 0, value: 1 }];
+    let verdict = |scan: Operation, log: &[Version]| is_complete(&history, &scan, log).ok();
+    let scan = |ms| at(ms, DirectGet, None);
+    assert_eq!(verdict(scan(20), &log), Some(true));
+    assert_eq!(verdict(scan(12), &log[..1]), Some(false));
+    assert_eq!(verdict(other_host(scan(2015)), &log[..1]), Some(false));
+    assert_eq!(verdict(other_host(scan(2016)), &log[..1]), None);
+    assert_eq!(verdict(scan(20), &log[..1]), None);
+    assert_eq!(verdict(scan(1), &log[1..]), None);
+}
