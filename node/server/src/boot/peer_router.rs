@@ -150,6 +150,7 @@ impl PeerHandler for PeerRouter {
         to.joiner.on_peer_up(peer);
         to.broker.peer_up(node.untyped());
         to.account_watch.on_peer_up();
+        to.streams.pauses().on_peer_up(peer);
         to.nodes.clear_leaving(node);
         spawn(async move { streams.for_each_replica(|replica| streams.leadership().announce_to(node, replica)).await });
         to.meta.replica().notify_changed();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use headwater_core::ids::{NodeId, StreamId};
-use headwater_transport::NodeTransport;
+use headwater_transport::{NodeTransport, PeerHello};
 use parking_lot::Mutex;
 
 use super::forwards::Forwards;
@@ -39,6 +39,8 @@ pub(crate) struct Pauses {
 struct Record {
     id: PauseId,
     leader: NodeId,
+    /// The boot epoch of the leader's process, if that is a peer.
+    boot_epoch: Option<u64>,
     resumed: bool,
     expires: Instant,
     /// On the leader: the peers that have not answered `Paused`, and so may still have requests in flight to it.
@@ -82,6 +84,13 @@ impl Pauses {
             !all.is_empty()
         });
         self.has_records.store(!records.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Ends the pauses that `peer` began before it restarted, because it will never resume them.
+    pub(crate) fn on_peer_up(&self, peer: &PeerHello) {
+        for record in self.records.lock().values_mut().flatten().filter(|record| record.leader == peer.node()) {
+            record.resumed |= record.boot_epoch.is_some_and(|epoch| epoch < peer.boot_epoch);
+        }
     }
 
     pub(crate) fn on_step(&self, from: NodeId, TransferStep { step, stream, pause, announcement }: TransferStep) {
@@ -134,8 +143,10 @@ impl Pauses {
     }
 
     fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, unacknowledged: BTreeSet<NodeId>) {
+        let boot_epoch = self.transport.callers().iter().find(|peer| peer.node() == leader).map(|peer| peer.boot_epoch);
         let mut records = self.records.lock();
-        let record = Record { id, leader, resumed: false, expires: Instant::now() + TIMEOUT, unacknowledged };
+        let record =
+            Record { id, leader, boot_epoch, resumed: false, expires: Instant::now() + TIMEOUT, unacknowledged };
         records.entry(stream).or_default().push(record);
         self.has_records.store(true, Ordering::Relaxed);
     }

@@ -17,6 +17,7 @@ mod removals;
 mod resize;
 mod sleep;
 mod slow_disks;
+mod transfers;
 mod unreadable_config;
 mod wal_tail;
 
