@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
 use headwater_admin::wire::{DetailedReport, StreamReport};
 use headwater_core::ids::StreamId;
+use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_sim::{random, sleep_ms};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -184,19 +185,30 @@ async fn probe(host: usize, path: &str) -> Result<()> {
     }
 }
 
+/// Creates a stream to publish to. Placement relies on each node's last report of its free space, and a partition may
+/// have delayed the report that ends a shortage. So that refusal alone is retried, for [`SERVES_WITHIN`].
+async fn create_stream(world: &Arc<World>) -> Result<Arc<Stream>> {
+    let config = StreamConfig {
+        name: "STATUS".into(),
+        subjects: vec!["STATUS.>".into()],
+        num_replicas: world.hosts().len().min(3) as i64,
+        ..config(ALWAYS)
+    };
+    let deadline = world.now_ms() + SERVES_WITHIN.as_millis() as u64;
+    let lacks_space = |error: &anyhow::Error| error.to_string().contains(r#""err_code":10047"#);
+    loop {
+        match Stream::create_by_api(world, &config).await {
+            Err(error) if lacks_space(&error) && world.now_ms() < deadline => world.run_for(500).await?,
+            created => return created,
+        }
+    }
+}
+
 /// Uses a stream with a ledger, because the other workloads own the messages of their streams.
 async fn publish_through_every_node(world: &Arc<World>) -> Result<()> {
     let stream = match world.streams().into_iter().find(|stream| stream.has_ledger()) {
         Some(stream) => stream,
-        None => {
-            let config = headwater_protocol::api::stream_config::StreamConfig {
-                name: "STATUS".into(),
-                subjects: vec!["STATUS.>".into()],
-                num_replicas: world.hosts().len().min(3) as i64,
-                ..config(ALWAYS)
-            };
-            Stream::create_by_api(world, &config).await?
-        }
+        None => create_stream(world).await?,
     };
     let publish = async |host: usize| {
         let (subject, id) = (format!("{}.c.status", stream.name), format!("status-{host}"));
