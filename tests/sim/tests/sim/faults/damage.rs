@@ -115,7 +115,12 @@ impl Damage {
                 replica.report().phase == ReplicaPhase::Quarantined || !stream.entry().votes(replica.spec().raft_id)
             };
             let others = || stream.replicas().filter(|(host, _)| *host != self.victim);
-            let is_stuck = stream.leader().is_err() && others().any(|(_, replica)| is_out(&replica));
+            // A leader without a majority does not step down. Its group resumes by itself unless the victim is out too.
+            let is_victim_out = stream.replicas().all(|(host, replica)| host != self.victim || is_out(&replica));
+            let lacks_majority = |replica: &Replica| replica.raft_state().is_some_and(|raft| !raft.leads_a_majority());
+            let mut leaders = stream.replicas().filter(|(_, replica)| replica.leads());
+            let is_stuck = leaders.all(|(_, leader)| is_victim_out && lacks_majority(&leader))
+                && others().any(|(_, replica)| is_out(&replica));
             let Some((host, _)) = others().next().filter(|_| is_stuck) else { continue };
             let entry = stream.entry();
             if !self.forced.insert(stream.id) {

@@ -182,3 +182,26 @@ fn a_forced_recovery_that_is_repeated_at_once_keeps_the_stream() {
         world.until_healthy(REJOINED_MS).await
     });
 }
+
+/// The leader does not step down when its followers fail, so the recovery must replace a group that it still leads.
+#[test]
+fn a_forced_recovery_continues_from_a_leader_that_has_lost_its_majority() {
+    each(3, [1, 2], async |world, offset| {
+        let stream = loaded(world, NO_WAIT, 3).await?;
+        let leader = stream.leader()?;
+        let (quarantined, absent) = ((leader + offset) % 3, (leader + 3 - offset) % 3);
+        for host in [quarantined, absent] {
+            world.crash(host, Crash::Kill);
+            stream.distrust(host);
+        }
+        world.start(quarantined);
+        world.run_for(10_000).await?;
+        ensure!(stream.leader()? == leader, "the leader has changed");
+        let path = format!("/v1/groups/{}/recover", stream.entry().group);
+        let body = json!({"voters": [name_of(leader), name_of(quarantined)], "accept_loss": true});
+        let status = http::request(leader, "POST", &path, &body).await.map(|answer| answer.status);
+        ensure!(status == Some(200), "{status:?}");
+        world.start(absent);
+        world.until_healthy(REJOINED_MS).await
+    });
+}
