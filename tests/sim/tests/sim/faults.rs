@@ -122,6 +122,7 @@ impl Nemesis {
         let at = self.last_target.insert(again.unwrap_or(Target { stream, host })).clone();
         if self.inject_at(fault, at.clone()) {
             self.evacuate(fault, at.host);
+            self.swap_outage(fault);
             self.reconfigure(fault, at);
         }
     }

@@ -34,9 +34,11 @@ const EFFECTS: &[&str] = &[
     "became-r1",
     "disk-failed",
     "rival-struck",
+    "outage-swapped",
 ];
 /// What only a long run is sure to exercise. `tests/sim/run` checks that it has.
-const RARE: &[&str] = &["batch-incomplete", "kv-deposed-leader-asked", "loss-reported", "stale-step-refused"];
+const RARE: &[&str] =
+    &["batch-incomplete", "kv-deposed-leader-asked", "loss-reported", "outage-swapped", "stale-step-refused"];
 
 fn settings() -> Settings {
     let hosts = random::pick(&[1, 3, 3, 3, 3, 3, 5, 5]);

@@ -71,6 +71,10 @@ impl Damage {
         self
     }
 
+    pub(super) fn victim(&self) -> usize {
+        self.victim
+    }
+
     fn is_redundant(&self, stream: &Stream) -> bool {
         let entry = stream.entry();
         !self.shrunk.lock().contains(&stream.name) && entry.members().filter(|m| entry.votes(m.raft_id)).count() >= 3

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use headwater_sim::random;
 
 use super::{FAULTS, Fault, Nemesis, Target};
+use crate::world::{Crash, name_of};
+
+/// Long enough for the other nodes to start and hold an election.
+const OUTAGE_MS: u64 = 5000;
 
 /// Faults that end a process or its links.
 const INTERRUPTIONS: [&str; 5] = ["stop", "stop", "kill", "dials-refused", "partial-partition"];
@@ -23,6 +27,24 @@ impl Nemesis {
             if stream.leader().is_ok_and(|leader| leader == host) {
                 self.inject_at(named("step-down"), Target { stream, host: random::index(self.world.hosts().len()) });
             }
+        }
+    }
+
+    /// If `fault` has corrupted a WAL during an outage, starts the nodes that are down and kills the others. The next
+    /// election is then between replicas that may each lack something.
+    pub(super) fn swap_outage(&mut self, fault: Fault) {
+        let (world, victim) = (&self.world, self.damage.victim());
+        let is_outage = world.hosts().any(|host| host != victim && world.node(host).is_none());
+        if !self.strikes_leaders || fault.name != "wal-bit-flipped" || !is_outage {
+            return;
+        }
+        world.journal.event("outage-swapped", name_of(victim));
+        for host in world.hosts() {
+            let is_up = world.node(host).is_some();
+            if is_up {
+                world.crash(host, Crash::Kill);
+            }
+            self.restart_at_ms.insert(host, if is_up { world.now_ms() + OUTAGE_MS } else { 0 });
         }
     }
 
