@@ -108,7 +108,10 @@ fn check_synced(stream: &Stream, group: &GroupReport) -> Result<()> {
     if entry.members().count() != group.voters.len() || !entry.members().all(is_listed) {
         return Ok(());
     }
-    let lacks = |replica: &Replica| replica.is_healthy() && replica.watermarks().synced.get() < applied;
+    // A removed replica runs on until its node learns of the removal, but belongs to no quorum.
+    let votes = |replica: &Replica| entry.members().any(|member| member.raft_id == replica.spec().raft_id);
+    let lacks =
+        |replica: &Replica| votes(replica) && replica.is_healthy() && replica.watermarks().synced.get() < applied;
     let lacking = Vec::from_iter(stream.replicas().filter(|(_, replica)| lacks(replica)).map(|(host, _)| host));
     ensure!(2 * lacking.len() <= group.voters.len(), "the hosts {lacking:?} have not synced entry {applied}");
     Ok(())
