@@ -19,12 +19,12 @@
 //! returns, an administrator can force a [recovery](crate::regroup). `node/replica/src/set/rejoin.rs` polls the peers
 //! and carries out the steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogPosition, RaftNodeId};
+use crate::ids::{LogPosition, RaftNodeId, Term};
 
 /// A leader that has not heard from a majority for this many milliseconds counts as having lost its quorum. This is
 /// longer than an election takes.
@@ -187,10 +187,45 @@ pub fn confirm_resume(
     }
 }
 
+/// What a replica knew of its peers when it resumed. This decides whether it reports a possible loss.
+///
+/// Resuming does not imply one: during a membership change, a replica resumes whenever the group has no leader, even if
+/// the healthy voters are a quorum (see [`decide_by_leader`]). Only the new leader's log shows who the voters are.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resumption {
+    longest: LogPosition,
+    healthy: BTreeSet<RaftNodeId>,
+}
+
+impl Resumption {
+    /// `longest` is what [`confirm_resume`] returned for the reports of the `others`.
+    pub fn new(longest: LogPosition, others: &BTreeMap<RaftNodeId, Option<Standing>>) -> Self {
+        let healthy = others.iter().filter(|(_, other)| matches!(other, Some(Standing::Sound { .. })));
+        Self { longest, healthy: healthy.map(|(id, _)| *id).collect() }
+    }
+
+    /// The last term in the most up-to-date log. The new leader's first entry has a later one.
+    pub const fn last_term(&self) -> Term {
+        self.longest.term
+    }
+
+    /// Whether the new leader may lack committed entries. Its log ended at `last` when it was elected, and `configs`
+    /// are the sets of voters at that position.
+    ///
+    /// It lacks none if the healthy replicas alone could have elected it: they are a majority of each set, and none had
+    /// a more up-to-date log.
+    pub fn may_have_lost(&self, last: LogPosition, configs: &[BTreeSet<RaftNodeId>]) -> bool {
+        let lacks_majority =
+            |voters: &BTreeSet<RaftNodeId>| 2 * voters.intersection(&self.healthy).count() <= voters.len();
+        last < self.longest || configs.is_empty() || configs.iter().any(lacks_majority)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{LogIndex, Term};
+    use crate::ids::LogIndex;
 
     fn at(term: u64, index: u64) -> LogPosition {
         LogPosition { term: Term::new(term), index: LogIndex::new(index) }
@@ -276,6 +311,26 @@ mod tests {
         assert_eq!(confirm(Some(Standing::Sound { last: at(3, 95), repairing: false, leads: true })), None);
         assert_eq!(confirm(None), None, "it may have missed the request to restart");
         assert_eq!(confirm(healthy(at(3, 91))), None, "the wrong replica was told to campaign");
+    }
+
+    #[test]
+    fn resuming_loses_nothing_if_the_healthy_voters_could_have_elected_the_leader() {
+        let (end, behind) = (at(5, 69), at(5, 60));
+        // This replica is 1, and 6 is to replace 5.
+        let reports = [(2, healthy(end)), (3, healthy(end)), (4, healthy(behind)), (6, Some(Standing::Rejoining))];
+        let may_have_lost = |reports: &[(u64, Option<Standing>)], last, configs: &[&[u64]]| {
+            let configs: Vec<BTreeSet<RaftNodeId>> =
+                configs.iter().map(|voters| voters.iter().copied().map(id).collect()).collect();
+            Resumption::new(end, &others(reports)).may_have_lost(last, &configs)
+        };
+        let five: &[u64] = &[1, 2, 3, 4, 5];
+        assert!(!may_have_lost(&reports, end, &[five]));
+        assert!(!may_have_lost(&reports, end, &[five, &[1, 2, 3, 4, 6]]));
+        assert!(may_have_lost(&reports, behind, &[five]), "a shorter log was elected");
+        assert!(may_have_lost(&reports, end, &[five, &[1, 2, 6]]), "each set needs a healthy majority");
+        assert!(may_have_lost(&reports, end, &[&[1, 2, 3, 5]]), "half is no majority");
+        assert!(may_have_lost(&reports, end, &[]), "the voters are unknown");
+        assert!(may_have_lost(&[reports[0], reports[1], (4, lost(end)), reports[3]], end, &[five]));
     }
 
     #[test]

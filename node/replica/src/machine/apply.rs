@@ -42,7 +42,8 @@ impl Machine {
             _ if self.lifecycle.has_ended() && self.state.is_applying() => return,
             Committed::Blank => {
                 if let Log::Raft(log) = &mut self.log
-                    && log.lossy_term.take_if(|term| at.term > *term).is_some()
+                    && let Some(resumption) = log.resumption.take_if(|resumption| at.term > resumption.last_term())
+                    && resumption.may_have_lost(self.state.applied(), &self.members.configs)
                 {
                     // The group resumed after a majority may have lost entries, and this is its new leader's first
                     // entry. Any lost messages followed the stream's current last one.

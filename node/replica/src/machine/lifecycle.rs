@@ -6,6 +6,7 @@
 use headwater_core::consumer::EndReason;
 use headwater_core::ids::{LogIndex, Term, Timestamp};
 use headwater_core::recovery::{Phase, PhaseLatch, RecoveryPlan};
+use headwater_core::rejoin::Resumption;
 use headwater_core::replica::lifecycle::{Candidacy, Failure};
 use headwater_protocol::api::error;
 use headwater_protocol::json;
@@ -131,12 +132,11 @@ impl Machine {
         self.health.phase.quarantined(why);
     }
 
-    /// Leaves quarantine with the log as it is, because too few replicas are healthy to catch up from (see
-    /// `set::rejoin`). `lossy_term` is the last term in the most up-to-date log of the group. Only the owner of that
-    /// log is `eligible` to campaign.
-    pub(crate) fn resume_after_loss(&mut self, lossy_term: Term, eligible: bool, log_end: LogIndex) {
+    /// Leaves quarantine with the log as it is, because there is no quorum to catch up from (see `set::rejoin`). Only
+    /// the owner of the group's most up-to-date log is `eligible` to campaign.
+    pub(crate) fn resume_after_loss(&mut self, resumption: Resumption, eligible: bool, log_end: LogIndex) {
         let Log::Raft(log) = &mut self.log else { return };
-        log.lossy_term = Some(lossy_term);
+        log.resumption = Some(resumption);
         log.candidacy.set_eligible(eligible);
         self.health.phase = PhaseLatch::new(&RecoveryPlan::Replay { from: self.flush.persisted() }, log_end);
     }

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use headwater_core::durability::Durability;
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::{LogIndex, StreamSeq, Term};
+use headwater_core::rejoin::Resumption;
 use headwater_core::replica::ack_gate::Need;
 use headwater_core::replica::lifecycle::Candidacy;
 use headwater_core::stream::{StorageKind, StreamState, StreamView};
@@ -30,9 +31,8 @@ pub(crate) struct RaftLog {
     pub(crate) start: Option<SnapshotHead>,
     pub(crate) candidacy: Candidacy,
     pub(crate) marks: Marks,
-    /// Set when the group resumes although a majority may have lost acknowledged entries: the last term that survived.
-    /// The first entry of a later term records the possible loss.
-    pub(super) lossy_term: Option<Term>,
+    /// Set when the replica resumes from quarantine. The new leader's first entry records any possible loss.
+    pub(super) resumption: Option<Resumption>,
 }
 
 #[derive(Default)]
@@ -52,7 +52,7 @@ impl Log {
             return Self::Local(LocalLog::default());
         }
         let marks = Marks::new(mark, start.as_ref().map(|head| head.at.index).unwrap_or_default());
-        Self::Raft(Box::new(RaftLog { start, candidacy: Candidacy::Eligible, marks, lossy_term: None }))
+        Self::Raft(Box::new(RaftLog { start, candidacy: Candidacy::Eligible, marks, resumption: None }))
     }
 
     pub(crate) fn raft(&self) -> Option<&RaftLog> {

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{LogPosition, RaftNodeId};
-use headwater_core::rejoin::{Next, Standing, confirm_resume, decide, decide_by_leader};
+use headwater_core::ids::RaftNodeId;
+use headwater_core::rejoin::{Next, Resumption, Standing, confirm_resume, decide, decide_by_leader};
 use headwater_raft::force_recovery::last_members;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
@@ -38,8 +38,8 @@ const POLL: Duration = Duration::from_secs(1);
 pub(super) enum Release {
     /// The catalog has a new id for the replica.
     NewMember,
-    /// The replica continues with its log as it is. Only `leader`, which has the `longest` log, may campaign.
-    Resume { leader: RaftNodeId, longest: LogPosition },
+    /// The replica continues with its log as it is. Only `leader`, which has the longest log, may campaign.
+    Resume { leader: RaftNodeId, resumption: Resumption },
     /// The stream was closed, or the node stops.
     Cancelled,
 }
@@ -109,10 +109,10 @@ impl Quarantine<'_> {
                     // A link delivers in order, so a peer that answers this has handled the restart request.
                     let others = env.ask_standings(latest.entry, own).await;
                     if let Some(longest) = confirm_resume(own, why, &others, leader) {
-                        tracing::warn!(stream, longest = %leader, "most replicas may have lost acknowledged entries: resuming from the longest log");
+                        tracing::warn!(stream, longest = %leader, "there is no quorum to rejoin: resuming from the longest log");
                         // Peers still see this replica as quarantined, because its log proves nothing until there is a
                         // leader.
-                        return Release::Resume { leader, longest };
+                        return Release::Resume { leader, resumption: Resumption::new(longest, &others) };
                     }
                 }
                 Next::Wait { .. } | Next::Stuck => {}

@@ -230,9 +230,9 @@ impl Supervisor {
                     return AT_ONCE;
                 }
                 Release::Cancelled => return Break(()),
-                Release::Resume { leader, longest } => {
+                Release::Resume { leader, resumption } => {
                     let (eligible, log_end) = (leader == driver.spec.raft_id, driver.log_end().index);
-                    driver.turn(|machine, _| machine.resume_after_loss(longest.term, eligible, log_end));
+                    driver.turn(|machine, _| machine.resume_after_loss(resumption, eligible, log_end));
                     driver.spawn(Arc::clone(driver).await_election_of(leader));
                 }
             }
