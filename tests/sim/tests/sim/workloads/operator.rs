@@ -165,7 +165,9 @@ impl Deployment {
     async fn finish(&self, owned: &Arc<Stream>, unowned: &Stream, supervisor: JoinHandle<()>) -> Result<()> {
         let (world, is_replicated) = (&self.world, self.world.hosts().len() > 1);
         owned.stop_load();
-        world.until_healthy(HEAL_MS).await?;
+        let is_quiet =
+            || world.streams().iter().all(|stream| stream.is_healthy()) && availability::has_stable_leader(owned);
+        world.until(HEAL_MS, "every stream is healthy, and no election is under way", is_quiet).await?;
         unowned.update(|config| set_mode(config, random::pick(&MODES))).await?;
         {
             let mut kubernetes = self.kubernetes.lock();

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Result, anyhow, ensure};
+use headwater_raft::GroupKind;
+use headwater_raft::timing::Timing;
 use headwater_sim::{random, sleep_ms};
 
 use crate::client::{Client, Message};
@@ -12,6 +14,18 @@ use crate::world::host_of;
 
 /// Longer than a node holds a publish.
 const ACK_TIMEOUT_MS: u64 = 6000;
+
+/// Whether no earlier fault can still depose the leader of `stream`: every follower has answered it within the lease,
+/// which is shorter than an election timeout. A quorum is not enough, because the remaining follower may have begun an
+/// election as a partition healed.
+pub(super) fn has_stable_leader(stream: &Stream) -> bool {
+    let lease_ms = Timing::of(GroupKind::Stream).lease;
+    stream.replicas().filter(|(_, replica)| replica.leads()).any(|(_, leader)| {
+        let Some(state) = leader.raft_state() else { return !leader.is_replicated() };
+        let has_answered = |voter| state.heard_ms.iter().any(|&(id, ms)| id == voter && ms < lease_ms);
+        state.members.voters().into_iter().all(|voter| voter == leader.spec().raft_id || has_answered(voter))
+    })
+}
 
 /// The catalog and `stream` have a majority of voters that run and have recovered.
 pub(super) fn check_quorums(stream: &Stream) -> Result<()> {
