@@ -17,7 +17,7 @@ use headwater_replica::ReplicaSpec;
 
 pub(crate) use self::consumers::CONSUMERS;
 use self::effects::Effects;
-use self::history::{Fingerprint, History};
+use self::history::{Fingerprint, History, weakest_mode};
 use self::ledger::Ledger;
 use crate::journal::Journal;
 
@@ -38,17 +38,25 @@ impl Audit {
     }
 
     /// I-10: an index holds the same entry, with the same result, on every replica and in every boot.
+    /// `member_term` is the replica's current Raft term, if it has one.
     pub(crate) fn applied(
         &mut self,
         spec: &ReplicaSpec,
         frame: &[u8],
         state: &StreamState,
+        member_term: Option<u64>,
         clock: Timestamp,
     ) -> Result<()> {
         let (index, fingerprint) = (state.applied().index.get(), Fingerprint::of(frame, state));
         self.journal.trace(spec.raft_id.get() ^ index ^ state.digest());
         self.effects.reached(spec, state, 1, &self.journal);
         if self.history.is_repeat(index, fingerprint, spec.is_replicated)? {
+            return Ok(());
+        }
+        if let Some(term) = member_term
+            && self.history.note_if_superseded(index, fingerprint, weakest_mode(state), term)?
+        {
+            self.journal.event("lost-entry-applied", format_args!("{}, {index}, member {}", spec.name, spec.raft_id));
             return Ok(());
         }
         self.truncate(index)?;

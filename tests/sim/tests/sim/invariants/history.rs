@@ -33,6 +33,12 @@ impl Fingerprint {
     }
 }
 
+/// The weakest mode in force on any replica.
+pub(super) fn weakest_mode(state: &StreamState) -> SyncMode {
+    let durability = state.durability();
+    durability.replicas().values().map(|replica| replica.effective.sync).fold(durability.desired().sync, Ord::max)
+}
+
 struct Entry {
     fingerprint: Fingerprint,
     is_replicated: bool,
@@ -44,6 +50,8 @@ struct Entry {
     promised: Option<SyncMode>,
     /// Whether a client may know of it.
     is_told: bool,
+    /// [`History::exposed`] when it was first applied.
+    exposed: Option<SyncMode>,
 }
 
 #[derive(Default)]
@@ -68,6 +76,10 @@ impl History {
         self.entries.last_key_value().map_or(0, |(index, _)| *index)
     }
 
+    pub(crate) fn has_lost(&self) -> bool {
+        self.losses > 0 || !self.lost.is_empty()
+    }
+
     pub(super) fn is_replicated(&self, index: u64) -> bool {
         self.entries.get(&index).is_some_and(|entry| entry.is_replicated)
     }
@@ -83,16 +95,41 @@ impl History {
         Ok(is_repeat)
     }
 
+    /// Whether this entry, which is no repeat, was committed and then lost before any replica had applied it. If so,
+    /// records the loss, and fails unless the faults allowed it in `mode`.
+    ///
+    /// An entry of an earlier term can also replace the end of the history, but only under a later leader. The member
+    /// that applies it is then in that leader's term, so `member_term` tells the two cases apart.
+    pub(super) fn note_if_superseded(
+        &mut self,
+        index: u64,
+        new: Fingerprint,
+        mode: SyncMode,
+        member_term: u64,
+    ) -> Result<bool> {
+        let is_later = |entry: &&Entry| entry.is_replicated && entry.fingerprint.term > new.term;
+        let later = Vec::from_iter(self.entries.values().rev().take_while(is_later));
+        let (Some(newest), Some(oldest)) = (later.first(), later.last()) else { return Ok(false) };
+        if member_term > newest.fingerprint.term {
+            return Ok(false);
+        }
+        let exposed = oldest.exposed;
+        ensure!(
+            exposed.is_some_and(|exposed| mode >= exposed),
+            "entry {index} of term {} is lost: it was committed as {mode}, and the faults exposed {exposed:?}",
+            new.term
+        );
+        let known = *self.lost.entry((index, new.term)).or_insert(new);
+        ensure!(known == new, "the lost entry {index} is {new:x?}, and was {known:x?}");
+        Ok(true)
+    }
+
     pub(super) fn push(&mut self, fingerprint: Fingerprint, state: &StreamState, is_replicated: bool, at_ms: u64) {
-        let durability = state.durability();
-        let mode = durability
-            .replicas()
-            .values()
-            .map(|replica| replica.effective.sync)
-            .fold(durability.desired().sync, Ord::max);
+        let (mode, exposed) = (weakest_mode(state), self.exposed);
         let last_seq = state.last_seq().get();
         let promised = is_replicated.then_some(mode);
-        let entry = Entry { fingerprint, is_replicated, at_ms, last_seq, mode, promised, is_told: is_replicated };
+        let entry =
+            Entry { fingerprint, is_replicated, at_ms, last_seq, mode, promised, is_told: is_replicated, exposed };
         self.told_losses.retain(|first| *first >= state.first_seq().get());
         self.entries.insert(state.applied().index.get(), entry);
     }
@@ -164,5 +201,57 @@ impl History {
             self.lost_since_ms.get_or_insert(entry.at_ms);
         }
         Ok(lost.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::SyncMode::{Always, Interval, NoWait};
+    use super::*;
+
+    fn of_term(term: u64) -> Fingerprint {
+        Fingerprint { term, frame: 0, digest: 0, consumers: 0 }
+    }
+
+    /// Entry 1 of term 4, and entries 2 and 3 of term 5, which began after faults that exposed `exposed`.
+    fn resumed(exposed: Option<SyncMode>) -> History {
+        let entry = |term, exposed| Entry {
+            fingerprint: of_term(term),
+            is_replicated: true,
+            at_ms: 0,
+            last_seq: 0,
+            mode: NoWait,
+            promised: Some(NoWait),
+            is_told: true,
+            exposed,
+        };
+        let entries = [(1, entry(4, None)), (2, entry(5, exposed)), (3, entry(5, None))].into();
+        History { entries, ..History::default() }
+    }
+
+    #[test]
+    fn a_lost_entry_that_is_first_applied_after_its_successor_leaves_the_history_whole() {
+        for (index, member_term) in [(2, 4), (2, 5), (4, 4)] {
+            let mut history = resumed(Some(Interval));
+            assert!(history.note_if_superseded(index, of_term(4), NoWait, member_term).unwrap());
+            assert!(history.has_lost() && history.is_repeat(index, of_term(4), true).unwrap());
+            assert_eq!(history.last_index(), 3);
+        }
+    }
+
+    #[test]
+    fn a_superseded_entry_needs_a_fault_that_its_mode_does_not_survive() {
+        for (exposed, mode) in [(None, NoWait), (Some(NoWait), Interval), (Some(Interval), Always)] {
+            assert!(resumed(exposed).note_if_superseded(2, of_term(4), mode, 4).is_err());
+        }
+    }
+
+    #[test]
+    fn an_entry_that_the_newest_leader_commits_is_not_superseded() {
+        for (index, term, member_term) in [(4, 5, 5), (2, 4, 6), (2, 6, 6)] {
+            let mut history = resumed(Some(Interval));
+            assert!(!history.note_if_superseded(index, of_term(term), NoWait, member_term).unwrap());
+            assert!(!history.has_lost());
+        }
     }
 }

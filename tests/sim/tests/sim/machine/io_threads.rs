@@ -83,7 +83,7 @@ impl IoThreads {
         self.commit_queued.notify_one();
     }
 
-    fn wal(&self) -> Option<Wal> {
+    pub(super) fn wal(&self) -> Option<Wal> {
         self.wal.lock().clone()
     }
 

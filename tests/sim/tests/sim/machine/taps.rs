@@ -44,6 +44,13 @@ impl Node {
         }
     }
 
+    /// The term with which the member's saved vote begins. Raft cannot be asked, because it replays the log before it
+    /// has started.
+    fn raft_term(&self, spec: &ReplicaSpec) -> Option<u64> {
+        let vote = self.io.wal().filter(|_| spec.is_replicated)?.group(spec.group)?.vote?;
+        vote.first_chunk().copied().map(u64::from_le_bytes)
+    }
+
     /// The load is too light to cause many checkpoints by itself.
     async fn checkpoint_often(self: Arc<Self>) {
         while !self.is_stopping() {
@@ -73,7 +80,8 @@ impl Host for Tap<dyn Host> {
 
     fn applied(&self, spec: &ReplicaSpec, frame: &[u8], state: &StreamState) {
         self.node.world.witness.on_applied(self.node.host, spec, state);
-        self.node.audit(spec.stream, |audit| audit.applied(spec, frame, state, self.node.world.latest_clock()));
+        let (term, world) = (self.node.raft_term(spec), &self.node.world);
+        self.node.audit(spec.stream, |audit| audit.applied(spec, frame, state, term, world.latest_clock()));
     }
 
     fn now(&self) -> Timestamp {

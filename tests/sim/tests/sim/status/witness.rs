@@ -85,7 +85,7 @@ impl Facts {
         let is_harmed = self.hosts.get(&host).is_some_and(|host| host.is_harmed);
         let (is_faulty, is_damaged) = condition(world, host);
         // A learner that holds entries of a lost suffix has to start over.
-        let may_have_diverged = stream.is_some_and(|stream| stream.audit.lock().history.losses > 0);
+        let may_have_diverged = stream.is_some_and(|stream| stream.audit.lock().history.has_lost());
         let facts = stream.and_then(|stream| self.streams.get(&stream.id));
         let may_be_corrupt = facts.is_some_and(|facts| facts.corrupted.contains(&host));
         is_harmed || is_faulty || is_damaged || may_have_diverged || may_be_corrupt
