@@ -24,7 +24,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{LogPosition, RaftNodeId, Term};
+use crate::ids::{LogPosition, RaftNodeId, StreamSeq, Term, Timestamp};
+use crate::loss::{LossKind, Losses};
 
 /// A leader that has not heard from a majority for this many milliseconds counts as having lost its quorum. This is
 /// longer than an election takes.
@@ -196,13 +197,14 @@ pub fn confirm_resume(
 pub struct Resumption {
     longest: LogPosition,
     healthy: BTreeSet<RaftNodeId>,
+    since: Timestamp,
 }
 
 impl Resumption {
     /// `longest` is what [`confirm_resume`] returned for the reports of the `others`.
-    pub fn new(longest: LogPosition, others: &BTreeMap<RaftNodeId, Option<Standing>>) -> Self {
+    pub fn new(longest: LogPosition, others: &BTreeMap<RaftNodeId, Option<Standing>>, now: Timestamp) -> Self {
         let healthy = others.iter().filter(|(_, other)| matches!(other, Some(Standing::Sound { .. })));
-        Self { longest, healthy: healthy.map(|(id, _)| *id).collect() }
+        Self { longest, healthy: healthy.map(|(id, _)| *id).collect(), since: now }
     }
 
     /// The last term in the most up-to-date log. The new leader's first entry has a later one.
@@ -220,12 +222,28 @@ impl Resumption {
             |voters: &BTreeSet<RaftNodeId>| 2 * voters.intersection(&self.healthy).count() <= voters.len();
         last < self.longest || configs.is_empty() || configs.iter().any(lacks_majority)
     }
+
+    /// As [`may_have_lost`](Self::may_have_lost), if a snapshot hides the election. The sets of voters `before` and
+    /// `after` the snapshot stand in for those in between. The leader is taken to have had the most up-to-date log,
+    /// because the others were told not to campaign.
+    pub fn may_have_lost_between(&self, before: &[BTreeSet<RaftNodeId>], after: &[BTreeSet<RaftNodeId>]) -> bool {
+        self.may_have_lost(self.longest, &[before, after].concat())
+    }
+
+    /// Whether `known` already has the loss, which begins at `earliest` or later. A report that was accepted before the
+    /// replica resumed is about another loss.
+    pub fn is_reported(&self, known: &Losses, earliest: StreamSeq) -> bool {
+        known.iter().any(|loss| {
+            loss.kind == LossKind::Unsynced && loss.first >= earliest && (!loss.accepted || loss.since >= self.since)
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::ids::LogIndex;
+    use crate::loss::Loss;
 
     fn at(term: u64, index: u64) -> LogPosition {
         LogPosition { term: Term::new(term), index: LogIndex::new(index) }
@@ -321,7 +339,7 @@ mod tests {
         let may_have_lost = |reports: &[(u64, Option<Standing>)], last, configs: &[&[u64]]| {
             let configs: Vec<BTreeSet<RaftNodeId>> =
                 configs.iter().map(|voters| voters.iter().copied().map(id).collect()).collect();
-            Resumption::new(end, &others(reports)).may_have_lost(last, &configs)
+            Resumption::new(end, &others(reports), Timestamp::ZERO).may_have_lost(last, &configs)
         };
         let five: &[u64] = &[1, 2, 3, 4, 5];
         assert!(!may_have_lost(&reports, end, &[five]));
@@ -331,6 +349,31 @@ mod tests {
         assert!(may_have_lost(&reports, end, &[&[1, 2, 3, 5]]), "half is no majority");
         assert!(may_have_lost(&reports, end, &[]), "the voters are unknown");
         assert!(may_have_lost(&[reports[0], reports[1], (4, lost(end)), reports[3]], end, &[five]));
+    }
+
+    #[test]
+    fn a_snapshot_rules_out_a_loss_only_with_a_healthy_majority_on_both_sides() {
+        let end = at(5, 69);
+        let resumption = Resumption::new(end, &others(&[(2, healthy(end)), (3, healthy(end))]), Timestamp::ZERO);
+        let [three, five] = [3, 5].map(|count| [(1..=count).map(id).collect::<BTreeSet<_>>()]);
+        assert!(!resumption.may_have_lost_between(&three, &three));
+        assert!(resumption.may_have_lost_between(&five, &three));
+        assert!(resumption.may_have_lost_between(&three, &five));
+    }
+
+    #[test]
+    fn the_report_of_an_earlier_loss_does_not_stand_for_a_new_one() {
+        let resumption = Resumption::new(at(5, 69), &others(&[]), Timestamp::new(20));
+        let is_reported = |seq, since, accepted| {
+            let (first, since, mut known) = (StreamSeq::new(seq), Timestamp::new(since), Losses::default());
+            let (kind, why) = (LossKind::Unsynced, String::new());
+            known.add(Loss { kind, first, last: first, messages: 0, since, why, accepted });
+            resumption.is_reported(&known, StreamSeq::new(7))
+        };
+        assert!(is_reported(7, 19, false), "a peer's clock may be behind");
+        assert!(is_reported(9, 30, true));
+        assert!(!is_reported(9, 10, true), "it was accepted before the replica resumed");
+        assert!(!is_reported(6, 10, false), "the replica has the message at that sequence");
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod marks;
 mod proposals;
 mod publish;
 mod pumps;
+mod resumption;
 mod settle;
 mod slices;
 #[cfg(test)]

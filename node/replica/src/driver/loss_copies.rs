@@ -3,7 +3,7 @@
 //! The record is not in the Raft log, so replicas exchange it directly, whoever leads. One that has a record sends it
 //! to each member until that member has saved it, and starts again when the record changes or the replica reopens.
 //! Records only [merge](Losses::merge), so neither order nor repetition matters. An accepted loss stays in the record
-//! and is copied too, which keeps an outdated copy from reviving it. A stream without a record sends nothing.
+//! and is copied too, which keeps an outdated copy from reviving it. A stream without a record copies nothing.
 //!
 //! A node that no longer hosts the stream keeps its record until a replica has saved it.
 
@@ -61,6 +61,15 @@ impl Driver {
                 copies.saved_by.insert(member);
                 self.adopt_losses(theirs).await;
             }
+        }
+    }
+
+    /// Adopts the records of the members that answer, without waiting for them to send their copies.
+    pub(super) async fn fetch_losses(self: &Arc<Self>) {
+        let (env, stream, none) = (&*self.env, self.spec.stream, Losses::default());
+        let answers = join_all(other_members(env, stream).into_iter().map(|to| send(env, stream, to, &none))).await;
+        for theirs in answers.into_iter().flatten() {
+            self.adopt_losses(theirs).await;
         }
     }
 

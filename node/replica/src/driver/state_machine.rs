@@ -102,6 +102,10 @@ impl headwater_raft::Replica for StateMachine {
                 return Err(io::Error::other(failure.why));
             }
             let (spec, in_use) = (Arc::clone(&driver.spec), driver.use_files());
+            // A peer that has applied the new leader's first entry knows exactly where a loss begins.
+            if driver.read(|machine| machine.ends_resumption(head.at)) {
+                driver.fetch_losses().await;
+            }
             let installing = driver.env.blocking(move |env| {
                 let _in_use = in_use;
                 contain(|| load::install(env, &spec, &staged.dir)).map_err(io::Error::other)?
@@ -111,7 +115,7 @@ impl headwater_raft::Replica for StateMachine {
                 driver.fail(Failure::transient(format!("a snapshot could not be installed: {error}")));
             })?;
             driver.recovery.recorder.lock().installed(head.at.index, loaded.lost.is_none());
-            driver.turn(|machine, fx| machine.finish_install(head, loaded, fx));
+            driver.turn(|machine, fx| machine.finish_install(head, loaded, driver.now(), fx));
             Ok(())
         })
     }

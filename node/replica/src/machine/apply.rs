@@ -41,14 +41,7 @@ impl Machine {
             // The replica ended within an entry, so no later one can follow.
             _ if self.lifecycle.has_ended() && self.state.is_applying() => return,
             Committed::Blank => {
-                if let Log::Raft(log) = &mut self.log
-                    && let Some(resumption) = log.resumption.take_if(|resumption| at.term > resumption.last_term())
-                    && resumption.may_have_lost(self.state.applied(), &self.members.configs)
-                {
-                    // The group resumed after a majority may have lost entries, and this is its new leader's first
-                    // entry. Any lost messages followed the stream's current last one.
-                    self.health.record_unsynced(&self.state, "most replicas stopped before fsync", now);
-                }
+                self.end_resumption_at_entry(at, now);
                 self.state.skip(at);
                 self.store.advance(at.index);
                 // A leader's term begins with a blank entry. If this member wrote it, it can start to lead.
@@ -251,8 +244,9 @@ impl Machine {
     }
 
     /// Adopts the state and the store that were loaded from a snapshot, and resumes flushing.
-    pub(crate) fn finish_install(&mut self, head: SnapshotHead, loaded: Loaded, fx: &mut Effects) {
+    pub(crate) fn finish_install(&mut self, head: SnapshotHead, loaded: Loaded, now: Timestamp, fx: &mut Effects) {
         tracing::info!(stream = self.spec.name, index = %head.at.index, "snapshot installed");
+        self.end_resumption_at_snapshot(&head, now);
         if let Some(replaced) = self.take_large_state() {
             fx.push(Effect::Discard(replaced));
         }

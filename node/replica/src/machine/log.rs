@@ -31,7 +31,7 @@ pub(crate) struct RaftLog {
     pub(crate) start: Option<SnapshotHead>,
     pub(crate) candidacy: Candidacy,
     pub(crate) marks: Marks,
-    /// Set when the replica resumes from quarantine. The new leader's first entry records any possible loss.
+    /// Set when the replica resumes from quarantine, until it reaches the new leader's first entry.
     pub(super) resumption: Option<Resumption>,
 }
 

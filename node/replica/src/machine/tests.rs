@@ -1,5 +1,6 @@
 //! The machine on its own: each test plays the driver, and decides when jobs run.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use headwater_core::budget::Budget;
@@ -9,6 +10,7 @@ use headwater_core::ids::{Generation, GroupId, LogPosition, StreamId, Term, Time
 use headwater_core::loss::Losses;
 use headwater_core::memory::{MemoryBudget, Pool};
 use headwater_core::recovery::{PhaseLatch, RecoveryPlan};
+use headwater_core::rejoin::{Resumption, Standing};
 use headwater_core::replica::lifecycle::Failure;
 use headwater_core::stream::{Command, Publish};
 use headwater_raft::{Committed, Proposed};
@@ -101,6 +103,104 @@ impl Rig {
         }
         sent
     }
+
+    /// The leader of voters 1 to 3, after it has applied `messages` messages.
+    fn in_group(messages: usize) -> Self {
+        let mut rig = Self::leader(StoreLog::Wal);
+        let nodes: BTreeSet<RaftNodeId> = (1..=3).map(RaftNodeId::new).collect();
+        rig.append(TERM, Committed::Members(&Members { at: None, configs: vec![nodes.clone()], nodes }));
+        for _ in 0..messages {
+            rig.replicate_message();
+        }
+        rig
+    }
+
+    fn append(&mut self, term: Term, entry: Committed<'_>) {
+        let at = LogPosition { term, index: self.machine.applied().next() };
+        self.machine.apply(at, entry, &mut Budget::unlimited(), NOW, &mut self.fx);
+    }
+
+    fn replicate_message(&mut self) {
+        self.publish();
+        while let Some((term, _, frame)) = self.machine.seal_for_raft(&mut self.fx) {
+            self.append(term, Committed::Command(&frame));
+        }
+    }
+
+    /// Wins the election of the next term, and stores one message in it.
+    fn lead_next_term(&mut self) {
+        let term = self.machine.state.applied().term.next();
+        self.machine.observe_role(None, &mut self.fx);
+        self.append(term, Committed::Blank);
+        self.machine.start_leading(term, Capacity::default(), NOW, &mut self.fx);
+        self.replicate_message();
+    }
+
+    fn resume(&mut self, longest: LogPosition, healthy: &[u64]) {
+        let standing = Some(Standing::Sound { last: longest, repairing: false, leads: false });
+        let others = healthy.iter().map(|id| (RaftNodeId::new(*id), standing)).collect();
+        let log_end = self.machine.applied();
+        self.machine.resume_after_loss(Resumption::new(longest, &others, NOW), false, log_end);
+    }
+
+    fn install_snapshot_of(&mut self, peer: Self) {
+        let head = peer.machine.head();
+        let Machine { state, store, .. } = peer.machine;
+        let loaded = Loaded { state, store, head: Some(head.clone()), is_installed: true, lost: None };
+        self.machine.begin_install(&mut self.fx);
+        self.machine.finish_install(head, loaded, NOW, &mut self.fx);
+    }
+
+    /// The first sequence of each reported loss.
+    fn losses(&self) -> Vec<u64> {
+        self.machine.health.losses.since(StreamSeq::FIRST).map(|loss| loss.first.get()).collect()
+    }
+}
+
+/// A replica with one message and a peer with two. Both have resumed beside the `healthy` voters.
+fn resumed_pair(healthy: &[u64]) -> (Rig, Rig) {
+    let (mut rig, mut peer) = (Rig::in_group(1), Rig::in_group(2));
+    let longest = peer.machine.state.applied();
+    rig.resume(longest, healthy);
+    peer.resume(longest, healthy);
+    (rig, peer)
+}
+
+#[test]
+fn a_snapshot_with_the_new_leaders_first_entry_reports_a_loss_at_once_and_only_once() {
+    let (mut rig, mut peer) = resumed_pair(&[3]);
+    peer.lead_next_term();
+    rig.install_snapshot_of(peer);
+    assert_eq!(rig.losses(), [2]);
+    rig.lead_next_term();
+    assert_eq!(rig.losses(), [2]);
+}
+
+#[test]
+fn a_snapshot_adds_no_report_to_the_exact_one_of_a_peer() {
+    let (mut rig, mut peer) = resumed_pair(&[3]);
+    peer.lead_next_term();
+    rig.machine.adopt_losses(peer.machine.current_losses());
+    rig.install_snapshot_of(peer);
+    rig.lead_next_term();
+    assert_eq!(rig.losses(), [3]);
+}
+
+#[test]
+fn a_snapshot_reports_no_loss_beside_a_healthy_majority() {
+    let (mut rig, mut peer) = resumed_pair(&[2, 3]);
+    peer.lead_next_term();
+    rig.install_snapshot_of(peer);
+    assert!(rig.losses().is_empty());
+}
+
+#[test]
+fn a_snapshot_from_before_the_election_leaves_the_report_to_the_first_entry() {
+    let (mut rig, peer) = resumed_pair(&[3]);
+    rig.install_snapshot_of(peer);
+    assert!(rig.losses().is_empty());
+    rig.lead_next_term();
+    assert_eq!(rig.losses(), [3]);
 }
 
 #[test]

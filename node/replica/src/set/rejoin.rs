@@ -112,7 +112,8 @@ impl Quarantine<'_> {
                         tracing::warn!(stream, longest = %leader, "there is no quorum to rejoin: resuming from the longest log");
                         // Peers still see this replica as quarantined, because its log proves nothing until there is a
                         // leader.
-                        return Release::Resume { leader, resumption: Resumption::new(longest, &others) };
+                        let resumption = Resumption::new(longest, &others, env.host.now());
+                        return Release::Resume { leader, resumption };
                     }
                 }
                 Next::Wait { .. } | Next::Stuck => {}
