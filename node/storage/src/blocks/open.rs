@@ -23,7 +23,7 @@ use headwater_core::frame::{FRAME_LEN_MAX, Frame, FrameError, HEADER_LEN, VERSIO
 use headwater_core::ids::{LogIndex, StreamId};
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild};
 
-use super::format::{HEADER_PAGE, check_header, index_path, marked, parse_index_name, parse_name, path};
+use super::format::{HEADER_PAGE, check_header, header, index_path, marked, parse_index_name, parse_name, path};
 use super::job::SyncMark;
 use super::scrub::{read_frames, scrub_block};
 use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
@@ -382,9 +382,14 @@ impl StreamStore {
                 // These frames may be in the page cache only, and must be durable before new ones follow. If the
                 // previous process exited because a sync failed, the kernel treats the unwritten pages as clean, and no
                 // later sync writes them. So everything that is not known to be synced is written again (I-6).
-                let from = part.synced_bytes.clamp(part.valid_bytes, end);
-                let unsynced = part.bytes.slice((from - part.valid_bytes) as usize..(end - part.valid_bytes) as usize);
-                changes.cut = Some(Cut { path: part.path.clone(), len: end, unsynced: (from, unsynced) });
+                let unsynced = if part.len == HEADER_PAGE && beyond.contains(&part.block) {
+                    // Only a frame or a checkpoint proves that the header was synced, and this block has neither.
+                    (0, Bytes::from(header(self.stream, part.block)))
+                } else {
+                    let from = part.synced_bytes.clamp(part.valid_bytes, end);
+                    (from, part.bytes.slice((from - part.valid_bytes) as usize..(end - part.valid_bytes) as usize))
+                };
+                changes.cut = Some(Cut { path: part.path.clone(), len: end, unsynced });
             }
             if let Some(block) = self.block_mut(part.block) {
                 block.len = end;

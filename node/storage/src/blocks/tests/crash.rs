@@ -156,3 +156,27 @@ fn frames_that_a_failed_sync_skipped_are_durable_after_the_next_open() {
     let (store, ..) = open(&disk, options(log)).unwrap();
     assert_eq!(contents(&store), expected(1..=9, 600));
 }
+
+/// The restarted process cannot tell what a failed operation left only in the page cache, such as a new block's header.
+#[test]
+fn frames_synced_after_a_fault_and_a_restart_survive_a_power_loss() {
+    let log = StoreLog::Own;
+    let whole = SimDisk::new();
+    script(&whole, log);
+    for at in 0..whole.ops() {
+        let disk = SimDisk::new();
+        disk.fail_op(at, Fault::Eio);
+        script(&disk, log);
+        disk.kill();
+        let kept = StoreOptions { last_stop: LastStop::PageCacheKept, ..options(log) };
+        let (mut store, ..) = open(&disk, kept).unwrap_or_else(|error| panic!("fault at {at}: {error}"));
+        let next = store.accepted().map_or(1, |last| last.get() + 1);
+        store.push(index(next), messages(next, next, 1, 300));
+        run(&mut store, &disk, FlushWant::Sync, None);
+        assert_eq!(store.synced(), Some(index(next)), "fault at {at}");
+        let before = contents(&store);
+        disk.crash(0);
+        let (store, ..) = open(&disk, options(log)).unwrap_or_else(|error| panic!("fault at {at}: again: {error}"));
+        assert_eq!(contents(&store), before, "fault at {at}");
+    }
+}
