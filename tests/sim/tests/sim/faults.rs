@@ -51,6 +51,7 @@ pub(crate) struct Nemesis {
     client: Arc<Client>,
     /// Each fault of this run, as often as its weight.
     faults: Vec<Fault>,
+    next_fault_ms: u64,
     last_target: Option<Target>,
     changes_one_in: u64,
     strikes_voters: bool,
@@ -77,6 +78,7 @@ impl Nemesis {
             world: Arc::clone(world),
             client: Client::new(world),
             faults: enabled.into_iter().flat_map(|fault| std::iter::repeat_n(*fault, fault.weight)).collect(),
+            next_fault_ms: 0,
             last_target: None,
             changes_one_in: random::pick(&[1, 3, 20]),
             removals_seen: random::one_in(3).then_some(0),
@@ -94,7 +96,8 @@ impl Nemesis {
     pub(crate) async fn run_for(&mut self, ms: u64) -> Result<()> {
         let world = Arc::clone(&self.world);
         *world.phase.lock() = Phase::Faults;
-        let (end, mut next_fault) = (world.now_ms() + ms, world.now_ms() + 500);
+        let end = world.now_ms() + ms;
+        self.next_fault_ms = world.now_ms() + 500;
         while world.now_ms() < end {
             world.run_for(10 + random::below(40)).await?;
             for host in world.hosts() {
@@ -103,9 +106,9 @@ impl Nemesis {
             }
             self.strike_rivals();
             self.strike_after_removal();
-            if world.now_ms() >= next_fault {
+            if world.now_ms() >= self.next_fault_ms {
                 // Bursts make one fault land in the middle of the recovery from another.
-                next_fault = world.now_ms() + random::below(random::pick(&[300, 2500]));
+                self.next_fault_ms = world.now_ms() + random::below(random::pick(&[300, 2500]));
                 self.inject(random::pick(&self.faults));
             }
         }

@@ -34,17 +34,17 @@ impl Nemesis {
     /// election is then between replicas that may each lack something.
     pub(super) fn swap_outage(&mut self, fault: Fault) {
         let (world, victim) = (&self.world, self.damage.victim());
-        let is_outage = world.hosts().any(|host| host != victim && world.node(host).is_none());
-        if !self.strikes_leaders || fault.name != "wal-bit-flipped" || !is_outage {
+        let (up, down): (Vec<_>, Vec<_>) = world.hosts().partition(|host| world.node(*host).is_some());
+        if fault.name != "wal-bit-flipped" || up.is_empty() || down == [victim] {
             return;
         }
         world.journal.event("outage-swapped", name_of(victim));
-        for host in world.hosts() {
-            let is_up = world.node(host).is_some();
-            if is_up {
-                world.crash(host, Crash::Kill);
-            }
-            self.restart_at_ms.insert(host, if is_up { world.now_ms() + OUTAGE_MS } else { 0 });
+        world.heal();
+        self.next_fault_ms = world.now_ms() + OUTAGE_MS;
+        self.restart_at_ms.extend(down.into_iter().map(|host| (host, 0)));
+        for host in up {
+            world.crash(host, Crash::Kill);
+            self.restart_at_ms.insert(host, self.next_fault_ms);
         }
     }
 
