@@ -167,6 +167,7 @@ impl PeerHandler for PeerRouter {
         }
         threads.wake();
         to.broker.peer_down(node.untyped());
+        to.streams.pauses().on_peer_down(node);
         to.space_watch.on_peer_down(node);
         to.account_watch.on_peer_down(node);
         to.nodes.clear_leaving(node);

@@ -3,6 +3,9 @@
 //! The leader sends `Pause` to every peer. A peer stops forwarding, and answers `Paused` behind the publishes that it
 //! has already forwarded. After the transfer, the former leader sends `Resume`. [`super::leadership`] drives the
 //! transfer.
+//!
+//! A link that is down, or breaks, loses steps. `Paused` and `Resume` are therefore repeated when it comes up. `Pause`
+//! is not, because the peer would record a second pause, so the leader stops waiting for that peer instead.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -45,6 +48,8 @@ struct Record {
     expires: Instant,
     /// On the leader: the peers that have not answered `Paused`, and so may still have requests in flight to it.
     unacknowledged: BTreeSet<NodeId>,
+    /// On the leader: the peers that were sent `Pause`, each with the boot epoch of its process.
+    recipients: Vec<(NodeId, u64)>,
 }
 
 impl Pauses {
@@ -86,20 +91,41 @@ impl Pauses {
         self.has_records.store(!records.is_empty(), Ordering::Relaxed);
     }
 
-    /// Ends the pauses that `peer` began before it restarted, because it will never resume them.
+    /// Repeats the steps that `peer` may have missed. Ends the pauses that it began before it restarted, because it
+    /// will never resume them.
     pub(crate) fn on_peer_up(&self, peer: &PeerHello) {
-        for record in self.records.lock().values_mut().flatten().filter(|record| record.leader == peer.node()) {
-            record.resumed |= record.boot_epoch.is_some_and(|epoch| epoch < peer.boot_epoch);
+        let (node, mut missed) = (peer.node(), Vec::new());
+        for (stream, records) in &mut *self.records.lock() {
+            for record in records {
+                if record.leader == node {
+                    record.resumed |= record.boot_epoch.is_some_and(|epoch| epoch < peer.boot_epoch);
+                    if !record.resumed {
+                        missed.push((PauseStep::Paused, *stream, record.id));
+                    }
+                } else if record.resumed && record.recipients.contains(&(node, peer.boot_epoch)) {
+                    missed.push((PauseStep::Resume, *stream, record.id));
+                }
+            }
+        }
+        for (step, stream, id) in missed {
+            self.send(node, step, stream, id);
+        }
+    }
+
+    /// Stops waiting for `peer` to acknowledge, because `Pause` may not have reached it.
+    pub(crate) fn on_peer_down(&self, peer: NodeId) {
+        for record in self.records.lock().values_mut().flatten() {
+            record.unacknowledged.remove(&peer);
         }
     }
 
     pub(crate) fn on_step(&self, from: NodeId, TransferStep { step, stream, pause, announcement }: TransferStep) {
         match step {
             PauseStep::Pause => {
-                self.add(stream, pause, from, BTreeSet::new());
                 // `Paused` is a one-way message and not a response, because it must follow the forwarded publishes on
-                // the same link.
+                // the same link. They leave before the pause is recorded, because another thread may then repeat it.
                 self.forwards.turn_end();
+                self.add(stream, pause, from, &[]);
                 self.send(from, PauseStep::Paused, stream, pause);
             }
             PauseStep::Paused => self.update(stream, pause, |record| {
@@ -109,7 +135,7 @@ impl Pauses {
                 if let Some(announcement) = announcement {
                     self.routes.record_announcement(stream, announcement);
                 }
-                self.resume(stream, pause);
+                self.resume(stream, pause, &BTreeSet::new());
             }
         }
     }
@@ -117,8 +143,9 @@ impl Pauses {
     /// Makes every node hold its clients' requests for the stream, until the result is dropped.
     pub(super) fn begin(&self, stream: StreamId) -> Pause<'_> {
         let id = PauseId(rand::random());
-        let peers: BTreeSet<NodeId> = self.transport.peers().iter().map(|peer| peer.node()).collect();
-        self.add(stream, id, self.nodes.own_id(), peers.clone());
+        let linked = self.transport.peers();
+        self.add(stream, id, self.nodes.own_id(), &linked);
+        let peers: BTreeSet<NodeId> = linked.iter().map(|peer| peer.node()).collect();
         for peer in &peers {
             self.send(*peer, PauseStep::Pause, stream, id);
         }
@@ -142,11 +169,18 @@ impl Pauses {
         }
     }
 
-    fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, unacknowledged: BTreeSet<NodeId>) {
+    fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, recipients: &[PeerHello]) {
         let boot_epoch = self.transport.callers().iter().find(|peer| peer.node() == leader).map(|peer| peer.boot_epoch);
         let mut records = self.records.lock();
-        let record =
-            Record { id, leader, boot_epoch, resumed: false, expires: Instant::now() + TIMEOUT, unacknowledged };
+        let record = Record {
+            id,
+            leader,
+            boot_epoch,
+            resumed: false,
+            expires: Instant::now() + TIMEOUT,
+            unacknowledged: recipients.iter().map(|peer| peer.node()).collect(),
+            recipients: recipients.iter().map(|peer| (peer.node(), peer.boot_epoch)).collect(),
+        };
         records.entry(stream).or_default().push(record);
         self.has_records.store(true, Ordering::Relaxed);
     }
@@ -159,11 +193,15 @@ impl Pauses {
         );
     }
 
-    fn resume(&self, stream: StreamId, id: PauseId) {
+    /// Ends a pause here, and then on `peers`. In that order, a link that comes up meanwhile cannot miss `Resume`.
+    fn resume(&self, stream: StreamId, id: PauseId, peers: &BTreeSet<NodeId>) {
         self.update(stream, id, |record| {
             record.resumed = true;
             record.expires = Instant::now() + TIMEOUT;
         });
+        for peer in peers {
+            self.send(*peer, PauseStep::Resume, stream, id);
+        }
         self.routes.signal_progress(stream);
     }
 }
@@ -187,9 +225,6 @@ impl Pause<'_> {
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
-        for peer in &self.peers {
-            self.pauses.send(*peer, PauseStep::Resume, self.stream, self.id);
-        }
-        self.pauses.resume(self.stream, self.id);
+        self.pauses.resume(self.stream, self.id, &self.peers);
     }
 }
