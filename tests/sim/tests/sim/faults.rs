@@ -123,6 +123,7 @@ impl Nemesis {
         // Faults combine when they hit the same place.
         let again = self.last_target.take().filter(|last| !last.stream.is_deleted() && random::one_in(2));
         let at = self.last_target.insert(again.unwrap_or(Target { stream, host })).clone();
+        self.stall_leader(fault, &at.stream);
         if self.inject_at(fault, at.clone()) {
             self.evacuate(fault, at.host);
             self.swap_outage(fault);

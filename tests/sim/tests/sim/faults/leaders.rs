@@ -5,6 +5,7 @@ use std::sync::Arc;
 use headwater_sim::random;
 
 use super::{FAULTS, Fault, Nemesis, Target};
+use crate::stream::Stream;
 use crate::world::{Crash, name_of};
 
 /// Long enough for the other nodes to start and hold an election.
@@ -27,6 +28,18 @@ impl Nemesis {
             if stream.leader().is_ok_and(|leader| leader == host) {
                 self.inject_at(named("step-down"), Target { stream, host: random::index(self.world.hosts().len()) });
             }
+        }
+    }
+
+    /// Hangs the disk of a leader that `fault` is about to step down, so that it notices its successor late. Only a
+    /// stream that clients read directly is worth it.
+    pub(super) fn stall_leader(&mut self, fault: Fault, stream: &Arc<Stream>) {
+        if self.strikes_leaders
+            && fault.name == "step-down"
+            && stream.config().allow_direct
+            && let Ok(host) = stream.leader()
+        {
+            self.inject_at(named("disk-hung"), Target { stream: Arc::clone(stream), host });
         }
     }
 
