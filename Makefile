@@ -74,10 +74,10 @@ e2e: ## both charts on three real Kubernetes nodes, under load and audited; need
 
 SEEDS ?= 1000
 FIRST ?= 1
-sim: ## a simulated cluster under faults: SEEDS=n runs from FIRST=s on; a failure names its seed
+sim: ## a simulated cluster under faults: SEEDS=1000 runs from FIRST=1 on; a failure names its seed
 	@CARGO=$(CARGO) tests/sim/run $(FIRST) $(SEEDS)
 
-mutants: ## known faults, put back into a copy, are noticed by the simulation and by real processes; needs root
+mutants: ## known bugs, put back into a copy, are noticed by the simulation and by real processes; needs root
 	@tests/mutants/run
 
 CYCLES ?= 500

@@ -20,6 +20,7 @@ mod world;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
+use tracing_subscriber::EnvFilter;
 
 use self::journal::Report;
 use self::world::{Settings, World};
@@ -35,6 +36,8 @@ fn run(
 ) -> Result<Report> {
     headwater_sim::simulate(seed, async |net| {
         let _logs = std::env::var("HEADWATER_SIM_LOG").ok().map(|filter| {
+            let parsed = EnvFilter::try_new(&filter);
+            let filter = parsed.unwrap_or_else(|error| panic!("HEADWATER_SIM_LOG={filter} is not a filter: {error}"));
             let logs = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_test_writer();
             tracing::subscriber::set_default(logs.with_timer(LogPrefix).finish())
         });

@@ -56,11 +56,13 @@ fn settings() -> Settings {
 /// One or two workloads, and in half of the runs `messages` too. `HEADWATER_SIM_WORKLOADS=a,b` names them instead.
 fn workloads() -> Vec<Workload> {
     if let Ok(names) = std::env::var("HEADWATER_SIM_WORKLOADS") {
-        let find = |name| WORKLOADS.iter().find(|workload| workload.name == name);
-        return names
-            .split(',')
-            .map(|name| *find(name).unwrap_or_else(|| panic!("no workload is named {name}")))
-            .collect();
+        let all = Vec::from_iter(WORKLOADS.iter().map(|workload| workload.name)).join(", ");
+        let find = |name| {
+            let found = WORKLOADS.iter().find(|workload| workload.name == name);
+            *found
+                .unwrap_or_else(|| panic!("HEADWATER_SIM_WORKLOADS: no workload is named {name:?}; choose from {all}"))
+        };
+        return names.split(',').map(find).collect();
     }
     let mut names = vec![random::pick(WORKLOADS).name, random::pick(WORKLOADS).name];
     names.extend(random::one_in(2).then_some("messages"));
