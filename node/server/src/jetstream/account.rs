@@ -19,6 +19,7 @@ use headwater_transport::NodeTransport;
 use super::api::{Answer, ok};
 use super::client_api::ApiStats;
 use super::stream_info::StreamInfos;
+use super::streams::stepdown_error;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
@@ -27,7 +28,6 @@ use crate::peer;
 use crate::peer::requests::{StreamUsage, UsageQuery};
 use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
-use crate::shard::leadership::TransferError;
 
 /// A node that takes longer to report its usage is left out.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -149,11 +149,8 @@ impl AccountApi {
 
     pub(crate) async fn meta_stepdown(&self, route: &ApiRoute<'_>) -> Answer {
         let Some(raft) = self.meta.raft() else { return Err(error::CLUSTER_NOT_AVAILABLE) };
-        match self.streams.leadership().transfer_meta(&raft, |_| true).await {
-            Ok(()) => ok(route, &Success::YES),
-            Err(TransferError::NoSuccessor) => Err(error::CLUSTER_NO_PEERS),
-            Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
-        }
+        self.streams.leadership().transfer_meta(&raft, |_| true).await.map_err(|e| stepdown_error(&e))?;
+        ok(route, &Success::YES)
     }
 
     /// The usage of all streams, with one request per node.

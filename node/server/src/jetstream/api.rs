@@ -32,8 +32,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3600);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// The result of one request: the JSON after `type`, or an error. [`error::CLUSTER_NOT_AVAILABLE`] makes the relay
-/// execute the request again, so a change that may have taken effect fails with [`error::outcome_unknown`] instead.
+/// The result of one request: the JSON after `type`, or an error. Two errors share the code 10008:
+///
+/// - [`error::CLUSTER_NOT_AVAILABLE`] says that nothing was changed. The relay executes the request again.
+/// - [`error::outcome_unknown`] says that a change may have taken effect. The relay passes it to the client.
 pub(crate) type Answer = Result<String, ApiError>;
 
 /// The body of a response: `Err` if the request failed.
@@ -116,9 +118,9 @@ impl ApiRelay {
                         Ok(body) if envelope::is_failure(route.response_type(), &body) => return Err(body),
                         Ok(body) if !body.is_empty() => return Ok(body),
                         Ok(_) => {}
-                        Err(CallError::Link(
-                            RequestError::LinkLost | RequestError::Timeout | RequestError::Remote(Rejection::Dropped),
-                        )) if !is_repeatable(&route) => return fail(&error::outcome_unknown()),
+                        Err(e) if is_answer_lost(&e) && !is_repeatable(&route) => {
+                            return fail(&error::outcome_unknown());
+                        }
                         Err(error) => tracing::debug!(%error, %node, "api call to a peer failed"),
                     }
                 }
@@ -214,6 +216,15 @@ impl ApiRelay {
     }
 }
 
+/// Whether the peer may have executed a request although the call failed.
+pub(super) fn is_answer_lost(e: &CallError) -> bool {
+    matches!(
+        e,
+        CallError::Link(RequestError::LinkLost | RequestError::Timeout | RequestError::Remote(Rejection::Dropped))
+            | CallError::Malformed(_)
+    )
+}
+
 /// Whether a request may be sent again when it is unknown whether it was executed. Only reads may. A second change
 /// could undo what another client did in between, or be rejected although the first took effect. That includes a
 /// step-down, which would depose the new leader, or fail because the preferred node already leads.
@@ -226,7 +237,6 @@ fn is_repeatable(route: &ApiRoute<'_>) -> bool {
             | R::StreamList
             | R::StreamInfo { .. }
             | R::StreamMsgGet { .. }
-            | R::DirectGet { .. }
             | R::ConsumerNames { .. }
             | R::ConsumerList { .. }
             | R::ConsumerInfo { .. }

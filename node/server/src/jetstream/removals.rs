@@ -11,6 +11,7 @@ use headwater_protocol::api::stream::PeerRequest;
 
 use super::api::{Answer, ok};
 use super::streams::leader_of;
+use crate::cluster::balance::BalanceError;
 use crate::cluster::balance::mover::Mover;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
@@ -28,6 +29,14 @@ pub(crate) struct Removals {
 
 fn because(error: ApiError, why: impl std::fmt::Display) -> ApiError {
     ApiError { description: format!("{}: {why}", error.description).into(), ..error }
+}
+
+/// Converts the failure to record a move in the catalog into an API error.
+fn move_error(e: BalanceError) -> ApiError {
+    match e {
+        BalanceError::Meta(MetaError::Unknown(_)) => error::outcome_unknown(),
+        why => because(error::PEER_REMAP_FAILED, why),
+    }
 }
 
 impl Removals {
@@ -61,7 +70,7 @@ impl Removals {
             ));
         }
         let to = self.placer.spare_node(&entry).ok_or(error::PEER_REMAP_FAILED)?;
-        self.mover.replace(id, from, &to).await.map_err(|why| because(error::PEER_REMAP_FAILED, why))?;
+        self.mover.replace(id, from, &to).await.map_err(move_error)?;
         ok(route, &Success::YES)
     }
 
@@ -91,4 +100,17 @@ impl Removals {
 fn is_named(request: &PeerRequest, node: &NodeName, id: headwater_core::ids::RaftNodeId) -> bool {
     let id = format!("{id:x}");
     if request.peer_id.is_empty() { request.peer == node.as_str() || request.peer == id } else { request.peer_id == id }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_removal_is_in_doubt_only_if_its_catalog_write_is() {
+        assert_eq!(move_error(BalanceError::Meta(MetaError::Unknown(String::new()))), error::outcome_unknown());
+        for not_done in [BalanceError::Meta(MetaError::NoLeader), BalanceError::MoveInProgress, BalanceError::Deleted] {
+            assert_eq!(move_error(not_done).err_code, error::PEER_REMAP_FAILED.err_code);
+        }
+    }
 }

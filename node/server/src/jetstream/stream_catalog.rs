@@ -90,7 +90,8 @@ impl From<ChangeError> for ApiError {
             // Another update came first. The relay retries this error.
             ChangeError::Refused(CatalogRefusal::WrongGeneration { .. }) => error::CLUSTER_NOT_AVAILABLE,
             ChangeError::Refused(why) => error::stream_invalid_config(why),
-            ChangeError::Meta(_) => error::CLUSTER_NOT_AVAILABLE,
+            ChangeError::Meta(MetaError::NoLeader) => error::CLUSTER_NOT_AVAILABLE,
+            ChangeError::Meta(MetaError::Unknown(_)) => error::outcome_unknown(),
             // The create took effect, so the client must not see a rejection, and the relay must not repeat it.
             ChangeError::DeletedDuringCreate => error::outcome_unknown(),
         }

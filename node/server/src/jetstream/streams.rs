@@ -18,13 +18,14 @@ use tokio::time::timeout;
 
 use super::api::{Answer, ok};
 use super::placement::successor;
-use super::stream_catalog::{ChangeError, StreamCatalog};
+use super::stream_catalog::StreamCatalog;
 use super::stream_info::StreamInfos;
 use crate::cluster::balance::Balancer;
+use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
-use crate::meta::{Meta, MetaError};
 use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
+use crate::shard::leadership::TransferError;
 use crate::shard::routes::LeaderLocation;
 
 /// How long a creation waits for a permit. By then its client has timed out.
@@ -70,12 +71,9 @@ pub(crate) fn command_error(e: &CommandError) -> ApiError {
     }
 }
 
-/// Converts the failure of a catalog change into an API error. The relay must not retry one that may have taken effect.
-fn change_error(e: ChangeError) -> ApiError {
-    match e {
-        ChangeError::Meta(MetaError::Unknown(_)) => error::outcome_unknown(),
-        e => e.into(),
-    }
+/// Converts the failure of a stream's or the catalog's step-down into an API error.
+pub(super) fn stepdown_error(e: &TransferError) -> ApiError {
+    if e.is_in_doubt() { error::outcome_unknown() } else { error::CLUSTER_NO_PEERS }
 }
 
 impl StreamApi {
@@ -108,7 +106,7 @@ impl StreamApi {
         let permit =
             timeout(CREATION_WAIT_MAX, self.creations.acquire()).await.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
         let created = self.stream_catalog.create_in_catalog(account, request.config, request.pedantic, None, None);
-        let created = created.await.map_err(change_error)?;
+        let created = created.await?;
         // An existing stream takes no new memory, and may be unavailable for a long time.
         let until_open = created.is_new.then_some(permit);
         let info = self.stream_infos.ready_info(account, &created.entry).await?;
@@ -124,14 +122,14 @@ impl StreamApi {
         stream_rules::check_subject_name(stream, &request.config)?;
         let updated =
             self.stream_catalog.update_in_catalog(account, request.config, request.pedantic, None, None, None);
-        let entry = updated.await.map_err(change_error)?;
+        let entry = updated.await?;
         let (info, ()) = tokio::join!(self.stream_infos.ready_info(account, &entry), self.catch_up.on_every_node());
         ok(route, &info?.map(|info| StreamCreateResponse { info, did_create: false }))
     }
 
     pub(crate) async fn delete(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
         expect_no_body(payload)?;
-        self.stream_catalog.delete_in_catalog(account, stream, None, None).await.map_err(change_error)?;
+        self.stream_catalog.delete_in_catalog(account, stream, None, None).await?;
         ok(route, &Success::YES)
     }
 
@@ -161,9 +159,32 @@ impl StreamApi {
             return Err(error::CLUSTER_REQUIRED);
         }
         let preferred = successor(&self.meta, &self.nodes, &replica, request.placement.as_ref())?;
-        match self.balancer.transfer_and_pin(&replica, preferred.as_ref()).await {
-            Ok(()) => ok(route, &Success::YES),
-            Err(_) => Err(error::CLUSTER_NO_PEERS),
+        self.balancer.transfer_and_pin(&replica, preferred.as_ref()).await.map_err(|e| stepdown_error(&e))?;
+        ok(route, &Success::YES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jetstream::stream_catalog::ChangeError;
+    use crate::meta::MetaError;
+
+    #[test]
+    fn a_step_down_is_in_doubt_only_once_the_transfer_has_begun() {
+        use TransferError as E;
+        for begun in [E::SuccessorLost, E::TimedOut, E::Stopped] {
+            assert_eq!(stepdown_error(&begun), error::outcome_unknown(), "{begun}");
         }
+        for not_begun in [E::NotReplicated, E::NoSuccessor, E::SuccessorBehind, E::SuccessorGone, E::InProgress] {
+            assert_eq!(stepdown_error(&not_begun), error::CLUSTER_NO_PEERS, "{not_begun}");
+        }
+    }
+
+    #[test]
+    fn a_catalog_change_is_retried_only_if_it_was_not_written() {
+        let answer = |e: MetaError| ApiError::from(ChangeError::Meta(e));
+        assert_eq!(answer(MetaError::NoLeader), error::CLUSTER_NOT_AVAILABLE);
+        assert_eq!(answer(MetaError::Unknown(String::new())), error::outcome_unknown());
     }
 }

@@ -57,7 +57,7 @@ pub(crate) struct Leadership {
     shutdown: Shutdown,
 }
 
-/// Why leadership did not move.
+/// Why a transfer failed. Leadership may move all the same: see [`TransferError::is_in_doubt`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TransferError {
     #[error("a stream with one replica cannot transfer leadership; add replicas first")]
@@ -68,12 +68,28 @@ pub(crate) enum TransferError {
     SuccessorBehind,
     #[error("the chosen follower is down or stopping")]
     SuccessorGone,
+    #[error("the chosen follower went down or began to stop during the transfer")]
+    SuccessorLost,
     #[error("another leadership transfer is in progress")]
     InProgress,
     #[error("leadership did not move in time")]
     TimedOut,
     #[error("the group has stopped")]
     Stopped,
+}
+
+impl TransferError {
+    /// Whether the Raft transfer may have begun, so that leadership may have moved or may still move.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        match self {
+            Self::SuccessorLost | Self::TimedOut | Self::Stopped => true,
+            Self::NotReplicated
+            | Self::NoSuccessor
+            | Self::SuccessorBehind
+            | Self::SuccessorGone
+            | Self::InProgress => false,
+        }
+    }
 }
 
 impl Leadership {
@@ -196,15 +212,18 @@ impl Leadership {
 
     /// The plain Raft transfer. It succeeds once another member leads, which need not be `to`.
     async fn move_to(&self, raft: &RaftGroup, to: RaftNodeId) -> Result<(), TransferError> {
+        // A transfer to a node that is gone would block writes until the next election.
+        if !self.can_lead(to) {
+            return Err(TransferError::SuccessorGone);
+        }
         let gone = async {
             while self.can_lead(to) {
                 tokio::time::sleep(SUCCESSOR_POLL).await;
             }
         };
         tokio::select! {
-            // A transfer to a node that is gone would block writes until the next election.
             biased;
-            () = gone => Err(TransferError::SuccessorGone),
+            () = gone => Err(TransferError::SuccessorLost),
             moved = raft.transfer_leader(to, TRANSFER_TIMEOUT) => match moved {
                 Ok(true) => Ok(()),
                 Ok(false) => Err(TransferError::TimedOut),

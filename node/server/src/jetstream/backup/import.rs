@@ -7,7 +7,7 @@ use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, Replica
 use headwater_core::ids::{Account, GroupId, StreamId};
 use headwater_core::memory::{Growth, Limit, NO_MEMORY_FOR_STREAM};
 use headwater_protocol::api::backup::{RestoreOptions, Transfer, rejected, unavailable};
-use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
+use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE, outcome_unknown};
 use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::stream::StreamInfo;
 
@@ -101,7 +101,7 @@ impl Backups {
         let staged = self.transfers.with(id, seal).await?;
         let created = self.call(Operation::Create(Box::new(staged)), Bytes::new()).await;
         self.transfers.close(id).await;
-        if created == Err(CLUSTER_NOT_AVAILABLE) {
+        if created == Err(CLUSTER_NOT_AVAILABLE) || created == Err(outcome_unknown()) {
             return Err(unavailable("the catalog did not answer; the stream is either restored whole or absent"));
         }
         created?;

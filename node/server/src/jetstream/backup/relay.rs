@@ -8,11 +8,12 @@ use futures::future::BoxFuture;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::NodeId;
 use headwater_protocol::api::backup::unavailable;
-use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
+use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE, outcome_unknown};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use super::{Backups, Operation, Step, json, node_of};
+use crate::jetstream::api::is_answer_lost;
 use crate::peer;
 use crate::peer::backup::BackupMessage;
 use crate::runtime::spawn;
@@ -22,6 +23,29 @@ use crate::shard::routes::LeaderLocation;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY: Duration = Duration::from_millis(50);
+
+/// When an operation that no node has served is sent again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Retry {
+    Always,
+    IfNotDone,
+    Never,
+}
+
+impl Retry {
+    fn of(operation: &Operation) -> Self {
+        match operation {
+            // These change no stream. At worst, a repetition leaves an unused transfer, which expires.
+            Operation::List | Operation::Pin { .. } | Operation::Restore { .. } | Operation::Stage { .. } => {
+                Self::Always
+            }
+            // A repetition would be rejected if the stream was created and another client has deleted it since.
+            Operation::Create(_) => Self::IfNotDone,
+            // A transfer lives on one node, so there is no new leader to wait for.
+            Operation::Step(..) => Self::Never,
+        }
+    }
+}
 
 impl Backups {
     /// Executes an operation that returns JSON.
@@ -35,7 +59,7 @@ impl Backups {
 
     pub(super) async fn call(self: &Arc<Self>, operation: Operation, data: Bytes) -> Result<Bytes, ApiError> {
         self.formats.require(FormatLevel::STREAM_FEATURES, "backup and restore").await.map_err(unavailable)?;
-        let (deadline, is_repeatable) = (Instant::now() + LEADER_TIMEOUT, !matches!(operation, Operation::Step(..)));
+        let (deadline, retry) = (Instant::now() + LEADER_TIMEOUT, Retry::of(&operation));
         loop {
             let result = match self.place(&operation) {
                 Some(node) if node == self.nodes.own_id() => self.spawn(operation.clone(), data.clone()).await,
@@ -44,7 +68,8 @@ impl Backups {
                     match peer::call(&self.transport, node, &request, CALL_TIMEOUT).await {
                         Ok(reply) if reply.head.is_empty() => Ok(reply.data),
                         Ok(reply) => Err(serde_json::from_slice(&reply.head).unwrap_or_else(unavailable)),
-                        Err(_) if is_repeatable => Err(CLUSTER_NOT_AVAILABLE),
+                        Err(e) if retry == Retry::IfNotDone && is_answer_lost(&e) => Err(outcome_unknown()),
+                        Err(_) if retry != Retry::Never => Err(CLUSTER_NOT_AVAILABLE),
                         Err(error) => Err(unavailable(format_args!(
                             "node {} does not answer: {error}",
                             self.nodes.node_label(node)
@@ -53,7 +78,7 @@ impl Backups {
                 }
                 None => Err(CLUSTER_NOT_AVAILABLE),
             };
-            if result != Err(CLUSTER_NOT_AVAILABLE) || !is_repeatable || Instant::now() >= deadline {
+            if result != Err(CLUSTER_NOT_AVAILABLE) || retry == Retry::Never || Instant::now() >= deadline {
                 return result;
             }
             sleep(RETRY).await;
