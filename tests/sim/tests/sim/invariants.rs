@@ -45,6 +45,7 @@ impl Audit {
         frame: &[u8],
         state: &StreamState,
         member_term: Option<u64>,
+        is_voter: bool,
         clock: Timestamp,
     ) -> Result<()> {
         let (index, fingerprint) = (state.applied().index.get(), Fingerprint::of(frame, state));
@@ -54,7 +55,7 @@ impl Audit {
             return Ok(());
         }
         if let Some(term) = member_term
-            && self.history.note_if_superseded(index, fingerprint, weakest_mode(state), term)?
+            && self.history.note_if_superseded(index, fingerprint, weakest_mode(state), term, is_voter)?
         {
             self.journal.event("lost-entry-applied", format_args!("{}, {index}, member {}", spec.name, spec.raft_id));
             return Ok(());

@@ -120,7 +120,9 @@ impl Damage {
             };
             let others = || stream.replicas().filter(|(host, _)| *host != self.victim);
             // A leader without a majority does not step down. Its group resumes by itself unless the victim is out too.
-            let is_victim_out = stream.replicas().all(|(host, replica)| host != self.victim || is_out(&replica));
+            // A member whose replica is not running is out, but a victim that is no member takes no vote away.
+            let is_victim_out = stream.entry().replica_on(name_of(self.victim).as_str()).is_some()
+                && stream.replicas().all(|(host, replica)| host != self.victim || is_out(&replica));
             let lacks_majority = |replica: &Replica| replica.raft_state().is_some_and(|raft| !raft.leads_a_majority());
             let mut leaders = stream.replicas().filter(|(_, replica)| replica.leads());
             let is_stuck = leaders.all(|(_, leader)| is_victim_out && lacks_majority(&leader))

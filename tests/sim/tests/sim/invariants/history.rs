@@ -96,7 +96,7 @@ impl History {
     }
 
     /// Whether this entry, which is no repeat, was committed and then lost before any replica had applied it. If so,
-    /// records the loss, and fails unless the faults allowed it in `mode`.
+    /// records the loss, and fails unless the faults allowed it in `mode` and the member that applies it is no voter.
     ///
     /// An entry of an earlier term can also replace the end of the history, but only under a later leader. The member
     /// that applies it is then in that leader's term, so `member_term` tells the two cases apart.
@@ -106,6 +106,7 @@ impl History {
         new: Fingerprint,
         mode: SyncMode,
         member_term: u64,
+        is_voter: bool,
     ) -> Result<bool> {
         let is_later = |entry: &&Entry| entry.is_replicated && entry.fingerprint.term > new.term;
         let later = Vec::from_iter(self.entries.values().rev().take_while(is_later));
@@ -113,6 +114,7 @@ impl History {
         if member_term > newest.fingerprint.term {
             return Ok(false);
         }
+        ensure!(!is_voter, "a voter applies entry {index} of term {}, which its group has lost", new.term);
         let exposed = oldest.exposed;
         ensure!(
             exposed.is_some_and(|exposed| mode >= exposed),
@@ -233,7 +235,7 @@ mod tests {
     fn a_lost_entry_that_is_first_applied_after_its_successor_leaves_the_history_whole() {
         for (index, member_term) in [(2, 4), (2, 5), (4, 4)] {
             let mut history = resumed(Some(Interval));
-            assert!(history.note_if_superseded(index, of_term(4), NoWait, member_term).unwrap());
+            assert!(history.note_if_superseded(index, of_term(4), NoWait, member_term, false).unwrap());
             assert!(history.has_lost() && history.is_repeat(index, of_term(4), true).unwrap());
             assert_eq!(history.last_index(), 3);
         }
@@ -242,15 +244,20 @@ mod tests {
     #[test]
     fn a_superseded_entry_needs_a_fault_that_its_mode_does_not_survive() {
         for (exposed, mode) in [(None, NoWait), (Some(NoWait), Interval), (Some(Interval), Always)] {
-            assert!(resumed(exposed).note_if_superseded(2, of_term(4), mode, 4).is_err());
+            assert!(resumed(exposed).note_if_superseded(2, of_term(4), mode, 4, false).is_err());
         }
+    }
+
+    #[test]
+    fn a_voter_may_not_apply_a_superseded_entry() {
+        assert!(resumed(Some(Interval)).note_if_superseded(2, of_term(4), NoWait, 4, true).is_err());
     }
 
     #[test]
     fn an_entry_that_the_newest_leader_commits_is_not_superseded() {
         for (index, term, member_term) in [(4, 5, 5), (2, 4, 6), (2, 6, 6)] {
             let mut history = resumed(Some(Interval));
-            assert!(!history.note_if_superseded(index, of_term(term), NoWait, member_term).unwrap());
+            assert!(!history.note_if_superseded(index, of_term(term), NoWait, member_term, true).unwrap());
             assert!(!history.has_lost());
         }
     }

@@ -81,7 +81,8 @@ impl Host for Tap<dyn Host> {
     fn applied(&self, spec: &ReplicaSpec, frame: &[u8], state: &StreamState) {
         self.node.world.witness.on_applied(self.node.host, spec, state);
         let (term, world) = (self.node.raft_term(spec), &self.node.world);
-        self.node.audit(spec.stream, |audit| audit.applied(spec, frame, state, term, world.latest_clock()));
+        let is_voter = world.stream(spec.stream).is_some_and(|stream| stream.has_voter(spec));
+        self.node.audit(spec.stream, |audit| audit.applied(spec, frame, state, term, is_voter, world.latest_clock()));
     }
 
     fn now(&self) -> Timestamp {

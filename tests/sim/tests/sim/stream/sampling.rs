@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use headwater_core::catalog;
 use headwater_core::durability::SyncMode;
 use headwater_raft::Role;
-use headwater_replica::Replica;
+use headwater_replica::{Replica, ReplicaSpec};
 
 use super::Stream;
 use crate::world::{host_of, name_of};
@@ -21,6 +21,14 @@ impl Stream {
         if let Some(member) = self.entry().replica_on(name_of(host).as_str()) {
             self.audit.lock().history.synced.remove(&member.raft_id);
         }
+    }
+
+    /// Whether the catalog lists this replica as a voter. It learns of a promotion or a removal after the leader.
+    pub(crate) fn has_voter(&self, spec: &ReplicaSpec) -> bool {
+        self.with_entry(|entry| {
+            let is_member = entry.group == spec.group && entry.members().any(|member| member.raft_id == spec.raft_id);
+            is_member && entry.votes(spec.raft_id)
+        })
     }
 
     /// A mode can lose entries only if the voters that no fault has exposed in that mode are no majority.
