@@ -190,7 +190,8 @@ impl PeerHandler for PeerRouter {
             Kind::Service => to.ingress.on_forwarded_call(account, body),
             Kind::TransferStep => receive(from, body, |step: TransferStep| {
                 let home = to.streams.home_for_peer(step.stream);
-                to.on_shard(home, Bytes::new(), move |to, _| to.streams.pauses().on_step(from, step));
+                let boot_epoch = to.streams.pauses().boot_epoch_of(from);
+                to.on_shard(home, Bytes::new(), move |to, _| to.streams.pauses().on_step(from, boot_epoch, step));
             }),
             Kind::Leads => receive(from, body, |Leads { stream, term }| {
                 to.streams.routes().record_announcement(stream, LeaderAnnouncement { term, node: from })

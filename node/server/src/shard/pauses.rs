@@ -119,13 +119,24 @@ impl Pauses {
         }
     }
 
-    pub(crate) fn on_step(&self, from: NodeId, TransferStep { step, stream, pause, announcement }: TransferStep) {
+    /// The boot epoch of the process that is sending as `peer`. It must be read when a step arrives, because the peer
+    /// may restart before the stream's thread handles the step.
+    pub(crate) fn boot_epoch_of(&self, peer: NodeId) -> Option<u64> {
+        self.transport.callers().iter().find(|hello| hello.node() == peer).map(|hello| hello.boot_epoch)
+    }
+
+    pub(crate) fn on_step(
+        &self,
+        from: NodeId,
+        boot_epoch: Option<u64>,
+        TransferStep { step, stream, pause, announcement }: TransferStep,
+    ) {
         match step {
             PauseStep::Pause => {
                 // `Paused` is a one-way message and not a response, because it must follow the forwarded publishes on
                 // the same link. They leave before the pause is recorded, because another thread may then repeat it.
                 self.forwards.turn_end();
-                self.add(stream, pause, from, &[]);
+                self.add(stream, pause, from, boot_epoch, &[]);
                 self.send(from, PauseStep::Paused, stream, pause);
             }
             PauseStep::Paused => self.update(stream, pause, |record| {
@@ -144,7 +155,7 @@ impl Pauses {
     pub(super) fn begin(&self, stream: StreamId) -> Pause<'_> {
         let id = PauseId(rand::random());
         let linked = self.transport.peers();
-        self.add(stream, id, self.nodes.own_id(), &linked);
+        self.add(stream, id, self.nodes.own_id(), None, &linked);
         let peers: BTreeSet<NodeId> = linked.iter().map(|peer| peer.node()).collect();
         for peer in &peers {
             self.send(*peer, PauseStep::Pause, stream, id);
@@ -169,14 +180,17 @@ impl Pauses {
         }
     }
 
-    fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, recipients: &[PeerHello]) {
-        let boot_epoch = self.transport.callers().iter().find(|peer| peer.node() == leader).map(|peer| peer.boot_epoch);
+    fn add(&self, stream: StreamId, id: PauseId, leader: NodeId, boot_epoch: Option<u64>, recipients: &[PeerHello]) {
         let mut records = self.records.lock();
+        // If the leader has restarted already, `on_peer_up` may have run. Under the lock, one of the two notices.
+        let has_restarted = boot_epoch.is_some_and(|epoch| {
+            self.transport.peers().iter().any(|peer| peer.node() == leader && epoch < peer.boot_epoch)
+        });
         let record = Record {
             id,
             leader,
             boot_epoch,
-            resumed: false,
+            resumed: has_restarted,
             expires: Instant::now() + TIMEOUT,
             unacknowledged: recipients.iter().map(|peer| peer.node()).collect(),
             recipients: recipients.iter().map(|peer| (peer.node(), peer.boot_epoch)).collect(),
@@ -211,6 +225,7 @@ pub(super) struct Pause<'a> {
     pauses: &'a Pauses,
     stream: StreamId,
     id: PauseId,
+    /// The record's recipients. A slow transfer outlives its record, and must still resume them.
     peers: BTreeSet<NodeId>,
 }
 
