@@ -3,6 +3,7 @@
 mod connection;
 pub(crate) mod http;
 
+use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Result, bail};
@@ -15,6 +16,27 @@ use crate::world::World;
 
 /// How long a client waits for an answer, unless it has a reason to wait longer.
 pub(crate) const TIMEOUT_MS: u64 = 2000;
+
+/// An API error that is not temporary.
+#[derive(Debug)]
+pub(crate) struct Refused {
+    subject: String,
+    error: Value,
+}
+
+impl Refused {
+    pub(crate) fn err_code(&self) -> Option<u64> {
+        self.error["err_code"].as_u64()
+    }
+}
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.subject, self.error)
+    }
+}
+
+impl std::error::Error for Refused {}
 
 /// An application with at most one connection to each node, which it opens again when needed.
 pub(crate) struct Client(Vec<Mutex<Option<Arc<Connection>>>>);
@@ -49,7 +71,9 @@ impl Client {
         for _ in 0..60 {
             match self.any().await.api(subject, body).await {
                 Some(answer) if answer["error"].is_null() => return Ok(answer),
-                Some(answer) if answer["error"]["code"] != 503 => bail!("{subject}: {}", answer["error"]),
+                Some(answer) if answer["error"]["code"] != 503 => {
+                    return Err(Refused { subject: subject.to_owned(), error: answer["error"].clone() }.into());
+                }
                 answer => last = answer,
             }
             sleep_ms(250).await;

@@ -13,6 +13,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
 use headwater_admin::wire::{DetailedReport, StreamReport};
 use headwater_core::ids::StreamId;
+use headwater_protocol::api::error::STORAGE_RESOURCES_EXCEEDED;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_sim::{random, sleep_ms};
 use parking_lot::Mutex;
@@ -21,7 +22,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::promise::Moment;
 pub(crate) use self::witness::Witness;
-use crate::client::http;
+use crate::client::{Refused, http};
 use crate::stream::{ALWAYS, Stream, config};
 use crate::world::{World, name_of};
 
@@ -195,7 +196,8 @@ async fn create_stream(world: &Arc<World>) -> Result<Arc<Stream>> {
         ..config(ALWAYS)
     };
     let deadline = world.now_ms() + SERVES_WITHIN.as_millis() as u64;
-    let lacks_space = |error: &anyhow::Error| error.to_string().contains(r#""err_code":10047"#);
+    let no_space = Some(u64::from(STORAGE_RESOURCES_EXCEEDED.err_code));
+    let lacks_space = |error: &anyhow::Error| error.downcast_ref::<Refused>().and_then(Refused::err_code) == no_space;
     loop {
         match Stream::create_by_api(world, &config).await {
             Err(error) if lacks_space(&error) && world.now_ms() < deadline => world.run_for(500).await?,

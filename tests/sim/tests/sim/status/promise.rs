@@ -109,9 +109,9 @@ fn check_synced(stream: &Stream, group: &GroupReport) -> Result<()> {
         return Ok(());
     }
     // A removed replica runs on until its node learns of the removal, but belongs to no quorum.
-    let votes = |replica: &Replica| entry.members().any(|member| member.raft_id == replica.spec().raft_id);
+    let is_member = |replica: &Replica| entry.members().any(|member| member.raft_id == replica.spec().raft_id);
     let lacks =
-        |replica: &Replica| votes(replica) && replica.is_healthy() && replica.watermarks().synced.get() < applied;
+        |replica: &Replica| is_member(replica) && replica.is_healthy() && replica.watermarks().synced.get() < applied;
     let lacking = Vec::from_iter(stream.replicas().filter(|(_, replica)| lacks(replica)).map(|(host, _)| host));
     ensure!(2 * lacking.len() <= group.voters.len(), "the hosts {lacking:?} have not synced entry {applied}");
     Ok(())
