@@ -1,6 +1,7 @@
 //! Implements [`headwater_raft::Replica`] for a stream: applies committed entries, and pins and installs snapshots.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +33,14 @@ impl StateMachine {
 /// wait.
 fn can_apply(machine: &Machine) -> bool {
     machine.lifecycle().has_ended() || machine.store().dirty_bytes() <= DIRTY_BYTES_MAX
+}
+
+/// Decides about the possible loss of a resumed replica, and saves it, before the `staged` snapshot is installed.
+/// Blocking.
+fn end_resumption(driver: &Arc<Driver>, head: &SnapshotHead, staged: &Path) -> io::Result<()> {
+    let first_seq = load::staged_first_seq(&*driver.env.disk, staged)?;
+    driver.turn(|machine, _| machine.end_resumption_at_snapshot(head, first_seq, driver.now()));
+    driver.save_losses().map_err(io::Error::other)
 }
 
 impl headwater_raft::Replica for StateMachine {
@@ -103,19 +112,27 @@ impl headwater_raft::Replica for StateMachine {
             }
             let (spec, in_use) = (Arc::clone(&driver.spec), driver.use_files());
             // A peer that has applied the new leader's first entry knows exactly where a loss begins.
-            if driver.read(|machine| machine.ends_resumption(head.at)) {
+            let resumed =
+                driver.read(|machine| machine.ends_resumption(head.at)).then(|| (Arc::clone(driver), head.clone()));
+            if resumed.is_some() {
                 driver.fetch_losses().await;
             }
             let installing = driver.env.blocking(move |env| {
                 let _in_use = in_use;
-                contain(|| load::install(env, &spec, &staged.dir)).map_err(io::Error::other)?
+                let install = || {
+                    if let Some((driver, head)) = &resumed {
+                        end_resumption(driver, head, &staged.dir)?;
+                    }
+                    load::install(env, &spec, &staged.dir)
+                };
+                contain(install).map_err(io::Error::other)?
             });
             // After an error the files may no longer match the state in memory.
             let loaded = installing.await.inspect_err(|error| {
                 driver.fail(Failure::transient(format!("a snapshot could not be installed: {error}")));
             })?;
             driver.recovery.recorder.lock().installed(head.at.index, loaded.lost.is_none());
-            driver.turn(|machine, fx| machine.finish_install(head, loaded, driver.now(), fx));
+            driver.turn(|machine, fx| machine.finish_install(head, loaded, fx));
             Ok(())
         })
     }

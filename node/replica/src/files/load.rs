@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use headwater_core::durability::Durability;
-use headwater_core::ids::{Generation, LogPosition, Timestamp};
+use headwater_core::ids::{Generation, LogPosition, StreamSeq, Timestamp};
 use headwater_core::stream::{Lost, Settings, StreamState};
 use headwater_raft::SnapshotHead;
 use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore};
@@ -67,6 +67,14 @@ pub(crate) fn recover(
     folders::drop_replaced(disk, dir).map_err(cleanup_failed)?;
     loaded.store.attach(&env.wal.resources());
     Ok(loaded)
+}
+
+/// The stream's first sequence in a complete staged snapshot. Blocking.
+pub(crate) fn staged_first_seq(disk: &dyn Disk, staged: &Path) -> io::Result<StreamSeq> {
+    let checkpoint = Checkpoint::load(disk, staged).map_err(io::Error::other)?;
+    let checkpoint = checkpoint.ok_or_else(|| io::Error::other("the snapshot has no checkpoint"))?;
+    let state = StreamState::from_image(&checkpoint.state.image).map_err(|e| io::Error::other(e.to_string()))?;
+    Ok(state.first_seq())
 }
 
 /// Replaces the replica's directory with a complete staged one. If that does not load, the old one is put back.

@@ -244,9 +244,8 @@ impl Machine {
     }
 
     /// Adopts the state and the store that were loaded from a snapshot, and resumes flushing.
-    pub(crate) fn finish_install(&mut self, head: SnapshotHead, loaded: Loaded, now: Timestamp, fx: &mut Effects) {
+    pub(crate) fn finish_install(&mut self, head: SnapshotHead, loaded: Loaded, fx: &mut Effects) {
         tracing::info!(stream = self.spec.name, index = %head.at.index, "snapshot installed");
-        self.end_resumption_at_snapshot(&head, now);
         if let Some(replaced) = self.take_large_state() {
             fx.push(Effect::Discard(replaced));
         }

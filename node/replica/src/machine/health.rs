@@ -41,8 +41,12 @@ impl Health {
 
     /// Records that acknowledged messages after the stream's last one may have been lost.
     pub(crate) fn record_unsynced(&mut self, state: &StreamState, why: &str, now: Timestamp) {
-        let next = state.last_seq().next();
-        self.record(state, LossKind::Unsynced, (next, next), 0, why, now);
+        self.record_unsynced_from(state, state.last_seq().next(), why, now);
+    }
+
+    /// Records that acknowledged messages from `first` on may have been lost.
+    pub(super) fn record_unsynced_from(&mut self, state: &StreamState, first: StreamSeq, why: &str, now: Timestamp) {
+        self.record(state, LossKind::Unsynced, (first, first), 0, why, now);
     }
 
     fn record(

@@ -3,7 +3,7 @@
 //! The replica decides once, when it reaches its new leader's first entry. That entry arrives in the log or inside a
 //! snapshot. Either way the decision precedes the readmission, after which peers count the replica as healthy.
 
-use headwater_core::ids::{LogPosition, Timestamp};
+use headwater_core::ids::{LogPosition, StreamSeq, Timestamp};
 use headwater_core::rejoin::Resumption;
 use headwater_raft::SnapshotHead;
 
@@ -27,14 +27,18 @@ impl Machine {
         }
     }
 
-    /// Decides before the snapshot `head` replaces the state. A snapshot does not show where a term began, so the loss
-    /// is recorded at the earliest sequence that it can have: the one after this replica's last message.
-    pub(super) fn end_resumption_at_snapshot(&mut self, head: &SnapshotHead, now: Timestamp) {
+    /// Decides before the snapshot `head`, whose first sequence is `first_seq`, replaces the files. The caller must
+    /// save the losses before that too, because a restart from the snapshot is past the election.
+    ///
+    /// A snapshot does not show where a term began, so the loss is recorded at the earliest sequence that it can have:
+    /// the one after this replica's last message, but at least `first_seq`, below which nothing is reported.
+    pub(crate) fn end_resumption_at_snapshot(&mut self, head: &SnapshotHead, first_seq: StreamSeq, now: Timestamp) {
         let Some(resumption) = self.take_resumption(head.at) else { return };
+        let earliest = self.state.last_seq().next().max(first_seq);
         if resumption.may_have_lost_between(&self.members.configs, &head.members.configs)
-            && !resumption.is_reported(&self.health.losses, self.state.last_seq().next())
+            && !resumption.is_reported(&self.health.losses, earliest)
         {
-            self.health.record_unsynced(&self.state, WHY, now);
+            self.health.record_unsynced_from(&self.state, earliest, WHY, now);
         }
     }
 

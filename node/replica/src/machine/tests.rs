@@ -12,7 +12,7 @@ use headwater_core::memory::{MemoryBudget, Pool};
 use headwater_core::recovery::{PhaseLatch, RecoveryPlan};
 use headwater_core::rejoin::{Resumption, Standing};
 use headwater_core::replica::lifecycle::Failure;
-use headwater_core::stream::{Command, Publish};
+use headwater_core::stream::{Command, Publish, Purge};
 use headwater_raft::{Committed, Proposed};
 use headwater_storage::blocks::{StoreLog, StoreOptions};
 use headwater_storage::disk::{Disk, SimDisk};
@@ -122,6 +122,17 @@ impl Rig {
 
     fn replicate_message(&mut self) {
         self.publish();
+        self.replicate();
+    }
+
+    fn purge_below(&mut self, seq: u64) {
+        let purge = Purge { seq: Some(StreamSeq::new(seq)), ..Purge::default() };
+        let _result = self.machine.propose(Command::Purge(purge), None, NOW, &mut self.fx).unwrap();
+        self.replicate();
+        assert_eq!(self.machine.state.first_seq().get(), seq);
+    }
+
+    fn replicate(&mut self) {
         while let Some((term, _, frame)) = self.machine.seal_for_raft(&mut self.fx) {
             self.append(term, Committed::Command(&frame));
         }
@@ -148,12 +159,13 @@ impl Rig {
         let Machine { state, store, .. } = peer.machine;
         let loaded = Loaded { state, store, head: Some(head.clone()), is_installed: true, lost: None };
         self.machine.begin_install(&mut self.fx);
-        self.machine.finish_install(head, loaded, NOW, &mut self.fx);
+        self.machine.end_resumption_at_snapshot(&head, loaded.state.first_seq(), NOW);
+        self.machine.finish_install(head, loaded, &mut self.fx);
     }
 
     /// The first sequence of each reported loss.
     fn losses(&self) -> Vec<u64> {
-        self.machine.health.losses.since(StreamSeq::FIRST).map(|loss| loss.first.get()).collect()
+        self.machine.health.losses.since(self.machine.state.first_seq()).map(|loss| loss.first.get()).collect()
     }
 }
 
@@ -174,6 +186,28 @@ fn a_snapshot_with_the_new_leaders_first_entry_reports_a_loss_at_once_and_only_o
     assert_eq!(rig.losses(), [2]);
     rig.lead_next_term();
     assert_eq!(rig.losses(), [2]);
+}
+
+#[test]
+fn a_snapshot_that_begins_after_the_replicas_last_message_does_not_hide_the_loss() {
+    let (mut rig, mut peer) = resumed_pair(&[3]);
+    peer.lead_next_term();
+    peer.purge_below(3);
+    assert_eq!(peer.losses(), [3]);
+    rig.install_snapshot_of(peer);
+    assert_eq!(rig.losses(), [3]);
+}
+
+#[test]
+fn a_loss_is_ready_to_be_saved_before_the_snapshot_is_installed() {
+    let (mut rig, mut peer) = resumed_pair(&[3]);
+    peer.lead_next_term();
+    peer.purge_below(3);
+    rig.machine.end_resumption_at_snapshot(&peer.machine.head(), peer.machine.state.first_seq(), NOW);
+    let unsaved = rig.machine.take_unsaved_losses().unwrap();
+    assert_eq!(unsaved.iter().map(|loss| loss.first.get()).collect::<Vec<_>>(), [3]);
+    rig.install_snapshot_of(peer);
+    assert!(rig.machine.take_unsaved_losses().is_none());
 }
 
 #[test]
