@@ -28,7 +28,8 @@ const RETRY: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retry {
     Always,
-    IfNotDone,
+    /// Also if an attempt may have taken effect, but then no later error proves that the operation failed.
+    TrackingDoubt,
     Never,
 }
 
@@ -39,11 +40,35 @@ impl Retry {
             Operation::List | Operation::Pin { .. } | Operation::Restore { .. } | Operation::Stage { .. } => {
                 Self::Always
             }
-            // A repetition would be rejected if the stream was created and another client has deleted it since.
-            Operation::Create(_) => Self::IfNotDone,
+            // A reservation creates at most one stream, so a repetition is harmless. But it is rejected if the stream
+            // was created and another client has deleted it since.
+            Operation::Create(_) => Self::TrackingDoubt,
             // A transfer lives on one node, so there is no new leader to wait for.
             Operation::Step(..) => Self::Never,
         }
+    }
+}
+
+/// Decides when the attempts at one operation end, and with which result.
+struct Attempts {
+    retry: Retry,
+    is_in_doubt: bool,
+}
+
+impl Attempts {
+    fn new(retry: Retry) -> Self {
+        Self { retry, is_in_doubt: false }
+    }
+
+    /// Takes the result of an attempt. Returns the operation's result, or `None` to try again.
+    fn record(&mut self, result: Result<Bytes, ApiError>, is_overdue: bool) -> Option<Result<Bytes, ApiError>> {
+        let Err(error) = &result else { return Some(result) };
+        let is_unknown = self.retry == Retry::TrackingDoubt && *error == outcome_unknown();
+        self.is_in_doubt |= is_unknown;
+        if (is_unknown || *error == CLUSTER_NOT_AVAILABLE) && self.retry != Retry::Never && !is_overdue {
+            return None;
+        }
+        Some(if self.is_in_doubt { Err(outcome_unknown()) } else { result })
     }
 }
 
@@ -60,6 +85,7 @@ impl Backups {
     pub(super) async fn call(self: &Arc<Self>, operation: Operation, data: Bytes) -> Result<Bytes, ApiError> {
         self.formats.require(FormatLevel::STREAM_FEATURES, "backup and restore").await.map_err(unavailable)?;
         let (deadline, retry) = (Instant::now() + LEADER_TIMEOUT, Retry::of(&operation));
+        let mut attempts = Attempts::new(retry);
         loop {
             let result = match self.place(&operation) {
                 Some(node) if node == self.nodes.own_id() => self.spawn(operation.clone(), data.clone()).await,
@@ -68,7 +94,7 @@ impl Backups {
                     match peer::call(&self.transport, node, &request, CALL_TIMEOUT).await {
                         Ok(reply) if reply.head.is_empty() => Ok(reply.data),
                         Ok(reply) => Err(serde_json::from_slice(&reply.head).unwrap_or_else(unavailable)),
-                        Err(e) if retry == Retry::IfNotDone && is_answer_lost(&e) => Err(outcome_unknown()),
+                        Err(e) if retry == Retry::TrackingDoubt && is_answer_lost(&e) => Err(outcome_unknown()),
                         Err(_) if retry != Retry::Never => Err(CLUSTER_NOT_AVAILABLE),
                         Err(error) => Err(unavailable(format_args!(
                             "node {} does not answer: {error}",
@@ -78,7 +104,7 @@ impl Backups {
                 }
                 None => Err(CLUSTER_NOT_AVAILABLE),
             };
-            if result != Err(CLUSTER_NOT_AVAILABLE) || retry == Retry::Never || Instant::now() >= deadline {
+            if let Some(result) = attempts.record(result, Instant::now() >= deadline) {
                 return result;
             }
             sleep(RETRY).await;
@@ -121,5 +147,49 @@ impl Backups {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_protocol::api::backup::STREAM_EXISTS;
+
+    use super::*;
+
+    /// The attempts at a create that is to be tried again after `error`.
+    fn create_after(error: ApiError) -> Attempts {
+        let mut attempts = Attempts::new(Retry::TrackingDoubt);
+        assert_eq!(attempts.record(Err(error), false), None);
+        attempts
+    }
+
+    #[test]
+    fn a_create_in_doubt_is_retried_until_it_succeeds() {
+        let mut attempts = create_after(outcome_unknown());
+        assert_eq!(attempts.record(Err(CLUSTER_NOT_AVAILABLE), false), None);
+        assert_eq!(attempts.record(Ok(Bytes::new()), false), Some(Ok(Bytes::new())));
+    }
+
+    #[test]
+    fn a_create_that_fails_after_a_doubt_has_an_unknown_outcome() {
+        for (last, is_overdue) in [(STREAM_EXISTS, false), (CLUSTER_NOT_AVAILABLE, true), (outcome_unknown(), true)] {
+            let mut attempts = create_after(outcome_unknown());
+            assert_eq!(attempts.record(Err(CLUSTER_NOT_AVAILABLE), false), None);
+            assert_eq!(attempts.record(Err(last), is_overdue), Some(Err(outcome_unknown())));
+        }
+    }
+
+    #[test]
+    fn a_create_that_was_never_in_doubt_keeps_its_error() {
+        for (last, is_overdue) in [(STREAM_EXISTS, false), (CLUSTER_NOT_AVAILABLE, true)] {
+            let mut attempts = create_after(CLUSTER_NOT_AVAILABLE);
+            assert_eq!(attempts.record(Err(last.clone()), is_overdue), Some(Err(last)));
+        }
+    }
+
+    #[test]
+    fn a_step_of_a_transfer_is_not_retried() {
+        let mut attempts = Attempts::new(Retry::of(&Operation::Step(String::new(), Step::Commit)));
+        assert_eq!(attempts.record(Err(CLUSTER_NOT_AVAILABLE), false), Some(Err(CLUSTER_NOT_AVAILABLE)));
     }
 }

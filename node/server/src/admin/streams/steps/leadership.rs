@@ -81,6 +81,7 @@ impl Steps {
     }
 
     fn busy(&self, replica: &Replica, why: &TransferError) -> Refusal {
-        Refusal::unavailable("busy", format!("{} still leads {}: {why}", self.nodes.own_name(), replica.spec().name))
+        let leads = if why.is_in_doubt() { "may still lead" } else { "still leads" };
+        Refusal::unavailable("busy", format!("{} {leads} {}: {why}", self.nodes.own_name(), replica.spec().name))
     }
 }
