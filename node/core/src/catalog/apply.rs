@@ -66,7 +66,11 @@ impl Catalog {
         if let Some(stream) = changed.and_then(|id| self.streams.get(&id)) {
             self.index.remove(stream);
         }
+        let voters = changed.and_then(|id| self.unchanged_voters(id));
         let response = self.decide(index, entry).unwrap_or_else(CatalogResponse::Refused);
+        if let Some(id) = changed {
+            self.track_first_voters(id, voters);
+        }
         if let Some(stream) = changed.and_then(|id| self.streams.get(&id)) {
             self.index.insert(stream);
         }

@@ -53,6 +53,7 @@ impl Catalog {
             fence: self.fence.clone(),
             topologies: self.topologies.clone(),
             restores: self.restores.clone(),
+            first_voters: self.first_voters.clone(),
             // Derived, and not part of the image.
             names: Default::default(),
             index: Default::default(),

@@ -17,6 +17,7 @@ mod command;
 mod compare;
 mod config;
 mod fence;
+mod first_voters;
 mod image;
 mod index;
 pub mod moves;
@@ -72,6 +73,9 @@ pub struct Catalog {
     /// Stream ids reserved by restores in progress; empty below format level 3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     restores: BTreeMap<StreamId, restore::Reservation>,
+    /// See [`Self::first_voters`]; empty below format level 4.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    first_voters: BTreeMap<StreamId, BTreeSet<RaftNodeId>>,
     /// Derived from `streams`.
     #[serde(skip)]
     names: BTreeMap<StreamKey, StreamId>,

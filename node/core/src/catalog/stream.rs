@@ -124,8 +124,8 @@ pub struct StreamEntry {
     /// The Kubernetes object that manages it, if any.
     #[serde(default)]
     pub owner: Option<Owner>,
-    /// The replicas have changed since the stream's creation. Its group must then never be bootstrapped from scratch:
-    /// new members with empty stores could outvote the one that holds the data.
+    /// The replicas have changed since the stream's creation. Its group must then never be bootstrapped with the
+    /// current ones: new members with empty stores could outvote the one that holds the data.
     #[serde(default)]
     pub replaced: bool,
     /// The members that were added after the stream's creation, with their incarnations and whether they vote yet.

@@ -524,7 +524,7 @@ proptest! {
 }
 
 #[test]
-fn a_stream_whose_replica_was_replaced_is_never_bootstrapped_again() {
+fn a_stream_whose_replica_was_replaced_is_marked_as_replaced() {
     let mut log = Log::with_nodes(3);
     let CatalogResponse::Created { id, .. } = log.create("S", &["a"]) else { panic!("not created") };
     let replicas = log.catalog.stream(id).unwrap().replicas.clone();
@@ -535,6 +535,72 @@ fn a_stream_whose_replica_was_replaced_is_never_bootstrapped_again() {
     let moved = vec![Replica { node: node("n1"), raft_id: RaftNodeId::new(101) }];
     assert_eq!(place(&mut log, moved), CatalogResponse::Done);
     assert!(log.catalog.stream(id).unwrap().replaced, "the group exists, whichever of its members remain");
+}
+
+fn replicas_of(members: &[(&str, u64)]) -> Vec<Replica> {
+    members.iter().map(|&(name, id)| Replica { node: node(name), raft_id: RaftNodeId::new(id) }).collect()
+}
+
+/// An R3 stream with the Raft ids 100, 200 and 300, in a cluster of four nodes.
+fn replicated_at(level: FormatLevel) -> (Log, StreamId) {
+    let mut log = Log::with_nodes(4);
+    let ready = [100, 200, 300, 400].map(RaftNodeId::new).into();
+    assert_eq!(log.run(CatalogCommand::RaiseFormatLevel { to: level, ready }), CatalogResponse::Done);
+    let CatalogCommand::CreateStream { key, subjects, config, owner, .. } = create("S", &["a"], json!({})) else {
+        panic!("a creation")
+    };
+    let replicas = replicas_of(&[("n1", 100), ("n2", 200), ("n3", 300)]);
+    let created = log.run(CatalogCommand::CreateStream { key, subjects, config, replicas, owner });
+    let CatalogResponse::Created { id, .. } = created else { panic!("{created:?}") };
+    (log, id)
+}
+
+fn replace_first_store(log: &mut Log, id: StreamId, incarnation: u64) -> CatalogResponse {
+    log.run(register("n1", incarnation, 1));
+    log.run(CatalogCommand::PlaceStream { id, replicas: replicas_of(&[("n1", incarnation), ("n2", 200), ("n3", 300)]) })
+}
+
+#[test]
+fn the_first_voters_outlive_any_change_of_replicas_until_a_new_member_votes() {
+    let (first, new) = (BTreeSet::from([100, 200, 300].map(RaftNodeId::new)), RaftNodeId::new(900));
+    for change in ["replace", "rejoin", "move"] {
+        let (mut log, id) = replicated_at(FormatLevel::FOUR);
+        assert_eq!(log.catalog.first_voters(id), None, "the entry still lists them");
+        let from = log.catalog.stream(id).unwrap().group;
+        let response = match change {
+            "replace" => replace_first_store(&mut log, id, 900),
+            "rejoin" => {
+                log.run(CatalogCommand::RejoinReplica { id, node: node("n1"), from: RaftNodeId::new(100), to: new })
+            }
+            _ => {
+                let replicas = replicas_of(&[("n4", 900), ("n2", 200), ("n3", 300)]);
+                log.run(CatalogCommand::ResizeStream { id, from, replicas })
+            }
+        };
+        assert_eq!(response, CatalogResponse::Done, "{change}");
+        let restarted = Catalog::from_image(&log.catalog.deferred_image()()).unwrap();
+        assert_eq!(restarted.first_voters(id), Some(&first), "{change}");
+        log.run(CatalogCommand::MemberVotes { id, raft_id: new });
+        assert_eq!(log.catalog.first_voters(id), None, "{change}");
+    }
+}
+
+#[test]
+fn the_first_voters_survive_a_second_change_but_not_the_stream() {
+    let (mut log, id) = replicated_at(FormatLevel::FOUR);
+    for incarnation in [900, 901] {
+        assert_eq!(replace_first_store(&mut log, id, incarnation), CatalogResponse::Done);
+    }
+    assert_eq!(log.catalog.first_voters(id), Some(&BTreeSet::from([100, 200, 300].map(RaftNodeId::new))));
+    log.run(CatalogCommand::RemoveStream { id, expected_owner: None });
+    assert_eq!(log.catalog.first_voters(id), None);
+}
+
+#[test]
+fn the_first_voters_are_not_recorded_below_level_4() {
+    let (mut log, id) = replicated_at(FormatLevel::STREAM_FEATURES);
+    assert_eq!(replace_first_store(&mut log, id, 900), CatalogResponse::Done);
+    assert_eq!(log.catalog.first_voters(id), None);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use headwater_core::catalog::StreamEntry;
 use headwater_core::consumer::EndReason;
+use headwater_core::ids::RaftNodeId;
 use headwater_core::replica::lifecycle::{Candidacy, Failure};
 use headwater_raft::{GroupKind, GroupParams, RaftGroup, Role, RoleState, StartError};
 use tokio::time::{Instant, sleep};
@@ -103,26 +104,37 @@ impl Driver {
         self.spawn(
             group.clone().campaign_at_start(move || !this.candidacy().elections_disabled() && !this.status.has_ended()),
         );
-        // Once the replicas have changed, new members with empty logs could bootstrap a second group and outvote the
-        // one that holds the data.
-        if !entry.replaced {
-            self.bootstrap(group.clone(), entry);
+        if let Some(voters) = self.bootstrap_voters(entry) {
+            self.bootstrap(group.clone(), entry, voters);
         }
         Ok(group)
     }
 
+    /// The voters that the stream was created with, if this member is one of them and may have to bootstrap the group.
+    /// With any other voters, new members with empty logs could form a second group and outvote the one that holds the
+    /// data.
+    fn bootstrap_voters(&self, entry: &StreamEntry) -> Option<BTreeSet<RaftNodeId>> {
+        let voters: BTreeSet<RaftNodeId> = if !entry.replaced {
+            entry.replicas.iter().map(|replica| replica.raft_id).collect()
+        } else if self.env.wal.group(self.spec.group).is_some_and(|log| log.last.is_some()) {
+            return None;
+        } else {
+            self.env.read_catalog(|catalog| catalog.first_voters(entry.id).cloned())?
+        };
+        voters.contains(&self.spec.raft_id).then_some(voters)
+    }
+
     /// Initializes a new group, unless another replica does it first. Two replicas may both do it, because they use the
     /// same voters.
-    fn bootstrap(&self, group: RaftGroup, entry: &StreamEntry) {
+    fn bootstrap(&self, group: RaftGroup, entry: &StreamEntry, voters: BTreeSet<RaftNodeId>) {
         let spec = Arc::clone(&self.spec);
-        let voters: BTreeSet<_> = entry.replicas.iter().map(|replica| replica.raft_id).collect();
         let is_first = entry.replicas.first().is_some_and(|replica| replica.raft_id == spec.raft_id);
         self.spawn(async move {
             if !is_first {
                 sleep(BOOTSTRAP_DELAY).await;
             }
             let term = group.role_state().term;
-            if group.is_initialized().await || term.get() > 0 || !voters.contains(&spec.raft_id) {
+            if group.is_initialized().await || term.get() > 0 {
                 return;
             }
             if let Err(error) = group.initialize(voters).await {
