@@ -34,6 +34,7 @@ const STABLE: Duration = Duration::from_secs(60);
 const LINGER: Duration = Duration::from_millis(2);
 const QUORUM_POLL: Duration = Duration::from_millis(10);
 const READMISSION_POLL: Duration = Duration::from_millis(100);
+const CATALOG_POLL: Duration = Duration::from_millis(100);
 /// How long the other replicas wait for the first one in the placement to bootstrap the group.
 const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 
@@ -126,12 +127,17 @@ impl Driver {
 
     /// Initializes a new group, unless another replica does it first. Two replicas may both do it, because they use the
     /// same voters.
-    fn bootstrap(&self, group: RaftGroup, entry: &StreamEntry, voters: BTreeSet<RaftNodeId>) {
-        let spec = Arc::clone(&self.spec);
+    fn bootstrap(self: &Arc<Self>, group: RaftGroup, entry: &StreamEntry, voters: BTreeSet<RaftNodeId>) {
+        let (spec, after_change) = (Arc::clone(&self.spec), entry.replaced.then(|| Arc::clone(self)));
         let is_first = entry.replicas.first().is_some_and(|replica| replica.raft_id == spec.raft_id);
         self.spawn(async move {
             if !is_first {
                 sleep(BOOTSTRAP_DELAY).await;
+            }
+            if let Some(this) = after_change
+                && !this.may_bootstrap_after_change().await
+            {
+                return;
             }
             let term = group.role_state().term;
             if group.is_initialized().await || term.get() > 0 {
@@ -141,6 +147,23 @@ impl Driver {
                 tracing::warn!(stream = spec.name, %error, "this replica could not bootstrap its group");
             }
         });
+    }
+
+    /// Waits for a current catalog, because an outdated one may list a member that has left and deleted its log. A
+    /// bootstrap also starts an election, so a member that defers to a longer log must not do it.
+    async fn may_bootstrap_after_change(&self) -> bool {
+        let (env, stream, own) = (&self.env, self.spec.stream, self.spec.raft_id);
+        while !env.catalog.is_current() {
+            if self.status.has_ended() || env.stopping.is_cancelled() {
+                return false;
+            }
+            env.pause(CATALOG_POLL).await;
+        }
+        let is_voter = |entry: &StreamEntry| entry.votes(own) && entry.members().any(|member| member.raft_id == own);
+        !self.candidacy().elections_disabled()
+            && env.read_catalog(|catalog| {
+                catalog.first_voters(stream).is_some() && catalog.stream(stream).is_some_and(is_voter)
+            })
     }
 
     fn candidacy(&self) -> Candidacy {
