@@ -90,8 +90,8 @@ impl Driver {
             let lease = lease_ms();
             let left = contact(&state).lease_left_ms(lease);
             // The result is trusted until it expires, whatever happens to the role meanwhile.
-            debug_assert!(left == 0 || state.role == Role::Leader, "only a leader has a lease");
-            debug_assert!(left <= lease, "a lease ends before the followers accept another candidate");
+            assert!(left == 0 || state.role == Role::Leader, "only a leader has a lease");
+            assert!(left <= lease, "a lease ends before the followers accept another candidate");
             (term, until) = (state.term, now.saturating_add(left));
             *member.lease.lock() = (term, until);
         }
