@@ -35,7 +35,7 @@ pub const RENAMED: [(&str, &str); 3] =
 )]
 #[serde(rename_all = "camelCase")]
 pub struct KeyValueSpec {
-    /// The StreamCluster, in the same namespace, that hosts this bucket. Immutable.
+    /// The StreamCluster that hosts this bucket. Immutable.
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 
@@ -156,7 +156,7 @@ pub struct KeyValueSpec {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectStoreSpec {
-    /// The StreamCluster, in the same namespace, that hosts this bucket. Immutable.
+    /// The StreamCluster that hosts this bucket. Immutable.
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 

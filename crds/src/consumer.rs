@@ -61,7 +61,7 @@ const SUBJECT: &str = r"^[^\s.]+(\.[^\s.]+)*$";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConsumerSpec {
-    /// The StreamCluster, in the same namespace, that hosts this consumer. Immutable.
+    /// The StreamCluster that hosts this consumer. Immutable.
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 

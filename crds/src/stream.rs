@@ -178,9 +178,12 @@ use crate::units;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamSpec {
-    /// The StreamCluster, in the same namespace, that hosts this stream. Immutable.
+    /// The StreamCluster that hosts this stream. Immutable.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self.name == oldSelf.name").message("clusterRef.name is immutable: data does not move between clusters"))]
+    #[x_kube(
+        validation = Rule::new("self.name == oldSelf.name").message("clusterRef.name is immutable: data does not move between clusters"),
+        validation = Rule::new(NAMESPACE_IS_UNCHANGED).message("clusterRef.namespace is immutable: data does not move between clusters")
+    )]
     pub cluster_ref: ClusterRef,
 
     /// Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.
@@ -385,7 +388,7 @@ pub struct StreamSpec {
     pub prevent_update: Option<bool>,
 }
 
-/// Names a StreamCluster in the same namespace.
+/// Names a StreamCluster.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRef {
@@ -393,11 +396,29 @@ pub struct ClusterRef {
     #[serde(default = "default_cluster")]
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
+    /// Namespace of the StreamCluster, whose `allowedNamespaces` must list the object's. Not for an Account, a Backup
+    /// or a Restore. Default: the object's own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63), regex(pattern = NAMESPACE))]
+    pub namespace: Option<String>,
+}
+
+/// The name of a Kubernetes namespace.
+pub(crate) const NAMESPACE: &str = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
+/// The CEL rule that makes `clusterRef.namespace` immutable. `namespace` is a reserved word in CEL.
+pub(crate) const NAMESPACE_IS_UNCHANGED: &str = "(has(self.__namespace__) ? self.__namespace__ : '') \
+     == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '')";
+
+impl ClusterRef {
+    /// The StreamCluster's namespace, for an object in the namespace `own`.
+    pub fn namespace_or<'a>(&'a self, own: &'a str) -> &'a str {
+        self.namespace.as_deref().unwrap_or(own)
+    }
 }
 
 impl Default for ClusterRef {
     fn default() -> Self {
-        Self { name: default_cluster() }
+        Self { name: default_cluster(), namespace: None }
     }
 }
 

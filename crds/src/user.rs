@@ -52,9 +52,12 @@ const SUBJECT_AND_QUEUE: &str = r"^[^\s.]+(\.[^\s.]+)*( [^\s]+)?$";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct UserSpec {
-    /// The StreamCluster, in the same namespace, that this user logs in to. Immutable.
+    /// The StreamCluster that this user logs in to. Immutable.
     #[serde(default)]
-    #[x_kube(validation = Rule::new("self.name == oldSelf.name").message("clusterRef.name is immutable"))]
+    #[x_kube(
+        validation = Rule::new("self.name == oldSelf.name").message("clusterRef.name is immutable"),
+        validation = Rule::new(crate::stream::NAMESPACE_IS_UNCHANGED).message("clusterRef.namespace is immutable")
+    )]
     pub cluster_ref: ClusterRef,
 
     /// Name, on the server, of the user's account. Immutable. Default: `$G`.
