@@ -69,16 +69,17 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
   # Owner references that block deletion need the last one where the API server enforces their permission.
   resources: [streams/finalizers, consumers/finalizers, keyvalues/finalizers, objectstores/finalizers, streamclusters/finalizers]
   verbs: [update]
-# What a StreamCluster consists of. It goes by owner references, so almost nothing is deleted here.
+# What a StreamCluster consists of. Adopting an orphan needs delete where the API server enforces the permission of
+# owner references. The operator never deletes a StatefulSet or a Secret.
 - apiGroups: [apps]
   resources: [statefulsets]
-  verbs: [get, list, watch, create, patch]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [services, configmaps, serviceaccounts]
-  verbs: [list, watch, create, patch]
+  verbs: [list, watch, create, patch, delete]
 - apiGroups: [policy]
   resources: [poddisruptionbudgets]
-  verbs: [list, watch, create, patch]
+  verbs: [list, watch, create, patch, delete]
 - apiGroups: [networking.k8s.io]
   resources: [networkpolicies]
   # delete: networkPolicy.enabled may be turned off.
@@ -114,5 +115,5 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
   {{- with .Values.rbac.secretNames }}
   resourceNames: {{ toJson . }}
   {{- end }}
-  verbs: [get, update]
+  verbs: [get, update, delete]
 {{- end }}

@@ -27,16 +27,17 @@ rules:
     # Owner references that block deletion need the last one where the API server enforces their permission.
     resources: [streams/finalizers, consumers/finalizers, keyvalues/finalizers, objectstores/finalizers, streamclusters/finalizers]
     verbs: [update]
-  # What a StreamCluster consists of. It goes by owner references, so almost nothing is deleted here.
+  # What a StreamCluster consists of. Adopting an orphan needs delete where the API server enforces the permission of
+  # owner references. The operator never deletes a StatefulSet or a Secret.
   - apiGroups: [apps]
     resources: [statefulsets]
-    verbs: [get, list, watch, create, patch]
+    verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [services, configmaps, serviceaccounts]
-    verbs: [list, watch, create, patch]
+    verbs: [list, watch, create, patch, delete]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
-    verbs: [list, watch, create, patch]
+    verbs: [list, watch, create, patch, delete]
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
     # delete: networkPolicy.enabled may be turned off.
@@ -69,7 +70,7 @@ rules:
     verbs: [create]
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [get, update]
+    verbs: [get, update, delete]
   # Of the whole cluster, so an operator of one namespace does without: leadership leaves a cordoned machine before its pod.
   - apiGroups: [""]
     resources: [nodes]
