@@ -11,7 +11,7 @@ mod trust;
 
 mod consumers;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,8 @@ use crate::telemetry::metrics::{Metrics, NodeCall};
 
 /// How long the result of a poll is reused.
 const ROUND_MAX_AGE: Duration = Duration::from_secs(1);
+/// How old the nodes' reports may be for a settled object. The cluster's own reconciles poll more often than this.
+const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
 /// How long a fence lasts without renewal. It is short, so that the nodes' built-in planner can act between two of the
 /// operator's changes.
 const FENCE_TTL: Duration = Duration::from_secs(15);
@@ -179,8 +181,8 @@ struct ClusterCache {
     token_refused: Option<String>,
     trust: Option<trust::Trust>,
     round: Option<(Instant, Arc<Observation>)>,
-    /// Whether something was changed after `round`.
-    changed: bool,
+    /// The account and name of each stream that was changed after `round`.
+    changed: HashSet<(String, String)>,
     fence: Option<(Instant, u64)>,
     /// The last known name of the node at each URL, so that an unreachable node keeps its name.
     names: BTreeMap<String, String>,
@@ -214,9 +216,19 @@ impl Observer {
 
     /// Polls every node, bypassing the cache.
     pub(crate) async fn poll_now(&self, cluster: &StreamCluster) -> Arc<Observation> {
-        let memory = self.memory(&ClusterKey::of(cluster));
-        memory.lock().await.changed = true;
-        self.poll(cluster).await
+        self.poll_within(cluster, Duration::ZERO).await
+    }
+
+    /// A poll that is recent enough, and newer than the stream's last change. Changes of other streams cause no poll,
+    /// because each poll costs in proportion to the number of streams.
+    pub(crate) async fn poll_for(
+        &self,
+        cluster: &StreamCluster,
+        stream: &Desired,
+        freshness: Freshness,
+    ) -> Arc<Observation> {
+        let max_age = if freshness == Freshness::Cached { CACHED_MAX_AGE } else { ROUND_MAX_AGE };
+        self.round(cluster, max_age, Some((stream.account.clone(), stream.name.clone()))).await
     }
 
     /// Polls every node, or returns a result that is younger than a second.
@@ -226,6 +238,15 @@ impl Observer {
 
     /// Polls every node, or returns a result that is younger than `max_age`.
     pub(crate) async fn poll_within(&self, cluster: &StreamCluster, max_age: Duration) -> Arc<Observation> {
+        self.round(cluster, max_age, None).await
+    }
+
+    async fn round(
+        &self,
+        cluster: &StreamCluster,
+        max_age: Duration,
+        stream: Option<(String, String)>,
+    ) -> Arc<Observation> {
         let key = ClusterKey::of(cluster);
         let memory = self.memory(&key);
         // Held during the poll, so that concurrent callers share its result.
@@ -237,13 +258,13 @@ impl Observer {
         }
         if let Some((since, round)) = &memory.round
             && since.elapsed() < max_age
-            && !memory.changed
+            && !stream.is_some_and(|stream| memory.changed.contains(&stream))
         {
             return Arc::clone(round);
         }
         let round = Arc::new(self.ask(key, cluster, &mut memory).await);
         memory.round = Some((Instant::now(), Arc::clone(&round)));
-        memory.changed = false;
+        memory.changed = HashSet::new();
         round
     }
 

@@ -65,7 +65,7 @@ impl Observer {
         let memory = self.memory(&observation.key);
         let mut memory = memory.lock().await;
         // Even a failed request may have changed the stream, so the cached poll is stale.
-        memory.changed = true;
+        memory.changed.insert((account.to_owned(), name.to_owned()));
         if let Err(error) = &result {
             note_refusal(&mut memory, error);
         }
