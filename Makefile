@@ -108,6 +108,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_LONG=1 tests/kubernetes/apiserver/run
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=logs_in_with_its_secret,users_are_enabled
 	@tests/kubernetes/apiserver/cost
+	@tests/kubernetes/apiserver/time_waves.py
 
 # The long forms that try every step of something. `make soak` runs the others: see tests/cluster/tests/cluster/main.rs.
 SWEEPS = crashes::matrix::every_mode crashes::removals::a_removal_is_atomic crashes::disk_operations::requests_take_effect_once crashes::durability::durability_changes_under_load

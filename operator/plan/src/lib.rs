@@ -30,6 +30,8 @@ pub mod rollout;
 pub mod scale;
 pub mod status;
 mod switch;
+#[doc(hidden)]
+pub mod wave;
 pub mod wording;
 
 pub use desired::{Desired, Problem, Problems};

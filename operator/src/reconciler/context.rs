@@ -19,6 +19,8 @@ use crate::kubernetes::watches::Guarded;
 use crate::observer::Observer;
 use crate::reconciler::claim::Claims;
 use crate::reconciler::inputs::Inputs;
+use crate::reconciler::pacer::Pacer;
+use crate::reconciler::waves::Waves;
 use crate::resources::Manifest;
 use crate::telemetry::events::Events;
 use crate::telemetry::metrics::Metrics;
@@ -45,6 +47,10 @@ pub(crate) struct Context {
     pub(crate) clusters: OnceLock<Store<Guarded<StreamCluster>>>,
     /// What the auth files are rendered from.
     pub(crate) access: Arc<Inputs>,
+    pub(super) waves: Waves,
+    /// Consumers have their own, so that streams do not queue behind them.
+    pub(super) stream_writes: Pacer,
+    pub(super) consumer_writes: Pacer,
     /// `None` watches every namespace.
     namespace: Option<String>,
     /// The poll interval of an idle object.
@@ -77,6 +83,9 @@ impl Context {
             claims,
             clusters: OnceLock::new(),
             access: Arc::default(),
+            waves: Waves::default(),
+            stream_writes: Pacer::default(),
+            consumer_writes: Pacer::default(),
             namespace,
             resync,
             notes: Notes::default(),
@@ -141,6 +150,8 @@ impl Applied {
 pub(crate) struct Note {
     /// When this process last wrote its status.
     pub(crate) status_written: Option<Instant>,
+    /// From when its changed numbers may be written.
+    pub(crate) write_slot: Option<Instant>,
     /// Failed reconciles in a row.
     pub(crate) failures: u32,
     pub(crate) refusal: Option<Refusal>,
@@ -182,6 +193,7 @@ impl Notes {
         }
         let note = notes.entry(uid.to_owned()).or_insert_with(|| Note {
             status_written: None,
+            write_slot: None,
             failures: 0,
             refusal: None,
             applied: None,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::channel::mpsc;
 use futures::{FutureExt as _, StreamExt as _};
 use kube_client::ResourceExt;
+use kube_client::core::PartialObjectMetaExt as _;
 use kube_runtime::controller::{Action, Config, Controller};
 use kube_runtime::reflector::{self, ObjectRef, Store};
 use kube_runtime::{Predicate as _, WatchStreamExt as _, predicates, watcher};
@@ -22,8 +23,8 @@ use crate::kubernetes::watches::{self, Guarded};
 use crate::reconciler::context::Context;
 use crate::reconciler::inputs::Input;
 use crate::reconciler::kind::{Object, Status as _};
-use crate::reconciler::pass;
 use crate::reconciler::requeue::{self, Failure, readable, within};
+use crate::reconciler::{pass, wave};
 use crate::stop::{stopped_before_sync, until_stopped};
 
 /// Objects of one kind reconciled at a time; most of one reconcile is waiting for nodes.
@@ -42,7 +43,8 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         control::<ObjectStore>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
         control::<Consumer>(Arc::clone(&context), &subscribers, stop).boxed_local(),
     ]);
-    futures::future::select(watch_clusters(&context, &subscribers).boxed_local(), controllers).await;
+    let background = futures::future::join(watch_clusters(&context, &subscribers), wave::run(&context));
+    futures::future::select(background.boxed_local(), controllers).await;
 }
 
 /// Keeps the cache of StreamClusters, and passes their changes to every controller that has started.
@@ -80,13 +82,20 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
         .inspect(context.access.track(reader.clone()))
         .reflect(writer)
         .applied_objects()
-        .predicate_filter(changed, kube_runtime::PredicateConfig::default());
+        .predicate_filter(changed, kube_runtime::PredicateConfig::default())
+        .inspect({
+            // An edit or a pause stops the stream's steps at once, however many reconciles are queued.
+            let context = Arc::clone(&context);
+            move |object| object.iter().filter_map(ResourceExt::uid).for_each(|uid| context.waves.leave(&uid))
+        });
+    let released = context.waves.released(K::KIND).map(|metadata| Ok(metadata.into_response_partial::<K>()));
     let (subscriber, clusters) = mpsc::unbounded::<Guarded<StreamCluster>>();
     subscribers.borrow_mut().push(subscriber);
     let waiting = reader.clone();
     Controller::for_stream(objects, reader.clone())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(clusters.map(Ok), move |cluster| members(&cluster, &waiting))
+        .watches_stream(released, |object| Some(ObjectRef::new(&object.name_any()).within(&object.namespace()?)))
         .graceful_shutdown_on(until_stopped(stop.clone()))
         .run(reconcile::<K>, after_failure::<K>, context)
         .take_until(stopped_before_sync(stop, reader))

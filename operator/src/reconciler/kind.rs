@@ -54,6 +54,10 @@ pub(crate) trait Target: Send + Sync + 'static {
         freshness: Freshness,
     ) -> impl Future<Output = Self::Observed> + Send;
     fn entry(observed: &mut Self::Observed) -> &mut StreamView;
+    /// The state of a stream's replicas. A consumer has none.
+    fn stream(_observed: &mut Self::Observed) -> Option<&mut headwater_plan::Observed> {
+        None
+    }
     /// Whether the object that `owner` names no longer exists.
     fn is_gone(context: &Context, owner: &Owner) -> impl Future<Output = bool> + Send;
     fn plan(&self, observed: &Self::Observed) -> Plan;

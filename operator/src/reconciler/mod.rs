@@ -9,5 +9,8 @@ pub(crate) mod hold;
 pub(crate) mod inputs;
 pub(crate) mod kind;
 pub(crate) mod owner;
+mod pacer;
 mod pass;
 pub(crate) mod requeue;
+mod wave;
+mod waves;

@@ -3,6 +3,7 @@
 
 mod deletion;
 mod execute;
+mod joining;
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -39,8 +40,6 @@ const WITHOUT_CLUSTER: Duration = Duration::from_secs(15);
 const DURING_RESTORE: Duration = Duration::from_secs(5);
 /// How long a refused step is not tried again, as long as it stays the same step.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
-/// How old the nodes' reports may be for a settled object. The cluster's own reconciles poll more often than this.
-const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
 
 /// One reconcile. Everything but the finalizer follows from the plan.
 ///
@@ -48,6 +47,7 @@ const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
 /// The API server's; a node's failure is part of what is reported.
 pub(crate) async fn reconcile<K: Object>(context: &Context, object: &K) -> kube_client::Result<Next> {
     let pass = Pass { context, object, uid: object.uid().unwrap_or_default() };
+    context.waves.leave(&pass.uid);
     if context.note(&pass.uid, |note| std::mem::take(&mut note.is_settled))
         && let Some(next) = Box::pin(pass.check_cached()).await?
     {
@@ -82,7 +82,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         }
         let Some(cluster) = self.cached_cluster().await else { return Ok(None) };
         let Ok(target) = self.object.validate() else { return Ok(None) };
-        let observation = self.context.observer.poll_within(&cluster, CACHED_MAX_AGE).await;
+        let observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
         let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
         let planned = self.plan(&target, &observed);
         let computed = self.report(&target, &observation, &observed, &planned);
@@ -120,9 +120,12 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return Ok(Next::new(Outcome::Blocked, WITHOUT_CLUSTER));
         };
 
-        let mut observation = self.context.observer.poll(&cluster).await;
+        let mut observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Current).await;
         let mut observed = self.observe(&target, &cluster, &observation, Freshness::Current).await;
         let mut planned = self.plan(&target, &observed);
+        if let Some(next) = Box::pin(self.join_wave(&target, &cluster, &observation, &mut observed, &planned)).await? {
+            return Ok(next);
+        }
         if planned.step.is_some() && T::WAITS_FOR_ROLLS {
             // The cache may not show yet that a roll has begun.
             let Some(live) = self.live_cluster().await? else { return Ok(Next::new(Outcome::Progressing, AFTER_STEP)) };
@@ -130,7 +133,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 return Ok(Next::new(Outcome::Settled, self.context.resync));
             }
             if live.metadata.resource_version != cluster.metadata.resource_version {
-                observation = self.context.observer.poll(&live).await;
+                observation = self.context.observer.poll_for(&live, target.object(), Freshness::Current).await;
                 observed = self.observe(&target, &live, &observation, Freshness::Current).await;
                 planned = self.plan(&target, &observed);
             }
@@ -268,6 +271,12 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         self.publish(self.published().cloned().unwrap_or_default().with_shared(shared)).await
     }
 
+    /// Queues the object for a write of its numbers, and returns whether its time has come.
+    fn has_write_slot(&self) -> bool {
+        let pacer = if K::KIND == Kind::Consumer { &self.context.consumer_writes } else { &self.context.stream_writes };
+        self.context.note(&self.uid, |note| *note.write_slot.get_or_insert_with(|| pacer.reserve()) <= Instant::now())
+    }
+
     /// Writes the status if that is due, with an event for each notable change.
     async fn publish(&self, computed: T::Status) -> kube_client::Result<()> {
         let (published, about) = (self.published().cloned().unwrap_or_default(), self.object.object_ref(&()));
@@ -280,9 +289,13 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if !published.write_due(&computed, since_ms) {
             return Ok(());
         }
+        // Changes of state, and the progress of a recovery or a flush, do not queue.
+        if !published.write_due(&computed, status::INDEX_WRITE_BUSY_MS) && !self.has_write_slot() {
+            return Ok(());
+        }
         write_status(&self.context.client, self.object, &computed).await?;
         self.context.metrics.status_written(K::KIND);
-        self.context.note(&self.uid, |note| note.status_written = Some(Instant::now()));
+        self.context.note(&self.uid, |note| (note.status_written, note.write_slot) = (Some(Instant::now()), None));
         let events = object_events::between(&published.shared(), &computed.shared());
         for (reason, note) in events {
             self.context.events.publish(&about, reason, note).await;

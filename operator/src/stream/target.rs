@@ -49,6 +49,10 @@ impl Target for Desired {
         &mut observed.stream
     }
 
+    fn stream(observed: &mut Observed) -> Option<&mut Observed> {
+        Some(observed)
+    }
+
     async fn is_gone(context: &Context, owner: &Owner) -> bool {
         let namespace = &owner.namespace;
         match owner.name.split_once('/') {

@@ -6,7 +6,9 @@ use headwater_crds::{FlushMode, StreamStatus};
 pub const INDEX_WRITE_BUSY_MS: i64 = 10_000;
 /// The interval for a steady stream whose lag has changed in magnitude, or whose counts have jumped (ms).
 pub const INDEX_WRITE_LAG_MS: i64 = 60_000;
-/// The interval otherwise (ms). A thousand busy streams then cause a hundred writes a minute.
+/// The interval for an empty stream that has received messages (ms).
+const FIRST_MESSAGES_MS: i64 = 15_000;
+/// The interval otherwise (ms).
 pub const INDEX_WRITE_STEADY_MS: i64 = 600_000;
 
 /// Whether a new status is worth a write, `since_ms` after the last one.
@@ -25,6 +27,7 @@ pub fn write_due(old: &StreamStatus, new: &StreamStatus, since_ms: i64) -> bool 
         || new.flush.as_ref().is_some_and(|flush| flush.mode == FlushMode::Draining);
     let pause = match busy {
         true => INDEX_WRITE_BUSY_MS,
+        false if old.messages == Some(0) && new.messages > old.messages => FIRST_MESSAGES_MS,
         false if lag(old) != lag(new) || counts_jumped(old, new) || origin_lags(old).ne(origin_lags(new)) => {
             INDEX_WRITE_LAG_MS
         }

@@ -12,4 +12,5 @@ mod replace;
 mod room;
 mod status;
 mod transcripts;
+mod wave;
 mod world;

@@ -81,6 +81,7 @@ fn counts_cause_no_writes_when_idle_and_at_most_one_a_minute() {
     assert_eq!(writes_in_an_hour(|_| 500), 0);
     assert_eq!(writes_in_an_hour(|second| 1_000_000 + second), 6);
     assert_eq!(writes_in_an_hour(|second| 1 << (second % 7)), 60);
+    assert!(status::write_due(&holding(0), &holding(185), 15_000), "the first messages show at the next resync");
 }
 
 #[test]
