@@ -139,12 +139,18 @@ string_enum! {
     Warning {
         /// A node is near its memory limit, and what would need more memory is rejected.
         MemoryPressure,
-        /// The stream's `maxBytes` exceeds the volume of one of its nodes.
+        /// A stream's `maxBytes` exceeds the volume of one of its nodes, or a cluster's volumes cannot hold the WAL.
         VolumeTooSmall,
         /// The stream cannot copy from its mirror's origin or from one of its sources.
         CopyFailing,
         /// A subject has a comma, or a `*` or `>` inside a token, which match only themselves.
         LiteralSubject,
+        /// A cluster's PVCs request more than `storage.size`, and Kubernetes cannot reduce them.
+        StorageSizeIgnored,
+        /// The PVC of a removed node remains, although `storage.whenScaled` is `Delete`.
+        VolumeNotDeleted,
+        /// The certificate for clients is not valid for an address that a node advertises.
+        AddressNotInCertificate,
     }
 }
 
