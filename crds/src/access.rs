@@ -9,7 +9,7 @@ use crate::Condition;
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct UserSettings {
-    /// Authenticate clients with this namespace's Account and User objects, in addition to the file of `auth`. A change
+    /// Authenticate clients with Account and User objects, in addition to the file of `auth`. A change
     /// triggers a rolling restart.
     pub enabled: bool,
     /// Admit clients without credentials to `$G`, without restrictions. Must be given to enable users on an existing
@@ -31,6 +31,9 @@ pub struct AccessStatus {
     /// Name of the account or login on the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The account that a StreamCluster in another namespace has bound this object to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// A User's Secret, once it has been written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_name: Option<String>,

@@ -48,6 +48,8 @@ pub fn can_hold_streams(name: &str) -> bool {
     printcolumn(name = "Max-Connections", type_ = "integer", json_path = ".spec.maxConnections", priority = 1)
 )]
 #[x_kube(
+    validation = Rule::new(crate::stream::HAS_NO_NAMESPACE)
+        .message("clusterRef.namespace is not allowed: create an Account in its StreamCluster's namespace"),
     validation = Rule::new(
         "!has(self.jetstream) || self.jetstream \
          || !(has(self.maxStreams) || has(self.maxConsumers) || has(self.maxStorage) || has(self.maxMemory))"

@@ -48,6 +48,8 @@ const SPAN: &str = r"^[1-9][0-9]{0,4}[smhd]$";
         .message("metadata.name may have at most 45 characters and no dot: Jobs are named after it")
 )]
 #[x_kube(
+    validation = Rule::new(crate::stream::HAS_NO_NAMESPACE)
+        .message("clusterRef.namespace is not allowed: create a Backup in its StreamCluster's namespace"),
     validation = Rule::new("!has(self.streams) || !has(self.accounts)")
         .message("streams cannot be combined with accounts; write ACCOUNT/NAME"),
     validation = Rule::new("has(self.schedule) || !(has(self.timeZone) || has(self.suspend) || has(self.overdueAfter))")

@@ -31,6 +31,7 @@ pub const RENAMED: [(&str, &str); 3] =
     status = "StreamStatus",
     derive = "PartialEq",
     doc = "A key-value bucket kept by a Headwater cluster.",
+    selectable = ".spec.clusterRef.namespace",
     selectable = ".spec.clusterRef.name"
 )]
 #[serde(rename_all = "camelCase")]
@@ -39,7 +40,8 @@ pub struct KeyValueSpec {
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 
-    /// Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`.
+    /// Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`, or the one
+    /// that a StreamCluster in another namespace binds this namespace to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
 
@@ -152,6 +154,7 @@ pub struct KeyValueSpec {
     status = "StreamStatus",
     derive = "PartialEq",
     doc = "An object store bucket kept by a Headwater cluster.",
+    selectable = ".spec.clusterRef.namespace",
     selectable = ".spec.clusterRef.name"
 )]
 #[serde(rename_all = "camelCase")]
@@ -160,7 +163,8 @@ pub struct ObjectStoreSpec {
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 
-    /// Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`.
+    /// Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`, or the one
+    /// that a StreamCluster in another namespace binds this namespace to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 mod limits;
 mod managed;
+mod namespaces;
 mod overrides;
 mod revision;
 mod security;
@@ -21,6 +22,7 @@ pub use managed::{
     AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, RemotesSource,
     Resources, Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeSettings,
 };
+pub use namespaces::AllowedNamespace;
 pub use overrides::{MetadataOverride, ObjectOverride};
 pub use revision::{RolloutFailure, RolloutStatus};
 pub use security::{CertificateStatus, PeerTlsMode, PortTls, SecuritySettings, SecurityStatus};
@@ -120,7 +122,7 @@ pub use topology::{BalanceMode, TopologySettings};
 #[x_kube(
     validation = Rule::new(
         "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security) || has(self.remotes))"
-    ).message("external excludes every other field: nodes that run elsewhere are not the operator's to run").field_path(".external"),
+    ).message("external excludes every other field but allowedNamespaces: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new(
         "!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) \
          || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)"
@@ -141,7 +143,7 @@ pub use topology::{BalanceMode, TopologySettings};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamClusterSpec {
-    /// Connects to nodes that the operator does not run. Excludes every other field.
+    /// Connects to nodes that the operator does not run. Excludes every other field but `allowedNamespaces`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalCluster>,
 
@@ -242,6 +244,16 @@ pub struct StreamClusterSpec {
     /// Client authentication with Account and User objects. Default: disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<crate::UserSettings>,
+
+    /// Other namespaces whose Streams, Consumers, buckets and Users may use this cluster, each in an account of its
+    /// own. A change restarts no pod. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 200))]
+    #[x_kube(
+        merge_strategy = ListMerge::Map(vec!["name".into()]),
+        validation = Rule::new("self.all(a, self.exists_one(b, b.account == a.account))").message("two namespaces cannot share an account")
+    )]
+    pub allowed_namespaces: Vec<AllowedNamespace>,
 
     /// TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 (level 2) support none of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -29,6 +29,7 @@ const SUBJECT: &str = r"^[^\s.]+(\.[^\s.]+)*$";
     status = "ConsumerStatus",
     derive = "PartialEq",
     doc = "A durable consumer of a stream in a Headwater cluster.",
+    selectable = ".spec.clusterRef.namespace",
     selectable = ".spec.clusterRef.name",
     selectable = ".spec.streamName",
     printcolumn(name = "Ready", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].status"#),
@@ -65,7 +66,8 @@ pub struct ConsumerSpec {
     #[serde(default)]
     pub cluster_ref: ClusterRef,
 
-    /// Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.
+    /// Name, on the server, of the account that holds the stream. Immutable. Default: `$G`, or the one
+    /// that a StreamCluster in another namespace binds this namespace to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
 
@@ -319,6 +321,10 @@ pub struct ConsumerStatus {
     /// Name of the consumer in JetStream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+
+    /// The account that a StreamCluster in another namespace has bound this object to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
 
     /// When the server created the consumer; a later value means that it was recreated.
     #[serde(default, skip_serializing_if = "Option::is_none")]

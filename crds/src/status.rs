@@ -24,6 +24,9 @@ pub struct StreamStatus {
     /// Name of the stream in JetStream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// The account that a StreamCluster in another namespace has bound this object to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// Subjects of the stream, as last seen on the server. Absent if there are more than 256.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]

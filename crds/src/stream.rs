@@ -36,6 +36,7 @@ use crate::units;
     status = "StreamStatus",
     derive = "PartialEq",
     doc = "A durable, replicated stream kept by a Headwater cluster.",
+    selectable = ".spec.clusterRef.namespace",
     selectable = ".spec.clusterRef.name",
     printcolumn(
         name = "Ready",
@@ -186,7 +187,8 @@ pub struct StreamSpec {
     )]
     pub cluster_ref: ClusterRef,
 
-    /// Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.
+    /// Name, on the server, of the account that holds the stream. Immutable. Default: `$G`, or the one
+    /// that a StreamCluster in another namespace binds this namespace to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), regex(pattern = crate::account::NAME))]
     pub account: Option<String>,
@@ -408,6 +410,9 @@ pub(crate) const NAMESPACE: &str = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$";
 /// The CEL rule that makes `clusterRef.namespace` immutable. `namespace` is a reserved word in CEL.
 pub(crate) const NAMESPACE_IS_UNCHANGED: &str = "(has(self.__namespace__) ? self.__namespace__ : '') \
      == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '')";
+
+/// The CEL rule, for a spec, of the kinds that belong to the cluster's administrators.
+pub(crate) const HAS_NO_NAMESPACE: &str = "!has(self.clusterRef) || !has(self.clusterRef.__namespace__)";
 
 impl ClusterRef {
     /// The StreamCluster's namespace, for an object in the namespace `own`.

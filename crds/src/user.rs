@@ -24,6 +24,7 @@ const SUBJECT_AND_QUEUE: &str = r"^[^\s.]+(\.[^\s.]+)*( [^\s]+)?$";
     status = "AccessStatus",
     derive = "PartialEq",
     doc = "A login to a Headwater cluster, delivered to an application in a Secret.",
+    selectable = ".spec.clusterRef.namespace",
     selectable = ".spec.clusterRef.name",
     selectable = ".spec.account",
     printcolumn(name = "Ready", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].status"#),
@@ -60,7 +61,8 @@ pub struct UserSpec {
     )]
     pub cluster_ref: ClusterRef,
 
-    /// Name, on the server, of the user's account. Immutable. Default: `$G`.
+    /// Name, on the server, of the user's account. Immutable. Default: `$G`, or the one
+    /// that a StreamCluster in another namespace binds this namespace to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64), regex(pattern = r"^([A-Za-z0-9_-]+|\$G|\$SYS)$"))]
     pub account: Option<String>,
@@ -71,7 +73,7 @@ pub struct UserSpec {
     #[schemars(length(min = 1, max = 253), regex(pattern = OBJECT_NAME))]
     pub secret_name: Option<String>,
 
-    /// Access to objects of the same cluster and account.
+    /// Access to objects of the same namespace, cluster and account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grants: Option<Grants>,
 
@@ -190,14 +192,22 @@ impl UserSpec {
     }
 }
 
-// An object's name has no `_`, so the names derived here cannot collide.
+// Neither an object's name nor a namespace has `_`, and no name has `..`, so the names derived here cannot collide.
 impl User {
     fn object_name(&self) -> &str {
         self.metadata.name.as_deref().unwrap_or_default()
     }
 
+    /// Its name among all Users of its cluster: `NAMESPACE__NAME` if the cluster is in another namespace.
+    fn unique_name(&self) -> String {
+        match self.metadata.namespace.as_deref().filter(|own| self.spec.cluster_ref.namespace_or(own) != *own) {
+            Some(namespace) => format!("{namespace}__{}", self.object_name()),
+            None => self.object_name().to_owned(),
+        }
+    }
+
     fn login_at(&self, version: i32) -> String {
-        if version > 1 { format!("{}_{version}", self.object_name()) } else { self.object_name().to_owned() }
+        if version > 1 { format!("{}_{version}", self.unique_name()) } else { self.unique_name() }
     }
 
     /// The login name of the current credentials.
@@ -213,7 +223,7 @@ impl User {
 
     /// The inbox prefix that only this user is granted.
     pub fn inbox_prefix(&self) -> String {
-        format!("_INBOX_{}", self.object_name().replace('.', "_"))
+        format!("_INBOX_{}", self.unique_name().replace('.', "_"))
     }
 
     /// The name of its Secret.

@@ -262,8 +262,8 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 42);
-    assert_eq!(count(&schema(&crd::cluster())), 24);
+    assert_eq!(count(&schema(&crd::stream())), 43);
+    assert_eq!(count(&schema(&crd::cluster())), 26);
 }
 
 fn object(spec: &str) -> Value {
@@ -285,6 +285,36 @@ fn no_kind_changes_its_account() {
         let refused = "account is immutable";
         check_changes(&crd, &[("", "account: $G", ""), ("", "account: a", refused), ("account: a", "", refused)]);
     }
+}
+
+#[test]
+fn only_some_kinds_name_a_namespace_and_none_changes_it() {
+    let naming = |namespace: &str| {
+        let mut object = object("");
+        object["spec"]["clusterRef"]["namespace"] = namespace.into();
+        object
+    };
+    for crd in [crd::stream(), crd::consumer(), crd::key_value(), crd::object_store(), crd::user()] {
+        assert_eq!(verdict(&crd, &naming("a"), Some(&naming("a"))), "");
+        for (old, new) in [(naming("a"), naming("b")), (object(""), naming("a")), (naming("a"), object(""))] {
+            assert!(verdict(&crd, &new, Some(&old)).contains("clusterRef.namespace is immutable"), "{old} to {new}");
+        }
+    }
+    for crd in [crd::account(), crd::backup(), crd::restore()] {
+        assert!(verdict(&crd, &naming("a"), None).contains("clusterRef.namespace is not allowed"));
+    }
+}
+
+#[test]
+fn an_allowed_namespace_has_an_account_of_its_own() {
+    let changes = [
+        ("", "allowedNamespaces: [{name: a, account: A}, {name: b, account: B}]", ""),
+        ("external: {}", "external: {}, allowedNamespaces: [{name: a, account: A}]", ""),
+        ("", "allowedNamespaces: [{name: a, account: A}, {name: b, account: A}]", "cannot share an account"),
+        ("", "allowedNamespaces: [{name: a, account: $G}]", "an account of its own"),
+        ("", "allowedNamespaces: [{name: a, account: $SYS}]", "an account of its own"),
+    ];
+    check_changes(&crd::cluster(), &changes);
 }
 
 #[test]

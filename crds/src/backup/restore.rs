@@ -31,6 +31,8 @@ use crate::ClusterRef;
         .message("metadata.name may have at most 45 characters and no dot: Jobs are named after it")
 )]
 #[x_kube(
+    validation = Rule::new(crate::stream::HAS_NO_NAMESPACE)
+        .message("clusterRef.namespace is not allowed: create a Restore in its StreamCluster's namespace"),
     validation = Rule::new("!has(self.streams) || !has(self.accounts)")
         .message("streams cannot be combined with accounts; write ACCOUNT/NAME"),
     validation = Rule::new(

@@ -145,6 +145,8 @@ string_enum! {
         CopyFailing,
         /// A subject has a comma, or a `*` or `>` inside a token, which match only themselves.
         LiteralSubject,
+        /// The cluster has `allowedNamespaces`, but does not serve them or does not keep them apart.
+        SharingIncomplete,
         /// A cluster's PVCs request more than `storage.size`, and Kubernetes cannot reduce them.
         StorageSizeIgnored,
         /// The PVC of a removed node remains, although `storage.whenScaled` is `Delete`.

@@ -300,6 +300,10 @@ impl fmt::Display for WaitingOn {
             Self::TooFewNodes { have, need } => {
                 write!(f, "{need} replicas need {need} nodes, and the cluster has {have}")
             }
+            Self::AdoptionRefused { owner: Some(owner) } if owner.is_hidden() => write!(
+                f,
+                "the stream belongs to {owner}; use another name, or ask the StreamCluster's administrator to delete that object"
+            ),
             Self::AdoptionRefused { owner: Some(owner) } => write!(
                 f,
                 "the stream belongs to {owner}; delete that object, use another name, or set adoptionPolicy: Always"

@@ -310,10 +310,25 @@ impl Owner {
     pub fn same(&self, other: &Self) -> bool {
         self.namespace == other.namespace && self.name == other.name
     }
+
+    /// Stands for an object in another namespace, which the observer may neither name nor adopt from. It is never sent
+    /// to a node.
+    #[doc(hidden)]
+    pub fn hidden() -> Self {
+        Self { namespace: "*".to_owned(), name: String::new(), uid: String::new(), adopted: false }
+    }
+
+    #[doc(hidden)]
+    pub fn is_hidden(&self) -> bool {
+        self.namespace == "*"
+    }
 }
 
 impl std::fmt::Display for Owner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.is_hidden() {
+            return f.write_str("an object in another namespace");
+        }
         write!(f, "{}/{}", self.namespace, self.name)
     }
 }

@@ -5,11 +5,14 @@
 mod entries;
 mod file;
 mod grants;
+mod shares;
 mod status;
 
 use headwater_crds::conditions::AccessReason;
 use headwater_crds::{StreamClusterSpec, UserSettings};
 
+#[doc(hidden)]
+pub use self::file::render_shared;
 pub use self::file::{ADMIN_LOGIN, Admitted, Credentials, Rendered, Sources, Verdict, render};
 pub use self::grants::Targets;
 pub use self::status::{NodeRevision, Progress, Report, conditions};

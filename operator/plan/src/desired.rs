@@ -15,6 +15,7 @@ use headwater_protocol::subject::FilterSet;
 use serde_json::Value;
 
 use crate::observed::ServerStream;
+use crate::tenancy::Member as _;
 use crate::wire::Owner;
 
 /// One thing wrong with a manifest.
@@ -106,8 +107,9 @@ impl Desired {
             // A bad duration was found above, by the same parser, together with the rest.
             _ => return Err(Problems(problems)),
         };
+        let bound = stream.tenant().and_then(|tenant| tenant.recorded_account());
         Ok(Self {
-            account: spec.account().to_owned(),
+            account: bound.unwrap_or(spec.account()).to_owned(),
             name: spec.name.clone().unwrap_or_else(|| metadata_name.clone()),
             owner: Owner {
                 namespace: metadata.namespace.clone().unwrap_or_default(),

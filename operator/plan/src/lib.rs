@@ -31,6 +31,8 @@ pub mod scale;
 pub mod status;
 mod switch;
 #[doc(hidden)]
+pub mod tenancy;
+#[doc(hidden)]
 pub mod wave;
 pub mod wording;
 

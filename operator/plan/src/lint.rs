@@ -61,7 +61,7 @@ impl Lint<'_> {
                     AdoptionPolicy::IfUnowned => {
                         server.owner.as_ref().is_none_or(|owner| owner.same(&self.desired.owner))
                     }
-                    AdoptionPolicy::Always => true,
+                    AdoptionPolicy::Always => server.owner.as_ref().is_none_or(|owner| !owner.is_hidden()),
                 };
                 let allowed = allowed && !self.owned(server) && self.desired.update != UpdatePolicy::ObserveOnly;
                 self.checks.require(allowed, Rule::PolicyAllows, "adoption");

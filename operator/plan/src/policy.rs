@@ -32,7 +32,7 @@ pub(crate) fn allowed(desired: &Desired, server: &ServerStream) -> Allowed {
     let may_adopt = match desired.adoption {
         AdoptionPolicy::Never => false,
         AdoptionPolicy::IfUnowned => other.is_none(),
-        AdoptionPolicy::Always => true,
+        AdoptionPolicy::Always => !other.as_ref().is_some_and(Owner::is_hidden),
     };
     if !may_adopt {
         return Allowed::Nothing { owner: other };

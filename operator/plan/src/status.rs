@@ -25,10 +25,14 @@ use crate::switch::Switch;
 use crate::time::Now;
 use crate::wire::{Durability, LossKind};
 
+#[doc(hidden)]
+pub use blocked::obstructed;
 pub use blocked::{
     account_not_found, awaiting_restore, cluster_not_found, cluster_trouble, invalid, refused, unreachable,
 };
 pub use details::{add_details, add_subjects};
+#[doc(hidden)]
+pub use warnings::sharing_warning;
 pub use warnings::{copy_warning, resource_warnings, subject_warning};
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
 
@@ -118,6 +122,7 @@ impl Report<'_> {
         StreamStatus {
             observed_generation: Some(self.desired.generation),
             name: Some(self.desired.name.clone()),
+            account: self.previous.and_then(|previous| previous.account.clone()),
             leader: self.observed.leader().map(str::to_owned),
             promise: self.observed.promise().map(durability_status),
             flush: self.flush(),

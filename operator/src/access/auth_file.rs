@@ -9,7 +9,7 @@ use tracing::info;
 
 use headwater_admin_client::{auth_file, credential_file};
 use headwater_crds::{Account, ClusterReason, StreamCluster, User, UserSettings};
-use headwater_plan::access::{ADMIN_LOGIN, Credentials as _, Sources, Verdict, auth_file_secret, render};
+use headwater_plan::access::{ADMIN_LOGIN, Credentials as _, Sources, Verdict, auth_file_secret, render_shared};
 use headwater_plan::cluster::Problem;
 
 use super::passwords::Passwords;
@@ -76,14 +76,17 @@ pub(super) async fn store(
 
     let objects = context.access.of(&key).map_err(|why| Error::Refused(why.to_string()))?;
     let (accounts, users) = (objects.all(), objects.all());
-    let rendered = render(&Sources {
-        settings,
-        base: &base,
-        accounts: &accounts,
-        users: &users,
-        targets: &objects,
-        credentials: &passwords,
-    })
+    let rendered = render_shared(
+        &Sources {
+            settings,
+            base: &base,
+            accounts: &accounts,
+            users: &users,
+            targets: &objects,
+            credentials: &passwords,
+        },
+        &cluster.spec.allowed_namespaces,
+    )
     .map_err(Error::Refused)?;
     let before = text(found.as_ref(), FILE_KEY).unwrap_or_default();
     let (revision, file) = rendered.succeed(&before, now().unix_ms());

@@ -6,4 +6,5 @@ mod pass;
 mod passwords;
 mod report;
 mod secrets;
+mod unwatched;
 mod user_secret;

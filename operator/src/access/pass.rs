@@ -12,10 +12,12 @@ use headwater_admin_client::ClientError;
 use headwater_crds::conditions::AccessReason;
 use headwater_crds::{Account, StreamCluster, User};
 use headwater_plan::access::{self, NodeRevision, Obstacle, Progress, Verdict};
+use headwater_plan::tenancy::{self, Member as _};
 
 use super::auth_file::{self, Stored};
 use super::report::Reporter;
 use super::secrets::{Refusal, split};
+use super::unwatched;
 use super::user_secret::{Checks, UserSecrets};
 use crate::clock::now;
 use crate::kubernetes::writes::code;
@@ -43,17 +45,26 @@ const OBSERVATION_MAX_AGE: Duration = Duration::from_secs(12);
 /// The API server's.
 pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut Checks) -> kube_client::Result<Next> {
     let Ok(objects) = context.access.of(key) else { return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL)) };
+    if !context.watches(&key.namespace) {
+        return Box::pin(unwatched::report(context, &objects.all())).await;
+    }
     let Some(cluster) = context.cached_cluster(&key.namespace, &key.name) else {
         let why = format!("StreamCluster {} does not exist in namespace {}", key.name, key.namespace);
-        return reject_all(context, &objects, &Obstacle::new(AccessReason::ClusterNotFound, why)).await;
+        return reject_all(context, &objects, None, &Obstacle::new(AccessReason::ClusterNotFound, why)).await;
     };
     if context.claims.of(&cluster).await != Claim::Ours {
-        // A pass is triggered when this operator claims the cluster.
-        return Ok(Next { outcome: Outcome::Settled, after: None });
+        // A pass is triggered when this operator claims the cluster. Until then, it answers only for the Users that
+        // the cluster's operator cannot see.
+        let unseen = if tenancy::has_local_operator(&cluster) { objects.all::<User>() } else { Vec::new() };
+        let refused = unseen.into_iter().filter_map(|user| {
+            let obstacle = user.tenant()?.admit(Some(&cluster)).err()?;
+            Some((user, Err(obstacle)))
+        });
+        return reject(context, &[], &refused.collect::<Vec<_>>()).await;
     }
     let settings = match access::settings(&key.name, &cluster.spec) {
         Ok(settings) => settings,
-        Err(obstacle) => return reject_all(context, &objects, &obstacle).await,
+        Err(obstacle) => return reject_all(context, &objects, Some(&cluster), &obstacle).await,
     };
     let stored = match split(Box::pin(auth_file::store(context, &cluster, settings)).await) {
         Err(error) if is_race(&error) => return Ok(Next::new(Outcome::Progressing, ACTIVE_POLL)),
@@ -63,14 +74,16 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
         Ok(stored) => stored,
         Err(Refusal(why)) => {
             tracing::warn!(namespace = key.namespace, cluster = key.name, why, "the auth file cannot be written");
-            reject_all(context, &objects, &Obstacle::new(AccessReason::AuthFileUnavailable, why)).await?;
+            let obstacle = Obstacle::new(AccessReason::AuthFileUnavailable, why);
+            reject_all(context, &objects, Some(&cluster), &obstacle).await?;
             return Ok(Next::new(Outcome::Stalled, context.resync));
         }
     };
     let progress = Progress { revision, nodes: loaded_revisions(context, &cluster).await };
     let has_spread = !progress.nodes.is_empty() && progress.lagging(revision).is_none();
     let secrets = Some(UserSecrets::new(context, &cluster, passwords, users.len()).await?);
-    let is_reported = report(&Reporter { context, progress, secrets }, &accounts, &users, checks).await?;
+    let reporter = Reporter { context, cluster: Some(&cluster), progress, secrets };
+    let is_reported = report(&reporter, &accounts, &users, checks).await?;
     Ok(match has_spread && is_reported {
         true => Next::new(Outcome::Settled, context.resync),
         false if is_reported && now().unix_ms() - revision > SPREADING_MS => Next::new(Outcome::Progressing, SLOW_POLL),
@@ -78,14 +91,30 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
     })
 }
 
-async fn reject_all(context: &Context, objects: &Objects<'_>, obstacle: &Obstacle) -> kube_client::Result<Next> {
+async fn reject_all(
+    context: &Context,
+    objects: &Objects<'_>,
+    cluster: Option<&StreamCluster>,
+    obstacle: &Obstacle,
+) -> kube_client::Result<Next> {
     let accounts: Vec<_> = objects.all().into_iter().map(|account| (account, Err(obstacle.clone()))).collect();
-    let users: Vec<_> = objects.all().into_iter().map(|user| (user, Err(obstacle.clone()))).collect();
+    let users = objects.all::<User>().into_iter().map(|user| {
+        let obstacle = tenancy::obstacle_for(&user, cluster, obstacle);
+        (user, Err(obstacle))
+    });
+    reject(context, &accounts, &users.collect::<Vec<_>>()).await
+}
+
+async fn reject(
+    context: &Context,
+    accounts: &[(Account, Verdict)],
+    users: &[(User, Verdict)],
+) -> kube_client::Result<Next> {
     if accounts.is_empty() && users.is_empty() {
         return Ok(Next { outcome: Outcome::Settled, after: None });
     }
-    let reporter = Reporter { context, progress: Progress::default(), secrets: None };
-    let is_reported = report(&reporter, &accounts, &users, &mut Checks::new()).await?;
+    let reporter = Reporter { context, cluster: None, progress: Progress::default(), secrets: None };
+    let is_reported = report(&reporter, accounts, users, &mut Checks::new()).await?;
     Ok(Next::new(Outcome::Blocked, if is_reported { context.resync } else { ACTIVE_POLL }))
 }
 

@@ -7,10 +7,11 @@ use kube_client::Resource;
 use serde::de::DeserializeOwned;
 
 use headwater_crds::conditions::{AccessReason, find};
-use headwater_crds::{AccessStatus, Account, ConditionType, User};
+use headwater_crds::{AccessStatus, Account, ConditionType, StreamCluster, User};
 use headwater_plan::access::{Obstacle, Progress, Report, Verdict, conditions};
 use headwater_plan::events::Reason;
 use headwater_plan::status::subject_warning;
+use headwater_plan::tenancy::Member as _;
 
 use super::secrets::Refusal;
 use super::user_secret::{Check, UserSecrets};
@@ -21,6 +22,7 @@ use crate::telemetry::metrics::Kind;
 
 pub(super) struct Reporter<'a> {
     pub(super) context: &'a Context,
+    pub(super) cluster: Option<&'a StreamCluster>,
     pub(super) progress: Progress,
     /// `None` if there is no auth file.
     pub(super) secrets: Option<UserSecrets>,
@@ -30,7 +32,8 @@ impl Reporter<'_> {
     pub(super) async fn account(&self, account: &Account, verdict: &Verdict) -> kube_client::Result<()> {
         let published = account.status.clone().unwrap_or_default();
         let report = Report::new(verdict, &published, &self.progress);
-        self.publish(Kind::Account, account, &published, report, (account.account_name().to_owned(), None), &[]).await
+        let names = (account.account_name().to_owned(), None, None);
+        self.publish(Kind::Account, account, &published, report, names, &[]).await
     }
 
     /// The Secret changes only once the nodes accept what it will hold.
@@ -52,7 +55,9 @@ impl Reporter<'_> {
         }
         let lists = user.spec.permissions.iter().flat_map(|it| it.publish.iter().chain(&it.subscribe));
         let subjects: Vec<&str> = lists.flat_map(|it| it.deny.iter().chain(&it.allow)).map(String::as_str).collect();
-        self.publish(Kind::User, user, &published, report, (user.login(), secret), &subjects).await
+        let bound = user.tenant().filter(|_| verdict.is_ok()).and_then(|tenant| tenant.admit(self.cluster).ok());
+        let account = bound.map(str::to_owned).or_else(|| published.account.clone());
+        self.publish(Kind::User, user, &published, report, (user.login(), account, secret), &subjects).await
     }
 
     async fn publish<K>(
@@ -61,7 +66,7 @@ impl Reporter<'_> {
         object: &K,
         published: &AccessStatus,
         Report { entry, obstacle, .. }: Report,
-        (name, secret_name): (String, Option<String>),
+        (name, account, secret_name): (String, Option<String>, Option<String>),
         subjects: &[&str],
     ) -> kube_client::Result<()>
     where
@@ -71,7 +76,7 @@ impl Reporter<'_> {
         let generation = observed_generation.unwrap_or(0);
         let mut conditions = conditions(obstacle.as_ref(), generation, &published.conditions, now());
         conditions.extend(subject_warning(subjects.iter().copied(), generation, &published.conditions, now()));
-        let status = AccessStatus { observed_generation, name: Some(name), secret_name, entry, conditions };
+        let status = AccessStatus { observed_generation, name: Some(name), account, secret_name, entry, conditions };
         if status == *published {
             return Ok(());
         }

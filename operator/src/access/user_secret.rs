@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
-use kube_client::{Api, Resource as _, ResourceExt as _};
+use kube_client::{Api, Client, Resource as _, ResourceExt as _};
 use tokio::time::Instant;
 use tracing::info;
 
@@ -37,7 +37,7 @@ pub(super) struct Check {
 
 /// Writes the Secrets of one cluster's Users.
 pub(super) struct UserSecrets {
-    api: Api<Secret>,
+    client: Client,
     passwords: Passwords,
     url: String,
     ca: Option<Vec<u8>>,
@@ -60,7 +60,7 @@ impl UserSecrets {
             None => None,
         };
         Ok(Self {
-            api,
+            client: context.client.clone(),
             passwords,
             url: client_url(&key.namespace, &key.name, &cluster.spec),
             ca: tls.as_ref().and_then(|tls| value(tls, CA_KEY)).map(<[u8]>::to_vec),
@@ -86,7 +86,9 @@ impl UserSecrets {
 
     async fn write(&self, user: &User, data: &[(&str, &String)]) -> Result<(), Error> {
         let name = user.secret_name();
-        let found = self.api.get_opt(&name).await?;
+        // Beside the User, so that no `secretName` reaches a Secret of the cluster or of another namespace.
+        let api: Api<Secret> = Api::namespaced(self.client.clone(), &user.namespace().unwrap_or_default());
+        let found = api.get_opt(&name).await?;
         if found.as_ref().is_some_and(|found| !belongs_to(found, &user.name_any())) {
             return Err(Error::foreign(&name, "this User; remove it, or recreate the User with another secretName"));
         }
@@ -96,7 +98,7 @@ impl UserSecrets {
         if !self.is_ca_unknown {
             edit.set(CA_KEY, self.ca.as_deref());
         }
-        if edit.save(&self.api).await? {
+        if edit.save(&api).await? {
             info!(namespace = user.namespace(), secret = name, "credentials written");
         }
         Ok(())

@@ -100,15 +100,16 @@ impl Status for ConsumerStatus {
     fn shared(&self) -> Cow<'_, StreamStatus> {
         Cow::Owned(StreamStatus {
             observed_generation: self.observed_generation,
+            account: self.account.clone(),
             conditions: self.conditions.clone(),
             ..StreamStatus::default()
         })
     }
 
     fn with_shared(self, shared: StreamStatus) -> Self {
-        let StreamStatus { observed_generation, mut conditions, .. } = shared;
+        let StreamStatus { observed_generation, account, mut conditions, .. } = shared;
         conditions.retain(|condition| status::CONDITIONS.iter().any(|kind| kind.as_str() == condition.r#type));
-        Self { observed_generation, conditions, ..self }
+        Self { observed_generation, account, conditions, ..self }
     }
 
     fn write_due(&self, new: &Self, since_ms: i64) -> bool {

@@ -95,11 +95,14 @@ impl Observation {
             .filter_map(|(answer, details)| Some((node_name(answer), details.resources?)))
     }
 
-    /// The conditions that warn of the nodes' resources.
+    /// The conditions that warn of the nodes' resources, and of mistakes in sharing the cluster.
     pub(crate) fn cluster_warnings(&self, cluster: &StreamCluster) -> Vec<Condition> {
         let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
         let nodes: Vec<_> = self.resources().collect();
-        status::resource_warnings(&nodes, None, cluster.metadata.generation.unwrap_or(0), previous, now())
+        let generation = cluster.metadata.generation.unwrap_or(0);
+        let mut warnings = status::resource_warnings(&nodes, None, generation, previous, now());
+        warnings.extend(status::sharing_warning(cluster, now()));
+        warnings
     }
 
     /// The status of a stream, with its replicas' last recoveries and its counts.

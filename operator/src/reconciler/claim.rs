@@ -136,6 +136,8 @@ mod tests {
             });
             serde_json::from_value(manifest).unwrap()
         };
+        let has_local = |operator| headwater_plan::tenancy::has_local_operator(&run_by(operator));
+        assert!(has_local(&local) && !has_local(&all));
         assert_eq!(all.of(&run_by(&all)).await, Claim::Ours);
         assert_eq!(local.of(&run_by(&all)).await, Claim::Free);
         assert_eq!(local.of(&run_by(&local)).await, Claim::Ours);

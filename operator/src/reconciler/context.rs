@@ -103,6 +103,11 @@ impl Context {
         }
     }
 
+    /// Whether this operator sees the objects of a namespace.
+    pub(crate) fn watches(&self, namespace: &str) -> bool {
+        self.namespace.as_deref().is_none_or(|watched| watched == namespace)
+    }
+
     /// A cluster from the watch cache. One that is being deleted counts as gone.
     pub(crate) fn cached_cluster(&self, namespace: &str, name: &str) -> Option<StreamCluster> {
         let name = ObjectRef::new(name).within(namespace);

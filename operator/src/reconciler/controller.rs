@@ -132,7 +132,7 @@ fn status_hash(cluster: &Guarded<StreamCluster>) -> Option<u64> {
 /// The objects that name this cluster.
 fn members<K: Object>(cluster: &Guarded<StreamCluster>, objects: &Store<Guarded<K>>) -> Vec<ObjectRef<Guarded<K>>> {
     let (namespace, name) = (cluster.namespace(), cluster.name_any());
-    let is_member = |object: &K| object.cluster() == name && object.meta().namespace == namespace;
+    let is_member = |object: &K| object.cluster() == name && Some(object.cluster_namespace()) == namespace.as_deref();
     let members = objects.state().into_iter().filter(|object| object.0.as_ref().is_ok_and(is_member));
     members.map(|object| ObjectRef::from_obj(object.as_ref())).collect()
 }

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use kube_client::{Resource, ResourceExt as _};
+use kube_client::Resource;
 use kube_runtime::reflector::{ObjectRef, Store};
 use kube_runtime::watcher::{self, Event};
 use thiserror::Error;
@@ -27,12 +27,13 @@ pub(crate) struct Unlisted(Vec<&'static str>);
 pub(crate) trait Input: Resource<DynamicType = ()> + Clone + Send + Sync + 'static {
     fn cache(inputs: &Inputs) -> &Cache<Self>;
     fn cluster_name(&self) -> &str;
+    fn cluster_namespace(&self) -> &str;
     /// The part of the status that matters besides the spec.
     fn relevant_status(&self) -> impl PartialEq;
 }
 
 macro_rules! inputs {
-    ($($field:ident: $kind:ty => |$this:ident| ($cluster:expr, $status:expr);)+) => {
+    ($($field:ident: $kind:ty => |$this:ident| ($cluster:expr, $namespace:expr, $status:expr);)+) => {
         #[derive(Default)]
         pub(crate) struct Inputs {
             $($field: Cache<$kind>,)+
@@ -56,6 +57,12 @@ macro_rules! inputs {
                 $cluster
             }
 
+            fn cluster_namespace(&self) -> &str {
+                let $this = self;
+                let named: Option<&str> = $namespace;
+                named.or($this.metadata.namespace.as_deref()).unwrap_or_default()
+            }
+
             fn relevant_status(&self) -> impl PartialEq {
                 self.status.as_ref().map($status)
             }
@@ -64,13 +71,21 @@ macro_rules! inputs {
 }
 
 inputs! {
-    clusters: StreamCluster => |it| (it.metadata.name.as_deref().unwrap_or_default(), |status| &status.operator);
-    streams: Stream => |it| (&it.spec.cluster_ref.name, |status| &status.subjects);
-    consumers: Consumer => |it| (&it.spec.cluster_ref.name, |_| ());
-    key_values: KeyValue => |it| (&it.spec.cluster_ref.name, |_| ());
-    object_stores: ObjectStore => |it| (&it.spec.cluster_ref.name, |_| ());
-    accounts: Account => |it| (&it.spec.cluster_ref.name, |_| ());
-    users: User => |it| (&it.spec.cluster_ref.name, |_| ());
+    clusters: StreamCluster => |it| (it.metadata.name.as_deref().unwrap_or_default(), None, |status| &status.operator);
+    streams: Stream => |it| (
+        &it.spec.cluster_ref.name, it.spec.cluster_ref.namespace.as_deref(), |status| (&status.subjects, &status.account)
+    );
+    consumers: Consumer => |it| (
+        &it.spec.cluster_ref.name, it.spec.cluster_ref.namespace.as_deref(), |status| &status.account
+    );
+    key_values: KeyValue => |it| (
+        &it.spec.cluster_ref.name, it.spec.cluster_ref.namespace.as_deref(), |status| &status.account
+    );
+    object_stores: ObjectStore => |it| (
+        &it.spec.cluster_ref.name, it.spec.cluster_ref.namespace.as_deref(), |status| &status.account
+    );
+    accounts: Account => |it| (&it.spec.cluster_ref.name, None, |_| ());
+    users: User => |it| (&it.spec.cluster_ref.name, it.spec.cluster_ref.namespace.as_deref(), |_| ());
 }
 
 fn version<K: Input>(object: &Guarded<K>) -> Option<impl PartialEq> {
@@ -108,7 +123,7 @@ impl Inputs {
 
     fn touch<K: Input>(&self, object: &Guarded<K>) {
         let Ok(object) = &object.0 else { return };
-        let key = ClusterKey { namespace: object.namespace().unwrap_or_default(), name: object.cluster_name().into() };
+        let key = ClusterKey { namespace: object.cluster_namespace().into(), name: object.cluster_name().into() };
         self.changed.lock().unwrap_or_else(PoisonError::into_inner).insert(key);
         self.wake.notify_one();
     }
@@ -125,7 +140,7 @@ impl Inputs {
     /// While some kind has not been listed: a file rendered then would revoke what is merely unknown.
     pub(crate) fn of<'a>(&'a self, key: &'a ClusterKey) -> Result<Objects<'a>, Unlisted> {
         match self.unlisted() {
-            kinds if kinds.is_empty() => Ok(Objects { inputs: self, key }),
+            kinds if kinds.is_empty() => Ok(Objects { inputs: self, key, namespace: &key.namespace }),
             kinds => Err(Unlisted(kinds)),
         }
     }
@@ -135,19 +150,21 @@ impl Inputs {
 pub(crate) struct Objects<'a> {
     inputs: &'a Inputs,
     key: &'a ClusterKey,
+    /// Where grants are looked up.
+    namespace: &'a str,
 }
 
 impl Objects<'_> {
+    /// Those that name the cluster, from any namespace, whether or not it allows them.
     pub(crate) fn all<K: Input>(&self) -> Vec<K> {
-        let is_member = |object: &&K| {
-            object.cluster_name() == self.key.name && object.meta().namespace.as_ref() == Some(&self.key.namespace)
-        };
+        let is_member =
+            |object: &&K| object.cluster_name() == self.key.name && object.cluster_namespace() == self.key.namespace;
         let everywhere = K::cache(self.inputs).get().map(Store::state).unwrap_or_default();
         everywhere.iter().filter_map(|object| live(object).filter(is_member).cloned()).collect()
     }
 
     fn get<K: Input>(&self, name: &str) -> Option<K> {
-        let object = K::cache(self.inputs).get()?.get(&ObjectRef::new(name).within(&self.key.namespace))?;
+        let object = K::cache(self.inputs).get()?.get(&ObjectRef::new(name).within(self.namespace))?;
         live(&object).cloned()
     }
 }
@@ -167,6 +184,10 @@ impl Targets for Objects<'_> {
 
     fn object_store(&self, name: &str) -> Option<ObjectStore> {
         self.get(name)
+    }
+
+    fn of_namespace<'a>(&'a self, namespace: &'a str) -> Box<dyn Targets + 'a> {
+        Box::new(Objects { inputs: self.inputs, key: self.key, namespace })
     }
 }
 

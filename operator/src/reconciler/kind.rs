@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use headwater_admin_client::ClientError;
 use headwater_crds::{Condition, DeletionPolicy, StreamCluster, StreamStatus};
 use headwater_plan::events::Reason;
+use headwater_plan::tenancy::Member;
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Problems, Step, StreamView, WaitingOn};
 
@@ -20,12 +21,23 @@ use crate::telemetry::metrics::Kind;
 
 /// An object that declares a stream or a consumer.
 pub(crate) trait Object:
-    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
+    Resource<DynamicType = (), Scope = NamespaceResourceScope>
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Member
+    + Send
+    + Sync
+    + 'static
 {
     type Target: Target;
     const KIND: Kind;
 
     fn cluster(&self) -> &str;
+    fn cluster_namespace(&self) -> &str {
+        let own = self.meta().namespace.as_deref().unwrap_or_default();
+        self.tenant().map_or(own, |tenant| tenant.cluster_namespace())
+    }
     fn deletion(&self) -> DeletionPolicy;
     fn published(&self) -> Option<&StatusOf<Self>>;
     fn validate(&self) -> Result<Self::Target, Problems>;

@@ -4,6 +4,7 @@
 mod deletion;
 mod execute;
 mod joining;
+mod tenancy;
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -80,7 +81,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if !is_unchanged || finalizer::decide(self.object, ClusterObject::Present) != FinalizerAction::Keep {
             return Ok(None);
         }
-        let Some(cluster) = self.cached_cluster().await else { return Ok(None) };
+        let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
         let Ok(target) = self.object.validate() else { return Ok(None) };
         let observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
         let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
@@ -93,7 +94,13 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     }
 
     async fn run(&self) -> kube_client::Result<Next> {
+        if let Some(next) = Box::pin(self.skip_unwatched()).await? {
+            return Ok(next);
+        }
         let cluster = self.find_cluster().await?;
+        if let Some(next) = Box::pin(self.admit(cluster.as_ref())).await? {
+            return Ok(next);
+        }
         if let Some(cluster) = &cluster
             && self.context.claims.of(cluster).await != Claim::Ours
         {
@@ -128,7 +135,9 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         }
         if planned.step.is_some() && T::WAITS_FOR_ROLLS {
             // The cache may not show yet that a roll has begun.
-            let Some(live) = self.live_cluster().await? else { return Ok(Next::new(Outcome::Progressing, AFTER_STEP)) };
+            let Some(live) = self.live_cluster().await?.filter(|live| self.is_admitted(live)) else {
+                return Ok(Next::new(Outcome::Progressing, AFTER_STEP));
+            };
             if self.context.claims.of(&live).await != Claim::Ours {
                 return Ok(Next::new(Outcome::Settled, self.context.resync));
             }
@@ -142,7 +151,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let holds = |restore: &Restore| holds_creation(restore, self.object.cluster(), &stream.account, &stream.name);
         if K::KIND != Kind::Consumer
             && matches!(planned.step, Some(Step::CreateStream { .. }))
-            && let Some(restore) = awaited_restore(&self.context.client, &stream.owner.namespace, holds).await?
+            && let Some(restore) = awaited_restore(&self.context.client, self.object.cluster_namespace(), holds).await?
         {
             let shared = status::awaiting_restore(self.generation(), &restore, self.shared().as_deref(), now());
             self.publish_unplanned(shared).await?;
@@ -172,7 +181,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
 
     /// The object's StreamCluster from the watch cache, if this operator runs it.
     async fn cached_cluster(&self) -> Option<StreamCluster> {
-        let cluster = self.context.cached_cluster(&self.object.namespace()?, self.object.cluster())?;
+        let cluster = self.context.cached_cluster(self.object.cluster_namespace(), self.object.cluster())?;
         (self.context.claims.of(&cluster).await == Claim::Ours).then_some(cluster)
     }
 
@@ -187,7 +196,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     }
 
     async fn live_cluster(&self) -> kube_client::Result<Option<StreamCluster>> {
-        let (name, namespace) = (self.object.cluster(), self.object.namespace().unwrap_or_default());
+        let (name, namespace) = (self.object.cluster(), self.object.cluster_namespace().to_owned());
         let clusters: Api<StreamCluster> = Api::namespaced(self.context.client.clone(), &namespace);
         let found = clusters.get_opt(name).await?;
         if found.is_none() {
@@ -218,6 +227,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         {
             server.owner = None;
         }
+        Box::pin(self.hide_others(target.object(), cluster, entry)).await;
         observed
     }
 

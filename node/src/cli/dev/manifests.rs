@@ -239,6 +239,10 @@ impl Manifests {
         if spec.get("account").is_some_and(|account| account.as_str() != Some(headwater_plan::ACCOUNT)) {
             errors.push(located("spec.account", "this command's nodes have only the account $G; remove the field"));
         }
+        if !written["spec"]["clusterRef"]["namespace"].is_null() {
+            let why = "is ignored: this command runs one cluster, and puts every namespace in the account $G";
+            self.note(place.clone(), located("spec.clusterRef.namespace", why));
+        }
         let readable =
             Mapping::from_iter([("metadata".into(), written["metadata"].clone()), ("spec".into(), spec.into())]);
         match serde_yaml::from_value(readable.into()).map(K::validate) {
@@ -437,6 +441,13 @@ mod tests {
         let spec = "{sources: [{name: A}, {name: B, subjectTransforms: [{src: b}]}]}";
         let found = read(&format!("{HEAD}metadata: {{name: s}}\nspec: {spec}\n"));
         assert!(found.remarks[0].text.starts_with("spec.sources[1].subjectTransforms[0].src: unknown"), "{found:?}");
+    }
+
+    #[test]
+    fn a_reference_to_another_namespace_is_applied_with_a_note() {
+        let found = read(&format!("{HEAD}metadata: {{name: s}}\nspec: {{clusterRef: {{namespace: platform}}}}\n"));
+        assert_eq!((found.streams[0].account.as_str(), found.remarks[0].is_error), ("$G", false));
+        assert!(found.remarks[0].text.starts_with("spec.clusterRef.namespace: is ignored"), "{found:?}");
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(super) fn login(user: &User, granted: &Granted<'_>, name: &str, password: &s
         ("subscribe", Some(lists(&granted.subscribe, raw.subscribe))),
         ("allow_responses", responses),
     ]));
-    let [name, password, account] = [name, password, user.spec.account()].map(Value::from);
+    let [name, password, account] = [name, password, granted.account].map(Value::from);
     format!("\n[[users]]\nuser = {name}\npassword = {password}\naccount = {account}\npermissions = {permissions}\n")
 }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use headwater_crds::account::{GLOBAL, SYSTEM};
+use headwater_crds::cluster::AllowedNamespace;
 use headwater_crds::conditions::AccessReason;
 use headwater_crds::{AccessStatus, Account, User, UserSettings};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -10,7 +11,9 @@ use sha2::{Digest as _, Sha256};
 use toml::{Table, Value};
 
 use super::entries::{self, table};
+use super::shares::Shares;
 use super::{Obstacle, Targets, grants};
+use crate::tenancy::Member as _;
 
 /// The unrestricted login to `$G` that `helm test` and the toolbox use. It also keeps a file without Users valid.
 pub const ADMIN_LOGIN: &str = "_admin";
@@ -83,12 +86,20 @@ impl Rendered {
     }
 }
 
-/// Renders the auth file.
+/// Renders the auth file of a cluster that allows no other namespace.
 ///
 /// # Errors
 /// If the cluster's own file is invalid.
 pub fn render(sources: &Sources<'_>) -> Result<Rendered, String> {
-    let mut file = File::new(sources)?;
+    render_shared(sources, &[])
+}
+
+/// Renders the auth file of a cluster with these `allowedNamespaces`.
+///
+/// # Errors
+/// If the cluster's own file is invalid.
+pub fn render_shared(sources: &Sources<'_>, allowed: &[AllowedNamespace]) -> Result<Rendered, String> {
+    let mut file = File::new(sources, allowed)?;
     let entries = sources.accounts.iter().map(|account| {
         let text = entries::account(account);
         Ok(Entry::new(&account.metadata, account.status.as_ref(), text, Some(account.account_name())))
@@ -96,9 +107,10 @@ pub fn render(sources: &Sources<'_>) -> Result<Rendered, String> {
     let accounts = file.add(entries.collect());
     let holders = secret_holders(sources.users);
     let entries = sources.users.iter().map(|user| {
+        let account = user.tenant().map_or(Ok(user.spec.account()), |tenant| tenant.bind(allowed))?;
         let secret = user.secret_name();
-        match holders[&secret] {
-            holder if Some(holder) == user.metadata.name.as_deref() => file.user_entry(user),
+        match holders[&(user.metadata.namespace.as_deref(), secret.clone())] {
+            holder if Some(holder) == user.metadata.name.as_deref() => file.user_entry(user, account),
             holder => Err(Obstacle::new(AccessReason::NameTaken, format!("Secret {secret} belongs to User {holder}"))),
         }
     });
@@ -107,8 +119,8 @@ pub fn render(sources: &Sources<'_>) -> Result<Rendered, String> {
     Ok(Rendered { body: file.body, accounts, users })
 }
 
-/// The User that gets each Secret: the one that has written it, or else the oldest.
-fn secret_holders(users: &[User]) -> BTreeMap<String, &str> {
+/// The User that gets each Secret, by namespace and name: the one that has written it, or else the oldest.
+fn secret_holders(users: &[User]) -> BTreeMap<(Option<&str>, String), &str> {
     let mut queue: Vec<&User> = users.iter().collect();
     queue.sort_by_key(|&user| {
         let has_written = user.status.as_ref().is_some_and(|status| status.secret_name.is_some());
@@ -116,7 +128,8 @@ fn secret_holders(users: &[User]) -> BTreeMap<String, &str> {
     });
     let mut holders = BTreeMap::new();
     for user in queue {
-        holders.entry(user.secret_name()).or_insert(user.metadata.name.as_deref().unwrap_or_default());
+        let secret = (user.metadata.namespace.as_deref(), user.secret_name());
+        holders.entry(secret).or_insert(user.metadata.name.as_deref().unwrap_or_default());
     }
     holders
 }
@@ -130,18 +143,22 @@ struct Entry<'a> {
     account: Option<&'a str>,
     /// 0 if it is in the file already, 1 if an earlier version is, else 2.
     rank: u8,
+    /// Its namespace, unless that is the cluster's.
+    tenant: Option<&'a str>,
 }
 
 impl<'a> Entry<'a> {
     fn new(object: &'a ObjectMeta, status: Option<&AccessStatus>, text: String, account: Option<&'a str>) -> Self {
         let hash = format!("{:.16x}", Sha256::digest(&text));
         let rank = status.and_then(|status| status.entry.as_ref()).map_or(2, |entry| u8::from(entry.hash != hash));
-        Self { object, text, admitted: Admitted { hash, unresolved: None }, account, rank }
+        Self { object, text, admitted: Admitted { hash, unresolved: None }, account, rank, tenant: None }
     }
 }
 
 struct File<'a> {
     sources: &'a Sources<'a>,
+    /// The number of allowed namespaces.
+    namespaces: usize,
     body: String,
     /// The owner of each `[accounts.NAME]` table, for error messages.
     tables: BTreeMap<String, String>,
@@ -154,7 +171,7 @@ const OWN_FILE: &str = "the file of the StreamCluster's auth.secretName";
 
 impl<'a> File<'a> {
     /// Starts with the cluster's own file, reformatted so that tables can be appended even if it has them inline.
-    fn new(sources: &'a Sources<'a>) -> Result<Self, String> {
+    fn new(sources: &'a Sources<'a>, allowed: &[AllowedNamespace]) -> Result<Self, String> {
         let mut base: Table = sources.base.parse().map_err(|_| {
             // The TOML parser's message would quote the line, which may hold a secret. The node's does not.
             let why = sources.credentials.validate(sources.base).err().unwrap_or_default();
@@ -178,12 +195,12 @@ impl<'a> File<'a> {
             users.push(table([("user", Some(ANONYMOUS_LOGIN.into()))]).into());
         }
         base.insert("users".to_owned(), users.into());
-        Ok(Self { sources, body: base.to_string(), tables, own_logins, own_accounts })
+        Ok(Self { sources, namespaces: allowed.len(), body: base.to_string(), tables, own_logins, own_accounts })
     }
 
-    fn user_entry(&self, user: &'a User) -> Result<Entry<'a>, Obstacle> {
-        self.check_account(user.spec.account())?;
-        let granted = grants::resolve(user, self.sources.targets);
+    fn user_entry(&self, user: &'a User, account: &str) -> Result<Entry<'a>, Obstacle> {
+        self.check_account(user, account)?;
+        let granted = grants::resolve(user, account, self.sources.targets);
         let mut text = String::new();
         for login in std::iter::once(user.login()).chain(user.previous_login()) {
             if self.own_logins.contains(&login) {
@@ -193,13 +210,14 @@ impl<'a> File<'a> {
             text.push_str(&entries::login(user, &granted, &login, &password));
         }
         let mut entry = Entry::new(&user.metadata, user.status.as_ref(), text, None);
+        entry.tenant = user.tenant().map(|tenant| tenant.namespace());
         entry.admitted.unresolved = (granted.unresolved.chunks(UNRESOLVED_NAMED_MAX).next())
             .map(|first| Obstacle::new(AccessReason::GrantUnresolved, first.join("; ")));
         Ok(entry)
     }
 
     /// A node would create a missing account, without limits.
-    fn check_account(&self, account: &str) -> Result<(), Obstacle> {
+    fn check_account(&self, user: &User, account: &str) -> Result<(), Obstacle> {
         match account {
             SYSTEM if self.sources.settings.allow_system_account != Some(true) => Err(Obstacle::new(
                 AccessReason::NotAllowed,
@@ -207,23 +225,38 @@ impl<'a> File<'a> {
             )),
             GLOBAL | SYSTEM => Ok(()),
             _ if self.tables.contains_key(account) || self.own_accounts.contains(account) => Ok(()),
-            _ => Err(Obstacle::new(
-                AccessReason::AccountNotFound,
-                format!("spec.account: the cluster has no account {account}; create an Account with that name"),
-            )),
+            _ => {
+                let why = match user.tenant() {
+                    Some(tenant) => format!(
+                        "StreamCluster {} has no account {account}; ask its administrator to create that Account",
+                        tenant.cluster_name()
+                    ),
+                    None => {
+                        format!("spec.account: the cluster has no account {account}; create an Account with that name")
+                    }
+                };
+                Err(Obstacle::new(AccessReason::AccountNotFound, why))
+            }
         }
     }
 
-    /// Admits the entries that are already in the file first, then the oldest. The text is sorted by name, so that it
-    /// does not change when their statuses do.
+    /// Admits the entries that are already in the file first, then the oldest, and last those beyond their
+    /// namespace's share. The text is sorted by name, so that it does not change when their statuses do.
     fn add(&mut self, mut entries: Vec<Result<Entry<'a>, Obstacle>>) -> Vec<Verdict> {
         let mut free = SECRET_BYTES_MAX.saturating_sub(self.body.len() + self.sources.base.len());
+        let own = entries.iter().flatten().filter(|entry| entry.tenant.is_none()).map(|entry| entry.text.len());
+        let own: usize = own.filter(|bytes| *bytes <= ENTRY_BYTES_MAX).sum();
+        let mut shares = Shares::new(free.saturating_sub(own), self.namespaces);
         let mut queue: Vec<_> = entries.iter_mut().collect();
         queue.sort_by_key(|slot| {
             let Entry { rank, object, .. } = **slot.as_ref().as_ref().ok()?;
-            Some((rank, &object.creation_timestamp, &object.name))
+            Some((rank, &object.creation_timestamp, &object.name, &object.namespace))
         });
-        for slot in queue {
+        let (within, beyond): (Vec<_>, Vec<_>) = queue.into_iter().partition(|slot| match &**slot {
+            Ok(Entry { tenant: Some(namespace), text, .. }) => shares.take(namespace, text.len()),
+            _ => true,
+        });
+        for slot in within.into_iter().chain(beyond) {
             if let Ok(entry) = slot
                 && let Err(obstacle) = self.admit(entry, &mut free)
             {
@@ -231,7 +264,7 @@ impl<'a> File<'a> {
             }
         }
         let mut admitted: Vec<_> = entries.iter().flatten().collect();
-        admitted.sort_by_key(|entry| &entry.object.name);
+        admitted.sort_by_key(|entry| (&entry.object.name, &entry.object.namespace));
         self.body.extend(admitted.iter().map(|entry| entry.text.as_str()));
         entries.into_iter().map(|entry| Ok(entry?.admitted)).collect()
     }

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use thiserror::Error;
 
 use headwater_crds::user::BucketAccess;
-use headwater_crds::{Bucket as _, Consumer, KeyValue, ObjectStore, Stream, User};
+use headwater_crds::{Bucket as _, ClusterRef, Consumer, KeyValue, ObjectStore, Stream, User};
 use headwater_protocol::subject;
+
+use crate::tenancy::{Member, Tenant};
 
 /// A stream without acknowledgments can store these, but publishing to them is a request to the server.
 const SERVER_SUBJECTS: [&str; 4] = ["$JS.API.>", "$JS.ACK.>", "$JS.FC.>", "$SYS.REQ.>"];
@@ -21,6 +23,30 @@ pub trait Targets {
     fn key_value(&self, name: &str) -> Option<KeyValue>;
     /// An ObjectStore.
     fn object_store(&self, name: &str) -> Option<ObjectStore>;
+    /// The objects of another namespace, for the Users there. The default has none.
+    fn of_namespace<'a>(&'a self, _namespace: &'a str) -> Box<dyn Targets + 'a> {
+        Box::new(Empty)
+    }
+}
+
+struct Empty;
+
+impl Targets for Empty {
+    fn stream(&self, _: &str) -> Option<Stream> {
+        None
+    }
+
+    fn consumer(&self, _: &str) -> Option<Consumer> {
+        None
+    }
+
+    fn key_value(&self, _: &str) -> Option<KeyValue> {
+        None
+    }
+
+    fn object_store(&self, _: &str) -> Option<ObjectStore> {
+        None
+    }
 }
 
 /// Why a grant gives nothing. The text follows the name of the grant's object.
@@ -42,14 +68,21 @@ enum Unresolved {
 
 pub(super) struct Granted<'a> {
     user: &'a User,
+    pub(super) account: &'a str,
     pub(super) publish: BTreeSet<String>,
     pub(super) subscribe: BTreeSet<String>,
     /// The grants that give nothing, and why.
     pub(super) unresolved: Vec<String>,
 }
 
-pub(super) fn resolve<'a>(user: &'a User, targets: &dyn Targets) -> Granted<'a> {
-    let mut granted = Granted { user, publish: BTreeSet::new(), subscribe: BTreeSet::new(), unresolved: Vec::new() };
+pub(super) fn resolve<'a>(user: &'a User, account: &'a str, targets: &dyn Targets) -> Granted<'a> {
+    let own = user.tenant().map(|tenant| targets.of_namespace(tenant.namespace()));
+    let targets = match &own {
+        Some(own) => &**own,
+        None => targets,
+    };
+    let mut granted =
+        Granted { user, account, publish: BTreeSet::new(), subscribe: BTreeSet::new(), unresolved: Vec::new() };
     granted.subscribe.insert(format!("{}.>", user.inbox_prefix()));
     if user.spec.private_inbox != Some(true) {
         granted.subscribe.insert("_INBOX.>".to_owned());
@@ -90,20 +123,25 @@ impl Granted<'_> {
     }
 
     /// Requires the User's own cluster and account. In any other, the same names and subjects belong to other streams.
-    fn check_scope(&self, cluster: &str, account: &str) -> Result<(), Unresolved> {
-        let spec = &self.user.spec;
-        if cluster != spec.cluster_ref.name {
-            return Err(Unresolved::OtherCluster { theirs: cluster.to_owned(), own: spec.cluster_ref.name.clone() });
+    fn check_scope(&self, target: &impl Member, cluster: &ClusterRef, named: Option<&str>) -> Result<(), Unresolved> {
+        let name = |tenant: Option<Tenant<'_>>, cluster: &ClusterRef| {
+            tenant.map_or_else(|| cluster.name.clone(), |tenant| tenant.cluster_name())
+        };
+        let (theirs, own) = (name(target.tenant(), cluster), name(self.user.tenant(), &self.user.spec.cluster_ref));
+        if theirs != own {
+            return Err(Unresolved::OtherCluster { theirs, own });
         }
-        if account != spec.account() {
-            return Err(Unresolved::OtherAccount { theirs: account.to_owned(), own: spec.account().to_owned() });
+        let default = target.tenant().map_or(crate::ACCOUNT, |it| it.recorded_account().unwrap_or(self.account));
+        let account = named.unwrap_or(default);
+        if account != self.account {
+            return Err(Unresolved::OtherAccount { theirs: account.to_owned(), own: self.account.to_owned() });
         }
         Ok(())
     }
 
     /// Follows the server and not the spec, which may omit an adopted stream's subjects or claim another stream's.
     fn publish_to(&mut self, stream: Stream) -> Result<(), Unresolved> {
-        self.check_scope(&stream.spec.cluster_ref.name, stream.spec.account())?;
+        self.check_scope(&stream, &stream.spec.cluster_ref, stream.spec.account.as_deref())?;
         let subjects = stream.status.map(|status| status.subjects).unwrap_or_default();
         if subjects.is_empty() {
             return Err(Unresolved::NoSubjects);
@@ -118,8 +156,8 @@ impl Granted<'_> {
     }
 
     fn consume_from(&mut self, consumer: Consumer) -> Result<(), Unresolved> {
+        self.check_scope(&consumer, &consumer.spec.cluster_ref, consumer.spec.account.as_deref())?;
         let spec = consumer.spec;
-        self.check_scope(&spec.cluster_ref.name, spec.account.as_deref().unwrap_or(crate::ACCOUNT))?;
         let (stream, name) = (spec.stream_name, spec.durable_name.or(consumer.metadata.name).unwrap_or_default());
         match spec.deliver_subject {
             Some(deliver) if !subject::is_valid_literal(deliver.as_bytes()) => {
@@ -140,7 +178,7 @@ impl Granted<'_> {
     }
 
     fn use_bucket(&mut self, bucket: Stream, access: BucketAccess) -> Result<(), Unresolved> {
-        self.check_scope(&bucket.spec.cluster_ref.name, bucket.spec.account())?;
+        self.check_scope(&bucket, &bucket.spec.cluster_ref, bucket.spec.account.as_deref())?;
         let stream = bucket.spec.name.unwrap_or_default();
         // SDKs list, watch and download through temporary consumers.
         for request in ["STREAM.INFO", "STREAM.MSG.GET", "DIRECT.GET", "CONSUMER.CREATE"] {

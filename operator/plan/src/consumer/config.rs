@@ -14,6 +14,7 @@ use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use serde_json::{Map, Value, json};
 
+use crate::tenancy::Member as _;
 use crate::{Desired, Now, Problem, Problems, ServerStream, policy};
 
 /// Keys that no update can change.
@@ -57,7 +58,7 @@ impl DesiredConsumer {
         let mut keys = fields.keys(spec);
         fields.check(spec);
         let shared = Stream { metadata: consumer.metadata.clone(), spec: spec.shared_fields(), status: None };
-        let object = match Desired::from_stream(&shared) {
+        let mut object = match Desired::from_stream(&shared) {
             Ok(object) if fields.0.is_empty() => object,
             other => {
                 let rename = |text: String| text.replace("spec.name", "spec.durableName");
@@ -68,6 +69,9 @@ impl DesiredConsumer {
                 return Err(Problems(fields.0));
             }
         };
+        if let Some(bound) = consumer.tenant().and_then(|tenant| tenant.recorded_account()) {
+            object.account = bound.to_owned();
+        }
         keys.insert("name".to_owned(), json!(object.name));
         keys.insert("durable_name".to_owned(), json!(object.name));
         let was_seen = consumer.status.as_ref().is_some_and(|status| status.created.is_some());

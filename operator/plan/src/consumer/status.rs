@@ -58,6 +58,7 @@ pub fn report(
     ConsumerStatus {
         observed_generation: Some(object.generation),
         name: Some(object.name.clone()),
+        account: previous.and_then(|previous| previous.account.clone()),
         created,
         pending: count(0),
         ack_pending: count(1),

@@ -33,6 +33,9 @@ pub fn waiting(waiting: &WaitingOn) -> String {
         WaitingOn::StreamMissing => {
             "the consumer does not exist, and updatePolicy: ObserveOnly forbids creating it".to_owned()
         }
+        WaitingOn::AdoptionRefused { owner: Some(owner) } if owner.is_hidden() => format!(
+            "the consumer belongs to {owner}; use another name, or ask the StreamCluster's administrator to delete that object"
+        ),
         WaitingOn::AdoptionRefused { owner: Some(owner) } => {
             format!(
                 "the consumer belongs to {owner}; delete that object, use another name, or set adoptionPolicy: Always"

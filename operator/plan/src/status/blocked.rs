@@ -4,6 +4,7 @@ use headwater_crds::conditions::{AccessReason, RunReason, find};
 use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
 
 use super::keep_data_lost;
+use crate::access::Obstacle;
 use crate::desired::Problems;
 use crate::step::WaitingOn;
 use crate::time::Now;
@@ -32,6 +33,17 @@ pub fn cluster_not_found(
         "StreamCluster {cluster:?} does not exist in namespace {namespace:?}; create it there, or recreate this object with spec.clusterRef.name set to one that does"
     );
     blocked(generation, (ConditionStatus::False, Reason::ClusterNotFound.as_str(), &text), None, previous, now)
+}
+
+/// The status of an object that cannot use a cluster in another namespace.
+pub fn obstructed(generation: i64, obstacle: &Obstacle, previous: Option<&StreamStatus>, now: Now) -> StreamStatus {
+    let (reason, text) = (obstacle.reason.as_str(), obstacle.why.as_str());
+    let stalled = obstacle.needs_administrator().then_some((Reason::Refused, text));
+    let mut status = blocked(generation, (ConditionStatus::False, reason, text), stalled, previous, now);
+    for condition in status.conditions.iter_mut().filter(|condition| condition.reason == Reason::Refused.as_str()) {
+        reason.clone_into(&mut condition.reason);
+    }
+    status
 }
 
 /// The status of an object whose account the nodes do not have yet.
@@ -110,6 +122,7 @@ fn blocked(
         subjects: previous.map(|previous| previous.subjects.clone()).unwrap_or_default(),
         observed_generation: Some(generation),
         name: previous.and_then(|p| p.name.clone()),
+        account: previous.and_then(|p| p.account.clone()),
         last_applied: previous.and_then(|p| p.last_applied.clone()),
         conditions,
         ..StreamStatus::default()

@@ -2,10 +2,11 @@
 //! They are present only while true, and do not affect `Ready`.
 
 use headwater_crds::conditions::Warning;
-use headwater_crds::{Condition, ConditionStatus, StreamStatus};
+use headwater_crds::{Condition, ConditionStatus, StreamCluster, StreamStatus};
 use headwater_protocol::subject::likely_mistake;
 
 use crate::Now;
+use crate::tenancy::has_local_operator;
 use crate::wire::NodeResources;
 
 /// The warnings for a cluster or a stream on `nodes`. `max_bytes` is the stream's.
@@ -45,6 +46,27 @@ pub fn subject_warning<'a>(
 ) -> Option<Condition> {
     let message = subjects.into_iter().find_map(likely_mistake)?;
     Some(raised(Warning::LiteralSubject, "CommaOrWildcardInToken", message, generation, previous, now))
+}
+
+/// The warning for a cluster whose `allowedNamespaces` do not work as its administrator expects.
+pub fn sharing_warning(cluster: &StreamCluster, now: Now) -> Option<Condition> {
+    let spec = &cluster.spec;
+    let (reason, message) = if spec.allowed_namespaces.is_empty() {
+        return None;
+    } else if has_local_operator(cluster) {
+        let message = "spec.allowedNamespaces has no effect, because this cluster's operator watches only one \
+                       namespace; replace it with an operator without watch.namespace";
+        ("NamespacesNotWatched", message)
+    } else if spec.external.is_none() && spec.security().token_for_reads != Some(true) {
+        let message = "other namespaces can read the names, subjects and sizes of every account's streams from the \
+                       admin port; set spec.security.tokenForReads";
+        ("AdminReadsOpen", message)
+    } else {
+        return None;
+    };
+    let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
+    let generation = cluster.metadata.generation.unwrap_or(0);
+    Some(raised(Warning::SharingIncomplete, reason, message.to_owned(), generation, previous, now))
 }
 
 fn raised(

@@ -1,5 +1,8 @@
 //! Accounts and Users, judged by what the node's parser makes of the rendered file.
 
+mod tenants;
+
+use headwater_crds::cluster::AllowedNamespace;
 use headwater_crds::conditions::AccessReason::{self, *};
 use headwater_crds::{AccessStatus, Consumer, KeyValue, ObjectStore, Stream, StreamStatus, UserSettings};
 use headwater_credentials::auth_file::{self, AuthFile};
@@ -16,6 +19,9 @@ struct Namespace {
     settings: UserSettings,
     base: &'static str,
     objects: Vec<Value>,
+    allowed: Vec<AllowedNamespace>,
+    /// Where objects are looked up by name; `None` is the cluster's namespace.
+    scope: Option<String>,
 }
 
 impl Namespace {
@@ -30,15 +36,16 @@ impl Namespace {
     }
 
     fn all<K: DeserializeOwned>(&self, kind: &str, name: Option<&str>) -> Vec<K> {
-        let is_wanted = |it: &&Value| it["kind"] == kind && name.is_none_or(|name| it["metadata"]["name"] == name);
+        let is_named = |it: &Value, name| it["name"] == name && it["namespace"].as_str() == self.scope.as_deref();
+        let is_wanted = |it: &&Value| it["kind"] == kind && name.is_none_or(|name| is_named(&it["metadata"], name));
         self.objects.iter().filter(is_wanted).map(|it| K::deserialize(it).unwrap()).collect()
     }
 
     fn render(&self) -> (Rendered, AuthFile) {
         let (accounts, users) = (&self.all("Account", None), &self.all("User", None));
         let Self { settings, base, .. } = self;
-        let rendered =
-            access::render(&Sources { settings, base, accounts, users, targets: self, credentials: self }).unwrap();
+        let sources = Sources { settings, base, accounts, users, targets: self, credentials: self };
+        let rendered = access::render_shared(&sources, &self.allowed).unwrap();
         let file = auth_file::parse(&rendered.succeed("", 7).1).unwrap();
         (rendered, file)
     }
@@ -59,6 +66,10 @@ impl Targets for Namespace {
 
     fn object_store(&self, name: &str) -> Option<ObjectStore> {
         self.all("ObjectStore", Some(name)).pop()
+    }
+
+    fn of_namespace<'a>(&'a self, namespace: &'a str) -> Box<dyn Targets + 'a> {
+        Box::new(Self { objects: self.objects.clone(), scope: Some(namespace.to_owned()), ..Self::default() })
     }
 }
 

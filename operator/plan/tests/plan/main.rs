@@ -11,6 +11,7 @@ mod records;
 mod replace;
 mod room;
 mod status;
+mod tenancy;
 mod transcripts;
 mod wave;
 mod world;

@@ -58,7 +58,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         self.release(Reason::DataRetained, note).await
     }
 
-    async fn release(&self, reason: Reason, note: String) -> kube_client::Result<Next> {
+    pub(super) async fn release(&self, reason: Reason, note: String) -> kube_client::Result<Next> {
         self.context.events.publish(&self.object.object_ref(&()), reason, note).await;
         set_finalizer(&self.context.client, self.object, false).await?;
         self.context.forget(&self.uid);
