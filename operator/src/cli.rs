@@ -63,6 +63,9 @@ pub(crate) struct RunArgs {
     /// Log format; json writes one object per line
     #[arg(long, env = "HEADWATER_LOG_FORMAT", default_value = "text")]
     pub(crate) log_format: LogFormat,
+    /// Seconds after which a reconcile is cancelled, for tests
+    #[arg(long, hide = true, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    pub(crate) reconcile_timeout_seconds: Option<u64>,
 }
 
 /// Shape of the log on standard error.
@@ -83,6 +86,8 @@ pub(crate) struct Settings {
     pub(crate) identity: String,
     pub(crate) node_image: String,
     pub(crate) resync_s: u64,
+    /// `None` leaves each controller its own deadline.
+    pub(crate) reconcile_timeout_s: Option<u64>,
     pub(crate) log_format: LogFormat,
 }
 
@@ -135,6 +140,7 @@ impl RunArgs {
                 identity,
                 node_image: self.node_image.clone(),
                 resync_s,
+                reconcile_timeout_s: self.reconcile_timeout_seconds,
                 log_format: self.log_format,
             })
         } else {
@@ -176,6 +182,7 @@ mod tests {
             node_image: DEFAULT_NODE_IMAGE.to_owned(),
             resync_seconds: resync.to_owned(),
             log_format: LogFormat::Text,
+            reconcile_timeout_seconds: None,
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use kube_client::{Api, Client, Config, Error, discovery};
+use kube_client::{Api, Client, Config};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -14,8 +14,8 @@ use tracing::{info, warn};
 use headwater_admin_client::AdminClient;
 
 use crate::cli::{Settings, lease_name};
-use crate::kubernetes::definitions;
 use crate::kubernetes::lease::{Elector, Timing};
+use crate::kubernetes::{calls, definitions, served};
 use crate::observer::Observer;
 use crate::reconciler::claim::Claims;
 use crate::reconciler::context::Context;
@@ -27,8 +27,6 @@ use crate::{access, backup, cluster, reconciler};
 
 /// Longest wait for an answer of the API server to a call that must not be retried.
 const QUICK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between two attempts to reach the API server at start.
-const CONNECT_PAUSE: Duration = Duration::from_secs(2);
 /// Longest wait for running reconciles after SIGTERM; Kubernetes kills after 30 s by default.
 const DRAIN_LIMIT: Duration = Duration::from_secs(20);
 
@@ -55,6 +53,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<()> {
     quick.read_timeout = Some(QUICK_TIMEOUT);
     quick.write_timeout = Some(QUICK_TIMEOUT);
     let quick = Client::try_from(quick).context("cannot build a Kubernetes client")?;
+    let (client, quick) = (calls::traced(client), calls::traced(quick));
 
     let metrics = Arc::new(Metrics::new());
     let probes = Arc::new(Probes::new(Arc::clone(&metrics)));
@@ -83,8 +82,9 @@ async fn lead(
     stop: watch::Receiver<bool>,
     own_namespace: &str,
 ) -> anyhow::Result<()> {
+    tokio::spawn(served::follow(quick.clone()));
     tokio::select! {
-        () = await_api_server(&quick) => {}
+        () = served::until_clusters_are_served() => {}
         () = until_stopped(stop.clone()) => return Ok(()),
     }
     let namespace = settings.lease_namespace.as_deref().or(settings.namespace.as_deref()).unwrap_or(own_namespace);
@@ -99,7 +99,7 @@ async fn lead(
     definitions::follow(quick.clone()).await;
 
     let nodes = AdminClient::new(None).context("cannot build the client of the nodes' admin API")?;
-    let context = Arc::new(Context::new(
+    let context = Context::new(
         client.clone(),
         quick.clone(),
         settings.node_image.clone(),
@@ -110,7 +110,8 @@ async fn lead(
         Claims::new(quick, namespace, settings.namespace.is_some()),
         settings.namespace.clone(),
         Duration::from_secs(settings.resync_s),
-    ));
+    );
+    let context = Arc::new(context.with_deadline(settings.reconcile_timeout_s.map(Duration::from_secs)));
     let mut controllers = std::pin::pin!(controllers(Arc::clone(&context), stop.clone()));
     let lost = tokio::select! {
         ended = &mut controllers => {
@@ -148,28 +149,6 @@ async fn controllers(context: Arc<Context>, stop: watch::Receiver<bool>) -> anyh
         Ok(())
     } else {
         Err(anyhow!("the controllers ended without being asked to"))
-    }
-}
-
-/// Waits until the API server serves our kinds.
-async fn await_api_server(client: &Client) {
-    loop {
-        match discovery::group(client, headwater_crds::GROUP).await {
-            Ok(group) => {
-                let kinds: Vec<_> = group.recommended_resources().into_iter().map(|(r, _)| r.kind).collect();
-                let missing: Vec<_> =
-                    ["Stream", "StreamCluster"].into_iter().filter(|k| !kinds.iter().any(|h| h == k)).collect();
-                if missing.is_empty() {
-                    return;
-                }
-                warn!(?missing, "CustomResourceDefinitions missing: install the headwater-crds chart");
-            }
-            Err(Error::Discovery(_)) => {
-                warn!(group = headwater_crds::GROUP, "the API group is not served: install the headwater-crds chart");
-            }
-            Err(error) => warn!(%error, "the Kubernetes API does not answer"),
-        }
-        sleep(CONNECT_PAUSE).await;
     }
 }
 

@@ -226,6 +226,7 @@ fn by_cause<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> Vec
 
 fn is_wrong(condition: &Condition) -> bool {
     let abnormal = [ConditionType::Reconciling, ConditionType::Stalled, ConditionType::DataLost];
-    let when_true = abnormal.iter().any(|kind| kind.as_str() == condition.r#type);
+    let of_operator = [headwater_plan::failure::RECONCILE_FAILED, headwater_plan::failure::KIND_UNAVAILABLE];
+    let when_true = abnormal.iter().map(|kind| kind.as_str()).chain(of_operator).any(|kind| kind == condition.r#type);
     (condition.status == ConditionStatus::True) == when_true
 }

@@ -21,6 +21,8 @@ pub mod consumer;
 pub mod cordon;
 pub mod desired;
 pub mod events;
+#[doc(hidden)]
+pub mod failure;
 pub mod lint;
 mod policy;
 pub mod replace;

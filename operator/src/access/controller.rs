@@ -13,27 +13,25 @@ use k8s_openapi::NamespaceResourceScope;
 use kube_runtime::{WatchStreamExt as _, reflector, watcher};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
-use tracing::warn;
+use tokio::time::{Instant, sleep_until};
+use tracing::{debug, warn};
 
 use headwater_crds::{Account, Condition, User};
 
-use super::pass;
 use super::user_secret::Checks;
-use crate::kubernetes::definitions;
+use super::{failures, pass};
 use crate::kubernetes::watches::{self, Guarded};
+use crate::kubernetes::{calls, served};
 use crate::observer::ClusterKey;
-use crate::reconciler::backoff;
 use crate::reconciler::context::Context;
 use crate::reconciler::controller::shrink;
 use crate::reconciler::inputs::Input;
-use crate::reconciler::requeue::{Failure, readable};
+use crate::reconciler::requeue::{Retry, readable};
 use crate::stop::until_stopped;
 use crate::telemetry::metrics::{Kind, Outcome};
 
 /// Changes within this time share a pass.
 const DEBOUNCE: Duration = Duration::from_millis(250);
-const DEADLINE: Duration = Duration::from_secs(30);
 /// Clusters reconciled at a time.
 const CONCURRENCY: usize = 16;
 
@@ -58,7 +56,7 @@ async fn follow<K>(context: &Context, kind: Kind, conditions: fn(&K) -> Option<&
 where
     K: Input<Scope = NamespaceResourceScope> + Debug + DeserializeOwned,
 {
-    definitions::until_listable(context.api::<K>()).await;
+    served::until_listable(context.api::<K>()).await;
     let (reader, writer) = reflector::store::<Guarded<K>>();
     context.metrics.census.follow(kind, reader.clone(), conditions);
     watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
@@ -113,17 +111,25 @@ async fn schedule(context: &Context) {
 /// Runs one pass, and returns the pause before the next.
 async fn attempt(context: &Context, key: &ClusterKey, memory: &mut Memory) -> Option<Duration> {
     let started = Instant::now();
-    let failure = match timeout(DEADLINE, Box::pin(pass::reconcile(context, key, &mut memory.checks))).await {
-        Ok(Ok(next)) => {
+    let work = Box::pin(pass::reconcile(context, key, &mut memory.checks));
+    // The work on each object has a deadline too, which must be able to expire first.
+    let failure = match calls::trace(context.deadline(failures::OBJECT_DEADLINE) * 3, work).await {
+        (Some(next), _) => {
             memory.failures = 0;
             return next.after.inspect(|_| context.metrics.reconciled(Kind::User, next.outcome, started.elapsed()));
         }
-        Ok(Err(error)) => Failure::from(error),
-        Err(_) => Failure::Deadline(DEADLINE),
+        (None, failure) => failure?,
     };
     memory.failures = memory.failures.saturating_add(1);
     context.metrics.reconciled(Kind::User, Outcome::Error, started.elapsed());
-    warn!(namespace = key.namespace, cluster = key.name, %failure, "accounts and users were not reconciled");
+    let Retry { pause, is_reported } = Retry::after(&failure, memory.failures, &key.namespace);
+    if is_reported {
+        let advice = failure.advice();
+        warn!(namespace = key.namespace, cluster = key.name, %failure, advice, "accounts and users were not reconciled");
+        Box::pin(failures::share(context, key, &failure, memory.failures > 1)).await;
+    } else {
+        debug!(namespace = key.namespace, cluster = key.name, %failure, "an object changed meanwhile");
+    }
     // A revocation may be waiting.
-    Some(backoff::after(memory.failures, &key.namespace).min(context.resync))
+    Some(pause.min(context.resync))
 }

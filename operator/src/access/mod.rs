@@ -2,6 +2,7 @@
 
 pub(crate) mod auth_file;
 pub(crate) mod controller;
+mod failures;
 mod pass;
 mod passwords;
 mod report;

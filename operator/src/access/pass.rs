@@ -15,12 +15,12 @@ use headwater_plan::access::{self, NodeRevision, Obstacle, Progress, Verdict};
 use headwater_plan::tenancy::{self, Member as _};
 
 use super::auth_file::{self, Stored};
+use super::failures::isolate;
 use super::report::Reporter;
 use super::secrets::{Refusal, split};
 use super::unwatched;
 use super::user_secret::{Checks, UserSecrets};
 use crate::clock::now;
-use crate::kubernetes::writes::code;
 use crate::observer::ClusterKey;
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
@@ -66,10 +66,7 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
         Ok(settings) => settings,
         Err(obstacle) => return reject_all(context, &objects, Some(&cluster), &obstacle).await,
     };
-    let stored = match split(Box::pin(auth_file::store(context, &cluster, settings)).await) {
-        Err(error) if is_race(&error) => return Ok(Next::new(Outcome::Progressing, ACTIVE_POLL)),
-        stored => stored?,
-    };
+    let stored = split(Box::pin(auth_file::store(context, &cluster, settings)).await)?;
     let Stored { revision, passwords, accounts, users } = match stored {
         Ok(stored) => stored,
         Err(Refusal(why)) => {
@@ -79,14 +76,16 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
             return Ok(Next::new(Outcome::Stalled, context.resync));
         }
     };
-    let progress = Progress { revision, nodes: loaded_revisions(context, &cluster).await };
+    let progress = Progress { revision, nodes: loaded_revisions(context, &cluster).await? };
     let has_spread = !progress.nodes.is_empty() && progress.lagging(revision).is_none();
     let secrets = Some(UserSecrets::new(context, &cluster, passwords, users.len()).await?);
     let reporter = Reporter { context, cluster: Some(&cluster), progress, secrets };
-    let is_reported = report(&reporter, &accounts, &users, checks).await?;
-    Ok(match has_spread && is_reported {
+    if let Some(pause) = report(&reporter, &accounts, &users, checks).await {
+        return Ok(Next::new(Outcome::Progressing, if has_spread { pause } else { pause.min(ACTIVE_POLL) }));
+    }
+    Ok(match has_spread {
         true => Next::new(Outcome::Settled, context.resync),
-        false if is_reported && now().unix_ms() - revision > SPREADING_MS => Next::new(Outcome::Progressing, SLOW_POLL),
+        false if now().unix_ms() - revision > SPREADING_MS => Next::new(Outcome::Progressing, SLOW_POLL),
         false => Next::new(Outcome::Progressing, ACTIVE_POLL),
     })
 }
@@ -114,12 +113,13 @@ async fn reject(
         return Ok(Next { outcome: Outcome::Settled, after: None });
     }
     let reporter = Reporter { context, cluster: None, progress: Progress::default(), secrets: None };
-    let is_reported = report(&reporter, accounts, users, &mut Checks::new()).await?;
-    Ok(Next::new(Outcome::Blocked, if is_reported { context.resync } else { ACTIVE_POLL }))
+    let pause = report(&reporter, accounts, users, &mut Checks::new()).await;
+    Ok(Next::new(Outcome::Blocked, pause.unwrap_or(context.resync)))
 }
 
-async fn loaded_revisions(context: &Context, cluster: &StreamCluster) -> Vec<NodeRevision> {
+async fn loaded_revisions(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Vec<NodeRevision>> {
     let observation = &Box::pin(context.observer.poll_within(cluster, OBSERVATION_MAX_AGE)).await;
+    observation.check()?;
     let asked = observation.answers.iter().filter(|answer| answer.report.is_ok()).map(|answer| async move {
         let revision = match observation.nodes.config(&answer.url).await {
             Ok(config) => i64::try_from(config.auth_revision).unwrap_or(0),
@@ -129,21 +129,24 @@ async fn loaded_revisions(context: &Context, cluster: &StreamCluster) -> Vec<Nod
         };
         Some((answer.name.clone(), revision))
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    Ok(join_all(asked).await.into_iter().flatten().collect())
 }
 
-/// Returns whether every object was reported. A failure for one does not stop the others.
+/// Returns the pause before the next pass, if some object was not reported. A failure for one does not stop the others.
 async fn report(
     reporter: &Reporter<'_>,
     accounts: &[(Account, Verdict)],
     users: &[(User, Verdict)],
     checks: &mut Checks,
-) -> kube_client::Result<bool> {
+) -> Option<Duration> {
     let uids = || users.iter().map(|(user, _)| user.uid().unwrap_or_default());
     let mut last: Vec<_> = uids().map(|uid| checks.remove(&uid)).collect();
-    let of_accounts = accounts.iter().map(|(account, verdict)| reporter.account(account, verdict).boxed_local());
-    let of_users =
-        users.iter().zip(&mut last).map(|((user, verdict), last)| reporter.user(user, verdict, last).boxed_local());
+    let of_accounts = accounts
+        .iter()
+        .map(|(account, verdict)| isolate(reporter.context, account, reporter.account(account, verdict)).boxed_local());
+    let of_users = users.iter().zip(&mut last).map(|((user, verdict), last)| {
+        isolate(reporter.context, user, reporter.user(user, verdict, last)).boxed_local()
+    });
     let until = Instant::now() + REPORTING_MAX;
     let results: Vec<_> = stream::iter(of_accounts.chain(of_users))
         .take_while(|_| ready(Instant::now() < until && reporter.context.tenure.holds()))
@@ -151,10 +154,6 @@ async fn report(
         .collect()
         .await;
     *checks = uids().zip(last).filter_map(|(uid, check)| Some((uid, check?))).collect();
-    let is_complete = results.iter().flatten().count() == accounts.len() + users.len();
-    results.into_iter().filter_map(Result::err).find(|error| !is_race(error)).map_or(Ok(is_complete), Err)
-}
-
-fn is_race(error: &kube_client::Error) -> bool {
-    matches!(code(error), Some(404 | 409))
+    let of_rest = (results.len() < accounts.len() + users.len()).then_some(ACTIVE_POLL);
+    results.into_iter().flatten().chain(of_rest).min().map(|pause| pause.min(reporter.context.resync))
 }

@@ -18,6 +18,7 @@ use super::user_secret::{Check, UserSecrets};
 use crate::clock::now;
 use crate::kubernetes::writes::write_status;
 use crate::reconciler::context::Context;
+use crate::reconciler::failure_condition::without;
 use crate::telemetry::metrics::Kind;
 
 pub(super) struct Reporter<'a> {
@@ -30,7 +31,7 @@ pub(super) struct Reporter<'a> {
 
 impl Reporter<'_> {
     pub(super) async fn account(&self, account: &Account, verdict: &Verdict) -> kube_client::Result<()> {
-        let published = account.status.clone().unwrap_or_default();
+        let published = without(account).status.clone().unwrap_or_default();
         let report = Report::new(verdict, &published, &self.progress);
         let names = (account.account_name().to_owned(), None, None);
         self.publish(Kind::Account, account, &published, report, names, &[]).await
@@ -43,11 +44,13 @@ impl Reporter<'_> {
         verdict: &Verdict,
         last: &mut Option<Check>,
     ) -> kube_client::Result<()> {
-        let published = user.status.clone().unwrap_or_default();
+        let published = without(user).status.clone().unwrap_or_default();
         let mut report = Report::new(verdict, &published, &self.progress);
         let mut secret = published.secret_name.clone();
         if let Some(secrets) = self.secrets.as_ref().filter(|_| report.is_loaded) {
-            let check = last.insert(secrets.check(user, last.as_ref()).await?);
+            // Taken, because a write that is cancelled may still change the Secret.
+            let before = last.take();
+            let check = last.insert(secrets.check(user, before.as_ref()).await?);
             secret = check.outcome.is_ok().then(|| user.secret_name());
             if let Err(Refusal(why)) = &check.outcome {
                 report.obstacle = Some(Obstacle::new(AccessReason::SecretUnavailable, why));

@@ -1,17 +1,15 @@
 //! Watches Backups, Restores and their Jobs.
 
-use std::fmt::Debug;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt as _, StreamExt as _};
-use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::batch::v1::Job;
-use kube_client::{Resource, ResourceExt as _};
+use kube_client::ResourceExt as _;
 use kube_runtime::controller::{Action, Config, Controller};
 use kube_runtime::reflector::{self, ObjectRef, store::Writer};
 use kube_runtime::{WatchStreamExt as _, watcher};
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tracing::debug;
 
@@ -20,11 +18,12 @@ use headwater_plan::backup::{NAME_LABEL, Task};
 
 use super::pass;
 use crate::cluster::detect;
-use crate::kubernetes::definitions;
+use crate::kubernetes::served;
 use crate::kubernetes::watches::{self, Guarded};
 use crate::reconciler::context::Context;
 use crate::reconciler::controller::shrink;
-use crate::reconciler::requeue::{Failure, after_failure, readable, within};
+use crate::reconciler::failure_condition::Reported;
+use crate::reconciler::requeue::{no_error, readable, within};
 use crate::resources::Platform;
 use crate::stop::until_stopped;
 use crate::telemetry::metrics::Kind;
@@ -34,9 +33,7 @@ const CONCURRENCY: u16 = 8;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A kind that runs in Jobs.
-pub(super) trait Runnable:
-    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned + Send + Sync + 'static
-{
+pub(super) trait Runnable: Reported + 'static {
     const KIND: Kind;
 
     fn task(&self) -> Task<'_>;
@@ -81,7 +78,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
 }
 
 async fn control<K: Runnable>(context: &Arc<Context>, platform: Platform, writer: Writer<Guarded<K>>) {
-    definitions::until_listable(context.api::<K>()).await;
+    served::until_listable(context.api::<K>()).await;
     let reader = writer.as_reader();
     let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
         .modify(shrink)
@@ -91,11 +88,7 @@ async fn control<K: Runnable>(context: &Arc<Context>, platform: Platform, writer
     Controller::for_stream(objects, reader)
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(jobs, |job| Some(ObjectRef::new(job.labels().get(NAME_LABEL)?).within(&job.namespace()?)))
-        .run(
-            move |object, context| reconcile(object, context, platform),
-            |object, failure, context| after_failure::<K>(K::KIND, &object, failure, &context),
-            Arc::clone(context),
-        )
+        .run(move |object, context| reconcile(object, context, platform), no_error, Arc::clone(context))
         .for_each(|ended| async move {
             if let Err(error) = ended {
                 // Failed reconciles and watches are logged where they happen.
@@ -109,8 +102,7 @@ async fn reconcile<K: Runnable>(
     object: Arc<Guarded<K>>,
     context: Arc<Context>,
     platform: Platform,
-) -> Result<Action, Failure> {
+) -> Result<Action, Infallible> {
     let Some(object) = readable::<K>(&context, K::KIND, &object) else { return Ok(Action::requeue(context.resync)) };
-    let uid = object.uid().unwrap_or_default();
-    within(DEADLINE, &context, K::KIND, &uid, pass::reconcile(&context, platform, object).boxed()).await
+    Ok(within(DEADLINE, &context, object, pass::reconcile(&context, platform, object).boxed()).await)
 }

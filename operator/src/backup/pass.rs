@@ -38,9 +38,11 @@ pub(super) async fn reconcile<K: Runnable>(context: &Context, platform: Platform
     let (client, namespace) = (&context.client, cached.namespace().unwrap_or_default());
     // The cache may lack the success of a Job that has since been deleted, which would then run again.
     let object = Api::<K>::namespaced(client.clone(), &namespace).get_opt(&cached.name_any()).await?;
-    let Some(object) = object.filter(|it| it.meta().deletion_timestamp.is_none() && !it.task().is_finished()) else {
+    let Some(mut object) = object.filter(|it| it.meta().deletion_timestamp.is_none() && !it.task().is_finished())
+    else {
         return Ok(DONE);
     };
+    object.drop_failure();
     let task = object.task();
     let cluster = Api::<StreamCluster>::namespaced(client.clone(), &namespace).get_opt(task.cluster).await?;
     if let Some(cluster) = &cluster

@@ -1,5 +1,6 @@
 //! Watches StreamClusters and their Kubernetes objects, polls their nodes, and publishes their status.
 
+use std::convert::Infallible;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +31,8 @@ use crate::kubernetes::watches::{self, Guarded};
 use crate::kubernetes::writes::{write_status, write_status_at};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
-use crate::reconciler::requeue::{self, Failure, Next, readable, within};
+use crate::reconciler::failure_condition::Reported as _;
+use crate::reconciler::requeue::{Next, no_error, readable, within};
 use crate::resources::{self, Platform};
 use crate::stop::{stopped_before_sync, until_stopped};
 use crate::telemetry::metrics::{Kind, Outcome};
@@ -70,7 +72,7 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         .watches_stream(parts::<PodDisruptionBudget>(&context), drifted(&context))
         .watches_stream(parts::<NetworkPolicy>(&context), drifted(&context))
         .graceful_shutdown_on(until_stopped(stop.clone()))
-        .run(move |cluster, context| reconcile(cluster, context, platform), after_failure, context)
+        .run(move |cluster, context| reconcile(cluster, context, platform), no_error, context)
         .take_until(stopped_before_sync(stop, reader))
         .for_each(|ended| async move {
             if let Err(error) = ended {
@@ -114,16 +116,11 @@ async fn reconcile(
     cluster: Arc<Guarded<StreamCluster>>,
     context: Arc<Context>,
     platform: Platform,
-) -> Result<Action, Failure> {
+) -> Result<Action, Infallible> {
     let Some(cluster) = readable(&context, Kind::StreamCluster, &cluster) else {
         return Ok(Action::requeue(context.resync));
     };
-    let uid = cluster.uid().unwrap_or_default();
-    within(DEADLINE, &context, Kind::StreamCluster, &uid, poll(&context, cluster, platform)).await
-}
-
-fn after_failure(cluster: Arc<Guarded<StreamCluster>>, failure: &Failure, context: Arc<Context>) -> Action {
-    requeue::after_failure(Kind::StreamCluster, &cluster, failure, &context)
+    Ok(within(DEADLINE, &context, cluster, poll(&context, cluster, platform)).await)
 }
 
 async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) -> kube_client::Result<Next> {
@@ -134,6 +131,7 @@ async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) ->
     let Some(mut cluster) = cluster.filter(|cluster| cluster.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next { outcome: Outcome::Settled, after: None });
     };
+    cluster.drop_failure();
     platform.add_defaults(&mut cluster.spec);
     let cluster = &cluster;
     match context.claims.of(cluster).await {
@@ -146,6 +144,7 @@ async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) ->
         return Box::pin(pass::reconcile(context, cluster)).await;
     }
     let observation = context.observer.poll(cluster).await;
+    observation.check()?;
     if matches!(observation.token, Err(TokenProblem::Refused(_))) && context.tenure.holds() {
         // The nodes may have loaded our token by now. Requesting a fence tests that, and the result shows in the next
         // poll.
@@ -179,11 +178,12 @@ async fn claim(context: &Context, cluster: &StreamCluster) -> kube_client::Resul
 
 async fn leave_to_other(context: &Context, cluster: &StreamCluster, other: &str) -> kube_client::Result<Next> {
     let uid = cluster.uid().unwrap_or_default();
-    let reported = context.note(&uid, |note| note.other_operator.replace(other.to_owned()));
+    let reported = context.note(&uid, |note| note.other_operator.clone());
     if reported.as_deref() != Some(other) {
         let ours = context.claims.ours();
         let note = format!("the operator {other} manages this cluster; {ours} ignores it while that operator runs");
         context.events.publish(&cluster.object_ref(&()), Reason::LeftToAnother, note).await;
+        context.note(&uid, |note| note.other_operator = Some(other.to_owned()));
     }
     Ok(Next::new(Outcome::Settled, UNMANAGED_POLL))
 }

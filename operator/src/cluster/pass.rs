@@ -98,6 +98,7 @@ impl Pass<'_> {
         // The template may just have changed.
         let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
         let observation = self.context.observer.poll_now(self.cluster).await;
+        observation.check()?;
         self.renew_token(&observation).await;
         let recorded = self.recorded();
         let sizing = self.sizing(set.as_ref(), &observation, recorded.as_ref()).await;

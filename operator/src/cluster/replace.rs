@@ -25,11 +25,12 @@ pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) {
         Err(error) => Some(format!("pods cannot be replaced: {}", error_message(&error))),
     };
     let uid = cluster.uid().unwrap_or_default();
-    let last = context.note(&uid, |note| std::mem::replace(&mut note.replace_blocked, blocked.clone()));
-    if let Some(why) = blocked.filter(|why| last.as_ref() != Some(why)) {
+    let last = context.note(&uid, |note| note.replace_blocked.clone());
+    if let Some(why) = blocked.clone().filter(|why| last.as_ref() != Some(why)) {
         warn!(cluster = %cluster.name_any(), %why, "replacement blocked");
         context.events.publish(&cluster.object_ref(&()), Reason::ReplaceBlocked, why).await;
     }
+    context.note(&uid, |note| note.replace_blocked = blocked);
 }
 
 /// Returns why a pod that is due was not replaced.

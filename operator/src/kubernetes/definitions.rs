@@ -1,11 +1,10 @@
-//! The state of our CRDs on the API server: missing, older than this operator, or being deleted.
+//! The state of our CRDs on the API server: older than this operator, or being deleted.
 
-use std::fmt::Debug;
 use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube_client::api::{GetParams, ListParams};
+use kube_client::api::GetParams;
 use kube_client::core::Request;
 use kube_client::{Api, Client, Error, Resource};
 use serde::Serialize;
@@ -17,33 +16,15 @@ use tracing::warn;
 use headwater_crds::crd::unknown_fields;
 use headwater_crds::{GROUP, VERSION};
 
-use crate::kubernetes::writes::{code, error_message};
+use crate::kubernetes::writes::code;
 
-/// Pause between checks for a missing or outdated CRD.
+/// Pause between checks for an outdated CRD.
 const POLL: Duration = Duration::from_secs(10);
 /// Time for discovery to reflect that a CRD is terminating.
 const DISCOVERY_LAG: Duration = Duration::from_secs(3);
 
 /// Paths such as `Stream.status.messages` that the installed CRDs lack.
 static UNKNOWN_FIELDS: RwLock<Vec<String>> = RwLock::new(Vec::new());
-
-/// Waits until the kind is installed and RBAC allows listing it.
-pub(crate) async fn until_listable<K>(api: Api<K>)
-where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned,
-{
-    let mut is_logged = false;
-    while let Err(error) = api.list_metadata(&ListParams::default().limit(1)).await {
-        // The watch retries other failures by itself.
-        if !matches!(code(&error), Some(403 | 404)) {
-            return;
-        }
-        if !std::mem::replace(&mut is_logged, true) {
-            warn!(kind = %K::kind(&()), error = error_message(&error), "this kind is ignored until its CRD and RBAC are installed");
-        }
-        sleep(POLL).await;
-    }
-}
 
 /// Whether the kind's CRD is being deleted, which deletes its objects without passing admission.
 ///

@@ -11,7 +11,11 @@ use kube_client::core::DeserializeGuard;
 use kube_client::{Api, Resource};
 use kube_runtime::{WatchStreamExt as _, watcher};
 use serde::de::DeserializeOwned;
+use tokio::time::sleep;
 use tracing::warn;
+
+use crate::kubernetes::served;
+use crate::kubernetes::writes::code;
 
 /// A watched object; one that cannot be read does not end the watch.
 pub(crate) type Guarded<K> = DeserializeGuard<K>;
@@ -34,7 +38,22 @@ where
 {
     let resource = api.resource_url().to_owned();
     watcher(api, config.timeout(WATCH_SECONDS))
+        .filter(|event| {
+            // `served` reports a missing CRD. It must not grow the backoff, which would delay the recovery.
+            let is_missing = event.as_ref().is_err_and(says_kind_is_missing);
+            async move {
+                if is_missing {
+                    sleep(served::POLL).await;
+                }
+                !is_missing
+            }
+        })
         .inspect_err(move |error| warn!(%resource, %error, "watch failed; reconnecting"))
         .default_backoff()
         .filter(|event| std::future::ready(event.is_ok()))
+}
+
+fn says_kind_is_missing(error: &watcher::Error) -> bool {
+    use watcher::Error::{InitialListFailed, WatchStartFailed};
+    matches!(error, InitialListFailed(error) | WatchStartFailed(error) if code(error) == Some(404))
 }

@@ -10,12 +10,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use headwater_crds::STREAM_FINALIZER;
+use headwater_crds::{Condition, STREAM_FINALIZER};
 
 use crate::kubernetes::definitions::storable_json;
 
-/// Field manager of every server-side apply.
+/// Field manager of every server-side apply but [`write_failure`].
 pub(crate) const FIELD_MANAGER: &str = "headwater-operator";
+/// Field manager of the condition `ReconcileFailed`.
+const FAILURE_MANAGER: &str = "headwater-operator-failures";
 
 /// Applies the whole status that this operator owns. Fields that it no longer contains are removed.
 ///
@@ -58,6 +60,27 @@ where
     });
     let params = PatchParams::apply(FIELD_MANAGER).force();
     api.patch_status(&object.name_any(), &params, &Patch::Apply(&patch)).await?;
+    Ok(())
+}
+
+/// Sets or removes the condition `ReconcileFailed`, and leaves the rest of the status as it is.
+///
+/// # Errors
+/// The API server's.
+pub(crate) async fn write_failure<K>(
+    client: &Client,
+    object: &K,
+    failure: Option<&Condition>,
+) -> kube_client::Result<()>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
+{
+    let api: Api<K> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
+    let mut patch = json!({"apiVersion": K::api_version(&()), "kind": K::kind(&()), "metadata": {"uid": object.uid()}});
+    if let Some(condition) = failure {
+        patch["status"] = json!({"conditions": [condition]});
+    }
+    api.patch_status(&object.name_any(), &PatchParams::apply(FAILURE_MANAGER).force(), &Patch::Apply(&patch)).await?;
     Ok(())
 }
 

@@ -28,10 +28,12 @@ use headwater_admin_client::{AdminClient, AdminToken, ClientError, FailureClass}
 use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
 use headwater_plan::cluster::TokenProblem;
 use headwater_plan::cluster::security::AdminAccess;
+use headwater_plan::failure::{self, Failure};
 use headwater_plan::wire::{DetailedReport, NodeDetails, NodeResources};
 use headwater_plan::{Desired, NodeAnswer, Observed, Plan, StreamView, status};
 
 use crate::clock::now;
+use crate::kubernetes::{calls, served};
 use crate::resources;
 use crate::telemetry::metrics::{Metrics, NodeCall};
 
@@ -78,6 +80,8 @@ pub(crate) struct Observation {
     /// The pods at the time of the poll; empty for an external cluster.
     pub(crate) pods: Vec<Pod>,
     pub(crate) token: Result<(), TokenProblem>,
+    /// Why the pods or a Secret could not be read for this poll.
+    outage: Option<Failure>,
 }
 
 /// What a node reports for status only.
@@ -88,6 +92,15 @@ struct Details {
 }
 
 impl Observation {
+    /// Must pass before a status is computed from this poll, or an outage of the API server would show as missing pods
+    /// or a missing Secret.
+    ///
+    /// # Errors
+    /// The API server's, during the poll.
+    pub(crate) fn check(&self) -> kube_client::Result<()> {
+        self.outage.clone().map_or(Ok(()), |outage| Err(kube_client::Error::Service(Box::new(outage))))
+    }
+
     fn resources(&self) -> impl Iterator<Item = (&str, NodeResources)> {
         self.answers
             .iter()
@@ -95,13 +108,15 @@ impl Observation {
             .filter_map(|(answer, details)| Some((node_name(answer), details.resources?)))
     }
 
-    /// The conditions that warn of the nodes' resources, and of mistakes in sharing the cluster.
+    /// The conditions that warn of the nodes' resources, of mistakes in sharing the cluster, and of missing kinds.
     pub(crate) fn cluster_warnings(&self, cluster: &StreamCluster) -> Vec<Condition> {
         let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
         let nodes: Vec<_> = self.resources().collect();
         let generation = cluster.metadata.generation.unwrap_or(0);
         let mut warnings = status::resource_warnings(&nodes, None, generation, previous, now());
         warnings.extend(status::sharing_warning(cluster, now()));
+        let (missing, forbidden) = (served::missing(), served::forbidden());
+        warnings.extend(failure::kind_unavailable(&missing, &forbidden, generation, previous, now()));
         warnings
     }
 
@@ -261,11 +276,13 @@ impl Observer {
         }
         if let Some((since, round)) = &memory.round
             && since.elapsed() < max_age
+            && (round.outage.is_none() || since.elapsed() < ROUND_MAX_AGE)
             && !stream.is_some_and(|stream| memory.changed.contains(&stream))
         {
             return Arc::clone(round);
         }
-        let round = Arc::new(self.ask(key, cluster, &mut memory).await);
+        let (round, outage) = calls::with_outage(Box::pin(self.ask(key, cluster, &mut memory))).await;
+        let round = Arc::new(Observation { outage, ..round });
         memory.round = Some((Instant::now(), Arc::clone(&round)));
         memory.changed = HashSet::new();
         round
@@ -314,7 +331,7 @@ impl Observer {
             (Ok(_), Some(why)) => Err(TokenProblem::Refused(why)),
             (Ok(_), None) => Ok(()),
         };
-        Observation { key, nodes, answers, details, pods, token }
+        Observation { key, nodes, answers, details, pods, token, outage: None }
     }
 
     /// Lists the cluster's pods from the API server, because the watch cache may be stale.

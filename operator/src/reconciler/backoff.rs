@@ -3,10 +3,10 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
-/// First pause after a failure.
+/// The pause after the second failure in a row.
 const FIRST: Duration = Duration::from_secs(1);
-/// Longest pause after failures.
-const LONGEST: Duration = Duration::from_secs(300);
+/// Longest pause after failures. Nothing announces that their cause is gone, so it is short.
+const LONGEST: Duration = Duration::from_secs(20);
 
 /// `pause` with a jitter of ± 10 % that is fixed for each object, so that objects listed together are not reconciled
 /// together.
@@ -18,10 +18,10 @@ pub(crate) fn spread(pause: Duration, uid: &str) -> Duration {
     pause * percent / 100
 }
 
-/// Doubles from a second to five minutes.
+/// No pause after one failure. Then it doubles from [`FIRST`] to [`LONGEST`].
 pub(crate) fn after(failures: u32, uid: &str) -> Duration {
-    let doublings = failures.saturating_sub(1).min(16);
-    spread(FIRST.saturating_mul(1 << doublings).min(LONGEST), uid)
+    let Some(doublings) = failures.checked_sub(2) else { return Duration::ZERO };
+    spread(FIRST.saturating_mul(1 << doublings.min(16)).min(LONGEST), uid)
 }
 
 #[cfg(test)]
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_a_limit_and_spread_by_a_tenth() {
-        for (failures, seconds) in [(0, 1), (1, 1), (2, 2), (5, 16), (9, 256), (10, 300), (u32::MAX, 300)] {
+        for (failures, seconds) in [(1, 0), (2, 1), (3, 2), (6, 16), (7, 20), (u32::MAX, 20)] {
             let pause = after(failures, "uid").as_millis();
             assert!((seconds * 900..=seconds * 1100).contains(&pause), "{failures}: {pause} ms");
         }

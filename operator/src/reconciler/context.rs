@@ -17,11 +17,12 @@ use headwater_plan::{Now, Step};
 use crate::kubernetes::lease::Tenure;
 use crate::kubernetes::watches::Guarded;
 use crate::observer::Observer;
+use crate::reconciler::applied::Applied;
 use crate::reconciler::claim::Claims;
+use crate::reconciler::failure_condition::RecentWrites;
 use crate::reconciler::inputs::Inputs;
 use crate::reconciler::pacer::Pacer;
 use crate::reconciler::waves::Waves;
-use crate::resources::Manifest;
 use crate::telemetry::events::Events;
 use crate::telemetry::metrics::Metrics;
 
@@ -55,6 +56,9 @@ pub(crate) struct Context {
     namespace: Option<String>,
     /// The poll interval of an idle object.
     pub(crate) resync: Duration,
+    pub(super) failure_writes: RecentWrites,
+    /// Replaces the deadline of every reconcile.
+    deadline: Option<Duration>,
     notes: Notes,
 }
 
@@ -88,8 +92,19 @@ impl Context {
             consumer_writes: Pacer::default(),
             namespace,
             resync,
+            failure_writes: RecentWrites::default(),
+            deadline: None,
             notes: Notes::default(),
         }
+    }
+
+    pub(crate) fn with_deadline(self, deadline: Option<Duration>) -> Self {
+        Self { deadline, ..self }
+    }
+
+    /// How long a reconcile may take.
+    pub(crate) fn deadline(&self, default: Duration) -> Duration {
+        self.deadline.unwrap_or(default)
     }
 
     /// The watched objects of a kind.
@@ -121,6 +136,13 @@ impl Context {
         self.notes.with(uid, change)
     }
 
+    /// Does not recreate the in-memory state of an object that is gone.
+    pub(super) fn reset_failures(&self, uid: &str) {
+        if let Some(note) = self.notes.lock().get_mut(uid) {
+            note.failures = 0;
+        }
+    }
+
     /// Drops the in-memory state for an object.
     pub(crate) fn forget(&self, uid: &str) {
         self.notes.lock().remove(uid);
@@ -133,21 +155,6 @@ pub(crate) struct Refusal {
     pub(crate) step: Step,
     pub(crate) why: String,
     pub(crate) at: Instant,
-}
-
-/// Objects that were applied.
-#[derive(Debug)]
-pub(crate) struct Applied {
-    pub(crate) manifests: Vec<Manifest>,
-    /// When they are applied again, in case a watch missed a change.
-    pub(crate) until: Instant,
-}
-
-impl Applied {
-    /// Whether exactly these manifests were applied recently.
-    pub(crate) fn holds(&self, manifests: &[Manifest]) -> bool {
-        self.manifests == manifests && Instant::now() < self.until
-    }
 }
 
 /// The in-memory state for one object between reconciles.

@@ -1,6 +1,7 @@
 //! Watches Streams, KeyValues, ObjectStores and Consumers, and the StreamClusters that they wait for.
 
 use std::cell::RefCell;
+use std::convert::Infallible;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +19,13 @@ use tracing::debug;
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, Consumer, KeyValue, ObjectStore, Stream, StreamCluster};
 
-use crate::kubernetes::definitions;
+use crate::kubernetes::served;
 use crate::kubernetes::watches::{self, Guarded};
 use crate::reconciler::context::Context;
+use crate::reconciler::failure_condition::without;
 use crate::reconciler::inputs::Input;
 use crate::reconciler::kind::{Object, Status as _};
-use crate::reconciler::requeue::{self, Failure, readable, within};
+use crate::reconciler::requeue::{no_error, readable, within};
 use crate::reconciler::{pass, wave};
 use crate::stop::{stopped_before_sync, until_stopped};
 
@@ -70,7 +72,7 @@ async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
 
 async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscribers, stop: watch::Receiver<bool>) {
     tokio::select! {
-        () = definitions::until_listable(context.api::<K>()) => {}
+        () = served::until_listable(context.api::<K>()) => {}
         () = until_stopped(stop.clone()) => return,
     }
     let (reader, writer) = reflector::store::<Guarded<K>>();
@@ -97,7 +99,7 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
         .watches_stream(clusters.map(Ok), move |cluster| members(&cluster, &waiting))
         .watches_stream(released, |object| Some(ObjectRef::new(&object.name_any()).within(&object.namespace()?)))
         .graceful_shutdown_on(until_stopped(stop.clone()))
-        .run(reconcile::<K>, after_failure::<K>, context)
+        .run(reconcile::<K>, no_error, context)
         .take_until(stopped_before_sync(stop, reader))
         .for_each(|ended| async move {
             if let Err(error) = ended {
@@ -137,14 +139,10 @@ fn members<K: Object>(cluster: &Guarded<StreamCluster>, objects: &Store<Guarded<
     members.map(|object| ObjectRef::from_obj(object.as_ref())).collect()
 }
 
-async fn reconcile<K: Object>(object: Arc<Guarded<K>>, context: Arc<Context>) -> Result<Action, Failure> {
+async fn reconcile<K: Object>(object: Arc<Guarded<K>>, context: Arc<Context>) -> Result<Action, Infallible> {
     let Some(object) = readable::<K>(&context, K::KIND, &object) else {
         return Ok(Action::requeue(context.resync));
     };
-    let uid = object.uid().unwrap_or_default();
-    within(DEADLINE, &context, K::KIND, &uid, pass::reconcile(&context, object).boxed()).await
-}
-
-fn after_failure<K: Object>(object: Arc<Guarded<K>>, failure: &Failure, context: Arc<Context>) -> Action {
-    requeue::after_failure::<K>(K::KIND, &object, failure, &context)
+    let work = async { pass::reconcile(&context, without(object).as_ref()).await };
+    Ok(within(DEADLINE, &context, object, work.boxed()).await)
 }

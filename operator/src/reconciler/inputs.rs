@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use headwater_crds::{Account, Consumer, KeyValue, ObjectStore, Stream, StreamCluster, User};
 use headwater_plan::access::Targets;
 
+use crate::kubernetes::served;
 use crate::kubernetes::watches::Guarded;
 use crate::observer::ClusterKey;
 
@@ -42,8 +43,12 @@ macro_rules! inputs {
         }
 
         impl Inputs {
+            /// A kind without a CRD has no objects, so it holds nothing up.
             fn unlisted(&self) -> Vec<&'static str> {
-                [$(self.$field.get().is_none().then_some(stringify!($kind))),+].into_iter().flatten().collect()
+                [$((self.$field.get().is_none() && !served::is_absent::<$kind>()).then_some(stringify!($kind))),+]
+                    .into_iter()
+                    .flatten()
+                    .collect()
             }
         }
 

@@ -1,10 +1,7 @@
 //! What the shared reconciler in [`crate::reconciler::pass`] needs to know about each kind.
 
 use std::borrow::Cow;
-use std::fmt::Debug;
 
-use k8s_openapi::NamespaceResourceScope;
-use kube_client::Resource;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -17,19 +14,11 @@ use headwater_plan::{Desired, Plan, Problems, Step, StreamView, WaitingOn};
 
 use crate::observer::{Freshness, Observation};
 use crate::reconciler::context::Context;
+use crate::reconciler::failure_condition::Reported;
 use crate::telemetry::metrics::Kind;
 
 /// An object that declares a stream or a consumer.
-pub(crate) trait Object:
-    Resource<DynamicType = (), Scope = NamespaceResourceScope>
-    + Clone
-    + Debug
-    + DeserializeOwned
-    + Member
-    + Send
-    + Sync
-    + 'static
-{
+pub(crate) trait Object: Reported + Member + 'static {
     type Target: Target;
     const KIND: Kind;
 

@@ -1,9 +1,11 @@
 //! The reconciler that streams, buckets and consumers share, and the state and retry rules of every controller.
 
+pub(crate) mod applied;
 pub(crate) mod backoff;
 pub(crate) mod claim;
 pub(crate) mod context;
 pub(crate) mod controller;
+pub(crate) mod failure_condition;
 mod finalizer;
 pub(crate) mod hold;
 pub(crate) mod inputs;

@@ -84,6 +84,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
         let Ok(target) = self.object.validate() else { return Ok(None) };
         let observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
+        observation.check()?;
         let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
         let planned = self.plan(&target, &observed);
         let computed = self.report(&target, &observation, &observed, &planned);
@@ -128,6 +129,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         };
 
         let mut observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Current).await;
+        observation.check()?;
         let mut observed = self.observe(&target, &cluster, &observation, Freshness::Current).await;
         let mut planned = self.plan(&target, &observed);
         if let Some(next) = Box::pin(self.join_wave(&target, &cluster, &observation, &mut observed, &planned)).await? {
@@ -143,6 +145,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             }
             if live.metadata.resource_version != cluster.metadata.resource_version {
                 observation = self.context.observer.poll_for(&live, target.object(), Freshness::Current).await;
+                observation.check()?;
                 observed = self.observe(&target, &live, &observation, Freshness::Current).await;
                 planned = self.plan(&target, &observed);
             }

@@ -1,21 +1,29 @@
-//! What the controllers do around a reconcile: enforce a deadline, record metrics, and back off after a failure.
+//! What the controllers do around a reconcile: enforce a deadline, record metrics, and report and retry a failure.
 
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kube_client::ResourceExt;
 use kube_runtime::controller::Action;
-use thiserror::Error;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use headwater_plan::failure::Failure;
+
+use crate::kubernetes::calls;
 use crate::kubernetes::watches::Guarded;
-use crate::kubernetes::writes::code;
 use crate::reconciler::backoff;
 use crate::reconciler::context::Context;
+use crate::reconciler::failure_condition::{self, Reported};
 use crate::telemetry::metrics::{Kind, Outcome};
 
 /// Longest pause after a race with another writer.
 const AFTER_RACE: Duration = Duration::from_secs(1);
+/// After this many failures in a row, a 404 or 409 is no longer taken for a race.
+const RACES_MAX: u32 = 10;
+/// The pause after a good reconcile whose object still has `ReconcileFailed`.
+const AFTER_UNCLEARED: Duration = Duration::from_secs(4);
 
 /// How a reconcile ended, and when to run the next (`None`: at the next change).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,32 +38,19 @@ impl Next {
     }
 }
 
-/// Why a reconcile failed.
-#[derive(Debug, Error)]
-pub(crate) enum Failure {
-    #[error("kubernetes: {0}")]
-    Kubernetes(#[from] kube_client::Error),
-    #[error("not done within {} s", .0.as_secs())]
-    Deadline(Duration),
-}
-
-/// The class of a failure, which decides how it is logged and retried.
+/// What follows a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
-    /// Another writer came first, or the object is gone. Reconciling again is enough.
-    Race,
-    /// The installed CRD is older than this operator.
-    OldCrd,
-    Trouble,
+pub(crate) struct Retry {
+    pub(crate) pause: Duration,
+    /// Whether the failure belongs in the status and the log.
+    pub(crate) is_reported: bool,
 }
 
-impl Failure {
-    fn cause(&self) -> Cause {
-        match self {
-            Self::Kubernetes(error) if matches!(code(error), Some(404 | 409)) => Cause::Race,
-            Self::Kubernetes(error) if error.to_string().contains("field not declared in schema") => Cause::OldCrd,
-            Self::Kubernetes(_) | Self::Deadline(_) => Cause::Trouble,
-        }
+impl Retry {
+    /// `failures` counts those in a row, with this one.
+    pub(crate) fn after(failure: &Failure, failures: u32, uid: &str) -> Self {
+        let (pause, is_reported) = (backoff::after(failures, uid), !failure.is_race() || failures > RACES_MAX);
+        Self { pause: if is_reported { pause } else { pause.min(AFTER_RACE) }, is_reported }
     }
 }
 
@@ -76,77 +71,67 @@ where
 }
 
 /// Runs `work` with a deadline, records its outcome, and schedules the next reconcile.
-///
-/// # Errors
-/// That of `work`, or the deadline; [`after_failure`] deals with both.
-pub(crate) async fn within(
+pub(crate) async fn within<K: Reported>(
     limit: Duration,
     context: &Context,
-    kind: Kind,
-    uid: &str,
+    object: &K,
     work: impl Future<Output = kube_client::Result<Next>>,
-) -> Result<Action, Failure> {
+) -> Action {
     let started = Instant::now();
     // Boxed, or this future would hold the work twice.
-    let next = timeout(limit, Box::pin(work)).await.map_err(|_| Failure::Deadline(limit))??;
-    context.metrics.reconciled(kind, next.outcome, started.elapsed());
-    let Some(pause) = next.after else {
-        // The object may be gone, so do not recreate its in-memory state.
-        return Ok(Action::await_change());
-    };
-    context.note(uid, |note| note.failures = 0);
-    Ok(Action::requeue(backoff::spread(pause, uid)))
+    let (next, failure) = calls::trace(context.deadline(limit), Box::pin(work)).await;
+    let outcome = next.filter(|_| failure.is_none()).map_or(Outcome::Error, |next| next.outcome);
+    context.metrics.reconciled(K::LABEL, outcome, started.elapsed());
+    let planned = next.and_then(|next| Some(backoff::spread(next.after?, &object.uid().unwrap_or_default())));
+    let retry = Box::pin(conclude(context, object, failure.as_ref())).await;
+    retry.into_iter().chain(planned).min().map_or_else(Action::await_change, Action::requeue)
 }
 
-/// Counts and logs a failure; says when to try again.
-pub(crate) fn after_failure<K>(kind: Kind, object: &Guarded<K>, failure: &Failure, context: &Context) -> Action
-where
-    Guarded<K>: ResourceExt,
-{
+/// Counts, logs and reports the failure of work on an object, or clears the last one. Returns the pause before a retry,
+/// if one is needed.
+pub(crate) async fn conclude<K: Reported>(
+    context: &Context,
+    object: &K,
+    failure: Option<&Failure>,
+) -> Option<Duration> {
     let uid = object.uid().unwrap_or_default();
+    let Some(failure) = failure else {
+        context.reset_failures(&uid);
+        return (!failure_condition::publish(context, object, None).await).then_some(AFTER_UNCLEARED);
+    };
     let failures = context.note(&uid, |note| {
         note.failures = note.failures.saturating_add(1);
         note.failures
     });
-    context.metrics.reconciled(kind, Outcome::Error, Duration::ZERO);
-    let pause = backoff::after(failures, &uid);
-    let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
-    match failure.cause() {
-        Cause::Race => {
-            debug!(?kind, namespace, name, %failure, "object changed meanwhile");
-            return Action::requeue(pause.min(AFTER_RACE));
-        }
-        Cause::OldCrd => {
-            warn!(?kind, namespace, name, %failure, "the installed CRD is older than this operator: upgrade headwater-crds");
-        }
-        Cause::Trouble => {
-            warn!(?kind, namespace, name, %failure, failures, pause_ms = pause.as_millis(), "reconcile failed");
-        }
+    let Retry { pause, is_reported } = Retry::after(failure, failures, &uid);
+    let (kind, namespace, name) = (K::LABEL, object.namespace().unwrap_or_default(), object.name_any());
+    if is_reported {
+        let advice = failure.advice();
+        warn!(?kind, namespace, name, %failure, advice, failures, pause_ms = pause.as_millis(), "reconcile failed");
+        failure_condition::publish(context, object, Some(failure)).await;
+    } else {
+        debug!(?kind, namespace, name, %failure, "object changed meanwhile");
     }
-    Action::requeue(pause)
+    Some(pause)
+}
+
+/// The error policy of a controller whose reconciles run [`within`], which leaves no error.
+pub(crate) fn no_error<K>(_: Arc<K>, never: &Infallible, _: Arc<Context>) -> Action {
+    match *never {}
 }
 
 #[cfg(test)]
 mod tests {
-    use kube_client::core::Status;
-
     use super::*;
 
     #[test]
-    fn races_are_distinguished_from_other_failures() {
-        let refused = |code, message: &str| {
-            let status = Status { code, message: message.to_owned(), ..Status::default() };
-            Failure::from(kube_client::Error::Api(Box::new(status)))
+    fn a_failure_is_retried_at_once_and_a_race_is_reported_only_if_it_persists() {
+        let retry = |code, failures| {
+            Retry::after(&Failure::Api { call: None, code: Some(code), message: String::new() }, failures, "uid")
         };
-        for (failure, cause) in [
-            (refused(404, "streams.headwater.dev \"x\" not found"), Cause::Race),
-            (refused(409, "the object has been modified"), Cause::Race),
-            (refused(500, ".status.promise: field not declared in schema"), Cause::OldCrd),
-            (refused(500, "etcdserver: request timed out"), Cause::Trouble),
-            (refused(403, "forbidden"), Cause::Trouble),
-            (Failure::Deadline(Duration::from_secs(30)), Cause::Trouble),
-        ] {
-            assert_eq!(failure.cause(), cause, "{failure}");
-        }
+        assert_eq!(retry(500, 1), Retry { pause: Duration::ZERO, is_reported: true });
+        assert_eq!(retry(409, 1), Retry { pause: Duration::ZERO, is_reported: false });
+        assert_eq!(retry(404, RACES_MAX), Retry { pause: AFTER_RACE, is_reported: false });
+        assert_eq!(retry(409, RACES_MAX + 1), retry(500, RACES_MAX + 1));
     }
 }

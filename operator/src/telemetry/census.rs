@@ -14,6 +14,7 @@ use headwater_crds::conditions::{AccessReason, RunReason};
 use headwater_crds::{
     Backup, ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
 };
+use headwater_plan::failure;
 
 use crate::kubernetes::watches::Guarded;
 use crate::telemetry::backups::BackupGauges;
@@ -148,12 +149,12 @@ impl Census {
 
     fn count_conditions(&self, kind: Kind, conditions: &[Condition]) {
         for condition in conditions {
-            let Some(known) = ConditionType::ALL.iter().find(|known| known.as_str() == condition.r#type) else {
-                continue;
-            };
+            let types = ConditionType::ALL.iter().map(|known| known.as_str());
+            let mut types = types.chain([failure::RECONCILE_FAILED, failure::KIND_UNAVAILABLE]);
+            let Some(known) = types.find(|known| *known == condition.r#type) else { continue };
             let labels = ConditionLabels {
                 kind,
-                condition: known.as_str(),
+                condition: known,
                 status: condition.status.as_str(),
                 reason: reason(kind, &condition.reason),
             };
@@ -183,7 +184,7 @@ fn reason(kind: Kind, text: &str) -> &'static str {
             own.chain(Reason::ALL.iter().map(|reason| reason.as_str())).find(|reason| *reason == text)
         }
     };
-    known.unwrap_or("Unknown")
+    known.or_else(|| failure::REASONS.into_iter().find(|reason| *reason == text)).unwrap_or("Unknown")
 }
 
 /// Pods of the clusters that the operator runs.

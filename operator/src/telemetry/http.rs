@@ -11,6 +11,9 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use headwater_plan::failure::RESTORE_CRDS;
+
+use crate::kubernetes::served;
 use crate::telemetry::metrics::Metrics;
 
 /// What the probes read.
@@ -54,7 +57,11 @@ pub(crate) async fn serve(
 }
 
 async fn readyz(State(probes): State<Arc<Probes>>) -> Response {
-    if probes.ready.load(Ordering::Relaxed) {
+    let missing = served::missing_essentials();
+    if !missing.is_empty() {
+        let why = format!("missing CRDs: {}; {RESTORE_CRDS}\n", missing.join(", "));
+        (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
+    } else if probes.ready.load(Ordering::Relaxed) {
         "ok\n".into_response()
     } else {
         (StatusCode::SERVICE_UNAVAILABLE, "cannot access the CRDs or the Lease; see the log\n").into_response()

@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::kubernetes::served;
 use crate::telemetry::census::Census;
 
 /// A closed set of label values, each spelled once.
@@ -93,6 +94,11 @@ struct KindLabel {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct CrdLabel {
+    crd: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct NodeCallLabels {
     call: NodeCall,
     ok: Answered,
@@ -139,6 +145,7 @@ pub(crate) struct Metrics {
     reconcile_seconds: Family<KindLabel, Histogram>,
     status_writes: Family<KindLabel, Counter>,
     node_calls: Family<NodeCallLabels, Counter>,
+    crd_missing: Family<CrdLabel, Gauge>,
     leader: Gauge,
     lease_transitions: Gauge,
 }
@@ -173,6 +180,8 @@ impl Metrics {
         }
         let census = Census::default();
         census.register(&mut registry);
+        let crd_missing = Family::<CrdLabel, Gauge>::default();
+        registry.register("crd_missing", "1 while this CRD is not installed", crd_missing.clone());
         let leader = Gauge::default();
         registry.register("leader", "1 while this process holds the lease", leader.clone());
         let lease_transitions = Gauge::default();
@@ -189,6 +198,7 @@ impl Metrics {
             reconcile_seconds,
             status_writes,
             node_calls,
+            crd_missing,
             leader,
             lease_transitions,
         }
@@ -229,6 +239,10 @@ impl Metrics {
     /// Only if a metric cannot be formatted.
     pub(crate) fn text(&self) -> Result<String, std::fmt::Error> {
         self.census.refresh();
+        let missing = served::missing();
+        for crd in served::all() {
+            self.crd_missing.get_or_create(&CrdLabel { crd }).set(i64::from(missing.iter().any(|name| name == crd)));
+        }
         let mut out = String::new();
         encode(&mut out, &self.registry)?;
         Ok(out)

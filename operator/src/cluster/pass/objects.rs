@@ -1,12 +1,9 @@
 //! Keeps the cluster's Kubernetes objects as the spec describes them.
 
-use std::time::Duration;
-
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube_client::{Api, Resource as _};
-use tokio::time::Instant;
 use tracing::debug;
 
 use headwater_plan::cluster::{Problem, TokenProblem};
@@ -17,11 +14,8 @@ use super::{Pass, Seen, pods_wanted};
 use crate::clock::now;
 use crate::cluster::apply::{self, apply, ensure_secret};
 use crate::observer::Observation;
-use crate::reconciler::context::Applied;
+use crate::reconciler::applied::Applied;
 use crate::resources::{self, Blueprint, Manifest, bootstrap_size, generated_secrets};
-
-/// How long applied objects are assumed to be unchanged, unless a watch reports a change.
-const APPLIED_AGE_MAX: Duration = Duration::from_secs(300);
 
 impl Pass<'_> {
     pub(super) fn blueprint<'b>(&'b self, set: Option<&'b StatefulSet>, replicas: i32) -> Blueprint<'b> {
@@ -64,17 +58,23 @@ impl Pass<'_> {
             // The Lease has expired, so this reconcile's data may be stale and a successor may be acting.
             return Ok(None);
         }
-        // Record this before applying, so that a watch event during the apply invalidates it.
-        let applied = Applied { manifests: manifests.clone(), until: Instant::now() + APPLIED_AGE_MAX };
-        self.context.note(&self.uid, |note| note.applied = Some(applied));
-        let done = match self.apply_all(&manifests).await {
-            Ok(None) => apply::grow_volumes(client, &self.namespace, &self.name, spec).await,
-            otherwise => otherwise,
+        // The record exists before the first call, so that a watch event from now on drops it.
+        self.context.note(&self.uid, |note| note.applied = Some(Applied::resume(note.applied.take(), &manifests)));
+        let problem = match self.apply_all(&manifests).await? {
+            None => apply::grow_volumes(client, &self.namespace, &self.name, spec).await?,
+            problem => problem,
         };
-        if !matches!(done, Ok(None)) {
-            self.context.note(&self.uid, |note| note.applied = None);
-        }
-        done
+        self.record(|applied| applied.is_complete = problem.is_none());
+        Ok(problem)
+    }
+
+    /// Changes the record of what was applied, unless a watch event has dropped it.
+    fn record(&self, change: impl FnOnce(&mut Applied)) {
+        self.context.note(&self.uid, |note| note.applied.as_mut().map(change));
+    }
+
+    fn is_applied(&self, manifest: &Manifest) -> bool {
+        self.context.note(&self.uid, |note| note.applied.as_ref().is_some_and(|done| done.manifests.contains(manifest)))
     }
 
     /// Updates the PodDisruptionBudget to match the pods' health. Returns the problem if it cannot be applied.
@@ -82,20 +82,14 @@ impl Pass<'_> {
         let Some(replicas) = pods_wanted(seen.set) else { return Ok(None) };
         let budget = roll::budget(seen.view, &seen.decision.step, now());
         let manifest = self.blueprint(seen.set, replicas).disruption_budget(budget);
-        let holds = |done: &Applied| done.manifests.contains(&manifest);
-        if self.context.note(&self.uid, |note| note.applied.as_ref().is_some_and(holds)) || !self.context.tenure.holds()
-        {
+        if self.is_applied(&manifest) || !self.context.tenure.holds() {
             return Ok(None);
         }
+        self.record(|applied| applied.manifests.retain(|manifest| !is_budget(manifest)));
         if let Err(problem) = apply(&self.context.client, &self.namespace, &manifest).await? {
             return Ok(Some(problem));
         }
-        self.context.note(&self.uid, |note| {
-            if let Some(done) = &mut note.applied {
-                done.manifests.retain(|manifest| !is_budget(manifest));
-                done.manifests.push(manifest);
-            }
-        });
+        self.record(|applied| applied.manifests.push(manifest));
         Ok(None)
     }
 
@@ -107,9 +101,13 @@ impl Pass<'_> {
             }
         }
         for manifest in manifests {
+            if self.is_applied(manifest) {
+                continue;
+            }
             if let Err(problem) = apply(client, &self.namespace, manifest).await? {
                 return Ok(Some(problem));
             }
+            self.record(|applied| applied.manifests.push(manifest.clone()));
         }
         let policy = resources::policy_name(&self.name);
         if !manifests.iter().any(|manifest| manifest.resource.kind == NetworkPolicy::kind(&())) {

@@ -42,8 +42,8 @@ impl Pass<'_> {
         let events = cluster_events::of_waiting(decision, now());
         let is_reported = self.context.note(&self.uid, |note| events.is_none() || note.wait_reported == since);
         if let Some(events) = events.filter(|_| !is_reported) {
-            self.context.note(&self.uid, |note| note.wait_reported = since);
             self.publish_event(events).await;
+            self.context.note(&self.uid, |note| note.wait_reported = since);
         }
     }
 

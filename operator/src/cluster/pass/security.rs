@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
-use kube_client::Api;
 use kube_client::api::PostParams;
+use kube_client::{Api, ResourceExt as _};
 use tracing::info;
 
 use headwater_crds::ClusterReason;
@@ -153,7 +153,10 @@ impl Pass<'_> {
     async fn publish_admin_ca(&self, bundle: &str) -> kube_client::Result<Option<Problem>> {
         let manifest = self.current_blueprint(None).admin_ca(bundle);
         let api: Api<ConfigMap> = Api::namespaced(self.context.client.clone(), &self.namespace);
-        let published = find(&api, &manifest.name).await?.and_then(|found| found.data?.remove("ca.crt"));
+        // An orphan is applied again, to adopt it.
+        let is_owned = |found: &ConfigMap| found.owner_references().iter().any(|owner| owner.uid == self.uid);
+        let published = find(&api, &manifest.name).await?.filter(is_owned);
+        let published = published.and_then(|found| found.data?.remove("ca.crt"));
         if published.as_deref() == Some(bundle) {
             return Ok(None);
         }

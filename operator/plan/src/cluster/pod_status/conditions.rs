@@ -195,6 +195,12 @@ fn rollout(found: Findings<'_>, decision: &Decision) -> Answer {
             let why = found.problem.map(|problem| problem.why.clone()).unwrap_or_default();
             (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why)
         }
+        // Only a missing StatefulSet has neither.
+        RollStep::Wait { .. } if found.view.revision.is_none() && found.view.replicas == 0 => {
+            let cause = found.problem.map(|problem| format!(": {}", problem.why)).unwrap_or_default();
+            let why = format!("the StatefulSet has not been created{cause}");
+            (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why)
+        }
         RollStep::Wait { why } => {
             let restarting = decision.operation.as_ref().is_some_and(|operation| operation.pod.is_some());
             let reason = match found.view.settings.paused {
