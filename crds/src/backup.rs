@@ -11,8 +11,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::restore::{Restore, RestoreSpec};
-pub use self::status::{RunFailure, RunStatus, RunSuccess};
-pub use self::storage::{BackupStorage, S3Storage, VolumeStorage};
+pub use self::status::{PartialBackup, RunFailure, RunStatus, RunSuccess};
+pub use self::storage::{BackupStorage, PodIdentity, S3Storage, VolumeStorage, WebIdentity};
 use crate::ClusterRef;
 use crate::cluster::Resources;
 

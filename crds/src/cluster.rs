@@ -263,6 +263,12 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remotes: Option<RemotesSource>,
 
+    /// Name of a Restore in the same namespace. While the cluster has no stream, none is created from a manifest until
+    /// that Restore exists, so the manifests can be applied in any order. Allowed with `external`. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 45), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
+    pub await_restore: Option<String>,
+
     /// Rolling restart settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,

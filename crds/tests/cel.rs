@@ -385,7 +385,12 @@ fn rules_of_mirrors_and_sources() {
 #[test]
 fn rules_of_backups_and_restores() {
     let shared = [
-        ("storage: {s3: {bucket: abc}}", "storage: {s3: {bucket: abc}}", ""),
+        ("storage: {s3: {secretName: a}}", "storage: {s3: {secretName: a}}", ""),
+        ("storage: {s3: {webIdentity: {}}}", "storage: {s3: {webIdentity: {}}}", ""),
+        ("storage: {s3: {podIdentity: {}}}", "storage: {s3: {podIdentity: {}}}", ""),
+        ("", "storage: {s3: {bucket: abc}}", "exactly one of secretName"),
+        ("", "storage: {s3: {secretName: a, podIdentity: {}}}", "exactly one of secretName"),
+        ("", "storage: {s3: {webIdentity: {}, podIdentity: {}}}", "exactly one of secretName"),
         ("", "streams: [A]", "immutable"),
         ("", "storage: {}", "exactly one of s3"),
         ("", "storage: {s3: {}, persistentVolumeClaim: {}}", "exactly one of s3"),
@@ -400,6 +405,7 @@ fn rules_of_backups_and_restores() {
         ("", "suspend: true", "need a schedule"),
     ];
     check_changes(&crd::backup(), &backups);
+    check_changes(&crd::restore(), &[("", "ifBackupExists: true, backupID: a", "a backup that is named must exist")]);
     let renamed = "streams: [A], newName: B";
     check_changes(&crd::restore(), &[(renamed, renamed, ""), ("", "newName: B", "exactly one entry")]);
 }

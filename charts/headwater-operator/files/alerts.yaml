@@ -168,3 +168,10 @@ groups:
         annotations:
           summary: Backup {{ $labels.backup_namespace }}/{{ $labels.backup }} is overdue
           description: The messages of the last {{ $value | humanizeDuration }} are in no backup of this schedule.
+      - alert: HeadwaterBackupPartial
+        expr: headwater_operator_backup_missing_streams > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Backup {{ $labels.backup_namespace }}/{{ $labels.backup }} is partial
+          description: Its last run left out {{ $value }} streams, which status.lastFailure.partial names.

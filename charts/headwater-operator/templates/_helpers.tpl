@@ -91,7 +91,8 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
 # Backups and Restores run in Jobs, which are deleted with their owners.
 - apiGroups: [batch]
   resources: [jobs]
-  verbs: [get, list, watch, create, patch]
+  # delete retries a Restore that ran before its Account was loaded.
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [batch]
   resources: [cronjobs]
   verbs: [get, create, patch]

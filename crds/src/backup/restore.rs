@@ -38,6 +38,8 @@ use crate::ClusterRef;
     validation = Rule::new(
         "(has(self.streams) && size(self.streams) == 1) || !(has(self.newName) || has(self.subjects) || has(self.upToSequence))"
     ).message("newName, subjects and upToSequence need exactly one entry in streams"),
+    validation = Rule::new("!(has(self.ifBackupExists) && self.ifBackupExists && has(self.backupID))")
+        .message("ifBackupExists cannot be combined with backupID: a backup that is named must exist"),
     validation = Rule::new("self == oldSelf").message("a Restore is immutable; create another")
 )]
 #[serde(rename_all = "camelCase")]
@@ -58,6 +60,11 @@ pub struct RestoreSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256), inner(length(max = 64), regex(pattern = crate::account::NAME)))]
     pub accounts: Option<Vec<String>>,
+
+    /// Streams to leave out, as `NAME` or `ACCOUNT/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256), inner(length(max = 320), regex(pattern = STREAM)))]
+    pub exclude: Option<Vec<String>>,
 
     /// The backup to restore, as in a Backup's `status.lastSuccess.id`. Required if `storage` has backups of several
     /// clusters. Default: the newest.
@@ -85,6 +92,11 @@ pub struct RestoreSpec {
     /// Leave existing streams as they are and restore the others, instead of failing. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_existing: Option<bool>,
+
+    /// Succeed without restoring anything if `storage` can be read and has no backup, as at a first install.
+    /// Excludes `backupID`. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_backup_exists: Option<bool>,
 
     /// Omit the messages stored after this time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -62,6 +62,17 @@ pub struct RunSuccess {
     /// Whether a backup was read back and checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verified: Option<bool>,
+    /// True if a Restore with `ifBackupExists` found no backup, and so restored nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_backup: Option<bool>,
+    /// The streams that a Restore took from earlier backups, because its own was partial. Of many, only the first are
+    /// listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub from_earlier: Vec<String>,
+    /// Number of streams that a Restore took from earlier backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0))]
+    pub from_earlier_count: Option<i64>,
 }
 
 /// A run that failed.
@@ -73,8 +84,26 @@ pub struct RunFailure {
     /// When the Job failed.
     #[schemars(extend("format" = "date-time"))]
     pub finished_at: String,
-    /// The cause, such as `AccessDenied`, `StreamExists` or `DeadlineExceeded`.
+    /// The cause, such as `AccessDenied`, `StreamExists`, `Partial` or `DeadlineExceeded`.
     pub reason: String,
     /// What failed, and where.
     pub message: String,
+    /// Set if the run stored a backup that lacks some streams.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partial: Option<PartialBackup>,
+}
+
+/// A backup that lacks some of the selected streams.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PartialBackup {
+    /// ID of the backup in its storage.
+    pub id: String,
+    /// Number of streams that it lacks.
+    #[schemars(range(min = 0))]
+    pub missing_count: i64,
+    /// The streams that it lacks, as `NAME` or `ACCOUNT/NAME`. Of many, only the first are listed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
 }

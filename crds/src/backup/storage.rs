@@ -22,7 +22,10 @@ pub struct BackupStorage {
 }
 
 /// A bucket in S3-compatible storage.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[x_kube(validation = Rule::new(
+    "(has(self.secretName) ? 1 : 0) + (has(self.webIdentity) ? 1 : 0) + (has(self.podIdentity) ? 1 : 0) == 1"
+).message("s3 needs exactly one of secretName, webIdentity and podIdentity"))]
 #[serde(rename_all = "camelCase")]
 pub struct S3Storage {
     /// Name of an existing bucket.
@@ -40,13 +43,59 @@ pub struct S3Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64), regex(pattern = r"^[A-Za-z0-9_-]+$"))]
     pub region: Option<String>,
-    /// Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally `AWS_SESSION_TOKEN`.
+    /// Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally `AWS_SESSION_TOKEN`. Set exactly one of
+    /// this, `webIdentity` and `podIdentity`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
     pub secret_name: String,
+    /// Exchange a ServiceAccount's token for the keys of a role, as with IAM roles for service accounts (IRSA).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub web_identity: Option<WebIdentity>,
+    /// Get the keys from the EKS Pod Identity agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_identity: Option<PodIdentity>,
     /// Secret whose `ca.crt` verifies the endpoint. Default: public CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
     pub ca_secret_name: Option<String>,
+}
+
+impl S3Storage {
+    /// The ServiceAccount that the Jobs get their keys through, unless those are static.
+    #[doc(hidden)]
+    pub fn service_account(&self) -> Option<&str> {
+        let web = self.web_identity.as_ref().map(|identity| identity.service_account_name.as_str());
+        web.or(self.pod_identity.as_ref().map(|identity| identity.service_account_name.as_str()))
+    }
+}
+
+/// Keys from a token service (STS), in exchange for a ServiceAccount's token.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WebIdentity {
+    /// The ServiceAccount, in the same namespace, that the Jobs run as.
+    #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
+    pub service_account_name: String,
+    /// The role to assume, with a projected token for the audience `sts.amazonaws.com`. Default: the role and the token
+    /// that the EKS webhook injects for the ServiceAccount's annotation.
+    #[serde(rename = "roleARN", default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 2048), regex(pattern = r"^arn:[A-Za-z0-9:/_+=,.@-]+$"))]
+    pub role_arn: Option<String>,
+    /// URL of the token service. Default: AWS STS in the bucket's region.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512), regex(pattern = r"^https://[^\s@?#]+$"))]
+    pub sts_endpoint: Option<String>,
+}
+
+/// Keys from the EKS Pod Identity agent.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PodIdentity {
+    /// The ServiceAccount, in the same namespace, that the Jobs run as. It needs a Pod Identity association.
+    #[schemars(length(max = 253), regex(pattern = OBJECT_NAME))]
+    pub service_account_name: String,
 }
 
 /// A PVC in the same namespace.

@@ -5,6 +5,7 @@ mod consumers;
 use std::time::Duration;
 
 use headwater_plan::Request;
+use headwater_plan::backup::StoredStream;
 use headwater_plan::redundancy::ReplaceCheck;
 use headwater_plan::topology::{BalancePause, NodeTopology, TopologyReport};
 use headwater_plan::wire::{
@@ -200,6 +201,19 @@ impl AdminClient {
     /// `NotFound` among others, if there is none.
     pub async fn stream(&self, node: &str, account: &str, name: &str) -> Result<StreamReport, ClientError> {
         self.read(node, &["v1", "streams", account, name]).await
+    }
+
+    /// The streams of `GET /v1/inventory`.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    #[doc(hidden)]
+    pub async fn inventory(&self, node: &str) -> Result<Vec<StoredStream>, ClientError> {
+        #[derive(Deserialize)]
+        struct Inventory {
+            streams: Vec<StoredStream>,
+        }
+        Ok(self.read::<Inventory>(node, &["v1", "inventory"]).await?.streams)
     }
 
     /// Every node of the cluster, as `node` knows it.

@@ -28,7 +28,8 @@ use crate::wire::{Durability, LossKind};
 #[doc(hidden)]
 pub use blocked::obstructed;
 pub use blocked::{
-    account_not_found, awaiting_restore, cluster_not_found, cluster_trouble, invalid, refused, unreachable,
+    account_not_found, awaiting_restore, cluster_not_found, cluster_trouble, invalid, refused, restore_not_found,
+    unreachable,
 };
 pub use details::{add_details, add_subjects};
 #[doc(hidden)]

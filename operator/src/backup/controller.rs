@@ -4,7 +4,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt as _, StreamExt as _};
+use futures::channel::mpsc;
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube_client::ResourceExt as _;
 use kube_runtime::controller::{Action, Config, Controller};
@@ -65,9 +66,12 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
     census.follow_backups(backups);
     let both = async {
         let platform = detect::platform(&context.quick).await;
+        // A change of a Restore can suspend or resume schedules. One pending signal stands for any number.
+        let (mut signal, restore_changes) = mpsc::channel(0);
+        let on_restore = move || signal.try_send(()).unwrap_or_default();
         futures::future::join(
-            control(&context, platform, backup_writer).boxed_local(),
-            control(&context, platform, restore_writer).boxed_local(),
+            control(&context, platform, backup_writer, || (), restore_changes).boxed_local(),
+            control(&context, platform, restore_writer, on_restore, stream::pending()).boxed_local(),
         )
         .await;
     };
@@ -77,17 +81,26 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
     }
 }
 
-async fn control<K: Runnable>(context: &Arc<Context>, platform: Platform, writer: Writer<Guarded<K>>) {
+/// Calls `on_change` for each event of the kind's watch, and reconciles all its objects for each item of `triggers`.
+async fn control<K: Runnable>(
+    context: &Arc<Context>,
+    platform: Platform,
+    writer: Writer<Guarded<K>>,
+    mut on_change: impl FnMut() + Send + 'static,
+    triggers: impl Stream<Item = ()> + Send + Sync + 'static,
+) {
     served::until_listable(context.api::<K>()).await;
     let reader = writer.as_reader();
     let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
         .modify(shrink)
         .reflect(writer)
+        .inspect(move |_| on_change())
         .applied_objects();
     let jobs = watches::watch(context.api::<Job>(), watcher::Config::default().labels(NAME_LABEL)).touched_objects();
     Controller::for_stream(objects, reader)
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(jobs, |job| Some(ObjectRef::new(job.labels().get(NAME_LABEL)?).within(&job.namespace()?)))
+        .reconcile_all_on(triggers)
         .run(move |object, context| reconcile(object, context, platform), no_error, Arc::clone(context))
         .for_each(|ended| async move {
             if let Err(error) = ended {

@@ -2,3 +2,4 @@
 
 pub(crate) mod controller;
 mod pass;
+mod restores;

@@ -12,18 +12,21 @@ use serde_json::Value;
 use headwater_crds::backup::RunStatus;
 use headwater_crds::conditions::{RunReason, find};
 use headwater_crds::{ConditionStatus, ConditionType, StreamCluster};
-use headwater_plan::backup::{OWNER_LABEL, Obstacle, Task, holds_schedules, report, workload};
+use headwater_plan::backup::{
+    OWNER_LABEL, Obstacle, Task, awaited_account, ran_before_its_account, report, report_held, workload,
+};
 use headwater_plan::events::Reason;
 
 use super::controller::Runnable;
+use super::restores;
 use crate::clock::now;
+use crate::kubernetes::definitions::storable;
 use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message, write_status};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
-use crate::reconciler::hold::awaited_restore;
 use crate::reconciler::requeue::Next;
 use crate::resources::{Platform, drop_nulls, security_context};
-use crate::telemetry::metrics::Outcome;
+use crate::telemetry::metrics::{Kind, Outcome};
 
 /// Pause while a cluster or a pod is awaited: neither is watched here.
 const ACTIVE_POLL: Duration = Duration::from_secs(3);
@@ -54,11 +57,24 @@ pub(super) async fn reconcile<K: Runnable>(context: &Context, platform: Platform
 
     let own = ListParams::default().labels(&format!("{OWNER_LABEL}={}", object.uid().unwrap_or_default()));
     let jobs = Api::<Job>::namespaced(client.clone(), &namespace).list(&own).await?.items;
+    let restored_into = cluster.as_ref().filter(|_| K::KIND == Kind::Restore);
+    let accounts = restored_into.map(|cluster| restores::accounts(context, cluster)).unwrap_or_default();
+    let hold = match cluster.as_ref().filter(|_| task.schedule.is_some()) {
+        Some(cluster) => restores::hold(context, &task, cluster).await?,
+        None => None,
+    };
     let mut obstacle = None;
     if task.schedule.is_some() || jobs.is_empty() {
         obstacle = match wanted(context, platform, &task, cluster) {
-            Ok(manifest) if task.schedule.is_some() => apply_schedule(client, &namespace, &task, manifest).await?,
-            Ok(manifest) => apply(client, &namespace, &task, &manifest).await?,
+            Ok(mut manifest) => {
+                if hold.is_some() {
+                    manifest["spec"]["suspend"] = true.into();
+                }
+                match awaited_account(&accounts) {
+                    None => apply(client, &namespace, &task, &manifest).await?,
+                    waiting => waiting,
+                }
+            }
             Err(obstacle) => Some(obstacle),
         };
         if task.schedule.is_none() && obstacle.is_none() {
@@ -67,7 +83,15 @@ pub(super) async fn reconcile<K: Runnable>(context: &Context, platform: Platform
     }
     // After the Jobs, so that a finished Job's pod has its result.
     let pods = Api::<Pod>::namespaced(client.clone(), &namespace).list(&own).await?.items;
-    let status = report(&task, obstacle, &jobs, &pods, now());
+    if let Some(job) = jobs.iter().find(|job| ran_before_its_account(&task, job, &pods, &accounts)) {
+        restores::retry(context, job).await?;
+        return Ok(Next::new(Outcome::Progressing, ACTIVE_POLL));
+    }
+    let status = match hold.filter(|_| obstacle.is_none()) {
+        Some(hold) => report_held(&task, hold, &jobs, &pods, now()),
+        None => report(&task, obstacle, &jobs, &pods, now()),
+    };
+    let status = storable(&K::kind(&()), status);
     publish(context, &object, &task.status, &status).await?;
     let holds = |kind| find(&status.conditions, kind).is_some_and(|found| found.status == ConditionStatus::True);
     Ok(match (holds(ConditionType::Reconciling), holds(ConditionType::Stalled)) {
@@ -93,22 +117,6 @@ fn wanted(
     let mut manifest = workload(task, &cluster, &context.node_image, &security_context(&cluster.spec))?;
     drop_nulls(&mut manifest);
     Ok(manifest)
-}
-
-/// Applies the CronJob, suspended while the cluster is being restored.
-async fn apply_schedule(
-    client: &Client,
-    namespace: &str,
-    task: &Task<'_>,
-    mut manifest: Value,
-) -> Result<Option<Obstacle>> {
-    let restore = awaited_restore(client, namespace, |restore| holds_schedules(restore, task.cluster)).await?;
-    if restore.is_some() {
-        manifest["spec"]["suspend"] = true.into();
-    }
-    let held = restore
-        .map(|name| (RunReason::AwaitingRestore, format!("suspended until Restore {name} succeeds or is deleted")));
-    Ok(apply(client, namespace, task, &manifest).await?.or(held))
 }
 
 /// Applies the Job or CronJob, unless its name belongs to another.
@@ -138,8 +146,12 @@ async fn publish<K: Runnable>(context: &Context, object: &K, old: &RunStatus, ne
     context.metrics.status_written(K::KIND);
     let about = object.object_ref(&());
     if let Some(run) = new.last_success.as_ref().filter(|_| old.last_success != new.last_success) {
-        let id = run.id.as_ref().map(|id| format!(": backup {id}")).unwrap_or_default();
-        context.events.publish(&about, Reason::RunSucceeded, format!("Job {} succeeded{id}", run.job)).await;
+        let found = match &run.id {
+            Some(id) => format!(": backup {id}"),
+            None if run.no_backup == Some(true) => ": there is no backup to restore".to_owned(),
+            None => String::new(),
+        };
+        context.events.publish(&about, Reason::RunSucceeded, format!("Job {} succeeded{found}", run.job)).await;
     }
     if let Some(run) = new.last_failure.as_ref().filter(|_| old.last_failure != new.last_failure) {
         let note = format!("Job {} failed: {}: {}", run.job, run.reason, run.message);

@@ -3,6 +3,7 @@
 //! All streams of a cluster share one round of requests, and one fence.
 
 mod fence;
+mod inventory;
 mod membership;
 mod streams;
 mod test_write;

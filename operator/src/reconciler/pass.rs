@@ -13,8 +13,8 @@ use kube_client::{Api, ResourceExt as _};
 use tokio::time::Instant;
 
 use headwater_crds::conditions::{AccessReason, find};
-use headwater_crds::{ConditionType, Restore, StreamCluster, StreamStatus};
-use headwater_plan::backup::holds_creation;
+use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
+use headwater_plan::backup::{absent_restore, holds_creation};
 use headwater_plan::events::object_events;
 use headwater_plan::{Plan, Step, StreamView, WaitingOn, status};
 
@@ -25,7 +25,7 @@ use crate::observer::{ClusterKey, Freshness, Observation};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::reconciler::finalizer::{self, ClusterObject, FinalizerAction};
-use crate::reconciler::hold::awaited_restore;
+use crate::reconciler::hold::restores;
 use crate::reconciler::kind::{Object, Status, Target};
 use crate::reconciler::owner;
 use crate::reconciler::requeue::Next;
@@ -150,13 +150,10 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 planned = self.plan(&target, &observed);
             }
         }
-        let stream = target.object();
-        let holds = |restore: &Restore| holds_creation(restore, self.object.cluster(), &stream.account, &stream.name);
         if K::KIND != Kind::Consumer
             && matches!(planned.step, Some(Step::CreateStream { .. }))
-            && let Some(restore) = awaited_restore(&self.context.client, self.object.cluster_namespace(), holds).await?
+            && let Some(shared) = self.wait_for_restore(&target, &cluster, &observation).await?
         {
-            let shared = status::awaiting_restore(self.generation(), &restore, self.shared().as_deref(), now());
             self.publish_unplanned(shared).await?;
             return Ok(Next::new(Outcome::Blocked, DURING_RESTORE));
         }
@@ -168,6 +165,26 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             Some(step) => self.take(step, &target, &observed, &observation, computed).await,
             None => self.publish_without_step(&planned, computed).await,
         }
+    }
+
+    /// The status, if a Restore may yet bring back the stream that is about to be created.
+    async fn wait_for_restore(
+        &self,
+        target: &T,
+        cluster: &StreamCluster,
+        observation: &Observation,
+    ) -> kube_client::Result<Option<StreamStatus>> {
+        let restores = restores(&self.context.client, &observation.key.namespace).await?;
+        let (stream, generation, previous) = (target.object(), self.generation(), self.shared());
+        let holder =
+            restores.iter().find(|it| holds_creation(it, &observation.key.name, &stream.account, &stream.name));
+        Ok(match holder {
+            Some(restore) => {
+                Some(status::awaiting_restore(generation, &restore.name_any(), previous.as_deref(), now()))
+            }
+            None => absent_restore(cluster, &restores, observation.has_streams())
+                .map(|name| status::restore_not_found(generation, name, previous.as_deref(), now())),
+        })
     }
 
     fn generation(&self) -> i64 {

@@ -108,3 +108,7 @@
   series:
     'headwater_operator_backup_age_seconds{backup_namespace="namespace",backup="backup"}': [86400, 129601+15]
     'headwater_operator_backup_max_age_seconds{backup_namespace="namespace",backup="backup"}': [129600, 129600]
+- alert: HeadwaterBackupPartial
+  within: 615
+  series:
+    'headwater_operator_backup_missing_streams{backup_namespace="namespace",backup="backup"}': [0, 1]

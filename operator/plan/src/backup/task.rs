@@ -78,6 +78,7 @@ impl<'a> From<&'a Restore> for Task<'a> {
         args.add("id", spec.backup_id.as_ref());
         args.add("stream", spec.streams.iter().flatten());
         args.add("account", spec.accounts.iter().flatten());
+        args.add("exclude", spec.exclude.iter().flatten());
         args.add("replicas", spec.replicas);
         args.add("up-to-time", spec.up_to_time.as_ref());
         args.add("up-to-seq", spec.up_to_sequence);
@@ -87,6 +88,7 @@ impl<'a> From<&'a Restore> for Task<'a> {
         args.switch("no-placement", spec.placement == Some(false));
         args.switch("no-origins", spec.origins == Some(false));
         args.switch("skip-existing", spec.skip_existing == Some(true));
+        args.switch("if-exists", spec.if_backup_exists == Some(true));
         let (status, settings) = (status.clone().unwrap_or_default(), spec.job.clone().unwrap_or_default());
         Self {
             kind: "Restore",
@@ -131,6 +133,11 @@ impl Task<'_> {
             _ => 367 * DAY,
         };
         Some(seconds(schedule.overdue_after).unwrap_or(default))
+    }
+
+    /// The ServiceAccount that its Jobs need instead of the cluster's.
+    pub(super) fn service_account(&self) -> Option<&str> {
+        self.storage.s3.as_ref()?.service_account()
     }
 
     pub(super) fn timeout_seconds(&self) -> i64 {

@@ -1,9 +1,9 @@
 //! The Job or CronJob of a task.
 //!
-//! Its pod holds the admin token. So the task's author chooses only arguments and storage, and the cluster's author
+//! Its pod holds the admin token. So the task's author chooses only arguments, storage and identity, and the cluster's author
 //! chooses the code that runs.
 
-use headwater_crds::backup::BackupStorage;
+use headwater_crds::backup::{BackupStorage, WebIdentity};
 use headwater_crds::conditions::{RunReason, find};
 use headwater_crds::{ConditionStatus, ConditionType, GROUP, SecretKeyRef, StreamCluster, StreamClusterSpec, VERSION};
 use serde_json::{Value, json};
@@ -23,6 +23,9 @@ pub(super) const CONTAINER: &str = "headwater";
 const RETRIES: i32 = 6;
 /// The command's exit codes for wrong usage and for failures that a retry cannot fix.
 const PERMANENT_EXITS: [i32; 2] = [2, 3];
+/// Fixed, so that a task's author cannot obtain a token that the API server accepts.
+const TOKEN_AUDIENCE: &str = "sts.amazonaws.com";
+const TOKEN_SECONDS: i64 = 3600;
 
 /// The CronJob of a scheduled task, or the Job of any other. Null stands for an unset field.
 ///
@@ -110,7 +113,7 @@ fn pod(task: &Task<'_>, cluster: &StreamClusterSpec, default_image: &str, securi
     };
     json!({
         "restartPolicy": "Never",
-        "serviceAccountName": cluster.external.is_none().then_some(task.cluster),
+        "serviceAccountName": task.service_account().or(cluster.external.is_none().then_some(task.cluster)),
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
         "imagePullSecrets": cluster.image_pull_secrets,
@@ -175,16 +178,37 @@ impl Inputs {
         self.args.add("storage", [format!("s3://{}/{}", s3.bucket, s3.prefix.as_deref().unwrap_or_default())]);
         self.args.add("s3-endpoint", s3.endpoint.as_ref());
         self.args.add("s3-region", s3.region.as_ref());
-        // Key by key: other keys of the Secret could set a proxy, which would see the admin token.
-        for (key, optional) in
-            [("AWS_ACCESS_KEY_ID", false), ("AWS_SECRET_ACCESS_KEY", false), ("AWS_SESSION_TOKEN", true)]
-        {
-            let source = json!({"secretKeyRef": {"name": s3.secret_name, "key": key, "optional": optional}});
-            self.env.push(json!({"name": key, "valueFrom": source}));
+        if let Some(identity) = &s3.web_identity {
+            self.add_web_identity(identity);
+        } else if s3.pod_identity.is_some() {
+            self.args.add("s3-credentials", ["pod-identity"]);
+        } else {
+            self.add_keys(&s3.secret_name);
         }
         if let Some(secret) = &s3.ca_secret_name {
             self.add_file("s3-ca-file", secret, "ca.crt");
         }
+    }
+
+    /// Key by key: other keys of the Secret could set a proxy, which would see the admin token.
+    fn add_keys(&mut self, secret: &str) {
+        for (key, optional) in
+            [("AWS_ACCESS_KEY_ID", false), ("AWS_SECRET_ACCESS_KEY", false), ("AWS_SESSION_TOKEN", true)]
+        {
+            let source = json!({"secretKeyRef": {"name": secret, "key": key, "optional": optional}});
+            self.env.push(json!({"name": key, "valueFrom": source}));
+        }
+    }
+
+    /// Without a role, a webhook adds the token and the variables to the pod.
+    fn add_web_identity(&mut self, identity: &WebIdentity) {
+        self.args.add("s3-credentials", ["web-identity"]);
+        self.args.add("s3-sts-endpoint", identity.sts_endpoint.as_ref());
+        let Some(role) = &identity.role_arn else { return };
+        let token = json!({"audience": TOKEN_AUDIENCE, "expirationSeconds": TOKEN_SECONDS, "path": "token"});
+        let directory = self.mount("web-identity", json!({"projected": {"sources": [{"serviceAccountToken": token}]}}));
+        self.env.push(json!({"name": "AWS_ROLE_ARN", "value": role}));
+        self.env.push(json!({"name": "AWS_WEB_IDENTITY_TOKEN_FILE", "value": format!("{directory}/token")}));
     }
 
     /// Passes one key of a Secret as a file. Without it the pod still starts, so that the command reports it.

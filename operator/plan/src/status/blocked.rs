@@ -59,6 +59,16 @@ pub fn awaiting_restore(generation: i64, restore: &str, previous: Option<&Stream
     blocked(generation, (ConditionStatus::False, RunReason::AwaitingRestore.as_str(), &text), None, previous, now)
 }
 
+/// The status of an object whose stream is not created, because its cluster awaits a Restore that does not exist.
+#[doc(hidden)]
+pub fn restore_not_found(generation: i64, restore: &str, previous: Option<&StreamStatus>, now: Now) -> StreamStatus {
+    let text = format!(
+        "the StreamCluster's spec.awaitRestore names Restore {restore}, which does not exist for that cluster; \
+         apply it, or remove that field to start with an empty stream"
+    );
+    blocked(generation, (ConditionStatus::False, RunReason::AwaitingRestore.as_str(), &text), None, previous, now)
+}
+
 /// The StreamCluster's own explanation of its outage. It is copied into the status of its unreachable streams, so that
 /// an administrator need not look at both objects.
 pub fn cluster_trouble(cluster: &str, conditions: &[Condition]) -> Option<String> {

@@ -1,5 +1,9 @@
 //! The Jobs of Backups and Restores, and the status that their runs give.
 
+mod identities;
+mod restores;
+mod results;
+
 use headwater_crds::backup::RunStatus;
 use headwater_crds::conditions::RunReason;
 use headwater_crds::{Backup, Restore, StreamCluster};
@@ -152,6 +156,8 @@ fn a_restore_holds_back_only_the_streams_that_it_may_create() {
         ("accounts: [$G]", false),
         ("streams: [A, shop/S]", true),
         ("streams: [S]", false),
+        ("exclude: [shop/S]", false),
+        ("exclude: [S]", true),
         ("streams: [shop/S], newName: COPY", false),
         ("streams: [shop/A], newName: S", true),
         ("streams: [A], newName: shop/S", true),
