@@ -1,0 +1,62 @@
+# Health checks for Headwater's nine kinds, as a patch for Argo CD's ConfigMap:
+#
+#   kubectl patch configmap argocd-cm -n argocd --type=merge --patch-file packaging/argocd/health.yaml
+#
+# The script needs none of Lua's optional libraries.
+data:
+  resource.customizations.health.headwater.dev_StreamCluster: &health |
+    local status = obj.status or {}
+    local conditions = {}
+    for _, condition in ipairs(status.conditions or {}) do
+      conditions[condition.type] = condition
+    end
+
+    local function holds(type)
+      return conditions[type] ~= nil and conditions[type].status == "True"
+    end
+
+    local function because(type, reason)
+      return conditions[type] ~= nil and conditions[type].reason == reason
+    end
+
+    local function health(state, type)
+      local message = conditions[type].reason
+      if (conditions[type].message or "") ~= "" then
+        message = message .. ": " .. conditions[type].message
+      end
+      return {status = state, message = message}
+    end
+
+    if status.observedGeneration ~= obj.metadata.generation or conditions.Ready == nil then
+      return {status = "Progressing", message = "the operator has yet to see this spec"}
+    end
+    for _, type in ipairs({"DataLost", "Stalled"}) do
+      if holds(type) then
+        return health("Degraded", type)
+      end
+    end
+    if because("Ready", "Suspended") or because("Ready", "Paused") then
+      return health("Suspended", "Ready")
+    end
+    -- A pause does not hide an outage.
+    if not holds("Ready") then
+      return health("Progressing", "Ready")
+    end
+    for _, type in ipairs({"Reconciling", "RolloutComplete"}) do
+      if because(type, "Paused") then
+        return health("Suspended", type)
+      end
+    end
+    -- A schedule is Ready before its first run, and no sync should wait for a run.
+    if holds("Reconciling") and obj.kind ~= "Backup" then
+      return health("Progressing", "Reconciling")
+    end
+    return health("Healthy", "Ready")
+  resource.customizations.health.headwater.dev_Stream: *health
+  resource.customizations.health.headwater.dev_Consumer: *health
+  resource.customizations.health.headwater.dev_KeyValue: *health
+  resource.customizations.health.headwater.dev_ObjectStore: *health
+  resource.customizations.health.headwater.dev_Account: *health
+  resource.customizations.health.headwater.dev_User: *health
+  resource.customizations.health.headwater.dev_Backup: *health
+  resource.customizations.health.headwater.dev_Restore: *health
