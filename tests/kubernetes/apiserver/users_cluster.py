@@ -7,7 +7,7 @@ import ipaddress
 import json
 import os
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from harness import Node, World
@@ -33,9 +33,9 @@ def secret(name: str, space: str = SPACE) -> Login:
     return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
 
-def put_secret(name: str, data: Login) -> None:
+def put_secret(name: str, data: Login, space: str = SPACE) -> None:
     manifest = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data}
-    kubectl("apply", "-n", SPACE, "-f", "-", stdin=json.dumps(manifest))
+    kubectl("apply", "-n", space, "-f", "-", stdin=json.dumps(manifest))
 
 
 def is_at(kind: str, name: str, reason: str, text: str = "", space: str = SPACE) -> bool:
@@ -47,21 +47,27 @@ def is_at(kind: str, name: str, reason: str, text: str = "", space: str = SPACE)
 
 
 class Cluster:
-    def __init__(self, world: World, own_file: str) -> None:
-        self.dir = world.dir
+    def __init__(
+        self, world: World, own_file: str, space: str = SPACE, first_block: int = 64, flags: Sequence[str] = ()
+    ) -> None:
+        """A second cluster needs its own namespace, and its own `first_block` of loopback addresses."""
+        self.space, self.flags = space, flags
+        self.dir = world.dir if space == SPACE else world.dir / space
+        (self.dir / "log").mkdir(parents=True, exist_ok=True)
         self._issue_certificate()
-        kubectl("create", "namespace", SPACE)
-        put_secret("headwater-admin", {"token": world.token})
-        put_secret("own", {"auth.toml": own_file})
-        put_secret("tls", {name: (self.dir / name).read_text() for name in ("tls.crt", "tls.key", "ca.crt")})
+        kubectl("create", "namespace", space)
+        put_secret("headwater-admin", {"token": world.token}, space)
+        put_secret("own", {"auth.toml": own_file}, space)
+        put_secret("tls", {name: (self.dir / name).read_text() for name in ("tls.crt", "tls.key", "ca.crt")}, space)
         spec: Any = {"users": {"enabled": True}, "auth": {"secretName": "own"}, "tls": {"secretName": "tls"}}
-        declare("StreamCluster", "headwater", **spec)
-        pod = wait_until(TIMEOUT, "the last pod exists", lambda: get("pod", "headwater-2", SPACE))
+        declare("StreamCluster", "headwater", space=space, **spec)
+        pod = wait_until(TIMEOUT, "the last pod exists", lambda: get("pod", "headwater-2", space))
         sources = [each for volume in pod["spec"]["volumes"] for each in volume.get("projected", {}).get("sources", [])]
         self.mounted = next(each["secret"]["name"] for each in sources if "auth.toml" in json.dumps(each))
 
         peers = copy.copy(world)
-        hosts = [str(ipaddress.ip_address(f"127.{block}.0.0") + os.getpid()) for block in (64, 128, 192)]
+        peers.dir = self.dir
+        hosts = [str(ipaddress.ip_address(f"127.{first_block + n}.0.0") + os.getpid()) for n in (0, 64, 128)]
         self.nodes: list[Any] = [Node(peers, f"headwater-{n}", host=host, http=8222) for n, host in enumerate(hosts)]
         peers.nodes = self.nodes
         # The node whose kubelet does not update the mounted Secret.
@@ -69,7 +75,7 @@ class Cluster:
         self._deliver()
         for node in self.nodes:
             self._start(node)
-        self.reaches("StreamCluster", "headwater")
+        self.reaches("StreamCluster", "headwater", space=space)
 
     def _issue_certificate(self) -> None:
         new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
@@ -80,16 +86,16 @@ class Cluster:
 
     def _start(self, node: Any) -> None:
         files = {"auth": f"{node.name}.toml", "tls-cert": "tls.crt", "tls-key": "tls.key"}
-        node.start(*(f"--{flag}-file={self.dir / name}" for flag, name in files.items()))
+        node.start(*(f"--{flag}-file={self.dir / name}" for flag, name in files.items()), *self.flags)
         atexit.register(node.process.kill)
         conditions = [{"type": kind, "status": "True"} for kind in ("PodScheduled", "Ready")]
         status = {"phase": "Running", "podIP": node.host, "podIPs": [{"ip": node.host}], "conditions": conditions}
-        wait_until(TIMEOUT, "the pod exists", lambda: get("pod", node.name, SPACE))
+        wait_until(TIMEOUT, "the pod exists", lambda: get("pod", node.name, self.space))
         patch = json.dumps({"status": status})
-        kubectl("patch", "pod", node.name, "-n", SPACE, "--subresource=status", "--type=merge", "-p", patch)
+        kubectl("patch", "pod", node.name, "-n", self.space, "--subresource=status", "--type=merge", "-p", patch)
 
     def _deliver(self) -> None:
-        text, new = secret(self.mounted)["auth.toml"], self.dir / "auth.new"
+        text, new = secret(self.mounted, self.space)["auth.toml"], self.dir / "auth.new"
         for node in self.nodes:
             if node.name != self.stuck:
                 new.write_text(text)
