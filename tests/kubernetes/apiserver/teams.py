@@ -28,7 +28,7 @@ def started(world: World) -> Cluster:
     for space in (SHOP, BANK, OUTSIDER, LONER):
         kubectl("create", "namespace", space)
     own_file = '[[users]]\nuser = "own"\npassword = "own-password"\n'
-    return Cluster(world, own_file, space=PLATFORM, first_block=65, flags=[f"--remotes-file={remotes}"])
+    return Cluster(world, own_file, space=PLATFORM, first_block=1, flags=[f"--remotes-file={remotes}"])
 
 
 def allow(bindings: dict[str, str], *flags: str, space: str = PLATFORM, ok: bool = True) -> str:
