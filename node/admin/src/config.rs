@@ -1,5 +1,7 @@
 //! What planners read from a stream's JetStream configuration.
 
+#[doc(hidden)]
+pub use headwater_protocol::api::replay_limit;
 use headwater_protocol::api::stream_config::StreamSource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

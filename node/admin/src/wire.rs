@@ -7,11 +7,15 @@
 mod details;
 mod lost;
 mod memory;
+#[doc(hidden)]
+pub mod replay;
 
 use crate::{ReplicaPhase, ReplicaRole, Storage, SyncMode, config};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+#[doc(hidden)]
+pub use self::details::FullReport;
 pub use self::details::{Contents, DetailedReport, NodeDetails, OriginReport, RecoveryRecord, ReplicaDetails};
 pub use self::lost::is_lost;
 pub use self::memory::{MemoryPressure, MemoryReport, NodeMemory, NodeResources};

@@ -74,6 +74,9 @@ pub struct FlushFacts {
     pub removed_bytes: u64,
     /// Bytes of the last checkpoint's state image; 0 if checkpoints must not be spaced out for it.
     pub image_bytes: u64,
+    /// The stream's limit on the bytes that a restart replays. A checkpoint starts at half of it, which leaves the
+    /// other half for what is applied while the checkpoint runs.
+    pub max_replay_bytes: Option<u64>,
     /// Applied index.
     pub applied: LogIndex,
     /// Stored index.
@@ -128,6 +131,7 @@ pub fn decide(facts: &FlushFacts) -> FlushWant {
     };
     let age = if facts.flush_sync { CHECKPOINT_AGE_SYNC_NS } else { CHECKPOINT_AGE_NS };
     let spacing = facts.image_bytes.saturating_mul(BYTES_PER_IMAGE_BYTE).clamp(CHECKPOINT_BYTES, CHECKPOINT_BYTES_MAX);
+    let spacing = facts.max_replay_bytes.map_or(spacing, |limit| spacing.min(limit / 2).max(1));
     let checkpoint = facts.log_pressure
         || facts.since_checkpoint_bytes >= spacing
         || facts.removed_bytes >= REMOVED_BYTES
@@ -159,6 +163,23 @@ mod tests {
         watch.applied(100);
         assert!(watch.poll(), "a small entry can remove much");
         assert_eq!((0..2 * RESURVEY_POLLS).filter(|_| watch.poll()).count(), 2);
+    }
+
+    #[test]
+    fn a_replay_limit_brings_checkpoints_forward_and_never_delays_them() {
+        let is_due = |since_checkpoint_bytes, image_bytes, limit| {
+            let facts = FlushFacts {
+                applied: LogIndex::new(9),
+                since_checkpoint_bytes,
+                image_bytes,
+                max_replay_bytes: Some(limit),
+                ..FlushFacts::default()
+            };
+            decide(&facts) == FlushWant::Checkpoint
+        };
+        assert!(is_due(1 << 20, 0, 2 << 20) && !is_due((1 << 20) - 1, 0, 2 << 20));
+        assert!(is_due(16 << 20, 1 << 30, 32 << 20), "whatever the image costs");
+        assert!(is_due(CHECKPOINT_BYTES, 0, 1 << 40));
     }
 
     #[test]

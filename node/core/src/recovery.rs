@@ -418,6 +418,12 @@ impl PhaseLatch {
         self.phase == Phase::Recovered
     }
 
+    /// The index that the replica must reach. `None` until it has heard from a leader.
+    #[doc(hidden)]
+    pub fn target(&self) -> Option<LogIndex> {
+        self.target
+    }
+
     /// The index that a checkpoint must cover before the replica is recovered. `None` until the replica has applied it.
     pub fn barrier(&self) -> Option<LogIndex> {
         self.barrier

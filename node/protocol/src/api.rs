@@ -17,6 +17,8 @@ pub mod limits;
 pub mod message;
 pub mod origins;
 pub mod page;
+#[doc(hidden)]
+pub mod replay_limit;
 pub mod route;
 pub mod stream;
 pub mod stream_config;

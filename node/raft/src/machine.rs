@@ -79,6 +79,9 @@ pub trait Replica: Send + Sync + 'static {
     fn install(&self, head: SnapshotHead, staged: crate::transfer::Staged) -> BoxFuture<'_, io::Result<()>>;
     /// A snapshot transfer received this many bytes over the network.
     fn fetched(&self, _bytes: u64) {}
+    /// The bytes that a snapshot transfer has received, and those that it needs in all. `None` once it has ended.
+    #[doc(hidden)]
+    fn receiving(&self, _progress: Option<(u64, u64)>) {}
     /// An incoming snapshot cannot be written because of a transient error, such as a full disk.
     fn cannot_stage(&self, error: &io::Error);
     /// The leader's log conflicts with entries that this replica has committed, so the voters have lost them. A learner

@@ -317,9 +317,12 @@ impl Receiver {
             return socket.write_last(&answer(&vote)).await;
         }
         let staging = transfer::Staging { disk: Arc::clone(&self.disk), dir: staging.clone() };
+        let on_progress = |done: u64, total: u64| member.replica.receiving(Some((done, total)));
+        let (files, own) = (&header.files, own_files.clone());
         let received =
-            transfer::receive(&mut socket, &header.files, staging.clone(), own_files.clone(), &mut reuse, &newest);
-        let (staged, moved) = match received.await {
+            transfer::receive(&mut socket, files, staging.clone(), own, &mut reuse, &newest, on_progress).await;
+        member.replica.receiving(None);
+        let (staged, moved) = match received {
             Err(error) if passes(&error) => {
                 // The error is transient, such as a full disk, and the staged files may be the cause. Abandoning them
                 // lets the replica delete them when it is reopened. That call fails harmlessly if none has arrived.

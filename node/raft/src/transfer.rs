@@ -206,7 +206,7 @@ pub(super) struct Moved {
 
 /// Receives those of `files` that are missing into `staging`, which then holds `files`, all fsynced, and indexes of
 /// their blocks. `own` is the directory of the replica that they will replace. Fails early if the transfer is
-/// superseded.
+/// superseded. `on_progress` gets the bytes that have arrived, and those of all missing files.
 pub(super) async fn receive(
     socket: &mut impl Duplex,
     files: &[FileEntry],
@@ -214,6 +214,7 @@ pub(super) async fn receive(
     own: Option<PathBuf>,
     reuse: &mut Reuse,
     superseded: &CancellationToken,
+    on_progress: impl Fn(u64, u64) + Send + Sync,
 ) -> io::Result<(Staged, Moved)> {
     for file in files {
         checked(&file.name)?;
@@ -229,6 +230,8 @@ pub(super) async fn receive(
     let wanted = Wanted { files: files.iter().enumerate().filter(missing).map(|(index, _)| index).collect() };
     let mut moved = Moved { received: 0, reused: kept.iter().map(|file| file.bytes).sum() };
     unless_superseded(superseded, want(socket, &wanted)).await?;
+    let missing_bytes: u64 = wanted.files.iter().map(|index| files[*index].bytes).sum();
+    on_progress(0, missing_bytes);
     for index in wanted.files {
         let file = &files[index];
         let name = file.name.clone();
@@ -242,6 +245,7 @@ pub(super) async fn receive(
             staging
                 .run(move |_| writer.write_at(offset, &buf).map(|()| writer.begin_writeback(offset, n as u64)))
                 .await?;
+            on_progress(moved.received + offset + n as u64, missing_bytes);
         }
         moved.received += file.bytes;
         // Only immutable files are recorded, because a later transfer could not recognize the others. A file is
@@ -344,9 +348,16 @@ mod tests {
             let bytes = read_file(disk, path)?;
             if bytes.iter().all(|byte| *byte == bytes[0]) { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
         });
-        let moved =
-            receive(&mut socket, &entries, staging, own.map(Path::to_owned), &mut reuse, &CancellationToken::new())
-                .await;
+        let moved = receive(
+            &mut socket,
+            &entries,
+            staging,
+            own.map(Path::to_owned),
+            &mut reuse,
+            &CancellationToken::new(),
+            |_, _| {},
+        )
+        .await;
         sender.await.map_err(io::Error::other)?.and(moved).map(|(_, moved)| moved)
     }
 

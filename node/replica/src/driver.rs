@@ -43,7 +43,9 @@ use self::log::LogDriver;
 use self::loss_copies::LossCopies;
 pub(crate) use self::loss_copies::pass_on_losses;
 use self::status::Status;
+use crate::histories::Histories;
 use crate::machine::{Effects, Machine};
+use crate::meter::Meter;
 use crate::no_sync_mutex::NoSyncMutex;
 use crate::ports::{Clients, Env};
 use crate::recorder::Recorder;
@@ -55,6 +57,10 @@ use crate::{AckWriter, ReplicaSpec};
 #[derive(Default)]
 pub(crate) struct Recovery {
     pub(crate) recorder: Mutex<Recorder>,
+    /// Starts over whenever the files are opened.
+    pub(crate) meter: Mutex<Meter>,
+    /// Shared by all replicas of the node.
+    pub(crate) histories: Arc<Histories>,
     /// Set while a member is kept from its group because it is corrupt or may have lost acknowledged entries, and after
     /// it resumes until the group has a leader: its id, and the state that it reports to its peers.
     pub(crate) quarantine: Mutex<Option<(RaftNodeId, Standing)>>,

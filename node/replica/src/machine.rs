@@ -133,7 +133,7 @@ impl Machine {
         unflushed: Charge,
         now: Instant,
     ) -> Self {
-        let Loaded { state, store, head, is_installed, .. } = loaded;
+        let Loaded { state, store, head, is_installed, replayed, .. } = loaded;
         Self {
             log: Log::new(&spec, head.clone(), mark),
             spec,
@@ -144,7 +144,7 @@ impl Machine {
             leader: None,
             gate: AckGate::default(),
             budget: GroupBudget::new(Arc::clone(unflushed.budget())),
-            flush: FlushState::new(head, is_installed, unflushed, now),
+            flush: FlushState::new(head, is_installed, replayed.bytes, unflushed, now),
             weakest_mode: WeakestMode::new(SyncMode::Always),
             health,
             cold_reads: ColdReads::default(),

@@ -1,6 +1,6 @@
 //! Measures a replica's recovery and keeps the record of the last one.
 //!
-//! Records are not written to disk: every start of the node is a new recovery, which would replace them (ADR 18).
+//! That record is of this boot (ADR 18). Earlier ones are in the node's `histories`.
 
 use headwater_admin::LastRecovery;
 use headwater_admin::RecoveryCause;
@@ -141,9 +141,15 @@ impl Recorder {
 
     /// The replica has recovered. `stream` is empty for the catalog.
     pub fn finish(&mut self, stream: &str) {
-        let Some(Running { mut record, began, .. }) = self.running.take() else { return };
+        self.complete(stream);
+    }
+
+    /// As [`finish`](Self::finish). Returns the record, if a recovery was in progress.
+    pub(crate) fn complete(&mut self, stream: &str) -> Option<RecoveryRecord> {
+        let Running { mut record, began, .. } = self.running.take()?;
         record.duration_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         tracing::info!(stream, "the replica {}", LastRecovery::from(record));
         self.last = Some(record);
+        self.last
     }
 }

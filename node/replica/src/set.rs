@@ -1,6 +1,7 @@
 //! The replicas of one node, kept in line with the catalog, which is the cluster's replicated list of streams and their
 //! placements. A supervisor task for each stream opens, repairs and removes its replica.
 
+mod history;
 mod open;
 mod peers;
 mod rejoin;
@@ -24,6 +25,7 @@ pub(crate) use self::shrink::Verification;
 use self::slots::Slots;
 use self::supervisor::Supervisor;
 use crate::files::claim::{self, RemoveError};
+use crate::histories::Histories;
 use crate::machine::Machine;
 use crate::ports::Env;
 use crate::ticks::Ticks;
@@ -41,13 +43,21 @@ pub struct Replicas {
     opening: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
     ticks: Arc<Ticks>,
+    histories: Arc<Histories>,
 }
 
 impl Replicas {
     pub fn new(env: Env) -> Self {
         let opening = Arc::new(Semaphore::new(OPENING_MAX));
         let verifying = Arc::new(Semaphore::new(shrink::VERIFYING_MAX));
-        Self { env: Arc::new(env), slots: Arc::default(), opening, verifying, ticks: Arc::default() }
+        Self {
+            env: Arc::new(env),
+            slots: Arc::default(),
+            opening,
+            verifying,
+            ticks: Arc::default(),
+            histories: Arc::default(),
+        }
     }
 
     /// Opens, reconfigures or retires this node's replica of a stream. Call it for every new or changed record.
@@ -103,7 +113,7 @@ impl Replicas {
         for (stream, groups) in due {
             // The record may be newer than the caller's last reconciliation.
             self.close(stream).await;
-            if let Err(error) = remove_files(&self.env, stream, groups).await {
+            if let Err(error) = remove_files(self, stream, groups).await {
                 tracing::error!(%stream, %error, "the removed stream's data could not be deleted");
             }
         }
@@ -133,8 +143,10 @@ fn groups_of(entry: &StreamEntry) -> BTreeSet<GroupId> {
     entry.past_groups.iter().copied().chain([entry.group]).collect()
 }
 
-async fn remove_files(env: &Arc<Env>, id: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
+async fn remove_files(set: &Replicas, id: StreamId, groups: BTreeSet<GroupId>) -> Result<(), RemoveError> {
+    let env = &set.env;
     env.blocking(move |env| claim::remove(env, id, groups)).await?;
+    set.histories.remove(id.get());
     let (catalog, node) = (Arc::clone(&env.catalog), env.node.name.clone());
     env.spawn(id, async move {
         // If the proposal fails, the next start or catalog change repeats it.

@@ -1,6 +1,7 @@
 //! `headwater recovery`: every replica of every stream, as its own node sees it.
 
 mod check;
+mod history;
 
 use std::collections::HashMap;
 use std::io::IsTerminal as _;
@@ -13,7 +14,7 @@ use headwater_admin::table::{Table, escape, printable};
 use headwater_admin_client::without_login;
 use headwater_crds::status::LastRecovery;
 use headwater_crds::{ReplicaPhase, ReplicaRole};
-use headwater_plan::wire::{DetailedReport, Durability, GroupReport, RecoveryReport, Snapshot};
+use headwater_plan::wire::{DetailedReport, Durability, FullReport, GroupReport, RecoveryReport, Snapshot};
 use serde_json::json;
 
 use super::home;
@@ -45,6 +46,9 @@ pub(crate) struct RecoveryArgs {
     /// Fail unless every node answers, and every stream shown has all its replicas recovered and voting
     #[arg(long, conflicts_with = "watch")]
     check: bool,
+    /// List the last recoveries of each replica, oldest first, including those before a restart
+    #[arg(long, conflicts_with_all = ["watch", "check"])]
+    history: bool,
     /// Print JSON: one line per poll, with one object per node
     #[arg(long)]
     json: bool,
@@ -63,21 +67,27 @@ pub(crate) struct Seen<R = RecoveryReport> {
     pub(crate) report: Result<R, Arc<anyhow::Error>>,
 }
 
-impl Seen<DetailedReport> {
+impl Seen<FullReport> {
     fn without_details(&self) -> Seen {
-        let report = self.report.as_ref().map(|detailed| detailed.report.clone()).map_err(Arc::clone);
+        let report = self.report.as_ref().map(|full| full.detailed.report.clone()).map_err(Arc::clone);
         Seen { name: self.name.clone(), url: self.url.clone(), report }
     }
 }
 
 pub(crate) async fn run(args: RecoveryArgs) -> anyhow::Result<ExitCode> {
     let client = AdminClient::new(args.admin_token_file.as_deref().map(read_token).transpose()?)?;
+    if args.history {
+        return history::run(&client, &args).await;
+    }
     loop {
         let mut detailed = poll_in_detail(&client, &members(&client, &args.url).await).await;
         let mut seen: Vec<Seen> = detailed.iter().map(Seen::without_details).collect();
         let missing = args.stream.as_deref().filter(|name| keep_only(&mut seen, name) == 0);
         for node in detailed.iter_mut().filter_map(|node| node.report.as_mut().ok()) {
-            node.report.groups.retain(|group| args.stream.as_ref().is_none_or(|name| group.qualified_name() == *name));
+            node.detailed
+                .report
+                .groups
+                .retain(|group| args.stream.as_ref().is_none_or(|name| group.qualified_name() == *name));
         }
         let text = if args.json { render_json(&detailed) } else { render_text(&seen, &detailed) };
         let mut text = printable(&text);
@@ -147,28 +157,36 @@ pub(crate) async fn poll(client: &AdminClient, members: &[Member]) -> Vec<Seen> 
     poll_in_detail(client, members).await.iter().map(Seen::without_details).collect()
 }
 
-async fn poll_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<DetailedReport>> {
+async fn poll_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<FullReport>> {
     join_all(members.iter().map(|member| async {
-        let report = client.detailed_recovery(&member.url).await;
-        let name = report.as_ref().map_or_else(|_| member.name.clone(), |r| r.report.node.clone());
+        let report = client.full_recovery(&member.url).await;
+        let name = report.as_ref().map_or_else(|_| member.name.clone(), |r| r.detailed.report.node.clone());
         Seen { name, url: member.url.clone(), report: report.map_err(|error| Arc::new(error.into())) }
     }))
     .await
 }
 
 /// The table, the recovery records and, if the table has a replica, its legend.
-fn render_text(seen: &[Seen], detailed: &[Seen<DetailedReport>]) -> String {
+fn render_text(seen: &[Seen], detailed: &[Seen<FullReport>]) -> String {
     let has_replicas = seen.iter().any(|node| node.report.as_ref().is_ok_and(|report| !report.groups.is_empty()));
     format!("{}{}{}", render(seen, None), render_records(detailed), if has_replicas { LEGEND } else { "" })
 }
 
-/// One line for each replica that has completed a recovery.
-fn render_records(seen: &[Seen<DetailedReport>]) -> String {
+/// The lines on each replica's last recovery, on a running one, and on what a crash would replay.
+fn render_records(seen: &[Seen<FullReport>]) -> String {
     let mut text = String::new();
-    for DetailedReport { report, details, .. } in seen.iter().filter_map(|node| node.report.as_ref().ok()) {
+    for FullReport { detailed, replays } in seen.iter().filter_map(|node| node.report.as_ref().ok()) {
+        let DetailedReport { report, details, .. } = detailed;
         for group in &report.groups {
-            if let Some(record) = details.get(&group.group).and_then(|details| details.last_recovery) {
-                text += &format!("{}: {}: {}\n", report.node, stream_name(group), LastRecovery::from(record));
+            let last = details.get(&group.group).and_then(|details| details.last_recovery);
+            let now = replays.get(&group.group).copied().unwrap_or_default();
+            let lines = [
+                last.map(|record| LastRecovery::from(record).to_string()),
+                now.progress.map(|progress| progress.to_string()),
+                now.replay.map(|replay| replay.to_string()),
+            ];
+            for line in lines.into_iter().flatten() {
+                text += &format!("{}: {}: {line}\n", report.node, stream_name(group));
             }
         }
     }

@@ -118,6 +118,7 @@ enum Kind {
     Replica,
     FailureNote,
     Losses,
+    Recoveries,
     Arrivals,
     Erased,
     Doubts,
@@ -143,6 +144,7 @@ impl Kind {
             LOCK_FILE => Some(Self::Lock),
             FAILURE_NOTE_FILE => Some(Self::FailureNote),
             ARRIVALS_FILE => Some(Self::Arrivals),
+            crate::recovery_file::FILE => Some(Self::Recoveries),
             crate::wal::erasure::FILE => Some(Self::Erased),
             crate::wal::doubts::FILE => Some(Self::Doubts),
             "snapshot" => Some(Self::Mark),
@@ -150,16 +152,15 @@ impl Kind {
             _ if name.ends_with(replica_file::SUFFIX) => Some(Self::Replica),
             _ if name.ends_with(loss_file::SUFFIX) => Some(Self::Losses),
             _ if name.ends_with(".replica.tmp") || name.ends_with(".losses.tmp") => Some(Self::Leftover),
-            "checkpoint.tmp" | "hard-state.tmp" | "arrived.tmp" | "erased.tmp" | "doubts.tmp" | "snapshot.new" => {
-                Some(Self::Leftover)
-            }
+            "checkpoint.tmp" | "hard-state.tmp" | "arrived.tmp" | "erased.tmp" | "doubts.tmp" | "recoveries.tmp"
+            | "snapshot.new" => Some(Self::Leftover),
             _ => None,
         }
     }
 
     /// Identifies a file by its first bytes, for when it was renamed.
     fn of_bytes(bytes: &[u8]) -> Option<Self> {
-        let kinds: [(&[u8], Self); 12] = [
+        let kinds: [(&[u8], Self); 13] = [
             (b"HWWALSEG", Self::Segment),
             (b"HWSBLOCK", Self::Block),
             (b"HWBI", Self::BlockIndex),
@@ -168,6 +169,7 @@ impl Kind {
             (b"headwater-hard-state ", Self::HardState),
             (b"headwater-replica ", Self::Replica),
             (b"headwater-losses ", Self::Losses),
+            (b"headwater-recoveries ", Self::Recoveries),
             (b"headwater-arrived ", Self::Arrivals),
             (b"headwater-doubts ", Self::Doubts),
             (b"headwater-erased ", Self::Erased),
@@ -333,6 +335,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::HardState => files::hard_state(path, &bytes, page),
         Kind::FailureNote => files::failure_note(&bytes, page),
         Kind::Losses => files::losses(path, &bytes, page),
+        Kind::Recoveries => files::recoveries(path, &bytes, page),
         Kind::Arrivals => files::arrivals(path, &bytes, page),
         Kind::Erased => files::erased(path, &bytes, page),
         Kind::Doubts => files::doubts(path, &bytes, page),

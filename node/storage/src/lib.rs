@@ -20,6 +20,8 @@ pub mod hard_state;
 pub mod identity;
 pub mod layout;
 pub mod loss_file;
+#[doc(hidden)]
+pub mod recovery_file;
 pub mod replica_file;
 pub mod resources;
 pub mod set_aside;

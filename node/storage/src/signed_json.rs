@@ -11,9 +11,13 @@ use crate::envelope::FileError;
 
 /// `prefix` is the first line up to the checksum, including the space before it.
 pub(crate) fn encode(prefix: &str, value: &impl Serialize) -> Vec<u8> {
-    let json = serde_json::to_vec_pretty(value).expect("plain fields always have a JSON form");
-    let mut bytes = format!("{prefix}{:08x}\n", crc32c(&json)).into_bytes();
-    bytes.extend_from_slice(&json);
+    sign(prefix, &serde_json::to_vec_pretty(value).expect("plain fields always have a JSON form"))
+}
+
+/// As [`encode`], for a value that is already JSON.
+pub(crate) fn sign(prefix: &str, json: &[u8]) -> Vec<u8> {
+    let mut bytes = format!("{prefix}{:08x}\n", crc32c(json)).into_bytes();
+    bytes.extend_from_slice(json);
     bytes
 }
 

@@ -1,6 +1,7 @@
 //! The admin API client. Every call has a deadline and a response size limit, and the token is never logged.
 
 mod consumers;
+mod recoveries;
 
 use std::time::Duration;
 

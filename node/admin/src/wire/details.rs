@@ -6,6 +6,7 @@ use crate::{LastRecovery, RecoveryCause};
 use headwater_protocol::rfc3339::ApiTime;
 use serde::{Deserialize, Serialize};
 
+use super::replay::{NodeReplays, ReplayDetails};
 use super::{GroupReport, NodeResources, RecoveryReport, StoreSpace, id_text};
 
 /// A completed recovery of one replica. [`LastRecovery`] describes the fields.
@@ -83,13 +84,21 @@ pub struct ReplicaDetails {
 /// The details of one node's replicas, by group id.
 pub type NodeDetails = BTreeMap<u64, ReplicaDetails>;
 
-/// The whole body of `GET /v1/recovery`.
+/// The body of `GET /v1/recovery`, without replay estimates and progress.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Json", into = "Json")]
 pub struct DetailedReport {
     pub report: RecoveryReport,
     pub details: NodeDetails,
     pub resources: Option<NodeResources>,
+}
+
+/// The whole body of `GET /v1/recovery`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Json", into = "Json")]
+pub struct FullReport {
+    pub detailed: DetailedReport,
+    pub replays: NodeReplays,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -114,14 +123,26 @@ struct Group {
     report: GroupReport,
     #[serde(flatten)]
     details: ReplicaDetails,
+    #[serde(flatten)]
+    replay: ReplayDetails,
 }
 
 impl From<DetailedReport> for Json {
-    fn from(DetailedReport { report, details, resources }: DetailedReport) -> Self {
+    fn from(detailed: DetailedReport) -> Self {
+        FullReport { detailed, replays: NodeReplays::new() }.into()
+    }
+}
+
+impl From<FullReport> for Json {
+    fn from(FullReport { detailed: DetailedReport { report, details, resources }, replays }: FullReport) -> Self {
         let RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level } = report;
         let groups = groups
             .into_iter()
-            .map(|report| Group { details: details.get(&report.group).cloned().unwrap_or_default(), report })
+            .map(|report| Group {
+                details: details.get(&report.group).cloned().unwrap_or_default(),
+                replay: replays.get(&report.group).copied().unwrap_or_default(),
+                report,
+            })
             .collect();
         Self { cluster_id, resources, node, node_id, boot_id, groups, space, format_level }
     }
@@ -136,5 +157,12 @@ impl From<Json> for DetailedReport {
             details,
             resources,
         }
+    }
+}
+
+impl From<Json> for FullReport {
+    fn from(json: Json) -> Self {
+        let replays = json.groups.iter().map(|group| (group.report.group, group.replay)).collect();
+        Self { detailed: json.into(), replays }
     }
 }

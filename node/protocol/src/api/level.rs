@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::error::{self, ApiError};
-use crate::api::stream_config::HEADWATER_KEYS;
+use crate::api::stream_config::SETTING_KEYS;
 use crate::headers::{HeaderBlock, name};
 use crate::info::{API_LEVEL, REPORTED_VERSION};
 
@@ -64,7 +64,7 @@ pub fn user_entries(metadata: &Metadata) -> impl Iterator<Item = (&str, &str)> {
 /// when it comes back in an update or a restore.
 pub(crate) fn size(metadata: &Metadata) -> usize {
     let is_added =
-        |key: &str| [META_REQUIRED_LEVEL, META_LEVEL, META_VERSION].contains(&key) || HEADWATER_KEYS.contains(&key);
+        |key: &str| [META_REQUIRED_LEVEL, META_LEVEL, META_VERSION].contains(&key) || SETTING_KEYS.contains(&key);
     metadata.iter().filter(|(key, _)| !is_added(key)).map(|(key, value)| key.len() + value.len()).sum()
 }
 

@@ -249,9 +249,11 @@ pub struct StreamConfig {
 pub const HEADWATER_PREFIX: &str = "headwater.";
 pub(crate) const SYNC_MODE: &str = "headwater.sync_mode";
 pub(crate) const SYNC_INTERVAL: &str = "headwater.sync_interval";
+/// The keys under [`HEADWATER_PREFIX`] that set a stream's durability.
+pub const HEADWATER_KEYS: [&str; 3] = ["headwater.allow_async_flush", SYNC_INTERVAL, SYNC_MODE];
 /// Every key under [`HEADWATER_PREFIX`]. Any other is rejected, because it would look like a setting and have no
 /// effect.
-pub const HEADWATER_KEYS: [&str; 3] = ["headwater.allow_async_flush", SYNC_INTERVAL, SYNC_MODE];
+pub(crate) const SETTING_KEYS: [&str; 4] = [HEADWATER_KEYS[0], super::replay_limit::KEY, SYNC_INTERVAL, SYNC_MODE];
 
 impl StreamConfig {
     /// Whether a create or update with `self` would change `current`: server-owned metadata does not count, nor do
@@ -323,7 +325,7 @@ pub(crate) fn keep_unnamed_settings(wanted: &mut Metadata, current: &Metadata) {
     let other_mode = wanted.get(SYNC_MODE).is_some_and(|mode| current.get(SYNC_MODE) != Some(mode));
     for (key, value) in current
         .iter()
-        .filter(|(key, _)| HEADWATER_KEYS.contains(&key.as_str()))
+        .filter(|(key, _)| SETTING_KEYS.contains(&key.as_str()))
         .filter(|(key, _)| !(other_mode && key.as_str() == SYNC_INTERVAL))
     {
         wanted.entry(key.clone()).or_insert_with(|| value.clone());

@@ -12,9 +12,9 @@ pub use graph::{check_consumers, check_origins, check_restored_origins};
 
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
-    Discard, HEADWATER_KEYS, PersistMode, Retention, Storage, StreamConfig, keep_unnamed_settings, unknown_setting,
+    Discard, PersistMode, Retention, SETTING_KEYS, Storage, StreamConfig, keep_unnamed_settings, unknown_setting,
 };
-use crate::api::{level, unsupported};
+use crate::api::{level, replay_limit, unsupported};
 use crate::subject::{self, FilterSet};
 
 /// Most replicas of a stream.
@@ -192,9 +192,10 @@ fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfi
     if level::size(&config.metadata) > level::METADATA_BYTES_MAX {
         return invalid(format_args!("stream metadata exceeds maximum size of {} bytes", level::METADATA_BYTES_MAX));
     }
-    if let Some(key) = unknown_setting(&config.metadata, &HEADWATER_KEYS) {
-        return invalid(format_args!("metadata key {key:?} is not known; there are {}", HEADWATER_KEYS.join(", ")));
+    if let Some(key) = unknown_setting(&config.metadata, &SETTING_KEYS) {
+        return invalid(format_args!("metadata key {key:?} is not known; there are {}", SETTING_KEYS.join(", ")));
     }
+    replay_limit::normalize(&mut config)?;
     normalize_limits(&mut config, context)?;
     normalize_windows(&mut config, context.pedantic)?;
     check_replicas(&mut config, context)?;

@@ -85,6 +85,7 @@ impl Driver {
 
     async fn start_member(self: &Arc<Self>, member: &Member, entry: &StreamEntry) -> Result<RaftGroup, StartError> {
         let env = &self.env;
+        self.recovery.meter.lock().log_starts(Instant::now());
         let group = RaftGroup::start(GroupParams {
             kind: GroupKind::Stream,
             group: self.spec.group,

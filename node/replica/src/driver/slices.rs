@@ -7,6 +7,7 @@ use headwater_core::budget::Budget;
 use headwater_core::ids::LogPosition;
 use headwater_raft::Committed;
 use headwater_storage::blocks::PendingRead;
+use tokio::time::Instant;
 
 use super::Driver;
 use crate::machine::{Effects, Machine};
@@ -64,6 +65,7 @@ impl Driver {
             self.env.host.applied(&self.spec, frame, machine.state());
         }
         if machine.log().has_peers() && !machine.health().phase.is_recovered() {
+            self.recovery.meter.lock().applied(at, bytes, Instant::now());
             let mut recorder = self.recovery.recorder.lock();
             recorder.applied(at, if machine.leader().is_some() { 0 } else { bytes });
             if is_running && machine.log().mark().is_some_and(|mark| mark.at == at) {

@@ -12,6 +12,7 @@ use headwater_raft::transfer::{Outgoing, Staged};
 use headwater_raft::{Committed, LogPos, Members, SnapshotHead};
 use headwater_storage::FileError;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Driver;
 use super::slices::Pause;
@@ -132,6 +133,7 @@ impl headwater_raft::Replica for StateMachine {
                 driver.fail(Failure::transient(format!("a snapshot could not be installed: {error}")));
             })?;
             driver.recovery.recorder.lock().installed(head.at.index, loaded.lost.is_none());
+            driver.recovery.meter.lock().installed(head.at.index, Instant::now());
             driver.turn(|machine, fx| machine.finish_install(head, loaded, fx));
             Ok(())
         })
@@ -139,6 +141,10 @@ impl headwater_raft::Replica for StateMachine {
 
     fn fetched(&self, bytes: u64) {
         self.0.recovery.recorder.lock().fetched(bytes);
+    }
+
+    fn receiving(&self, progress: Option<(u64, u64)>) {
+        self.0.recovery.meter.lock().receiving(progress, Instant::now());
     }
 
     fn cannot_stage(&self, error: &io::Error) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use headwater_admin::RecoveryCause;
+use headwater_admin::wire::replay::PastRecovery;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Timestamp;
 use headwater_core::read_lease;
@@ -81,7 +82,12 @@ impl Driver {
     fn record_phase(&self, machine: &Machine, now: Timestamp) {
         let mut recorder = self.recovery.recorder.lock();
         match machine.health().phase.phase() {
-            Phase::Recovered if !machine.lifecycle().has_ended() => recorder.finish(&self.spec.name),
+            Phase::Recovered if !machine.lifecycle().has_ended() => {
+                let Some(record) = recorder.complete(&self.spec.name) else { return };
+                let meter = self.recovery.meter.lock();
+                let recovery = PastRecovery { record, bytes_replayed: Some(meter.replayed_bytes()) };
+                self.recovery.histories.add(self.spec.stream.get(), recovery, meter.bytes_per_second());
+            }
             Phase::Repairing | Phase::Failed { .. } => recorder.begin(RecoveryCause::Repair, Start::new(now)),
             _ => {}
         }

@@ -8,16 +8,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 use headwater_core::durability::Durability;
+use headwater_core::frame::Frame;
 use headwater_core::ids::{Generation, LogPosition, StreamSeq, Timestamp};
-use headwater_core::stream::{Lost, Settings, StreamState};
+use headwater_core::stream::{BlockIndex, Lost, Rebuild, Settings, StreamState};
 use headwater_raft::SnapshotHead;
 use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore};
 use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::LastStop;
+use tokio::time::Instant;
 
 use super::{OpenError, folders, log_check};
 use crate::ReplicaSpec;
+use crate::meter::Replayed;
 use crate::ports::Env;
 
 /// Bytes of written frames that a stream keeps in memory for consumers at its tail.
@@ -32,6 +35,31 @@ pub(crate) struct Loaded {
     pub(crate) is_installed: bool,
     /// Messages of an R1 stream that corruption has destroyed.
     pub(crate) lost: Option<Lost>,
+    /// What an R1 stream has replayed from its blocks.
+    pub(crate) replayed: Replayed,
+}
+
+/// Notes when the store has passed on the last of what its checkpoint covers. It reads the frames to replay after that.
+struct TimedRebuild<'a> {
+    state: &'a mut StreamState,
+    ended: Instant,
+}
+
+impl Rebuild for TimedRebuild<'_> {
+    fn frame(&mut self, frame: &Frame) {
+        Rebuild::frame(&mut *self.state, frame);
+        self.ended = Instant::now();
+    }
+
+    fn block(&mut self, index: &BlockIndex, readable: bool) -> bool {
+        let is_enough = Rebuild::block(&mut *self.state, index, readable);
+        self.ended = Instant::now();
+        is_enough
+    }
+
+    fn hole(&mut self) {
+        Rebuild::hole(&mut *self.state);
+    }
 }
 
 fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> StoreOptions {
@@ -121,8 +149,10 @@ pub(crate) fn load(
         Some(c) => StreamState::from_image(&c.state.image).map_err(|e| OpenError::Image(name(), e.to_string()))?,
         None => fresh(spec, created),
     };
+    let mut rebuild = TimedRebuild { state: &mut state, ended: Instant::now() };
     let (mut store, scan) =
-        StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut state)?;
+        StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut rebuild)?;
+    let read_time = rebuild.ended.elapsed();
     let lost = state.finish_rebuild().map_err(|m| OpenError::Blocks {
         stream: name(),
         what: m.what,
@@ -139,6 +169,7 @@ pub(crate) fn load(
     if let Some(torn) = &scan.torn {
         tracing::warn!(stream = spec.name, path = %torn.path.display(), offset = torn.offset, bytes = torn.bytes, "truncated a torn write at the end of a block");
     }
+    let began = Instant::now();
     for replay in &scan.replay {
         let at = LogPosition { term: replay.frame.header().term, index: replay.index };
         let applied = state.apply(at, &replay.frame, &store).map_err(|d| OpenError::Replay {
@@ -150,6 +181,8 @@ pub(crate) fn load(
             store.erase(replay.index, seq);
         }
     }
+    let bytes: u64 = scan.replay.iter().map(|replay| replay.frame.bytes().len() as u64).sum();
+    let replayed = if bytes == 0 { Replayed::default() } else { Replayed { bytes, time: read_time + began.elapsed() } };
     let head = match &checkpoint {
         Some(c) => {
             let members = serde_json::from_slice(&c.state.membership).map_err(|_| OpenError::Members(name()))?;
@@ -157,5 +190,5 @@ pub(crate) fn load(
         }
         None => None,
     };
-    Ok(Loaded { state, store, head, is_installed: log_check::is_installed(&**disk, dir), lost })
+    Ok(Loaded { state, store, head, is_installed: log_check::is_installed(&**disk, dir), lost, replayed })
 }

@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use headwater_admin::ReplicaPhase;
 use headwater_admin::ReplicaRole;
 use headwater_admin::wire;
+use headwater_admin::wire::replay::{Replay, ReplayDetails};
 use headwater_core::ids::{Generation, LogIndex, RaftNodeId};
+use headwater_core::recovery::Phase;
 use headwater_core::watermark::Watermarks;
 use headwater_raft::{GroupState, Role};
+use tokio::time::Instant;
 
 use crate::machine::{LOCAL_TERM, Log, Machine};
 use crate::{Replica, report};
@@ -69,6 +72,31 @@ impl Replica {
             contents: Some(contents),
             ..Default::default()
         }
+    }
+
+    /// What a crash would replay, and how far a recovery has come, for `GET /v1/recovery`.
+    #[doc(hidden)]
+    pub fn replay_details(&self) -> ReplayDetails {
+        let (recovery, id) = (&self.0.recovery, self.spec().stream.get());
+        let last = recovery.recorder.lock().last();
+        let previous_recovery_at = last.and_then(|last| recovery.histories.previous_start(id, &last));
+        if self.is_stopped() {
+            return ReplayDetails { previous_recovery_at, ..ReplayDetails::default() };
+        }
+        let rate = recovery.histories.get(id).and_then(|history| history.replay_bytes_per_second);
+        self.0.read(|machine| {
+            let (flush, latch, now) = (machine.flush(), &machine.health().phase, Instant::now());
+            let meter = recovery.meter.lock();
+            let progress = meter.transfer_progress(now).or_else(|| match latch.phase() {
+                // Raft replays what it knows to be committed while it starts, which is still the first phase.
+                Phase::LoadingSnapshot | Phase::ReplayingLog | Phase::CatchingUp => {
+                    meter.log_progress(machine.applied(), latch.target(), now)
+                }
+                _ => None,
+            });
+            let replay = Some(Replay::new(flush.replay_bytes(), flush.max_replay_bytes, rate));
+            ReplayDetails { replay, progress, previous_recovery_at }
+        })
     }
 
     /// This replica's entry in `GET /v1/recovery`.

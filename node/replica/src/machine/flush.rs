@@ -87,6 +87,8 @@ struct Backlog {
     is_checkpointing: bool,
     unwritten_bytes: u64,
     unpersisted_bytes: u64,
+    /// The bytes that the running checkpoint covers. A crash replays them as well as `unpersisted_bytes`.
+    checkpointing_bytes: u64,
     /// Bytes of the messages removed since the last checkpoint started.
     removed_bytes: u64,
     unpersisted_since: Option<Instant>,
@@ -97,6 +99,8 @@ pub(crate) struct FlushState {
     /// Counted apart from `jobs`, so that one snapshot mark is written at a time and delays no job.
     mark_writes: FileUse,
     backlog: Backlog,
+    /// The stream's limit on [`replay_bytes`](Self::replay_bytes).
+    pub(crate) max_replay_bytes: Option<u64>,
     /// The last checkpoint.
     head: Option<SnapshotHead>,
     /// The index of the peer's snapshot, for as long as the install marker exists.
@@ -119,11 +123,19 @@ pub(crate) struct FlushState {
 }
 
 impl FlushState {
-    pub(super) fn new(head: Option<SnapshotHead>, is_installed: bool, unflushed: Charge, now: Instant) -> Self {
+    /// `replayed_bytes` is what the store holds beyond its checkpoint.
+    pub(super) fn new(
+        head: Option<SnapshotHead>,
+        is_installed: bool,
+        replayed_bytes: u64,
+        unflushed: Charge,
+        now: Instant,
+    ) -> Self {
         Self {
             jobs: FileUse::default(),
             mark_writes: FileUse::default(),
-            backlog: Backlog::default(),
+            backlog: Backlog { unpersisted_bytes: replayed_bytes, ..Backlog::default() },
+            max_replay_bytes: None,
             installed_at: is_installed.then(|| head.as_ref().map(|head| head.at.index).unwrap_or_default()),
             head,
             barrier: None,
@@ -143,6 +155,11 @@ impl FlushState {
 
     pub(crate) fn persisted(&self) -> LogIndex {
         self.head().map(|head| head.at.index).unwrap_or_default()
+    }
+
+    /// Bytes of the applied entries that a restart would replay.
+    pub(crate) fn replay_bytes(&self) -> u64 {
+        self.backlog.unpersisted_bytes + self.backlog.checkpointing_bytes
     }
 
     pub(crate) fn installed_at(&self) -> Option<LogIndex> {
@@ -308,6 +325,7 @@ impl Machine {
             // The policy spaces checkpoints out for a large image, and 0 turns that off. With `noWait`, checkpoints
             // bound what a power cut loses, so they must stay frequent.
             image_bytes: if mode.sync == SyncMode::NoWait { 0 } else { flush.image_bytes.load(Ordering::Relaxed) },
+            max_replay_bytes: flush.max_replay_bytes,
             applied,
             stored: progress.stored,
             persisted: flush.persisted(),
@@ -383,7 +401,8 @@ impl Machine {
         if head.is_some() {
             job = job.with_image(state.capture_image(), Arc::clone(&flush.image_bytes));
             // This checkpoint covers everything applied so far, so the counts start again.
-            flush.backlog = Backlog { is_checkpointing: true, ..Backlog::default() };
+            let checkpointing_bytes = flush.backlog.unpersisted_bytes;
+            flush.backlog = Backlog { is_checkpointing: true, checkpointing_bytes, ..Backlog::default() };
         }
         flush.backlog.is_writing = true;
         flush.backlog.unwritten_bytes = 0;
@@ -412,6 +431,7 @@ impl Machine {
             FlushStage::Stored { .. } => self.flush.backlog.is_writing = false,
             FlushStage::Persisted { .. } => {
                 self.flush.backlog.is_checkpointing = false;
+                self.flush.backlog.checkpointing_bytes = 0;
                 if let Some(head) = head {
                     assert!(head.at.index >= self.flush.persisted(), "persisted never moves back");
                     // The Raft log may now be purged up to here (I-4).

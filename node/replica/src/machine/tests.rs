@@ -20,6 +20,7 @@ use headwater_storage::disk::{Disk, SimDisk};
 use super::*;
 use crate::acks::Recipient;
 use crate::files::load::load;
+use crate::meter::Replayed;
 use crate::{AckTo, PublishOutcome};
 
 const NOW: Timestamp = Timestamp::new(1_000_000_000);
@@ -157,7 +158,14 @@ impl Rig {
     fn install_snapshot_of(&mut self, peer: Self) {
         let head = peer.machine.head();
         let Machine { state, store, .. } = peer.machine;
-        let loaded = Loaded { state, store, head: Some(head.clone()), is_installed: true, lost: None };
+        let loaded = Loaded {
+            state,
+            store,
+            head: Some(head.clone()),
+            is_installed: true,
+            lost: None,
+            replayed: Replayed::default(),
+        };
         self.machine.begin_install(&mut self.fx);
         self.machine.end_resumption_at_snapshot(&head, loaded.state.first_seq(), NOW);
         self.machine.finish_install(head, loaded, &mut self.fx);
@@ -321,4 +329,21 @@ fn consumer_actions_wait_for_the_lease_and_keep_their_order() {
     assert!(release(2, false).is_empty() && release(3, false).is_empty());
     assert_eq!(release(4, true), [2, 3, 4]);
     assert_eq!(release(5, true), [5]);
+}
+
+#[test]
+fn bytes_count_as_replayed_until_their_checkpoint_is_complete_and_a_limit_starts_it() {
+    let mut rig = Rig::in_group(1);
+    let first = rig.machine.flush.replay_bytes();
+    rig.commit();
+    assert!(first > 0 && rig.jobs.iter().all(|job| job.head.is_none()), "so few bytes need no checkpoint");
+    rig.flush();
+    rig.machine.flush.max_replay_bytes = Some(2 * first);
+    rig.commit();
+    assert!(rig.jobs.iter().any(|job| job.head.is_some()), "half of the limit is reached");
+    assert_eq!(rig.machine.flush.replay_bytes(), first);
+    rig.replicate_message();
+    let both = rig.machine.flush.replay_bytes();
+    rig.flush();
+    assert!(both > first && rig.machine.flush.replay_bytes() == both - first);
 }

@@ -30,6 +30,7 @@ use crate::driver::{Driver, Recovery};
 use crate::files::snapshot::SnapshotMark;
 use crate::files::{OpenError, claim, load, log_check, stale_mode};
 use crate::machine::{Health, Machine};
+use crate::meter::Meter;
 use crate::ports::Env;
 use crate::recorder::Found;
 use crate::ticks::Ticks;
@@ -74,6 +75,8 @@ pub(super) fn open(
         replayed: loaded.state.applied().index.get().saturating_sub(persisted.get()),
         log_end,
     });
+    let committed = env.wal.group(spec.group).and_then(|log| log.committed).unwrap_or_default().index;
+    *recovery.meter.lock() = Meter::new(persisted, committed, log_end, loaded.replayed);
 
     let mut phase = PhaseLatch::new(&verdict.plan, log_last);
     let fault = match (log_check::check_stream(disk, &dir, |_| log_last), verdict.plan) {

@@ -137,7 +137,8 @@ impl Replicas {
     /// `None` if the stream already has a supervisor.
     pub(super) fn begin_supervision(&self, stream: StreamId) -> Option<Arc<Recovery>> {
         self.with_slot(stream, |slot| {
-            slot.recovery.is_none().then(|| Arc::clone(slot.recovery.insert(Arc::default())))
+            let new = || Arc::new(Recovery { histories: Arc::clone(&self.histories), ..Recovery::default() });
+            slot.recovery.is_none().then(|| Arc::clone(slot.recovery.insert(new())))
         })?
     }
 

@@ -114,7 +114,7 @@ impl Supervisor {
             tracing::info!(stream = entry.key.name, "the record of losses stays here until a replica has saved it");
             env.blocking(move |env| claim::remove_data(env, stream, groups)).await
         } else if may_have_files {
-            remove_files(env, stream, groups).await
+            remove_files(&self.set, stream, groups).await
         } else {
             Ok(())
         };

@@ -26,7 +26,7 @@ use super::monitoring::monitor::Varz;
 use super::monitoring::{clients, health, jsz, metrics, monitor};
 use super::node::maintenance::MaintenanceMode;
 use super::node::recovery::Reporter;
-use super::node::{config, maintenance, memory, recovery, restart_check};
+use super::node::{config, history, maintenance, memory, recovery, restart_check};
 use super::streams::consumer_api::AdminConsumers;
 use super::streams::steps::Steps;
 use super::streams::{backup, catalog, consumer_api, losses, steps};
@@ -121,6 +121,8 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/v1/config", get(config::get))
         .route("/v1/memory", get(memory::get))
         .route("/v1/recovery", get(recovery::get))
+        .route("/v1/recovery/history", get(history::list))
+        .route("/v1/recovery/history/{account}/{name}", get(history::get))
         .route("/v1/restart-check", get(restart_check::get))
         .route("/v1/fence", post(fence::post))
         .route(LEADERSHIP_TRANSFER, post(steps::leadership::post))

@@ -26,6 +26,8 @@ use crate::store::Store;
 const LEAVING_DELAY: Duration = Duration::from_millis(100);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
+/// The history of recoveries is advisory, and must not hold up a stop.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Notifies clients, transfers leadership, persists everything, and marks the stop as clean.
 pub(crate) struct Stopper {
@@ -91,6 +93,7 @@ impl Stopper {
         {
             tracing::warn!(%error, "cannot record the clean stop; the next start will treat it as a crash");
         }
+        let _late = timeout(HISTORY_TIMEOUT, self.streams.replicas().save_history()).await;
         let _panic_was_reported = clients.await;
         tracing::info!(flushed, synced, "stopped");
     }

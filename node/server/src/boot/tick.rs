@@ -53,6 +53,7 @@ impl Ticker {
 
     /// Runs until the node stops.
     pub(super) async fn run(self: Arc<Self>) {
+        self.streams.replicas().load_history().await;
         let mut timer = tokio::time::interval(TICK);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (identity, mut count, mut reported) = (self.store.identity(), 0_u64, None);
@@ -73,6 +74,7 @@ impl Ticker {
             if self.shutdown.stopped.run_until_cancelled(ticks).await.is_none() {
                 return;
             }
+            self.streams.replicas().tick_history(self.meta.replica().last_recovery());
             self.streams.pauses().expire(Instant::now());
             if is_full_second {
                 self.store.wal().resources().tick();

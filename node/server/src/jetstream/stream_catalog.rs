@@ -17,7 +17,7 @@ use headwater_core::memory::{Limit, MemoryBudget};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
-use headwater_protocol::api::{error, level, limits, stream_rules};
+use headwater_protocol::api::{error, level, limits, replay_limit, stream_rules};
 use headwater_raft::Receiver;
 
 use super::account_limits;
@@ -400,6 +400,10 @@ impl StreamCatalog {
 
     /// Rejects a configuration that some node of the cluster could not apply.
     async fn require_format_level(&self, config: &StreamConfig) -> Result<(), ApiError> {
+        if config.metadata.contains_key(replay_limit::KEY) {
+            // An older node would ignore the limit, and drop it at the next update.
+            self.formats.require(FormatLevel::FOUR, replay_limit::KEY).await.map_err(error::stream_invalid_config)?;
+        }
         let Some(field) = config.level_3_field() else { return Ok(()) };
         self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::stream_invalid_config)
     }

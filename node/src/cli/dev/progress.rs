@@ -6,10 +6,15 @@ use headwater_admin::config::{FieldChange, META_ALLOW_ASYNC_FLUSH, META_SYNC_INT
 use headwater_admin::safety::{self, Progress};
 use headwater_admin::wire::Durability;
 use headwater_admin::{GoDuration, Observed, Step, StreamView, WaitingOn, render, rollout};
+use headwater_protocol::api::replay_limit;
 
-/// The metadata keys in which the server keeps the durability fields of a manifest.
-const MANIFEST_FIELDS: [(&str, &str); 3] =
-    [(META_ALLOW_ASYNC_FLUSH, "allowAsyncFlush"), (META_SYNC_MODE, "syncMode"), (META_SYNC_INTERVAL, "syncInterval")];
+/// The metadata keys in which the server keeps some fields of a manifest.
+const MANIFEST_FIELDS: [(&str, &str); 4] = [
+    (META_ALLOW_ASYNC_FLUSH, "allowAsyncFlush"),
+    (META_SYNC_MODE, "syncMode"),
+    (META_SYNC_INTERVAL, "syncInterval"),
+    (replay_limit::KEY, "maxReplayBytes"),
+];
 
 /// Follows a durability change, to report each replica that completes it.
 #[derive(Default)]

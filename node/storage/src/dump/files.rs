@@ -156,6 +156,20 @@ pub(super) fn losses(path: &Path, bytes: &[u8], page: &mut Page) {
     }
 }
 
+/// The replicas' last recoveries.
+pub(super) fn recoveries(path: &Path, bytes: &[u8], page: &mut Page) {
+    let histories = match crate::recovery_file::decode::<serde_json::Value>(path, bytes) {
+        Ok(histories) => histories,
+        Err(error) => return page.damage(&format!("{}; the node starts with an empty history", chain(&error))),
+    };
+    for (id, history) in histories {
+        let replica = if id == crate::recovery_file::CATALOG { "catalog".to_owned() } else { format!("stream {id}") };
+        for record in history["recoveries"].as_array().into_iter().flatten() {
+            page.line(&format!("  {replica}: {record}"));
+        }
+    }
+}
+
 /// The list of a snapshot's files that have arrived.
 pub(super) fn arrivals(path: &Path, bytes: &[u8], page: &mut Page) {
     match arrivals::decode(path, bytes) {

@@ -218,7 +218,8 @@ fn absent_durability_settings_stay() {
 fn settings_that_do_not_exist_are_refused_by_name() {
     for key in ["headwater.sync-mode", "headwater.syncMode", "headwater.bogus", "headwater.", "Headwater.sync_mode"] {
         let config = format!(r#"{{"name":"s","metadata":{{"team":"a","{key}":"noWait"}}}}"#);
-        let known = "headwater.allow_async_flush, headwater.sync_interval, headwater.sync_mode";
+        let known =
+            "headwater.allow_async_flush, headwater.max_replay_bytes, headwater.sync_interval, headwater.sync_mode";
         let text = format!("metadata key \"{key}\" is not known; there are {known}");
         let create = validate_stream_config(parse(&config), &ALONE).unwrap_err();
         assert_eq!((create.err_code, create.description.as_ref()), (10052, text.as_str()));
@@ -228,6 +229,20 @@ fn settings_that_do_not_exist_are_refused_by_name() {
         validate_stream_config(parse(r#"{"name":"s","metadata":{"headwater":"a","x.headwater.y":"b"}}"#), &ALONE)
             .is_ok()
     );
+}
+
+#[test]
+fn a_replay_limit_stays_until_an_update_changes_or_removes_it() {
+    const KEY: &str = "headwater.max_replay_bytes";
+    let with = |value: &str| format!(r#"{{"name":"s","metadata":{{"{KEY}":"{value}"}}}}"#);
+    let after = |wanted: &str| update(&with("2097152"), wanted).map(|next| next.metadata.get(KEY).cloned());
+    assert_eq!(after(r#"{"name":"s"}"#), Ok(Some("2097152".to_owned())));
+    assert_eq!(after(&with("1048576")), Ok(Some("1048576".to_owned())));
+    assert_eq!(after(&with("0")), Ok(None));
+    for bad in ["1048575", "-1", "4Mi", ""] {
+        let why = after(&with(bad)).unwrap_err();
+        assert!(why.starts_with(KEY) && why.ends_with(&format!("not {bad:?}")), "{why}");
+    }
 }
 
 #[test]

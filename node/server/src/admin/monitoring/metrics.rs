@@ -7,6 +7,7 @@ mod last_recovery;
 mod memory;
 pub(crate) mod node;
 mod origins;
+mod replay;
 mod shards;
 pub(crate) mod store;
 
@@ -84,12 +85,13 @@ pub(crate) async fn get(
     gauge(&mut registry, "erasing_replicas", "Replicas whose blocks still hold an erased message", erasing);
     store_metrics.resources(&mut registry);
     let groups = reporter.report().await.groups;
-    let details = reporter.details().await;
+    let (details, replays) = reporter.details().await;
     let lag = lag::collect(&nodes, &streams).await;
     let origins = origins::OriginMetrics::collect(&streams).await;
     let encoded = blocking(move || {
         replicas(&groups, &mut registry);
         last_recovery::register(&groups, &details, &mut registry);
+        replay::register(&groups, &replays, &mut registry);
         lag::register(lag, &mut registry);
         origins.register(&mut registry);
         let mut out = String::new();

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use headwater_admin::wire::replay::NodeReplays;
 use headwater_admin::wire::{
-    DetailedReport, Durability, GroupReport, Loss, NodeDetails, NodeResources, OriginReport, RecoveryReport,
-    ReplicaDetails, Snapshot, Voter, Watermarks,
+    DetailedReport, Durability, FullReport, GroupReport, Loss, NodeDetails, NodeResources, OriginReport,
+    RecoveryReport, ReplicaDetails, Snapshot, Voter, Watermarks,
 };
 use headwater_admin::{ReplicaPhase, ReplicaRole, SyncMode};
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
@@ -53,8 +54,9 @@ pub(crate) async fn get(
     }
     let memory = super::memory::describe(Reading::of(memory.budget()));
     let resources = Some(NodeResources { memory, store_capacity_bytes: reporter.space.capacity() });
-    let detailed = DetailedReport { report, resources, details: reporter.details().await };
-    blocking(move || Json(detailed).into_response()).await
+    let (details, replays) = reporter.details().await;
+    let full = FullReport { detailed: DetailedReport { report, resources, details }, replays };
+    blocking(move || Json(full).into_response()).await
 }
 
 fn origin_report(info: SourceInfo) -> OriginReport {
@@ -85,15 +87,17 @@ impl Reporter {
         })
     }
 
-    /// The last recovery and the counts of every open replica.
-    pub(crate) async fn details(&self) -> NodeDetails {
+    /// The last recovery, the counts and the replay estimate of every open replica.
+    pub(crate) async fn details(&self) -> (NodeDetails, NodeReplays) {
+        let mut replays = NodeReplays::new();
         let mut details = NodeDetails::from([(meta::GROUP.get(), self.meta_details())]);
         self.streams
             .for_each_replica(|replica| {
                 details.insert(replica.spec().group.get(), self.replica_details(replica));
+                replays.insert(replica.spec().group.get(), replica.replay_details());
             })
             .await;
-        details
+        (details, replays)
     }
 
     pub(crate) fn meta_details(&self) -> ReplicaDetails {

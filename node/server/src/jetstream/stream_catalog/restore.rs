@@ -29,6 +29,7 @@ impl StreamCatalog {
         self.await_nodes(config.num_replicas).await;
         let config = stream_rules::validate_restored_config(config, &self.rules(false))?;
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
+        self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), &config.name);
         self.admit_restore(&key, &config)?;
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
