@@ -90,6 +90,10 @@ pub struct KeyValueSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_interval: Option<String>,
 
+    /// Limit on what a replica replays after a crash, as for a Stream: at least `1Mi`, or -1 for none. Default: -1.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
+    pub max_replay_bytes: Option<i64>,
+
     /// Revisions kept for each key, from 1 to 64. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 64))]
@@ -213,6 +217,10 @@ pub struct ObjectStoreSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sync_interval: Option<String>,
 
+    /// Limit on what a replica replays after a crash, as for a Stream: at least `1Mi`, or -1 for none. Default: -1.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
+    pub max_replay_bytes: Option<i64>,
+
     /// When this object is deleted, `Retain` keeps the bucket and `Delete` deletes it with its objects. Default:
     /// Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -270,6 +278,7 @@ macro_rules! shared_fields {
             allow_async_flush: $spec.allow_async_flush,
             sync_mode: $spec.sync_mode,
             sync_interval: $spec.sync_interval.clone(),
+            max_replay_bytes: $spec.max_replay_bytes,
             deletion_policy: $spec.deletion_policy,
             update_policy: $spec.update_policy,
             adoption_policy: $spec.adoption_policy,

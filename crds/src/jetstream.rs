@@ -7,6 +7,7 @@
 mod features;
 mod origins;
 
+use headwater_admin::config::replay_limit;
 pub use headwater_admin::config::{
     FieldChange, META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE, allow_async_flush, sync_interval_ms,
     sync_mode,
@@ -50,7 +51,8 @@ fn default_window_nanos(max_age: i64) -> i64 {
 pub fn stream_config(metadata_name: &str, spec: &StreamSpec) -> Result<Value, BadDuration> {
     let mut config = set_keys(&spec.defaults(metadata_name))?;
     config.insert("name".into(), spec.defaults(metadata_name).name.into());
-    Ok(origins::apply(features::complete(Value::Object(config), spec), spec, &Value::Null))
+    let config = without_needless_removal(Value::Object(config), &Value::Null);
+    Ok(origins::apply(features::complete(config, spec), spec, &Value::Null))
 }
 
 /// The desired configuration of a stream that this object created. Managed keys come from the spec or its defaults, and
@@ -109,6 +111,17 @@ fn overlay(server: &Value, keys_set: Map<String, Value>, unset: Unset) -> Value 
         // The server rejects an interval in any other sync mode.
         metadata.remove(META_SYNC_INTERVAL);
     }
+    without_needless_removal(config, server)
+}
+
+/// Asks to remove the replay limit only if the server has one. Nodes of earlier releases reject the key.
+fn without_needless_removal(mut config: Value, server: &Value) -> Value {
+    if config["metadata"][replay_limit::KEY] == replay_limit::NONE
+        && server["metadata"][replay_limit::KEY].is_null()
+        && let Some(Value::Object(metadata)) = config.get_mut("metadata")
+    {
+        metadata.remove(replay_limit::KEY);
+    }
     config
 }
 
@@ -156,6 +169,9 @@ fn set_keys(spec: &StreamSpec) -> Result<Map<String, Value>, BadDuration> {
     if let Some(text) = spec.sync_interval.as_deref() {
         let interval = parse("syncInterval", text)?;
         metadata.insert(META_SYNC_INTERVAL.into(), interval.to_string().into());
+    }
+    if let Some(bytes) = spec.max_replay_bytes {
+        metadata.insert(replay_limit::KEY.into(), bytes.max(0).to_string().into());
     }
     if !metadata.is_empty() || spec.metadata.is_some() {
         config.insert("metadata".into(), Value::Object(metadata));

@@ -133,3 +133,17 @@ fn a_bad_duration_names_its_field() {
     assert_eq!(error.field, "maxAge");
     assert!(error.to_string().contains("a day is 24h"), "{error}");
 }
+
+#[test]
+fn a_replay_limit_is_sent_only_to_set_or_remove_one() {
+    let spec = |max_replay_bytes| StreamSpec { max_replay_bytes, ..StreamSpec::default() };
+    let limit = |config: Value| config["metadata"].get(replay_limit::KEY).cloned();
+    let (limited, unlimited) =
+        (stream_config("s", &spec(Some(2 << 20))).unwrap(), stream_config("s", &spec(None)).unwrap());
+    assert_eq!((limit(limited.clone()), limit(unlimited.clone())), (Some(json!("2097152")), None));
+    for none in [None, Some(0), Some(-1)] {
+        assert_eq!(limit(own_config("s", &spec(none), &limited).unwrap()), Some(json!("0")));
+        assert_eq!(own_config("s", &spec(none), &unlimited).unwrap(), unlimited);
+    }
+    assert_eq!(limit(adopted_config(&spec(None), &limited).unwrap()), Some(json!("2097152")));
+}

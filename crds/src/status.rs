@@ -3,6 +3,7 @@
 //! All indexes are Raft log indexes of the stream's group. An unknown value is absent, never zero.
 
 mod json;
+mod replay;
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,7 @@ pub use headwater_admin::{LastRecovery, RecoveryCause, ReplicaPhase, ReplicaRole
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::replay::{ProgressStatus, ReplayStatus};
 use crate::conditions::Condition;
 use crate::stream::SyncMode;
 
@@ -79,6 +81,12 @@ pub struct StreamStatus {
     /// The last recovery of each of `replicas`, by node. In JSON it is `replicas[].lastRecovery`.
     #[serde(skip)]
     pub last_recoveries: BTreeMap<String, LastRecovery>,
+    /// What a crash would cost each of `replicas`, by node. In JSON it is `replicas[].replay`.
+    #[serde(skip)]
+    pub replays: BTreeMap<String, ReplayStatus>,
+    /// How far each recovering replica has come, by node. In JSON it is `replicas[].progress`.
+    #[serde(skip)]
+    pub progress: BTreeMap<String, ProgressStatus>,
     /// The step in progress, recorded before it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<OperationStatus>,

@@ -366,6 +366,14 @@ pub struct StreamSpec {
     #[x_kube(validation = Rule::new("duration(self) >= duration('10ms') && duration(self) <= duration('5m')").message("syncInterval must be between 10ms and 5m"))]
     pub sync_interval: Option<String>,
 
+    /// Limit on what a replica replays after a crash, in bytes or as a quantity: at least `1Mi`, or -1 or 0 for none.
+    /// Replicas checkpoint at half of it, and exceed it only if the other half arrives during a checkpoint.
+    /// Default: -1.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
+    #[schemars(schema_with = "units::size_schema")]
+    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('1Mi')) >= 0 || quantity(string(self)).compareTo(quantity('0')) <= 0").message("maxReplayBytes must be at least 1Mi, or -1 for no limit"))]
+    pub max_replay_bytes: Option<i64>,
+
     /// When this object is deleted, `Retain` keeps the stream and `Delete` deletes it with its messages.
     /// Default: Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -536,6 +544,7 @@ impl StreamSpec {
             allow_async_flush: Some(self.allow_async_flush.unwrap_or(true)),
             sync_mode: Some(self.sync_mode.unwrap_or_default()),
             sync_interval: self.sync_interval.clone(),
+            max_replay_bytes: Some(self.max_replay_bytes.unwrap_or(-1)),
             deletion_policy: Some(self.deletion()),
             update_policy: Some(self.update()),
             adoption_policy: Some(self.adoption_policy.unwrap_or_default()),

@@ -1,11 +1,12 @@
-//! The JSON form of [`StreamStatus`], in which each replica's entry includes its last recovery.
+//! The JSON form of [`StreamStatus`], in which each replica's entry includes its last recovery, its replay estimate
+//! and its progress.
 //!
-//! The Rust type keeps the two apart, because callers construct [`ReplicaStatus`] with all of its fields.
+//! The Rust type keeps them apart, because callers construct [`ReplicaStatus`] with all of its fields.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{LastRecovery, ReplicaStatus, StreamStatus};
+use super::{LastRecovery, ProgressStatus, ReplayStatus, ReplicaStatus, StreamStatus};
 
 /// Observed state of a replica.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -16,6 +17,13 @@ pub(super) struct ReplicaEntry {
     /// The last completed recovery. It stays while the node is down or recovering again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_recovery: Option<LastRecovery>,
+    /// What a crash would replay, up to ten minutes ago. Absent while the replica is not running, and for nodes of
+    /// releases that do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replay: Option<ReplayStatus>,
+    /// Present during a replay, a catch-up or a snapshot transfer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    progress: Option<ProgressStatus>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -32,7 +40,12 @@ impl Serialize for StreamStatus {
         let mut status = self.clone();
         let replicas = std::mem::take(&mut status.replicas)
             .into_iter()
-            .map(|replica| ReplicaEntry { last_recovery: status.last_recoveries.remove(&replica.node), replica })
+            .map(|replica| ReplicaEntry {
+                last_recovery: status.last_recoveries.remove(&replica.node),
+                replay: status.replays.remove(&replica.node),
+                progress: status.progress.remove(&replica.node),
+                replica,
+            })
             .collect();
         Json { status, replicas }.serialize(serializer)
     }
@@ -41,8 +54,10 @@ impl Serialize for StreamStatus {
 impl<'de> Deserialize<'de> for StreamStatus {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Json { mut status, replicas } = Json::deserialize(deserializer)?;
-        for ReplicaEntry { replica, last_recovery } in replicas {
+        for ReplicaEntry { replica, last_recovery, replay, progress } in replicas {
             status.last_recoveries.extend(last_recovery.map(|record| (replica.node.clone(), record)));
+            status.replays.extend(replay.map(|replay| (replica.node.clone(), replay)));
+            status.progress.extend(progress.map(|progress| (replica.node.clone(), progress)));
             status.replicas.push(replica);
         }
         Ok(status)

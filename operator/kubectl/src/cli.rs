@@ -87,6 +87,9 @@ pub(crate) struct RecoveryArgs {
     pub(crate) stream: Option<String>,
     #[command(flatten)]
     pub(crate) wide: Wide,
+    /// List the last recoveries of the object's replicas, oldest first, as their nodes remember them
+    #[arg(long, requires = "stream", conflicts_with_all = ["watch", "all_namespaces"])]
+    pub(crate) history: bool,
     /// Show every change until all replicas have recovered
     #[arg(short, long)]
     pub(crate) watch: bool,

@@ -5,6 +5,7 @@ mod cli;
 mod console;
 mod convert;
 mod discard_lost;
+mod history;
 mod nodes;
 mod objects;
 mod proxy;
@@ -142,6 +143,12 @@ async fn recovery(kubernetes: &Kubernetes, args: &RecoveryArgs) -> anyhow::Resul
                     kubernetes.place(args.wide)
                 );
             }
+        }
+        if args.history
+            && let Some(stream) = objects.streams.first()
+        {
+            print(&Box::pin(history::run(kubernetes, stream, args.output)).await?)?;
+            return Ok(ExitCode::SUCCESS);
         }
         let (text, recovered) = show::recovery(&objects);
         let text = args.output.choose(text, &show::json::recovery(&objects, recovered));

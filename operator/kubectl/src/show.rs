@@ -165,8 +165,16 @@ pub(crate) fn recovery(objects: &Objects) -> (String, bool) {
     let all = replicas.len();
     let mut text = table.render();
     for stream in &objects.streams {
-        for (node, record) in stream.status.iter().flat_map(|status| &status.last_recoveries) {
-            text.push_str(&format!("{}: {node} {record}\n", objects.name(&stream.metadata)));
+        let (name, Some(status)) = (objects.name(&stream.metadata), &stream.status) else { continue };
+        for ReplicaStatus { node, .. } in &status.replicas {
+            let lines = [
+                status.last_recoveries.get(node).map(ToString::to_string),
+                status.progress.get(node).map(ToString::to_string),
+                status.replays.get(node).map(ToString::to_string),
+            ];
+            for line in lines.into_iter().flatten() {
+                text.push_str(&format!("{name}: {node} {line}\n"));
+            }
         }
     }
     (format!("{text}{recovered} of {all} replicas have recovered\n"), recovered == all)

@@ -10,6 +10,7 @@ use headwater_crds::{
     AdoptionPolicy, DeletionPolicy, GoDuration, PAUSED_ANNOTATION, Storage, Stream, StreamSpec, SyncMode, UpdatePolicy,
     jetstream,
 };
+use headwater_protocol::api::replay_limit;
 use headwater_protocol::api::stream_rules::SUBJECTS_WORK_MAX;
 use headwater_protocol::subject::FilterSet;
 use serde_json::Value;
@@ -248,6 +249,9 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
     }
     if spec.max_msg_size.is_some_and(|n| n > i64::from(i32::MAX)) {
         found.add("maxMsgSize", "must be at most 2147483647 bytes");
+    }
+    if spec.max_replay_bytes.is_some_and(|n| n < -1 || (n > 0 && n.unsigned_abs() < replay_limit::BYTES_MIN)) {
+        found.add("maxReplayBytes", "must be at least 1Mi, or -1 for no limit");
     }
     if spec.description.as_ref().is_some_and(|d| d.len() > 4_096) {
         found.add("description", "must be at most 4096 bytes");

@@ -2,6 +2,8 @@
 
 pub mod cluster_events;
 pub mod object_events;
+#[doc(hidden)]
+pub mod recoveries;
 
 /// The reason of an event. Docs and alerts refer to these names, so they must stay stable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

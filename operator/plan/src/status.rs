@@ -33,6 +33,8 @@ pub use blocked::{
 };
 pub use details::{add_details, add_subjects};
 #[doc(hidden)]
+pub use details::{add_replays, keep_rejoining};
+#[doc(hidden)]
 pub use warnings::sharing_warning;
 pub use warnings::{copy_warning, resource_warnings, subject_warning};
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};

@@ -5,6 +5,7 @@
 mod fence;
 mod inventory;
 mod membership;
+mod recoveries;
 mod streams;
 mod test_write;
 mod token;
@@ -30,7 +31,8 @@ use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
 use headwater_plan::cluster::TokenProblem;
 use headwater_plan::cluster::security::AdminAccess;
 use headwater_plan::failure::{self, Failure};
-use headwater_plan::wire::{DetailedReport, NodeDetails, NodeResources};
+use headwater_plan::wire::replay::NodeReplays;
+use headwater_plan::wire::{DetailedReport, FullReport, NodeDetails, NodeResources};
 use headwater_plan::{Desired, NodeAnswer, Observed, Plan, StreamView, status};
 
 use crate::clock::now;
@@ -89,6 +91,7 @@ pub(crate) struct Observation {
 #[derive(Debug, Default)]
 struct Details {
     replicas: NodeDetails,
+    replays: NodeReplays,
     resources: Option<NodeResources>,
 }
 
@@ -135,6 +138,7 @@ impl Observation {
             let group = answer.report.as_ref().ok()?.stream(&desired.account, &desired.name)?;
             details.replicas.get(&group.group).cloned()
         });
+        self.add_replays(&mut computed, desired, previous);
         if let StreamView::Present(stream) = &observed.stream {
             let nodes: Vec<_> = self
                 .resources()
@@ -363,8 +367,10 @@ impl Observer {
                 );
             }
         };
-        let (report, details) = match nodes.detailed_recovery(&url).await {
-            Ok(DetailedReport { report, details, resources }) => (Ok(report), Details { replicas: details, resources }),
+        let (report, details) = match nodes.full_recovery(&url).await {
+            Ok(FullReport { detailed: DetailedReport { report, details, resources }, replays }) => {
+                (Ok(report), Details { replicas: details, replays, resources })
+            }
             Err(error) => (Err(error), Details::default()),
         };
         self.metrics.node_called(NodeCall::Observe, report.is_ok());

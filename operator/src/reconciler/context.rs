@@ -185,6 +185,8 @@ pub(crate) struct Note {
     pub(crate) is_settled: bool,
     /// When this process first saw that it is being deleted.
     pub(crate) deletion_seen: Option<Instant>,
+    /// The nodes whose earlier recoveries still lack their events, so that their last one must stay out of the status.
+    pub(crate) unreported_recoveries: Vec<String>,
     touched: Instant,
 }
 
@@ -217,6 +219,7 @@ impl Notes {
             other_operator: None,
             is_settled: false,
             deletion_seen: None,
+            unreported_recoveries: Vec::new(),
             touched: now,
         });
         note.touched = now;

@@ -4,6 +4,7 @@
 mod deletion;
 mod execute;
 mod joining;
+mod recoveries;
 mod tenancy;
 
 use std::borrow::Cow;
@@ -233,6 +234,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         freshness: Freshness,
     ) -> T::Observed {
         let mut observed = target.observe(self.context, cluster, observation, freshness).await;
+        Box::pin(self.publish_missed_recoveries(target.object(), observation)).await;
         let entry = T::entry(&mut observed);
         // The cluster's own status explains an outage best.
         if let StreamView::Unknown { why } = &mut *entry
@@ -312,7 +314,8 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let (published, about) = (self.published().cloned().unwrap_or_default(), self.object.object_ref(&()));
         let computed = definitions::storable(&K::kind(&()), computed);
         let mut shared = computed.shared().into_owned();
-        self.context.events.publish_recoveries(&about, &published.shared(), &mut shared).await;
+        let held = self.context.note(&self.uid, |note| note.unreported_recoveries.clone());
+        self.context.events.publish_recoveries(&about, &published.shared(), &mut shared, &held).await;
         let computed = computed.with_shared(shared);
         let written = self.context.note(&self.uid, |note| note.status_written);
         let since_ms = written.map_or(i64::MAX, |at| i64::try_from(at.elapsed().as_millis()).unwrap_or(i64::MAX));

@@ -22,8 +22,8 @@ status:
   leader: headwater-0
   promise: {syncMode: interval, syncInterval: 1s, allowAsyncFlush: true}
   replicas:
-  - {node: headwater-0, role: Leader, phase: Recovered, appliedIndex: 90, persistedIndex: 80, snapshot: {index: 88, async: true, missing: 8}, observedAt: '2026-01-01T00:02:00Z'}
-  - {node: headwater-2, role: Follower, phase: CatchingUp, appliedIndex: 20, persistedIndex: 20, message: fetches blocks}
+  - {node: headwater-0, role: Leader, phase: Recovered, appliedIndex: 90, persistedIndex: 80, snapshot: {index: 88, async: true, missing: 8}, observedAt: '2026-01-01T00:02:00Z', replay: {bytes: 2048, maxBytes: 1048576}}
+  - {node: headwater-2, role: Follower, phase: CatchingUp, appliedIndex: 20, persistedIndex: 20, message: fetches blocks, progress: {stage: CatchUp, done: 5, total: 75, remainingMs: 7000}}
   conditions:
   - {type: Ready, status: 'True', reason: Available, message: headwater-0 leads, lastTransitionTime: '2026-01-01T00:00:00Z'}
   - {type: Recovered, status: 'False', reason: ReplicaRecovering, message: headwater-2 is CatchingUp, lastTransitionTime: '2026-01-01T00:01:30Z'}
@@ -83,6 +83,8 @@ fn recovery_has_a_line_for_each_replica_and_is_over_when_all_have_recovered() {
     STREAM        NODE          ROLE       PHASE        APPLIED   PERSISTED   SNAPSHOT        SEEN                   MESSAGE
     shop/orders   headwater-0   Leader     Recovered    90        80          88 (8 behind)   2026-01-01T00:02:00Z   -
     shop/orders   headwater-2   Follower   CatchingUp   20        20          -               -                      fetches blocks
+    shop/orders: headwater-0 would replay 2.0 KiB after a crash (limit 1.0 MiB), rate not measured yet
+    shop/orders: headwater-2 is catching up: 5 of 75 entries, about 7s left
     1 of 2 replicas have recovered
     ");
     let mut recovered = objects(true);

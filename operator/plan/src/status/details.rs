@@ -1,9 +1,10 @@
-//! Recovery records, subjects, message counts and origins in `Stream.status`.
+//! Recovery records, replay estimates, subjects, message counts and origins in `Stream.status`.
 
 use headwater_crds::{OriginStatus, ReplicaPhase, ReplicaRole, ReplicaStatus, StreamStatus};
 
 use super::index;
 use crate::StreamView;
+use crate::wire::replay::ReplayDetails;
 use crate::wire::{OriginReport, ReplicaDetails};
 
 /// The CRD's bound on `status.subjects`.
@@ -40,6 +41,28 @@ pub fn add_details(status: &mut StreamStatus, details: impl Fn(&str) -> Option<R
         status.messages = Some(index(contents.messages));
         status.bytes = Some(index(contents.bytes));
         status.consumers = Some(index(contents.consumers));
+    }
+}
+
+/// Adds each replica's replay estimate and progress. `details` looks up the stream's replica on a node.
+pub fn add_replays(status: &mut StreamStatus, details: impl Fn(&str) -> Option<ReplayDetails>) {
+    for ReplicaStatus { node, .. } in &status.replicas {
+        let Some(ReplayDetails { replay, progress, .. }) = details(node) else { continue };
+        status.replays.extend(replay.map(|replay| (node.clone(), replay.into())));
+        status.progress.extend(progress.map(|progress| (node.clone(), progress.into())));
+    }
+}
+
+/// Keeps the record of a replica that its leader does not list, but that its node still `has`, as during a rejoin. The
+/// record marks how much of that node's history has had its events.
+pub fn keep_rejoining(status: &mut StreamStatus, previous: Option<&StreamStatus>, has: impl Fn(&str) -> bool) {
+    for (node, record) in previous.into_iter().flat_map(|previous| &previous.last_recoveries) {
+        if let Err(at) = status.replicas.binary_search_by(|replica| replica.node.cmp(node))
+            && has(node)
+        {
+            status.replicas.insert(at, unobserved(node));
+            status.last_recoveries.insert(node.clone(), record.clone());
+        }
     }
 }
 

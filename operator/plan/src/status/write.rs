@@ -24,6 +24,7 @@ pub fn write_due(old: &StreamStatus, new: &StreamStatus, since_ms: i64) -> bool 
     }
     let busy = new.operation.is_some()
         || new.replicas.iter().any(|replica| !replica.phase.serves())
+        || !(old.progress.is_empty() && new.progress.is_empty())
         || new.flush.as_ref().is_some_and(|flush| flush.mode == FlushMode::Draining);
     let pause = match busy {
         true => INDEX_WRITE_BUSY_MS,
@@ -82,6 +83,10 @@ fn without_numbers(status: &StreamStatus) -> StreamStatus {
         // Under load a snapshot turns async and back with every flush.
         replica.snapshot = None;
         replica.message.iter_mut().for_each(without_digits);
+    }
+    status.progress.clear();
+    for replay in status.replays.values_mut() {
+        (replay.bytes, replay.estimated_ms) = (0, None);
     }
     for condition in &mut status.conditions {
         without_digits(&mut condition.message);

@@ -2,8 +2,10 @@
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, ReplicaPhase, StreamStatus};
+use headwater_plan::events::recoveries::Reported;
+use headwater_plan::wire::replay::{PastRecovery, RecoveryProgress, RecoveryStage, Replay, ReplayDetails};
 use headwater_plan::wire::{Loss, ReplicaDetails};
-use headwater_plan::{Desired, Plan, WaitingOn, plan, status};
+use headwater_plan::{Desired, Now, Plan, WaitingOn, plan, status};
 use serde_json::json;
 
 use crate::world::{World, desired_state};
@@ -122,4 +124,89 @@ fn a_lost_volume_is_data_loss_and_another_failure_is_not() {
     assert_eq!(lost.ready_replicas.as_deref(), Some("0/1"));
     world.now_ms += 60_000;
     assert!(!status::write_due(&lost, &report(&world, &wanted, Some(&lost)), i64::MAX));
+}
+
+/// A recovery that began at this second after the epoch, and took that many milliseconds.
+fn past(second: i64) -> PastRecovery {
+    serde_json::from_value(json!({
+        "cause": "Crash", "snapshot_index": 0, "snapshot_async": false, "persisted_index": 0, "entries_replayed": 0,
+        "digest_verified": false, "bytes_fetched": 0, "started_at": format!("1970-01-01T00:00:{second:02}Z"),
+        "duration_ms": second,
+    }))
+    .unwrap()
+}
+
+#[test]
+fn the_recoveries_between_the_one_in_status_and_the_last_are_the_missed_ones() {
+    let reported = |in_status: Option<i64>| {
+        Reported::new(in_status.map(|second| past(second).record.into()).as_ref(), Now::from_unix_ms(15_000))
+    };
+    let missed = |in_status: Option<i64>, last: i64, history: &[i64]| -> Vec<i64> {
+        let history: Vec<PastRecovery> = history.iter().copied().map(past).collect();
+        reported(in_status).missed(&past(last).record, &history).iter().map(|record| record.duration_ms).collect()
+    };
+    assert_eq!(missed(Some(10), 40, &[5, 10, 20, 30, 40, 50]), [20, 30]);
+    assert_eq!(missed(None, 40, &[10, 20, 30, 40]), [20, 30], "one is older than the object");
+    assert_eq!(missed(Some(25), 40, &[10, 20, 30, 40]), [30], "a crash lost the record in status");
+    assert_eq!(missed(Some(10), 35, &[10, 20, 30, 40]), [20, 30], "a crash lost the last record");
+    assert_eq!(missed(Some(30), 20, &[30, 10, 20]), [10], "the clock went back");
+
+    let must_read = |in_status: Option<i64>, previous: i64| {
+        reported(in_status).may_have_missed(past(40).record.started_at, past(previous).record.started_at)
+    };
+    assert!(must_read(Some(20), 30) && must_read(None, 30));
+    assert!(!must_read(Some(30), 30) && !must_read(Some(40), 30) && !must_read(None, 10));
+}
+
+#[test]
+fn a_record_stays_while_its_replica_rejoins() {
+    let before = after_crash(&World::with(&desired_state(R3), 3));
+    for is_on_node in [true, false] {
+        let mut status = before.clone();
+        status.replicas.remove(1);
+        status.last_recoveries.clear();
+        status::keep_rejoining(&mut status, Some(&before), |_| is_on_node);
+        assert_eq!(json!(status)["replicas"][1]["lastRecovery"].is_object(), is_on_node);
+    }
+}
+
+#[test]
+fn replay_figures_and_progress_are_written_at_intervals_and_a_new_limit_at_once() {
+    let base = report(&World::with(&desired_state(R3), 3), &desired_state(R3), None);
+    let with = |bytes: u64, limit: Option<u64>, done: Option<u64>| {
+        let stage = RecoveryStage::SnapshotTransfer;
+        let progress = done.map(|done| RecoveryProgress { stage, done, total: 9, remaining_ms: Some(9 - done) });
+        let details = ReplayDetails {
+            replay: Some(Replay::new(bytes, limit, Some(1_000))),
+            progress,
+            ..ReplayDetails::default()
+        };
+        let mut status = base.clone();
+        status::add_replays(&mut status, |node| (node == "n2").then_some(details));
+        status
+    };
+    let (idle, copying) = (with(50, None, None), with(50, None, Some(1)));
+    let stored = json!(copying);
+    assert_eq!(stored["replicas"][1]["replay"], json!({"bytes": 50, "bytesPerSecond": 1000, "estimatedMs": 50}));
+    assert_eq!(stored["replicas"][1]["progress"]["remainingMs"], 8);
+    assert_eq!(serde_json::from_value::<StreamStatus>(stored).unwrap(), copying);
+
+    assert!(!status::write_due(&idle, &with(7_000_000, None, None), status::INDEX_WRITE_BUSY_MS));
+    assert!(status::write_due(&idle, &with(50, Some(1 << 20), None), 0));
+    for (old, new) in [(&idle, &copying), (&copying, &with(50, None, Some(2))), (&copying, &idle)] {
+        assert!(!status::write_due(old, new, 0) && status::write_due(old, new, status::INDEX_WRITE_BUSY_MS));
+    }
+}
+
+#[test]
+fn a_replay_limit_below_the_minimum_is_invalid() {
+    let validate = |limit: &str| {
+        let manifest = json!({
+            "apiVersion": "headwater.dev/v1alpha1", "kind": "Stream",
+            "metadata": {"name": "s"}, "spec": {"maxReplayBytes": limit},
+        });
+        Desired::from_stream(&serde_json::from_value(manifest).unwrap()).map(drop).map_err(|why| why.to_string())
+    };
+    assert_eq!((validate("1Mi"), validate("0")), (Ok(()), Ok(())));
+    assert_eq!(validate("1M"), Err("spec.maxReplayBytes: must be at least 1Mi, or -1 for no limit".to_owned()));
 }

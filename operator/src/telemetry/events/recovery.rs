@@ -21,20 +21,33 @@ use crate::kubernetes::writes::code;
 const NAME_CHARS_MAX: usize = 200;
 
 impl Events {
-    /// Publishes the recoveries that are new in `computed`. A record whose event must be retried is taken out again.
+    /// Publishes the recoveries that are new in `computed`. A record is taken out again if its event must be
+    /// retried, or if its node is `held` because an earlier recovery has had no event yet.
     pub(crate) async fn publish_recoveries(
         &self,
         about: &ObjectReference,
         published: &StreamStatus,
         computed: &mut StreamStatus,
+        held: &[String],
     ) {
         for (node, record) in std::mem::take(&mut computed.last_recoveries) {
             let before = published.last_recoveries.get(&node);
-            let is_published = before == Some(&record) || self.create_once(about, &node, &record).await;
+            let is_published =
+                before == Some(&record) || (!held.contains(&node) && self.create_once(about, &node, &record).await);
             if let Some(shown) = if is_published { Some(record) } else { before.cloned() } {
                 computed.last_recoveries.insert(node, shown);
             }
         }
+    }
+
+    /// Publishes recoveries that never enter the status, in order. Returns false if that must be retried.
+    pub(crate) async fn publish_earlier(&self, about: &ObjectReference, node: &str, records: &[LastRecovery]) -> bool {
+        for record in records {
+            if !self.create_once(about, node, record).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns false if another attempt may succeed.
