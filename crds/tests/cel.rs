@@ -63,6 +63,7 @@ fn streams_that_may_be_created() {
 fn streams_that_are_refused_with_a_message_that_names_the_field() {
     for (spec, expected) in [
         (json!({"subjectDeleteMarkerTtl": "999ms"}), "subjectDeleteMarkerTtl must be 0s (no markers) or at least 1s"),
+        (json!({"maxReplayBytes": "1M"}), "maxReplayBytes must be at least 1Mi"),
         (json!({"republish": {"headersOnly": true}}), "republish.destination is required"),
         (json!({"subjectTransform": {"source": "s"}}), "subjectTransform.dest is required"),
         (json!({"maxAge": "99ms"}), "maxAge must be 0s (unlimited) or at least 100ms"),

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import metrics
+import replays
 from common import TIMEOUT, SurfaceError, execute, output, rust
 from lib.connection import Conn
 from lib.ports import free_port
@@ -146,6 +147,10 @@ class Probe:
         self.metrics = [metric for metric in self.metrics if "_last_recovery_" not in metric.family]
         self.metrics += self.servers.wait(scrape)
 
+    def replay_metrics(self) -> None:
+        self.metrics = [metric for metric in self.metrics if not replays.is_replay(metric)]
+        self.metrics += replays.scrape(self.servers)
+
     def certificates(self) -> None:
         cert, key = (str(self.servers.directory / name) for name in ("tls.crt", "tls.key"))
         issue = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=localhost -addext subjectAltName=DNS:localhost"
@@ -259,6 +264,7 @@ class Probe:
         self.cli()
         self.origins()
         self.last_recovery()
+        self.replay_metrics()
         self.certificates()
         self.changes()
         self.unhealthy()

@@ -36,6 +36,7 @@ ADMIN = {
     "node-response": "NodeReport",
     "nodes-response": "NodesReport",
     "recovery-response": "DetailedReport",
+    "recovery-history-response": "HistoryReport",
     "replace-check-response": "ReplaceCheck",
     "restart-check-response": "RestartCheck",
     "stream-delete-request": "StreamDelete",
