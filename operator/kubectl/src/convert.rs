@@ -2,9 +2,10 @@
 //!
 //! A field with the same meaning keeps its name. A field without a counterpart is left out, with a comment and a
 //! warning. If leaving it out would change which messages a stream stores, that is an error unless the caller accepts
-//! the loss.
+//! the loss. An object is converted whole or not at all, and an error in one does not hold back the others.
 
 pub(crate) mod command;
+mod dependents;
 mod fields;
 mod kinds;
 mod origins;
@@ -18,6 +19,7 @@ use headwater_crds::{GoDuration, StreamSpec};
 use headwater_manifest::{File, Finding, FindingKind, Object};
 use serde_yaml::{Mapping, Value};
 
+use dependents::{Candidate, StreamName};
 use fields::{Conversion, conversion, is_unset};
 use kinds::Kind;
 
@@ -30,7 +32,7 @@ pub(crate) struct Options {
     pub(crate) accept_loss: bool,
 }
 
-/// The converted manifests and their warnings.
+/// The converted manifests, with the warnings and errors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Converted {
     /// YAML, one document per object.
@@ -38,6 +40,8 @@ pub(crate) struct Converted {
     pub(crate) objects: Vec<Value>,
     /// What was left out or spelled out, and why.
     pub(crate) warnings: Vec<Remark>,
+    /// Why objects or files were not converted.
+    pub(crate) errors: Vec<Remark>,
 }
 
 /// A warning or error about one field of one document.
@@ -69,31 +73,23 @@ const STALE_ANNOTATIONS: [&str; 5] = [
 ];
 
 /// Converts every NACK object in `files`, which hold manifests or the output of `kubectl get -o yaml`.
-///
-/// # Errors
-/// Every problem in all documents. Nothing is converted then.
-pub(crate) fn convert(files: &[File], options: &Options) -> Result<Converted, Vec<Remark>> {
-    let mut work = Work { options, done: Converted::default(), problems: Vec::new() };
-    for object in files.iter().flat_map(headwater_manifest::read) {
-        match object {
-            Ok(object) => {
-                let before = work.problems.len();
-                work.object(&object);
-                for problem in &mut work.problems[before..] {
-                    problem.message.extend(object.line_of(&problem.field).map(|line| format!(" (line {line})")));
-                }
-            }
-            Err(unreadable) => work.problem(&unreadable.place, "", unreadable.message),
-        }
+pub(crate) fn convert(files: &[File], options: &Options) -> Converted {
+    let mut work =
+        Work { options, warnings: Vec::new(), problems: Vec::new(), candidates: Vec::new(), missing: Vec::new() };
+    for file in files {
+        work.file(file);
     }
-    if work.problems.is_empty() && work.done.yaml.is_empty() {
-        work.problem(
-            "the input",
-            "",
-            "has no Stream, Consumer, KeyValue or ObjectStore of jetstream.nats.io".to_owned(),
-        );
+    work.drop_dependents();
+    if work.problems.is_empty() && work.candidates.is_empty() {
+        let why = match work.missing.is_empty() {
+            true => "has no Stream, Consumer, KeyValue or ObjectStore of jetstream.nats.io",
+            false => "has no object that can be converted",
+        };
+        work.problem("the input", "", why.to_owned());
     }
-    if work.problems.is_empty() { Ok(work.done) } else { Err(work.problems) }
+    let (documents, objects): (Vec<String>, _) =
+        work.candidates.into_iter().map(|each| (each.yaml, each.object)).unzip();
+    Converted { yaml: documents.join("---\n"), objects, warnings: work.warnings, errors: work.problems }
 }
 
 /// YAML 1.1 also ends a comment at Unicode's line and paragraph separators.
@@ -107,8 +103,12 @@ fn alone(key: &str, value: Value) -> Mapping {
 
 struct Work<'a> {
     options: &'a Options,
-    done: Converted,
+    warnings: Vec<Remark>,
     problems: Vec<Remark>,
+    /// The objects that were converted, each by itself.
+    candidates: Vec<Candidate>,
+    /// The streams of the objects that were not.
+    missing: Vec<StreamName>,
 }
 
 impl Work<'_> {
@@ -117,7 +117,32 @@ impl Work<'_> {
     }
 
     fn warn(&mut self, place: &str, field: &str, message: String) {
-        self.done.warnings.push(Remark { place: place.to_owned(), field: field.to_owned(), message });
+        self.warnings.push(Remark { place: place.to_owned(), field: field.to_owned(), message });
+    }
+
+    fn file(&mut self, file: &File) {
+        let (earlier, mut is_readable) = (self.candidates.len(), true);
+        for object in headwater_manifest::read(file) {
+            match object {
+                Ok(object) => {
+                    let before = self.problems.len();
+                    self.object(&object);
+                    for problem in &mut self.problems[before..] {
+                        problem.message.extend(object.line_of(&problem.field).map(|line| format!(" (line {line})")));
+                    }
+                }
+                Err(unreadable) => {
+                    is_readable = false;
+                    self.problem(&unreadable.place, "", unreadable.message);
+                }
+            }
+        }
+        // The part that cannot be read may declare what the others depend on.
+        if !is_readable {
+            for candidate in self.candidates.split_off(earlier) {
+                self.leave_out(&candidate, "its file cannot be read in full");
+            }
+        }
     }
 
     fn object(&mut self, object: &Object) {
@@ -133,7 +158,10 @@ impl Work<'_> {
                 "NACK's Account holds connection settings, while Headwater's defines an account and its limits"
             }
             ("jetstream.nats.io", None) => "the kind is not Stream, Consumer, KeyValue or ObjectStore",
-            ("", Some(_)) => return self.problem(&place, "apiVersion", "is missing".to_owned()),
+            ("", Some(kind)) => {
+                self.missing.extend(StreamName::declared_by(kind, &object.conform(kind.nack_schema()).0));
+                return self.problem(&place, "apiVersion", "is missing".to_owned());
+            }
             _ => return self.warn(&place, "", "left out: it is not NACK's".to_owned()),
         };
         self.lose(&place, "", why);
@@ -165,15 +193,54 @@ impl Work<'_> {
     }
 
     fn manifest(&mut self, kind: Kind, place: &str, source: &Object) {
-        let problems = self.problems.len();
-        let remarks = self.done.warnings.len();
+        let (problems, remarks) = (self.problems.len(), self.warnings.len());
         let (value, wrong_types) = self.read(kind, place, source);
+        let object = self.manifest_object(kind, place, &value, &wrong_types, problems);
+        let is_whole = self.problems.len() == problems;
+        match object.filter(|_| is_whole) {
+            Some(object) if origins::is_left_empty(kind, &value["spec"], &object["spec"]) => {
+                // Keep the warnings that say why.
+                let own = self.warnings.split_off(remarks);
+                let is_cause =
+                    |remark: &Remark| ["spec.mirror", "spec.sources"].iter().any(|f| remark.field.starts_with(f));
+                self.warnings.extend(own.into_iter().filter(is_cause));
+                self.warn(place, "", "left out: it would stay empty without the streams that it copies".to_owned());
+            }
+            Some(object) => {
+                let comment =
+                    |remark: &Remark| format!("# {}: {}\n", one_line(&remark.field), one_line(&remark.message));
+                let comments: String = self.warnings[remarks..].iter().map(comment).collect();
+                match headwater_manifest::to_yaml(&object) {
+                    Ok(yaml) => {
+                        let (place, yaml) = (place.to_owned(), format!("{comments}{yaml}"));
+                        return self.candidates.push(Candidate { kind, place, yaml, object });
+                    }
+                    Err(why) => self.problem(place, "", why.to_string()),
+                }
+            }
+            None => self.warnings.truncate(remarks),
+        }
+        self.missing.extend(StreamName::declared_by(kind, &value));
+    }
+
+    /// The converted object, which is incomplete if there are more than `problems` problems afterwards.
+    fn manifest_object(
+        &mut self,
+        kind: Kind,
+        place: &str,
+        value: &Value,
+        wrong_types: &[Finding],
+        problems: usize,
+    ) -> Option<Value> {
         let metadata = self.metadata(place, value.get("metadata"));
         let spec = match value.get("spec") {
             Some(Value::Mapping(spec)) => self.spec(kind, place, spec),
             // `read` has reported the wrong type.
-            Some(_) => return,
-            None => return self.problem(place, "spec", "is missing".to_owned()),
+            Some(_) => return None,
+            None => {
+                self.problem(place, "spec", "is missing".to_owned());
+                return None;
+            }
         };
         // Where both object to a field, the reader's message is clearer than serde's.
         for problem in &mut self.problems[problems..] {
@@ -190,18 +257,7 @@ impl Work<'_> {
         if self.problems.len() == problems {
             self.check(kind, place, &object);
         }
-        let comments: Vec<String> = self.done.warnings[remarks..]
-            .iter()
-            .map(|remark| format!("# {}: {}\n", one_line(&remark.field), one_line(&remark.message)))
-            .collect();
-        match headwater_manifest::to_yaml(&object) {
-            Ok(yaml) => {
-                let divider = if self.done.yaml.is_empty() { "" } else { "---\n" };
-                self.done.yaml.push_str(&format!("{divider}{}{yaml}", comments.concat()));
-                self.done.objects.push(object);
-            }
-            Err(why) => self.problem(place, "", why.to_string()),
-        }
+        Some(object)
     }
 
     /// Runs the operator's validation. The API server has some stricter rules, and reports those itself.

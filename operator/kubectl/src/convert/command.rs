@@ -15,20 +15,16 @@ pub(crate) fn run(args: &ConvertArgs) -> anyhow::Result<ExitCode> {
         print_stderr(&format!("warning: {path}: {why}\n"));
     }
     let options = Options { cluster: args.cluster.clone(), accept_loss: args.accept_loss };
-    match convert(&loaded.files, &options) {
-        Ok(converted) => {
-            for warning in &converted.warnings {
-                print_stderr(&format!("warning: {warning}\n"));
-            }
-            let list = json!({"apiVersion": "v1", "kind": "List", "items": converted.objects});
-            print(&args.output.choose(converted.yaml, &list))?;
-            Ok(ExitCode::SUCCESS)
-        }
-        Err(problems) => {
-            for problem in &problems {
-                print_stderr(&format!("error: {problem}\n"));
-            }
-            Ok(ExitCode::FAILURE)
-        }
+    let converted = convert(&loaded.files, &options);
+    for warning in &converted.warnings {
+        print_stderr(&format!("warning: {warning}\n"));
     }
+    for error in &converted.errors {
+        print_stderr(&format!("error: {error}\n"));
+    }
+    if !converted.objects.is_empty() {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": converted.objects});
+        print(&args.output.choose(converted.yaml, &list))?;
+    }
+    Ok(if converted.errors.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -120,9 +120,8 @@ fn of_stream(field: &str, value: &Value) -> Conversion {
         ("compression", Value::String(kind)) if kind == "none" => Conversion::Nothing,
         ("persistMode", Value::String(mode)) if mode == "default" => Conversion::Nothing,
         ("persistMode", _) => Conversion::Invalid("must be default or async"),
-        ("maxConsumers" | "noAck" | "sealed" | "consumerLimits" | "allowAtomicPublish", _) => {
-            Conversion::LeftOut(BY_CLIENT)
-        }
+        ("maxConsumers", _) => Conversion::Same,
+        ("noAck" | "sealed" | "consumerLimits" | "allowAtomicPublish", _) => Conversion::LeftOut(BY_CLIENT),
         ("placement", _) => Conversion::Nested(&[("tags", "tags")]),
         ("compression", _) => {
             Conversion::LeftOut("it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space")

@@ -3,7 +3,7 @@
 use headwater_crds::Origin;
 use serde_yaml::Value;
 
-use super::{Kind, Work};
+use super::{Kind, Work, is_unset};
 
 const FIELDS: [&str; 7] = [
     "name",
@@ -14,6 +14,13 @@ const FIELDS: [&str; 7] = [
     "externalApiPrefix",
     "externalDeliverPrefix",
 ];
+
+/// Whether the spec copied from other streams, and nothing would feed it now. It would look healthy, and stay empty.
+pub(super) fn is_left_empty(kind: Kind, old: &Value, new: &Value) -> bool {
+    let lost = |key: &str| !is_unset(&old[key]) && is_unset(&new[key]);
+    let has_subjects = kind == Kind::Stream && !is_unset(&new["subjects"]);
+    lost("mirror") || (lost("sources") && !has_subjects)
+}
 
 impl Work<'_> {
     /// A mirror or a list of sources, without the origins that have no counterpart.

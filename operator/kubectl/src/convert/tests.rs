@@ -1,16 +1,17 @@
 use super::{Converted, File, Options, Remark};
 
-fn convert(text: &str, options: &Options) -> Result<Converted, Vec<Remark>> {
+fn convert(text: &str, options: &Options) -> Converted {
     super::convert(&[File { name: "a.yaml".to_owned(), content: Ok(text.into()) }], options)
 }
 
-/// What `kubectl headwater convert` writes to both outputs.
+/// The errors if there are any, and otherwise the output and the warnings.
 fn run(text: &str, accept_loss: bool) -> String {
     let options = Options { cluster: "headwater".to_owned(), accept_loss };
     let lines = |remarks: &[Remark]| remarks.iter().map(|remark| format!("{remark}\n")).collect::<String>();
-    match convert(text, &options) {
-        Ok(converted) => format!("{}======\n{}", converted.yaml, lines(&converted.warnings)),
-        Err(problems) => format!("ERRORS\n{}", lines(&problems)),
+    let converted = convert(text, &options);
+    match converted.errors.as_slice() {
+        [] => format!("{}======\n{}", converted.yaml, lines(&converted.warnings)),
+        errors => format!("ERRORS\n{}", lines(errors)),
     }
 }
 
@@ -180,7 +181,6 @@ spec:
   name: JOBS
   subjects: [jobs]
   storage: file
-  mirror: {name: OLD, externalApiPrefix: imported}
   sources: [{name: OTHER, externalApiPrefix: imported}]
   compression: s2
   placement: {tags: [ssd]}
@@ -193,11 +193,9 @@ spec:
 fn a_lossy_conversion_is_an_error_unless_accepted() {
     insta::assert_snapshot!(run(LOSSY, false), @r"
     ERRORS
-    a.yaml, document 1 (Stream jobs), spec.mirror: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest (line 9)
-    a.yaml, document 1 (Stream jobs), spec.sources[0]: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest (line 10)
+    a.yaml, document 1 (Stream jobs), spec.sources[0]: has no counterpart: accounts import nothing; use a remote; --accept-loss converts the rest (line 9)
     ");
     insta::assert_snapshot!(run(LOSSY, true), @r"
-    # spec.mirror: left out: accounts import nothing; use a remote
     # spec.sources[0]: left out: accounts import nothing; use a remote
     # spec.compression: left out: it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space
     # spec.persistMode: is syncMode: noWait here: acknowledged before it is written
@@ -220,7 +218,6 @@ fn a_lossy_conversion_is_an_error_unless_accepted() {
       syncMode: noWait
       deletionPolicy: Delete
     ======
-    a.yaml, document 1 (Stream jobs), spec.mirror: left out: accounts import nothing; use a remote
     a.yaml, document 1 (Stream jobs), spec.sources[0]: left out: accounts import nothing; use a remote
     a.yaml, document 1 (Stream jobs), spec.compression: left out: it has no effect; payloads of 1 KiB to 1 MiB are compressed if that saves space
     a.yaml, document 1 (Stream jobs), spec.persistMode: is syncMode: noWait here: acknowledged before it is written
@@ -307,7 +304,7 @@ fn optional_features_are_carried_over() {
       deletionPolicy: Delete
     ======
     ");
-    for field in ["allowMsgCounter: true", "retention: interest"] {
+    for field in ["allowMsgCounter: true", "retention: interest", "maxConsumers: 5"] {
         assert!(run_spec(field).contains(&format!("\n  {field}\n")), "{field}");
     }
 }
@@ -362,7 +359,7 @@ fn consumers_and_buckets_keep_their_meaning() {
     ] {
         let parse = |text: &str| serde_yaml::from_str::<serde_json::Value>(text).unwrap();
         let options = Options { cluster: "c".to_owned(), accept_loss: false };
-        let converted = parse(&convert(&nack(kind, theirs), &options).unwrap().yaml);
+        let converted = parse(&convert(&nack(kind, theirs), &options).yaml);
         assert_eq!(converted["kind"], kind);
         assert_eq!(converted["spec"], parse(&format!("{{{ours}, clusterRef: {{name: c}}, deletionPolicy: Delete}}")));
     }
@@ -383,4 +380,70 @@ fn an_object_is_dropped_only_if_the_loss_is_accepted() {
     assert!(
         run(&nack("ObjectStore", "history: 2"), true).contains("spec.history: is not a field of NACK's ObjectStore")
     );
+}
+
+/// The names of the objects that are printed and of those that are left out with a warning, and the number of errors.
+fn outcome(objects: &[(&str, &str, &str)], accept_loss: bool) -> (String, String, usize) {
+    let document =
+        |(kind, name, spec): &(&str, &str, &str)| nack(kind, spec).replace("name: x", &format!("name: {name}"));
+    let text: String = objects.iter().map(document).collect();
+    let converted = convert(&text, &Options { cluster: "c".to_owned(), accept_loss });
+    let printed: Vec<&str> = converted.objects.iter().map(|each| each["metadata"]["name"].as_str().unwrap()).collect();
+    assert_eq!(converted.yaml.matches("apiVersion:").count(), printed.len());
+    let left_out = converted.warnings.iter().filter(|warning| warning.field.is_empty());
+    let left_out: Vec<&str> = left_out.filter_map(|each| each.place.rsplit(' ').next()?.strip_suffix(')')).collect();
+    (printed.join(" "), left_out.join(" "), converted.errors.len())
+}
+
+#[test]
+fn an_error_holds_back_only_its_object_and_those_that_read_it() {
+    let objects = [
+        ("Consumer", "of-copy", "streamName: copy"),
+        ("Stream", "copy", "mirror: {name: BAD}"),
+        ("Stream", "bad", "name: BAD, maxAge: 1w"),
+        ("Stream", "good", "maxConsumers: 3"),
+        ("Consumer", "of-good", "streamName: good"),
+        ("Consumer", "of-bad", "streamName: BAD"),
+        ("Consumer", "of-unmanaged", "streamName: OTHER"),
+        ("Stream", "far", "mirror: {name: BAD, externalApiPrefix: $JS.hub.API}"),
+        ("KeyValue", "flags", "history: 99"),
+        ("KeyValue", "all", "sources: [{name: flags}]"),
+        ("Account", "tenant", ""),
+    ];
+    assert_eq!(outcome(&objects, false), ("good of-good of-unmanaged far".into(), "copy of-bad all of-copy".into(), 3));
+}
+
+#[test]
+fn a_stream_of_the_same_name_in_another_namespace_does_not_hold_back_a_consumer() {
+    let objects = [
+        ("Stream", "s, namespace: a", "maxAge: 1w"),
+        ("Stream", "s, namespace: b", ""),
+        ("Consumer", "one, namespace: a", "streamName: s"),
+        ("Consumer", "two, namespace: b", "streamName: s"),
+    ];
+    assert_eq!(outcome(&objects, false), ("s two".into(), "a/one".into(), 1));
+}
+
+#[test]
+fn a_copy_that_would_stay_empty_is_left_out_with_its_consumers() {
+    let objects = [
+        ("Stream", "mirror", "mirror: {name: A, externalApiPrefix: imported}"),
+        ("Consumer", "reader", "streamName: mirror"),
+        ("Stream", "merged", "sources: [{name: A, externalApiPrefix: imported}]"),
+        ("KeyValue", "bucket", "mirror: {name: A, externalApiPrefix: imported}"),
+        ("Stream", "partly", "sources: [{name: A, externalApiPrefix: imported}, {name: B}]"),
+        ("Stream", "written", "subjects: [w], sources: [{name: A, externalApiPrefix: imported}]"),
+    ];
+    assert_eq!(outcome(&objects, true), ("partly written".into(), "mirror merged bucket reader".into(), 0));
+    assert_eq!(outcome(&objects, false), (String::new(), "reader".into(), 5));
+    assert_eq!(outcome(&objects[..1], true), (String::new(), "mirror".into(), 1), "nothing is left");
+}
+
+#[test]
+fn a_file_that_cannot_be_read_in_full_does_not_hold_back_another() {
+    let file = |name: &str, text: String| File { name: name.to_owned(), content: Ok(text.into()) };
+    let files = [file("a.yaml", nack("KeyValue", "") + "---\na: ["), file("b.yaml", nack("ObjectStore", ""))];
+    let converted = super::convert(&files, &Options { cluster: "c".to_owned(), accept_loss: false });
+    assert_eq!((converted.objects.len(), converted.errors.len()), (1, 1));
+    assert!(converted.yaml.contains("kind: ObjectStore"));
 }
