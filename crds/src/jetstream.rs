@@ -2,8 +2,9 @@
 //!
 //! An unset field has two meanings. On a stream that this object created, it means the default, so removing a field
 //! reverts it. On an adopted stream, it means the stream's current value. Keys of the server's configuration that
-//! `StreamSpec` has no field for are never touched.
+//! `StreamSpec` has no field for are never touched. Mirrors, sources and `maxConsumers` have their own rule.
 
+mod consumer_limit;
 mod features;
 mod origins;
 
@@ -52,7 +53,8 @@ pub fn stream_config(metadata_name: &str, spec: &StreamSpec) -> Result<Value, Ba
     let mut config = set_keys(&spec.defaults(metadata_name))?;
     config.insert("name".into(), spec.defaults(metadata_name).name.into());
     let config = without_needless_removal(Value::Object(config), &Value::Null);
-    Ok(origins::apply(features::complete(config, spec), spec, &Value::Null))
+    let config = origins::apply(features::complete(config, spec), spec, &Value::Null);
+    Ok(consumer_limit::apply(config, spec, &Value::Null))
 }
 
 /// The desired configuration of a stream that this object created. Managed keys come from the spec or its defaults, and
@@ -66,12 +68,19 @@ pub fn own_config(metadata_name: &str, spec: &StreamSpec, server: &Value) -> Res
     };
     let mut keys_set = set_keys(&filled)?;
     keys_set.insert("name".into(), filled.name.into());
-    Ok(origins::apply(features::complete(overlay(server, keys_set, Unset::Removes), spec), spec, server))
+    let config = origins::apply(features::complete(overlay(server, keys_set, Unset::Removes), spec), spec, server);
+    Ok(consumer_limit::apply(config, spec, server))
 }
 
 /// The desired configuration of an adopted stream. Keys that the spec does not set keep the server's values.
 pub fn adopted_config(spec: &StreamSpec, server: &Value) -> Result<Value, BadDuration> {
     Ok(origins::apply(features::complete(overlay(server, set_keys(spec)?, Unset::Keeps), spec), spec, server))
+}
+
+/// Whether the field of a [`FieldChange`] is no setting, but the record of what a manifest has declared.
+#[doc(hidden)]
+pub fn is_bookkeeping(field: &str) -> bool {
+    matches!(field.strip_prefix("metadata."), Some(META_DECLARED | consumer_limit::META_DECLARED_LIMIT))
 }
 
 /// What a metadata key that the spec does not name means.
@@ -146,6 +155,7 @@ fn set_keys(spec: &StreamSpec) -> Result<Map<String, Value>, BadDuration> {
     put("max_bytes", spec.max_bytes.map(unlimited));
     put("max_msg_size", spec.max_msg_size.map(unlimited));
     put("max_msgs_per_subject", spec.max_msgs_per_subject.map(unlimited));
+    put("max_consumers", spec.max_consumers.map(unlimited));
     put("max_age", nanos("maxAge", spec.max_age.as_deref())?);
     put("discard", spec.discard.map(|v| json!(v)));
     put("discard_new_per_subject", spec.discard_per_subject.map(Value::from));
@@ -201,7 +211,9 @@ fn canonical(key: &str, config: &Value) -> Value {
         "retention" => Value::from(value.as_str().unwrap_or("limits")),
         "discard" => Value::from(value.as_str().unwrap_or("old")),
         "num_replicas" => Value::from(value.as_i64().unwrap_or(0).max(1)),
-        "max_msgs" | "max_bytes" | "max_msg_size" | "max_msgs_per_subject" => unlimited(value.as_i64().unwrap_or(-1)),
+        "max_msgs" | "max_bytes" | "max_msg_size" | "max_msgs_per_subject" | "max_consumers" => {
+            unlimited(value.as_i64().unwrap_or(-1))
+        }
         "max_age" => Value::from(value.as_i64().unwrap_or(0)),
         "duplicate_window" => {
             let age = config.get("max_age").and_then(Value::as_i64).unwrap_or(0);
@@ -229,7 +241,7 @@ fn canonical(key: &str, config: &Value) -> Value {
     }
 }
 
-const COMPARED: [&str; 17] = [
+const COMPARED: [&str; 18] = [
     "description",
     "subjects",
     "storage",
@@ -239,6 +251,7 @@ const COMPARED: [&str; 17] = [
     "max_bytes",
     "max_msg_size",
     "max_msgs_per_subject",
+    "max_consumers",
     "max_age",
     "discard",
     "discard_new_per_subject",

@@ -256,6 +256,12 @@ pub struct StreamSpec {
     #[schemars(range(min = -1))]
     pub max_msgs_per_subject: Option<i64>,
 
+    /// Maximum number of consumers; -1 or 0 is unlimited. Lowering it deletes none. If the field was never set, a limit
+    /// that a client set stays. Default: -1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = -1))]
+    pub max_consumers: Option<i64>,
+
     /// At a limit, `old` removes the oldest message and `new` rejects the publish. Default: old.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub discard: Option<Discard>,
@@ -499,7 +505,7 @@ pub enum AdoptionPolicy {
 impl StreamSpec {
     /// The spec with every default filled in, for an object of this name.
     ///
-    /// `syncInterval` has no default, and `duplicateWindow` keeps what cannot be parsed.
+    /// `syncInterval` has no default, `maxConsumers` stays unset, and `duplicateWindow` keeps what cannot be parsed.
     pub fn defaults(&self, metadata_name: &str) -> Self {
         let name = self.name.clone().unwrap_or_else(|| metadata_name.to_owned());
         let max_age = self.max_age.clone().unwrap_or_else(|| "0s".to_owned());
@@ -519,6 +525,7 @@ impl StreamSpec {
             max_bytes: Some(self.max_bytes.unwrap_or(-1)),
             max_msg_size: Some(self.max_msg_size.unwrap_or(-1)),
             max_msgs_per_subject: Some(self.max_msgs_per_subject.unwrap_or(-1)),
+            max_consumers: self.max_consumers,
             discard: Some(self.discard.unwrap_or_default()),
             discard_per_subject: Some(self.discard_per_subject.unwrap_or(false)),
             duplicate_window: Some(self.duplicate_window.clone().unwrap_or_else(|| {

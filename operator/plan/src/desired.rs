@@ -242,6 +242,7 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
         ("maxBytes", spec.max_bytes),
         ("maxMsgSize", spec.max_msg_size),
         ("maxMsgsPerSubject", spec.max_msgs_per_subject),
+        ("maxConsumers", spec.max_consumers),
     ] {
         if limit.is_some_and(|n| n < -1) {
             found.add(field, "must be -1 (unlimited) or more");
@@ -299,7 +300,8 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
         found.add("preventUpdate", "contradicts updatePolicy: Enforce");
     }
     for key in spec.metadata.iter().flatten().map(|(key, _)| key) {
-        if key.starts_with("headwater.") || key.starts_with("_nats.") || key == jetstream::META_DECLARED {
+        let is_ours = key.starts_with("headwater.") || jetstream::is_bookkeeping(&format!("metadata.{key}"));
+        if is_ours || key.starts_with("_nats.") {
             found.add("metadata", &format!("key {key:?} is reserved; use the spec's own field"));
         }
     }

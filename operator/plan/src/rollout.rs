@@ -10,7 +10,7 @@
 
 pub(crate) use headwater_admin::rollout::acting;
 use headwater_admin::rollout::durability;
-use headwater_crds::jetstream::{FieldChange, META_DECLARED, differences};
+use headwater_crds::jetstream::{FieldChange, META_DECLARED, differences, is_bookkeeping};
 use headwater_crds::{DeletionPolicy, UpdatePolicy};
 use serde_json::Value;
 
@@ -116,7 +116,7 @@ fn configuration(desired: &Desired, observed: &Observed, server: &ServerStream) 
 }
 
 pub(crate) fn drift(changes: &[FieldChange]) -> Vec<WaitingOn> {
-    let is_setting = |field: &String| field.strip_prefix("metadata.") != Some(META_DECLARED);
+    let is_setting = |field: &String| !is_bookkeeping(field);
     let fields: Vec<String> = changes.iter().map(|change| change.field.clone()).filter(is_setting).collect();
     if fields.is_empty() {
         return Vec::new();

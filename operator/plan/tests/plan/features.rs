@@ -117,6 +117,33 @@ fn a_placement_can_be_changed_and_removed() {
 }
 
 #[test]
+fn a_consumer_limit_follows_the_manifest_that_declares_it() {
+    let mut world = created("maxConsumers: 3");
+    assert_eq!((typed(&world).max_consumers, next(&world, "maxConsumers: 3")), (3, Plan::default()));
+    world.stream.as_mut().unwrap().config["max_consumers"] = json!(9);
+    for (spec, limit) in [("maxConsumers: 3", 3), ("maxConsumers: 0", -1), ("maxConsumers: 5", 5), ("", -1)] {
+        apply(&mut world, spec);
+        assert_eq!(typed(&world).max_consumers, limit, "{spec}");
+    }
+    assert_eq!(config(&world), config(&created("")));
+}
+
+#[test]
+fn a_consumer_limit_that_the_manifest_never_declared_stays() {
+    let mut own = created("");
+    own.stream.as_mut().unwrap().config["max_consumers"] = json!(9);
+    assert_eq!(next(&own, ""), Plan::default());
+    for mut world in [own, unowned("maxConsumers: 9")] {
+        for spec in ["maxMsgs: 5", "maxMsgs: 6"] {
+            apply(&mut world, spec);
+            assert_eq!(typed(&world).max_consumers, 9);
+        }
+        apply(&mut world, "maxConsumers: -1");
+        assert_eq!(typed(&world).max_consumers, -1);
+    }
+}
+
+#[test]
 fn retention_changes_between_limits_and_interest() {
     let mut world = created("");
     for retention in ["interest", "limits"] {
