@@ -78,6 +78,15 @@ impl ClientError {
         }
     }
 
+    /// The node's machine-readable error code; empty if there is none.
+    #[doc(hidden)]
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Refused { code, .. } => code,
+            Self::Unreachable { .. } | Self::Malformed { .. } => "",
+        }
+    }
+
     /// The error for a call when none of the nodes is reachable.
     pub fn nobody(nodes: usize) -> Self {
         let message = format!("0 of {nodes} nodes answer");

@@ -25,6 +25,8 @@ pub mod events;
 pub mod failure;
 pub mod lint;
 mod policy;
+#[doc(hidden)]
+pub mod refusal;
 pub mod replace;
 pub mod request;
 pub mod roll;

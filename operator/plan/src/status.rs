@@ -24,6 +24,7 @@ use crate::step::{Plan, Step, WaitingOn};
 use crate::switch::Switch;
 use crate::time::Now;
 use crate::wire::{Durability, LossKind};
+use crate::wording::{self, BY_ITSELF, CHECK_NODES, CHECK_REPLICA, Kind};
 
 #[doc(hidden)]
 pub use blocked::obstructed;
@@ -51,7 +52,7 @@ pub fn report(
         StreamView::Present(server) => Some(server),
         StreamView::Absent | StreamView::Unknown { .. } => None,
     };
-    let report = Report { desired, observed, plan, server, previous, now: now.to_string() };
+    let report = Report { kind: Kind::of(desired), desired, observed, plan, server, previous, now: now.to_string() };
     let mut status = report.status();
     if observed.stream != StreamView::Absent {
         details::keep_recoveries(&mut status, previous);
@@ -66,6 +67,7 @@ fn keep_data_lost(conditions: &mut Vec<Condition>, old: &[Condition]) {
 }
 
 struct Report<'a> {
+    kind: Kind,
     desired: &'a Desired,
     observed: &'a Observed,
     plan: &'a Plan,
@@ -88,7 +90,7 @@ impl Report<'_> {
         let recovered = self.recovered();
         let ready = self.ready(&config);
         let stalled = match self.plan.stalled() {
-            Some(waiting) => (YES, waiting.reason(), waiting.to_string()),
+            Some(waiting) => self.wait(YES, waiting),
             None => match self.lost(LossKind::Damaged) {
                 Some(lost) if self.plan.step.is_none() && self.plan.waiting.is_empty() => (
                     YES,
@@ -127,7 +129,7 @@ impl Report<'_> {
             name: Some(self.desired.name.clone()),
             account: self.previous.and_then(|previous| previous.account.clone()),
             leader: self.observed.leader().map(str::to_owned),
-            promise: self.observed.promise().map(durability_status),
+            promise: self.confirmed_group().map(|group| durability_status(group.promise)),
             flush: self.flush(),
             commit_index: self.observed.group.as_ref().map(|group| index(group.committed)),
             max_persist_lag: applied.max().map(index),
@@ -150,13 +152,33 @@ impl Report<'_> {
         Condition::new(kind, status, reason.as_str(), text, generation, old, &self.now)
     }
 
+    fn step(&self, status: ConditionStatus, reason: Reason, step: &Step) -> Answer {
+        (status, reason, wording::step(self.kind, step))
+    }
+
+    fn wait(&self, status: ConditionStatus, waiting: &WaitingOn) -> Answer {
+        (status, wording::wait_reason(waiting), wording::wait(self.kind, waiting))
+    }
+
+    fn absent(&self) -> Answer {
+        (NO, Reason::StreamMissing, format!("the {} does not exist", self.kind.noun()))
+    }
+
+    /// The leader's view of the group, if a majority of the voters has answered. A leader that is cut off does not know
+    /// that its successor has weakened the promise. Any majority includes a voter that knows of the later term.
+    fn confirmed_group(&self) -> Option<&GroupView> {
+        let knows_term = |voter: &&ReplicaView| voter.reach.is_reachable() && voter.role != ReplicaRole::Unknown;
+        let is_confirmed = self.observed.voters().filter(knows_term).count() * 2 > self.observed.voters().count();
+        self.observed.group.as_ref().filter(|_| is_confirmed)
+    }
+
     fn config_synced(&self) -> Answer {
         match (&self.plan.step, &self.observed.stream) {
             (_, StreamView::Unknown { why }) => (UNKNOWN, Reason::ClusterUnreachable, why.clone()),
-            (Some(step @ Step::CreateStream { .. }), _) => answer(NO, Reason::Creating, step),
-            (Some(step @ Step::UpdateStream { .. }), _) => answer(NO, Reason::Updating, step),
-            (Some(step @ Step::Adopt { .. }), _) => answer(NO, Reason::Adopting, step),
-            (Some(step @ Step::DeleteStream { .. }), _) => answer(NO, Reason::Deleting, step),
+            (Some(step @ Step::CreateStream { .. }), _) => self.step(NO, Reason::Creating, step),
+            (Some(step @ Step::UpdateStream { .. }), _) => self.step(NO, Reason::Updating, step),
+            (Some(step @ Step::Adopt { .. }), _) => self.step(NO, Reason::Adopting, step),
+            (Some(step @ Step::DeleteStream { .. }), _) => self.step(NO, Reason::Deleting, step),
             _ => {
                 let differs = self.plan.waiting.iter().find(|waiting| {
                     matches!(
@@ -170,7 +192,7 @@ impl Report<'_> {
                     )
                 });
                 if let Some(waiting) = differs {
-                    return (NO, waiting.reason(), waiting.to_string());
+                    return self.wait(NO, waiting);
                 }
                 self.config_compared()
             }
@@ -180,18 +202,19 @@ impl Report<'_> {
     /// `ConfigSynced` when the plan does not mention the configuration: it either matches, or changes are paused.
     fn config_compared(&self) -> Answer {
         let Some(server) = self.server else {
-            return (NO, Reason::StreamMissing, "the stream does not exist".to_owned());
+            return self.absent();
         };
         let adopted = !self.desired.manages(server) || server.owner.as_ref().is_some_and(|owner| owner.adopted);
         let wanted = self.desired.config_for(server, adopted);
-        let changes = headwater_crds::jetstream::differences(&server.config, &wanted);
+        let mut changes = headwater_crds::jetstream::differences(&server.config, &wanted);
+        changes.retain(|change| !headwater_crds::jetstream::is_bookkeeping(&change.field));
         if changes.is_empty() {
             let text = "the server's configuration equals the spec".to_owned();
             return (YES, Reason::InSync, text);
         }
-        let fields: Vec<&str> = changes.iter().map(|change| change.field.as_str()).collect();
+        let fields = self.kind.fields(changes.iter().map(|change| change.field.as_str()));
         let reason = if self.desired.paused { Reason::Paused } else { Reason::Updating };
-        (NO, reason, format!("differs: {}", fields.join(", ")))
+        (NO, reason, format!("differs: {fields}"))
     }
 
     fn ready(&self, config: &Answer) -> Answer {
@@ -199,14 +222,11 @@ impl Report<'_> {
             return (UNKNOWN, Reason::ClusterUnreachable, why.clone());
         }
         if self.server.is_none() {
-            let (reason, text) = match &self.plan.step {
-                Some(step @ Step::CreateStream { .. }) => (Reason::Creating, crate::render::step(step)),
-                _ => match self.plan.waiting.first() {
-                    Some(waiting) => (waiting.reason(), waiting.to_string()),
-                    None => (Reason::StreamMissing, "the stream does not exist".to_owned()),
-                },
+            return match (&self.plan.step, self.plan.waiting.first()) {
+                (Some(step @ Step::CreateStream { .. }), _) => self.step(NO, Reason::Creating, step),
+                (_, Some(waiting)) => self.wait(NO, waiting),
+                (_, None) => self.absent(),
             };
-            return (NO, reason, text);
         }
         if self.desired.deleting {
             return (NO, Reason::Deleting, "the object is being deleted".to_owned());
@@ -244,7 +264,9 @@ impl Report<'_> {
             }
             return (YES, config.1, config.2.clone());
         }
-        let text = format!("{} leads in term {}; durability is {}", group.leader, group.term, group.promise);
+        let promise = self.confirmed_group().map(|group| wording::durability(group.promise, None));
+        let promise = promise.map(|promise| format!("; durability is {promise}")).unwrap_or_default();
+        let text = format!("{} leads in term {}{promise}", group.leader, group.term);
         (YES, Reason::Available, text)
     }
 
@@ -253,7 +275,7 @@ impl Report<'_> {
             return (NO, stalled.1, stalled.2.clone());
         }
         if self.desired.paused {
-            return (NO, Reason::Paused, WaitingOn::Paused.to_string());
+            return self.wait(NO, &WaitingOn::Paused);
         }
         if let Some(step) = &self.plan.step {
             let reason = match step {
@@ -266,18 +288,23 @@ impl Report<'_> {
             };
             return match Switch::of(step, self.observed) {
                 Some(switch) => (YES, reason, switch.planned()),
-                None => answer(YES, reason, step),
+                None => self.step(YES, reason, step),
             };
         }
         let awaited: Vec<&WaitingOn> =
             self.plan.waiting.iter().filter(|waiting| !matches!(waiting, WaitingOn::DriftIgnored { .. })).collect();
         if let Some(first) = awaited.first() {
-            let texts: Vec<String> = awaited.iter().map(ToString::to_string).collect();
-            return (YES, first.reason(), texts.join("; "));
+            let texts: Vec<String> = awaited.iter().map(|waiting| wording::wait(self.kind, waiting)).collect();
+            return (YES, wording::wait_reason(first), texts.join("; "));
         }
         // Damaged messages do not recover, so they are nothing to wait for.
         if recovered.0 == NO && recovered.1 != Reason::MessagesDamaged {
-            return (YES, recovered.1, recovered.2.clone());
+            let advice = match recovered.1 {
+                Reason::ReplicaFailed => CHECK_REPLICA,
+                Reason::ReplicaMissing => CHECK_NODES,
+                _ => BY_ITSELF,
+            };
+            return (YES, recovered.1, format!("{}; {advice}", recovered.2));
         }
         if let Some(why) = self.observed.no_room() {
             return (YES, Reason::VolumeFull, why);
@@ -326,13 +353,16 @@ impl Report<'_> {
 
     fn acting(&self) -> Option<(Acting, &GroupView, &ServerStream)> {
         let server = self.server?;
-        let group = self.observed.group.as_ref()?;
+        let group = self.confirmed_group()?;
         Some((rollout::acting(server), group, server))
     }
 
     fn durability(&self) -> Answer {
         let Some((acting, group, server)) = self.acting() else {
-            let why = self.observed.no_leader.clone().unwrap_or_default();
+            let unconfirmed = self.observed.leader().filter(|_| self.server.is_some());
+            let unconfirmed =
+                unconfirmed.map(|leader| format!("too few voters answer to confirm that {leader} still leads"));
+            let why = self.observed.no_leader.clone().or(unconfirmed).unwrap_or_default();
             return (UNKNOWN, Reason::Unknown, why);
         };
         // If a new configuration is about to be applied, compare with that one. Otherwise `kubectl wait` would succeed
@@ -344,7 +374,7 @@ impl Report<'_> {
         let target = Durability::from_config(config).acting(acting.storage, acting.replicas);
         if !acting.same(target, group.desired) {
             let current = group.desired.acting(acting.storage, acting.replicas);
-            let text = format!("the change from {current} to {target} is not yet in the Raft log");
+            let text = format!("the change to {} has not started yet", wording::durability(target, Some(current)));
             return (NO, Reason::Proposing, text);
         }
         let mut texts = Vec::new();
@@ -369,10 +399,10 @@ impl Report<'_> {
             texts.push(format!("{} {stage}", voter.node));
         }
         if texts.is_empty() {
-            let text = format!("every voter uses {target}");
+            let text = format!("every voter uses {}", wording::durability(target, None));
             return (YES, Reason::InSync, text);
         }
-        (NO, reason, format!("changing to {target}: {}", texts.join(", ")))
+        (NO, reason, format!("changing to {}: {}", wording::durability(target, None), texts.join(", ")))
     }
 
     fn flush(&self) -> Option<FlushStatus> {
@@ -533,10 +563,6 @@ impl Report<'_> {
             StreamView::Present(_) => None,
         }
     }
-}
-
-fn answer(status: ConditionStatus, reason: Reason, step: &Step) -> Answer {
-    (status, reason, crate::render::step(step))
 }
 
 /// The more severe of two reasons.

@@ -3,13 +3,12 @@
 //! [`Step::GrantDurability`] names only a node and a generation. The settings and the progress come from the
 //! observation that the step was planned from.
 
-use headwater_crds::GoDuration;
-
 use crate::observed::{Observed, StreamView};
 use crate::rollout;
 use crate::safety::{self, Progress};
 use crate::step::Step;
 use crate::wire::Durability;
+use crate::wording;
 
 pub(crate) struct Switch<'a> {
     node: &'a str,
@@ -50,17 +49,6 @@ impl<'a> Switch<'a> {
 
     /// The settings that change, and the replica's position.
     fn target(&self) -> String {
-        let (from, to) = (self.from, self.to);
-        let flush = if to.allow_async_flush { "async flush" } else { "sync flush" };
-        let interval = to.sync_interval_ms.map(|ms| format!(" at {}", GoDuration::from_millis(ms)));
-        let mode = format!("syncMode {}{}", to.sync_mode, interval.unwrap_or_default());
-        let settings = if from.sync_mode == to.sync_mode && from.sync_interval_ms == to.sync_interval_ms {
-            flush.to_owned()
-        } else if from.allow_async_flush == to.allow_async_flush {
-            mode
-        } else {
-            format!("{mode} with {flush}")
-        };
-        format!("{settings} ({} of {})", self.position, self.voters)
+        format!("{} ({} of {})", wording::durability(self.to, Some(self.from)), self.position, self.voters)
     }
 }

@@ -1,4 +1,23 @@
-//! Normalizes messages, so that a change of their numbers alone causes no status write or new event.
+//! The words of statuses and events.
+//!
+//! Steps and waits carry JetStream's keys. Here they are put in the fields of the object's own kind, and each wait gets
+//! its advice. Messages are also normalized, so that a change of their numbers alone causes no status write or event.
+
+mod cluster;
+mod fields;
+mod steps;
+mod waits;
+
+#[doc(hidden)]
+pub use cluster::{cluster_message, roll_waits, scale_refusal, scale_step};
+#[doc(hidden)]
+pub use fields::Kind;
+pub(crate) use steps::durability;
+#[doc(hidden)]
+pub use steps::step;
+pub(crate) use waits::{BY_ITSELF, CHECK_NODES, CHECK_REPLICA};
+#[doc(hidden)]
+pub use waits::{wait, wait_reason};
 
 /// Longest unit: `MiB`, `ms`, `s`.
 const UNIT_LETTERS_MAX: usize = 3;

@@ -178,7 +178,7 @@ impl Pass<'_> {
         };
         let published = self.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
         let roll = decision.operation.as_ref().map(|operation| self.describe(operation, decision));
-        let operation = roll.or_else(|| operation::of_sizing(sizing, published, now()));
+        let operation = roll.or_else(|| self.describe_sizing(sizing, published));
         let loaded = details::loaded_configs(observation).await;
         let nodes = Nodes { pods: &observation.pods, loaded: &loaded };
         let mut certificates = self.resume_rotation(nodes).await?;

@@ -7,7 +7,7 @@ use headwater_crds::{Condition, Consumer, ConsumerStatus, StreamCluster, StreamS
 use headwater_plan::consumer::{self, DesiredConsumer, ObservedConsumer, status, text};
 use headwater_plan::events::{Reason, object_events};
 use headwater_plan::wire::Owner;
-use headwater_plan::{Desired, Plan, Step, StreamView, WaitingOn};
+use headwater_plan::{Desired, Plan, Step, StreamView, wording};
 
 use crate::clock::now;
 use crate::observer::{Freshness, Observation};
@@ -87,8 +87,8 @@ impl Target for DesiredConsumer {
         (reason, text::step(step))
     }
 
-    fn wait_text(waiting: &WaitingOn) -> String {
-        text::waiting(waiting)
+    fn manifest_kind(&self) -> wording::Kind {
+        wording::Kind::Consumer
     }
 }
 

@@ -149,11 +149,14 @@ impl Context {
     }
 }
 
-/// A step that a node refused with a terminal error.
+/// A step that the nodes did not take.
 #[derive(Clone, Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct Refused {
     pub(crate) step: Step,
-    pub(crate) why: String,
+    pub(crate) refusal: headwater_plan::refusal::Refusal,
+    /// The first attempt that failed for this reason.
+    pub(crate) since: Instant,
+    /// The last one.
     pub(crate) at: Instant,
 }
 
@@ -166,13 +169,15 @@ pub(crate) struct Note {
     pub(crate) write_slot: Option<Instant>,
     /// Failed reconciles in a row.
     pub(crate) failures: u32,
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) refusal: Option<Refused>,
     /// The cluster's objects as they were last applied.
     pub(crate) applied: Option<Applied>,
     /// Why the roll's last step failed: Kubernetes refused an eviction, or a node did not transfer leadership.
     pub(crate) step_refused: Option<String>,
     /// Why the last scaling step was refused.
     pub(crate) leave_refused: Option<String>,
+    /// Why the last scaling step failed, if a retry may succeed.
+    pub(crate) scaling_delayed: Option<String>,
     /// Why an unattended replacement is blocked, as last reported.
     pub(crate) replace_blocked: Option<String>,
     /// The stage of the roll, with its start time, for which a `RollBlocked` event was published.
@@ -213,6 +218,7 @@ impl Notes {
             applied: None,
             step_refused: None,
             leave_refused: None,
+            scaling_delayed: None,
             replace_blocked: None,
             wait_reported: None,
             test_writes: Vec::new(),

@@ -10,7 +10,7 @@ use headwater_crds::{Condition, DeletionPolicy, StreamCluster, StreamStatus};
 use headwater_plan::events::Reason;
 use headwater_plan::tenancy::Member;
 use headwater_plan::wire::Owner;
-use headwater_plan::{Desired, Plan, Problems, Step, StreamView, WaitingOn};
+use headwater_plan::{Desired, Plan, Problems, Step, StreamView, wording};
 
 use crate::observer::{Freshness, Observation};
 use crate::reconciler::context::Context;
@@ -83,7 +83,8 @@ pub(crate) trait Target: Send + Sync + 'static {
     fn step_result(_step: &Step, _observed: &Self::Observed) -> Option<String> {
         None
     }
-    fn wait_text(waiting: &WaitingOn) -> String;
+    /// The kind whose fields its messages name.
+    fn manifest_kind(&self) -> wording::Kind;
 }
 
 /// A status. Logic that all kinds share is written for `StreamStatus`.

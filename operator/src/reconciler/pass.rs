@@ -17,7 +17,7 @@ use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
 use headwater_plan::backup::{absent_restore, holds_creation};
 use headwater_plan::events::object_events;
-use headwater_plan::{Plan, Step, StreamView, WaitingOn, status};
+use headwater_plan::{Plan, Step, StreamView, WaitingOn, refusal, status, wording};
 
 use crate::clock::now;
 use crate::kubernetes::definitions;
@@ -40,7 +40,7 @@ const ACTIVE_POLL: Duration = Duration::from_secs(2);
 const WITHOUT_CLUSTER: Duration = Duration::from_secs(15);
 /// Pause while a Restore may bring the stream back.
 const DURING_RESTORE: Duration = Duration::from_secs(5);
-/// How long a refused step is not tried again, as long as it stays the same step.
+/// How long a rejected step is not tried again, as long as it stays the same step.
 const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 
 /// One reconcile. Everything but the finalizer follows from the plan.
@@ -61,12 +61,11 @@ pub(crate) async fn reconcile<K: Object>(context: &Context, object: &K) -> kube_
 /// Whether the status says, for this generation, why a step failed. That explanation stays until a step succeeds. If
 /// every retry were published, `Stalled` would restart each time and never last long enough to raise an alert.
 fn explains_refusal(published: Option<&StreamStatus>, generation: i64) -> bool {
-    use headwater_crds::Reason::{DeletionBlocked, NoLeader, Refused};
     let conditions = published.map_or(&[][..], |status| &status.conditions);
-    let refusals =
-        [Refused.as_str(), NoLeader.as_str(), DeletionBlocked.as_str(), AccessReason::AccountNotFound.as_str()];
+    let others = [headwater_crds::Reason::DeletionBlocked.as_str(), AccessReason::AccountNotFound.as_str()];
+    let is_refusal = |reason: &str| refusal::reasons().chain(others).any(|known| known == reason);
     find(conditions, ConditionType::Reconciling)
-        .is_some_and(|found| found.observed_generation == Some(generation) && refusals.contains(&found.reason.as_str()))
+        .is_some_and(|found| found.observed_generation == Some(generation) && is_refusal(&found.reason))
 }
 
 struct Pass<'a, K> {
@@ -256,10 +255,10 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     /// The planner's answer, unless the server has just rejected the same step.
     fn plan(&self, target: &T, observed: &T::Observed) -> Plan {
         let planned = target.plan(observed);
-        let refusal = self.context.note(&self.uid, |note| note.refusal.clone());
-        match (refusal, &planned.step) {
-            (Some(refusal), Some(step)) if refusal.step == *step && refusal.at.elapsed() < REFUSED_PAUSE => {
-                Plan::wait(vec![WaitingOn::Refused { why: refusal.why }])
+        let last = self.context.note(&self.uid, |note| note.refusal.clone());
+        match (last.filter(|last| last.refusal.is_rejection()), &planned.step) {
+            (Some(last), Some(step)) if last.step == *step && last.at.elapsed() < REFUSED_PAUSE => {
+                last.refusal.plan(step)
             }
             _ => planned,
         }
@@ -271,7 +270,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if !target.object().deleting || planned.step.is_some() {
             return computed;
         }
-        let why: Vec<String> = planned.waiting.iter().map(T::wait_text).collect();
+        let why: Vec<String> = planned.waiting.iter().map(|each| wording::wait(target.manifest_kind(), each)).collect();
         let mut shared = computed.shared().into_owned();
         object_events::hold_deletion(&mut shared, &why.join("; "), self.generation(), self.shared().as_deref(), now());
         computed.with_shared(shared)

@@ -11,7 +11,7 @@ use headwater_crds::{
 use headwater_plan::events::{Reason, object_events};
 use headwater_plan::wire::Owner;
 use headwater_plan::{
-    Desired, Observed, Plan, Step, StreamView, WaitingOn, assemble, lint, plan, render, request, status,
+    Desired, Observed, Plan, Step, StreamView, WaitingOn, assemble, lint, plan, render, request, status, wording,
 };
 
 use crate::clock::now;
@@ -70,7 +70,8 @@ impl Target for Desired {
         let why: Vec<String> = violations.iter().map(ToString::to_string).collect();
         let why = why.join("; ");
         error!(stream = %self.owner, %why, plan = render::plan(&planned), "the planner broke a rule; nothing is done");
-        Plan::wait(vec![WaitingOn::Refused { why: format!("the operator's own check refused the plan: {why}") }])
+        let why = format!("the operator's own check refused the plan: {why}; this is a bug, please report it");
+        Plan::wait(vec![WaitingOn::Refused { why }])
     }
 
     fn report(
@@ -102,15 +103,15 @@ impl Target for Desired {
     }
 
     fn step_event(&self, step: &Step, published: Option<&StreamStatus>) -> (Reason, String) {
-        object_events::of_step(step, published, self.generation)
+        (object_events::of_step(step, published, self.generation).0, wording::step(self.manifest_kind(), step))
     }
 
     fn step_result(step: &Step, observed: &Observed) -> Option<String> {
         object_events::switch_note(step, observed)
     }
 
-    fn wait_text(waiting: &WaitingOn) -> String {
-        waiting.to_string()
+    fn manifest_kind(&self) -> wording::Kind {
+        wording::Kind::of(self)
     }
 }
 

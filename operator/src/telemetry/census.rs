@@ -176,7 +176,14 @@ fn reason(kind: Kind, text: &str) -> &'static str {
         | Kind::Restore => {
             let runs = RunReason::ALL.iter().map(|reason| reason.as_str());
             let access = AccessReason::ALL.iter().map(|reason| reason.as_str());
-            Reason::ALL.iter().map(|reason| reason.as_str()).chain(access).chain(runs).find(|reason| *reason == text)
+            let refusals = headwater_plan::refusal::reasons();
+            Reason::ALL
+                .iter()
+                .map(|reason| reason.as_str())
+                .chain(access)
+                .chain(runs)
+                .chain(refusals)
+                .find(|reason| *reason == text)
         }
         // A StreamCluster's conditions use reasons from both sets.
         Kind::StreamCluster => {

@@ -3,7 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
-use headwater_plan::consumer::{DesiredConsumer, text};
+use headwater_plan::consumer::DesiredConsumer;
+use headwater_plan::wording::Kind;
 use headwater_plan::{Desired, Plan, WaitingOn};
 
 use super::progress::{self, Switches};
@@ -19,7 +20,7 @@ struct Tracker {
     last_key: String,
     refused_at: Option<Instant>,
     done: bool,
-    is_consumer: bool,
+    kind: Kind,
     switches: Switches,
 }
 
@@ -77,6 +78,7 @@ impl Keeper {
         let answers = self.reconciler.poll().await;
         for desired in &self.desired {
             let tracker = self.trackers.entry(desired.name.clone()).or_default();
+            tracker.kind = Kind::of(desired);
             if !tracker.was_just_refused() {
                 let pass = self.reconciler.pass(&answers, desired).await;
                 let switched = tracker.switches.completed(&pass.observed);
@@ -86,7 +88,7 @@ impl Keeper {
         }
         for desired in &self.consumers {
             let tracker = self.trackers.entry(label(desired)).or_default();
-            tracker.is_consumer = true;
+            tracker.kind = Kind::Consumer;
             if !tracker.was_just_refused() {
                 let pass = self.reconciler.consumer_pass(&answers, desired).await;
                 lines.extend(tracker.record(&pass).map(|line| format!("{}: {line}", label(desired))));
@@ -116,23 +118,23 @@ impl Tracker {
             Some((step, Outcome::Applied)) => {
                 // A repeated step is printed again, because it means that something undid the first.
                 self.last_key.clear();
-                return progress::taken(step, &pass.observed);
+                return progress::taken(self.kind, step, &pass.observed);
             }
             Some((_, Outcome::Stale)) => return None,
             Some((step, Outcome::Unavailable(why))) => {
-                let key = format!("cannot {} yet", progress::action(step));
+                let key = format!("cannot {} yet", progress::action(self.kind, step));
                 (key.clone(), format!("{key}: {why}"))
             }
             Some((step, Outcome::Refused(why))) => {
                 self.refused_at = Some(Instant::now());
-                let line = format!("cannot {}: {why}", progress::action(step));
+                let line = format!("cannot {}: {why}", progress::action(self.kind, step));
                 (line.clone(), line)
             }
             None if self.done => {
                 let line = progress::in_sync(&pass.observed);
                 (line.clone(), line)
             }
-            None => (waiting_key(&pass.plan), waiting_text(&pass.plan, self.is_consumer)),
+            None => (waiting_key(&pass.plan), waiting_text(&pass.plan, self.kind)),
         };
         if self.last_key == key {
             return None;
@@ -142,10 +144,8 @@ impl Tracker {
     }
 }
 
-fn waiting_text(plan: &Plan, is_consumer: bool) -> String {
-    let describe =
-        |w: &WaitingOn| if is_consumer { format!("waiting: {}", text::waiting(w)) } else { progress::waiting(w) };
-    plan.waiting.iter().map(describe).collect::<Vec<_>>().join("; ")
+fn waiting_text(plan: &Plan, kind: Kind) -> String {
+    plan.waiting.iter().map(|waiting| progress::waiting(kind, waiting)).collect::<Vec<_>>().join("; ")
 }
 
 /// Identifies what a plan waits for, without the details that change during the wait.

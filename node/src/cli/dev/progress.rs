@@ -2,19 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use headwater_admin::config::{FieldChange, META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE};
 use headwater_admin::safety::{self, Progress};
 use headwater_admin::wire::Durability;
-use headwater_admin::{GoDuration, Observed, Step, StreamView, WaitingOn, render, rollout};
+use headwater_admin::{GoDuration, Observed, Step, StreamView, WaitingOn, rollout};
+use headwater_plan::wording::{self, Kind};
 use headwater_protocol::api::replay_limit;
-
-/// The metadata keys in which the server keeps some fields of a manifest.
-const MANIFEST_FIELDS: [(&str, &str); 4] = [
-    (META_ALLOW_ASYNC_FLUSH, "allowAsyncFlush"),
-    (META_SYNC_MODE, "syncMode"),
-    (META_SYNC_INTERVAL, "syncInterval"),
-    (replay_limit::KEY, "maxReplayBytes"),
-];
 
 /// Follows a durability change, to report each replica that completes it.
 #[derive(Default)]
@@ -47,12 +39,14 @@ impl Switches {
 }
 
 /// The line for a step that was taken. A grant has none, because [`Switches`] reports its result.
-pub(super) fn taken(step: &Step, observed: &Observed) -> Option<String> {
+pub(super) fn taken(kind: Kind, step: &Step, observed: &Observed) -> Option<String> {
     Some(match step {
         Step::CreateStream { .. } => "created".to_owned(),
-        Step::UpdateStream { changes, .. } => format!("updated: {}", fields(changes)),
-        Step::Adopt { changes, previous: None, .. } => format!("adopted: {}", fields(changes)),
-        Step::Adopt { changes, previous: Some(owner), .. } => format!("adopted from {owner}: {}", fields(changes)),
+        Step::UpdateStream { changes, .. } => format!("updated: {}", kind.changes(changes)),
+        Step::Adopt { changes, previous: None, .. } => format!("adopted: {}", kind.changes(changes)),
+        Step::Adopt { changes, previous: Some(owner), .. } => {
+            format!("adopted from {owner}: {}", kind.changes(changes))
+        }
         Step::ProposeDurability { durability: to, .. } => {
             format!("switching to {}", durability(*to, observed.group.as_ref().map(|group| group.desired)))
         }
@@ -65,10 +59,10 @@ pub(super) fn taken(step: &Step, observed: &Observed) -> Option<String> {
 }
 
 /// What a step does, as the words after "cannot".
-pub(super) fn action(step: &Step) -> String {
+pub(super) fn action(kind: Kind, step: &Step) -> String {
     match step {
         Step::CreateStream { .. } => "create it".to_owned(),
-        Step::UpdateStream { changes, .. } => format!("update it ({})", fields(changes)),
+        Step::UpdateStream { changes, .. } => format!("update it ({})", kind.changes(changes)),
         Step::Adopt { .. } => "adopt it".to_owned(),
         Step::ProposeDurability { durability: to, .. } => format!("switch to {}", durability(*to, None)),
         Step::GrantDurability { node, .. } => format!("switch {node}"),
@@ -77,9 +71,11 @@ pub(super) fn action(step: &Step) -> String {
     }
 }
 
-/// The line for a wait of a stream.
-pub(super) fn waiting(waiting: &WaitingOn) -> String {
+/// The line for a wait of a stream or consumer.
+pub(super) fn waiting(kind: Kind, waiting: &WaitingOn) -> String {
+    let names_fields = matches!(waiting, WaitingOn::ImmutableField { .. } | WaitingOn::DriftIgnored { .. });
     match waiting {
+        _ if names_fields || kind == Kind::Consumer => format!("waiting: {}", wording::wait(kind, waiting)),
         WaitingOn::Drain { node, .. } => format!("waiting for {node} to write its messages to disk"),
         WaitingOn::Settling { node } => format!("waiting for {node} to finish switching"),
         WaitingOn::Leader { why } => format!("waiting for a leader: {why}"),
@@ -110,19 +106,9 @@ fn durability(to: Durability, from: Option<Durability>) -> String {
     }
 }
 
-fn fields(changes: &[FieldChange]) -> String {
-    let mut changes = changes.to_vec();
-    for change in &mut changes {
-        let key = change.field.strip_prefix("metadata.");
-        if let Some((_, name)) = MANIFEST_FIELDS.into_iter().find(|(stored, _)| key == Some(*stored)) {
-            change.field = name.to_owned();
-        }
-    }
-    render::list(&changes)
-}
-
 #[cfg(test)]
 mod tests {
+    use headwater_admin::config::{FieldChange, META_ALLOW_ASYNC_FLUSH};
     use headwater_admin::observed::{GroupView, Recorded, ReplicaView};
     use headwater_admin::{Now, ServerStream, SyncMode};
     use serde_json::json;
@@ -184,8 +170,8 @@ mod tests {
         assert_eq!(durability(interval, Some(ASYNC)), "syncMode interval every 1s");
         assert_eq!(durability(interval, Some(SYNC)), "syncMode interval every 1s, async flush");
         let field = format!("metadata.{META_ALLOW_ASYNC_FLUSH}");
-        assert!(
-            fields(&[FieldChange { field, from: json!("true"), to: json!("false") }]).starts_with("allowAsyncFlush")
-        );
+        let changes = vec![FieldChange { field, from: json!("true"), to: json!("false") }];
+        let update = Step::UpdateStream { config: json!({}), changes, generation: 1 };
+        assert_eq!(action(Kind::Stream, &update), "update it (allowAsyncFlush true → false)");
     }
 }

@@ -6,7 +6,7 @@ use headwater_crds::{
 };
 
 use crate::cluster::TokenProblem;
-use crate::wording::wording;
+use crate::wording::{cluster_message, wording};
 use crate::{NodeAnswer, Now};
 
 /// The status, reason and message of the three conditions.
@@ -33,7 +33,7 @@ pub fn report(
         |kind, status, reason: &str, text: String| Condition::new(kind, status, reason, text, generation, old, &at);
     let (ready, reason, text) = verdict.ready;
     let true_if_some = |found: Option<(&'static str, String)>, otherwise: ClusterReason| match found {
-        Some((reason, text)) => (ConditionStatus::True, reason, text),
+        Some((reason, text)) => (ConditionStatus::True, reason, cluster_message(reason, &text)),
         None => (ConditionStatus::False, otherwise.as_str(), String::new()),
     };
     let (reconciling, why, awaited) = true_if_some(verdict.reconciling, ClusterReason::Converged);
@@ -92,7 +92,12 @@ fn judge(answers: &[NodeAnswer], token: Result<(), &TokenProblem>) -> Verdict {
             return stalled(ClusterReason::TokenNotFound, format!("adminTokenSecretRef: {why}"));
         }
         Err(TokenProblem::Refused(why)) => {
-            return stalled(ClusterReason::TokenRefused, format!("the admin token was refused: {why}"));
+            return stalled(
+                ClusterReason::TokenRefused,
+                format!(
+                    "the admin token was refused: {why}; put the nodes' token in the Secret of adminTokenSecretRef"
+                ),
+            );
         }
         Ok(()) => {}
     }

@@ -76,7 +76,7 @@ pub fn of_sizing(step: &ScaleStep, published: Option<&ClusterOperation>, now: No
         fence: None,
         started_at: same.map_or_else(|| now.to_string(), |same| same.started_at.clone()),
         deadline: None,
-        blocked_by: Some(step.to_string()),
+        blocked_by: Some(crate::wording::scale_step(step)),
         plan: Vec::new(),
     })
 }

@@ -15,6 +15,7 @@ use headwater_protocol::subject;
 use serde_json::{Map, Value, json};
 
 use crate::tenancy::Member as _;
+use crate::wording::Kind;
 use crate::{Desired, Now, Problem, Problems, ServerStream, policy};
 
 /// Keys that no update can change.
@@ -78,7 +79,10 @@ impl DesiredConsumer {
         let desired = Self { object, was_seen, stream: spec.stream_name.clone(), keys };
         match completed(desired.new_config(), &Value::Null) {
             Ok(_) => Ok(desired),
-            Err(why) => Err(Problems(vec![Problem { field: "spec".to_owned(), message: why.to_string() }])),
+            Err(why) => Err(Problems(vec![Problem {
+                field: "spec".to_owned(),
+                message: Kind::Consumer.translate(&why.to_string()),
+            }])),
         }
     }
 

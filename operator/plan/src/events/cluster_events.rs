@@ -80,8 +80,8 @@ pub fn of_sizing(step: &ScaleStep) -> Option<ClusterEvent> {
 pub fn of_waiting(decision: &Decision, now: Now) -> Option<ClusterEvent> {
     let RollStep::Wait { why } = &decision.step else { return None };
     let since = decision.operation.as_ref()?.started_at;
-    let why: Vec<String> = why.iter().map(ToString::to_string).collect();
-    (now.since_ms(since) >= WAIT_EVENT_AFTER_MS).then(|| ClusterEvent::new(Reason::RollBlocked, why.join("; ")))
+    let why = crate::wording::roll_waits(why);
+    (now.since_ms(since) >= WAIT_EVENT_AFTER_MS).then(|| ClusterEvent::new(Reason::RollBlocked, why))
 }
 
 /// Events that follow from the difference of two statuses, in a fixed order.
@@ -189,6 +189,7 @@ mod tests {
         };
         assert_eq!(of_waiting(&decision, Now::from_unix_ms(WAIT_EVENT_AFTER_MS - 1)), None);
         let event = of_waiting(&decision, Now::from_unix_ms(WAIT_EVENT_AFTER_MS));
-        assert_eq!(event, Some(ClusterEvent::new(Reason::RollBlocked, "hw-1 is being deleted".to_owned())));
+        let note = "hw-1 is being deleted; if this lasts, check the pod's Kubernetes node and finalizers";
+        assert_eq!(event, Some(ClusterEvent::new(Reason::RollBlocked, note.to_owned())));
     }
 }

@@ -8,13 +8,14 @@ use headwater_crds::{
 
 use crate::events::Reason;
 use crate::switch::Switch;
-use crate::{Now, Observed, Step, render};
+use crate::wording::{self, Kind};
+use crate::{Now, Observed, Step};
 
 /// The event of a step that was taken.
 ///
 /// If the object's newest generation had already been applied, an update corrects drift.
 pub fn of_step(step: &Step, published: Option<&StreamStatus>, generation: i64) -> (Reason, String) {
-    let note = render::step(step);
+    let note = wording::step(Kind::Stream, step);
     let reason = match step {
         Step::CreateStream { .. } => Reason::StreamCreated,
         Step::UpdateStream { .. } if was_synced(published, generation) => Reason::DriftCorrected,
@@ -25,6 +26,13 @@ pub fn of_step(step: &Step, published: Option<&StreamStatus>, generation: i64) -
         Step::DeleteStream { .. } => Reason::StreamDeleted,
     };
     (reason, note)
+}
+
+/// Whether a step that was taken gets an event. A proposal changes no replica, and would only repeat the update that
+/// led to it.
+#[doc(hidden)]
+pub fn is_notable(step: &Step) -> bool {
+    !matches!(step, Step::ProposeDurability { .. })
 }
 
 /// A more specific note than that of [`of_step`], if `step` switched a replica to another durability. `observed` is

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 const NOW: Now = Now::from_unix_ms(1_800_000_000_000);
-const SPECS: [&str; 14] = [
+pub(crate) const SPECS: [&str; 14] = [
     "",
     "description: d, metadata: {a: b}, headersOnly: true, sampleFreq: 10%, replicas: 3",
     "ackWait: 1d, maxDeliver: 0, maxAckPending: -1, inactiveThreshold: 7d",
@@ -103,9 +103,11 @@ fn an_adopted_consumer_keeps_what_the_spec_omits() {
 #[test]
 fn update_policies_report_consumer_drift() {
     for spec in ["updatePolicy: CreateOnly", "updatePolicy: ObserveOnly", "preventUpdate: true"] {
-        assert_eq!(Server::with("maxDeliver: 2").reconcile(spec), "not corrected, by updatePolicy: max_deliver");
+        assert!(
+            Server::with("maxDeliver: 2").reconcile(spec).starts_with("not corrected, by updatePolicy: maxDeliver;")
+        );
     }
-    assert_eq!(Server::with("maxDeliver: 2").reconcile(""), "update the consumer: max_deliver 2 → -1");
+    assert_eq!(Server::with("maxDeliver: 2").reconcile(""), "update the consumer: maxDeliver 2 → -1");
     assert!(Server(None).reconcile("updatePolicy: ObserveOnly").contains("forbids creating"));
 }
 

@@ -14,4 +14,5 @@ mod status;
 mod tenancy;
 mod transcripts;
 mod wave;
+mod wording;
 mod world;

@@ -107,7 +107,7 @@ fn durability_is_described_as_it_takes_effect() {
     let wanted = desired_state("replicas: 3, syncMode: noWait, allowAsyncFlush: false");
     let status = report(&World::with(&wanted, 3), &wanted, None);
     let in_sync = find(&status.conditions, ConditionType::DurabilityInSync).unwrap();
-    assert_eq!(in_sync.message, "every voter uses noWait+async");
+    assert_eq!(in_sync.message, "every voter uses syncMode noWait with async flush");
 }
 
 #[test]

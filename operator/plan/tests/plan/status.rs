@@ -176,7 +176,19 @@ fn a_lost_quorum_ends_readiness() {
     Ready=False/NoQuorum
     Reconciling=True/ReplicaMissing
     Recovered=False/ReplicaMissing
+    DurabilityInSync=Unknown/Unknown
     ");
+}
+
+#[test]
+fn a_leader_that_may_be_deposed_gives_no_promise() {
+    let (mut world, _) = idle();
+    world.node("n3").up = false;
+    assert!(report(&world, &desired_state(ASYNC), None).promise.is_some(), "n2 would know of a later term");
+    // The other two may have elected a leader, and weakened the promise.
+    world.node("n2").up = false;
+    let cut_off = report(&world, &desired_state(ASYNC), None);
+    assert_eq!((cut_off.promise, cut_off.flush), (None, None));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use headwater_crds::{ClusterOperation, StreamClusterStatus};
 use headwater_plan::cluster::operation;
 use headwater_plan::events::cluster_events::{self, ClusterEvent};
 use headwater_plan::roll::{self, Decision, Operation, RollStep};
+use headwater_plan::wording::roll_waits;
 
 use super::Pass;
 use crate::clock::now;
@@ -26,7 +27,7 @@ impl Pass<'_> {
         let blocked_by = match &decision.step {
             RollStep::Wait { why } => {
                 let refused = refused.filter(|_| operation.stage == roll::Stage::Evict);
-                Some(why.iter().map(ToString::to_string).chain(refused).collect::<Vec<_>>().join("; "))
+                Some(std::iter::once(roll_waits(why)).chain(refused).collect::<Vec<_>>().join("; "))
             }
             RollStep::Evict { .. } | RollStep::DeleteBroken { .. } | RollStep::TransferLeaders { .. } => refused,
             _ => None,

@@ -5,13 +5,16 @@ use kube_client::ResourceExt as _;
 use tracing::{info, warn};
 
 use headwater_admin_client::FailureClass;
-use headwater_plan::cluster::Problem;
+use headwater_crds::ClusterOperation;
+use headwater_plan::cluster::{Problem, operation};
 use headwater_plan::events::cluster_events;
 use headwater_plan::roll::Operation;
 use headwater_plan::scale::{self, Electorate, ScaleStep, ScaleView};
+use headwater_plan::wording::scale_refusal;
 
 use super::rollout::Wanted;
 use super::{ACTIVE_POLL, AFTER_STEP, Pass, STALLED, Seen, pods_wanted};
+use crate::clock::now;
 use crate::cluster::apply::apply;
 use crate::observer::{MembershipChange, Observation};
 use crate::reconciler::requeue::Next;
@@ -95,16 +98,38 @@ impl Pass<'_> {
                 warn!(cluster = %self.name, %step, %error, "step not taken");
                 self.context.metrics.step(Kind::StreamCluster, step.kind(), false);
                 let terminal = matches!(error.class(), FailureClass::Terminal);
-                self.context.note(&self.uid, |note| note.leave_refused = terminal.then(|| error.to_string()));
+                let why = scale_refusal(error.code(), &error.to_string());
+                self.context.note(&self.uid, |note| {
+                    (note.leave_refused, note.scaling_delayed) =
+                        if terminal { (Some(why), None) } else { (None, Some(why)) };
+                });
                 Ok(Next::new(Outcome::Blocked, if terminal { STALLED } else { ACTIVE_POLL }))
             }
         }
     }
 
+    /// The `status.operation` for a scaling step, with why the nodes have not taken it yet.
+    pub(super) fn describe_sizing(
+        &self,
+        step: &ScaleStep,
+        published: Option<&ClusterOperation>,
+    ) -> Option<ClusterOperation> {
+        let is_sent = matches!(step, ScaleStep::Leave { .. } | ScaleStep::Stay { .. } | ScaleStep::Forget { .. });
+        let delayed = self.context.note(&self.uid, |note| {
+            note.scaling_delayed.take_if(|_| !is_sent);
+            note.scaling_delayed.clone()
+        });
+        let mut described = operation::of_sizing(step, published, now())?;
+        if let Some(why) = delayed {
+            described.blocked_by = Some(format!("cannot {step}: {why}"));
+        }
+        Some(described)
+    }
+
     async fn resized(&self, step: &ScaleStep) -> kube_client::Result<Next> {
         info!(cluster = %self.name, %step, "step taken");
         self.context.metrics.step(Kind::StreamCluster, step.kind(), true);
-        self.context.note(&self.uid, |note| note.leave_refused = None);
+        self.context.note(&self.uid, |note| (note.leave_refused, note.scaling_delayed) = (None, None));
         if let Some(events) = cluster_events::of_sizing(step) {
             self.publish_event(events).await;
         }

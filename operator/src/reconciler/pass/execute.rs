@@ -1,23 +1,29 @@
 //! Executes one planned step and handles its rejection.
 
+use std::time::Duration;
+
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use headwater_admin_client::{ClientError, FailureClass};
 use headwater_plan::cluster::TokenProblem;
 use headwater_plan::cluster::node_status::full;
-use headwater_plan::{Now, Plan, Step, WaitingOn, status};
+use headwater_plan::events::object_events::{hold_deletion, is_notable};
+use headwater_plan::refusal::{Class, Failure, Refusal};
+use headwater_plan::{Now, Step, status};
 
 use super::{ACTIVE_POLL, AFTER_STEP, Pass, REFUSED_PAUSE, explains_refusal};
 use crate::clock::now;
 use crate::observer::Observation;
-use crate::reconciler::context::Refusal;
+use crate::reconciler::context::Refused;
 use crate::reconciler::kind::{Object, Status as _, Target};
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::Outcome;
 
 /// How long Kubernetes may take to deliver a changed auth file to the nodes.
 const ACCOUNT_DELAY_MS: i64 = 180_000;
+/// The longest pause between attempts at a step that the cluster cannot take as it is.
+const STALLED_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     /// Records the step in the status, then takes it. A retry is recorded only once it succeeds.
@@ -53,9 +59,11 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         info!(kind = ?K::KIND, stream = %target.object().owner, step = name, node = step.node(), fence, "step taken");
         self.context.metrics.step(K::KIND, name, true);
         self.context.note(&self.uid, |note| note.refusal = None);
-        let (reason, note) = target.step_event(step, self.published());
-        let note = T::step_result(step, observed).unwrap_or(note);
-        self.context.events.publish(&self.object.object_ref(&()), reason, note).await;
+        if is_notable(step) {
+            let (reason, note) = target.step_event(step, self.published());
+            let note = T::step_result(step, observed).unwrap_or(note);
+            self.context.events.publish(&self.object.object_ref(&()), reason, note).await;
+        }
         if is_retry {
             self.publish(computed).await?;
         }
@@ -84,8 +92,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let (name, class) = (T::step_name(step), error.class());
         warn!(kind = ?K::KIND, stream = %target.object().owner, step = name, %error, ?class, "step not taken");
         self.context.metrics.step(K::KIND, name, false);
-        let full = full(&observation.answers);
-        let (waiting, next) = match class {
+        let class = match class {
             FailureClass::NotFound if T::CREATION_AWAITS_ACCOUNT && matches!(step, Step::CreateStream { .. }) => {
                 return self.await_account(&target.object().account).await;
             }
@@ -93,33 +100,46 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             FailureClass::Overtaken | FailureClass::NotFound => {
                 return Ok(Next::new(Outcome::Progressing, AFTER_STEP));
             }
-            FailureClass::Transient => {
-                let why = format!("failed to {} ({error})", target.step_event(step, self.published()).1);
-                (WaitingOn::Leader { why }, Next::new(Outcome::Blocked, ACTIVE_POLL))
-            }
-            // The cluster's controller retests the token, and a change of its status triggers this object's reconcile.
-            FailureClass::Credentials => {
-                let missing = match &observation.token {
-                    Err(TokenProblem::NotFound(why)) => format!("{why}; so "),
-                    Ok(()) | Err(TokenProblem::Refused(_)) => String::new(),
-                };
-                let why = format!("{missing}{error}");
-                (WaitingOn::Refused { why }, Next::new(Outcome::Stalled, self.context.resync))
-            }
-            // Likewise, the cluster's status changes once its volumes have free space again.
-            FailureClass::Terminal if !full.is_empty() => {
-                let why = format!("{error}; {}", full.join("; "));
-                (WaitingOn::Refused { why }, Next::new(Outcome::Stalled, self.context.resync))
-            }
-            FailureClass::Terminal => {
-                let why = error.to_string();
-                self.context.note(&self.uid, |note| {
-                    note.refusal = Some(Refusal { step: step.clone(), why: why.clone(), at: Instant::now() });
-                });
-                (WaitingOn::Refused { why }, Next::new(Outcome::Stalled, self.context.resync))
-            }
+            FailureClass::Transient => Class::Transient,
+            FailureClass::Credentials => Class::Credentials,
+            FailureClass::Terminal => Class::Terminal,
         };
-        self.publish(self.report(target, observation, observed, &Plan::wait(vec![waiting]))).await?;
-        Ok(next)
+        let message = match (error, &observation.token) {
+            (_, Err(TokenProblem::NotFound(why))) if class == Class::Credentials => format!("{why}; so {error}"),
+            (ClientError::Refused { code, message, .. }, _) if !code.is_empty() => message.clone(),
+            _ => error.to_string(),
+        };
+        let failure = Failure { class, code: error.code(), message: &message, full: &full(&observation.answers) };
+        let refusal = Refusal::new(target.manifest_kind(), step, failure);
+        let lasted = self.remember(step, &refusal);
+
+        let published = self.published().map_or(&[][..], |status| status.conditions());
+        let stalls = refusal.stalls(i64::try_from(lasted.as_millis()).unwrap_or(i64::MAX), published);
+        let computed = self.report(target, observation, observed, &refusal.plan(step));
+        let mut shared = computed.shared().into_owned();
+        refusal.show(&mut shared, stalls, published, now());
+        if target.object().deleting {
+            hold_deletion(&mut shared, &refusal.message, self.generation(), self.shared().as_deref(), now());
+        }
+        self.publish(computed.with_shared(shared)).await?;
+        Ok(match stalls {
+            true if refusal.is_rejection() => Next::new(Outcome::Stalled, self.context.resync),
+            // Nothing announces new tags or a higher limit. But each attempt holds the cluster's fence, so back off.
+            true => Next::new(Outcome::Stalled, lasted.clamp(ACTIVE_POLL, STALLED_PAUSE_MAX)),
+            false => Next::new(Outcome::Blocked, ACTIVE_POLL),
+        })
+    }
+
+    /// Records a refusal, and returns for how long the same step has been failing for the same reason.
+    fn remember(&self, step: &Step, refusal: &Refusal) -> Duration {
+        self.context.note(&self.uid, |note| {
+            let at = Instant::now();
+            let continues = |last: &Refused| {
+                last.step == *step && last.refusal.reason == refusal.reason && at - last.at < 2 * REFUSED_PAUSE
+            };
+            let since = note.refusal.take().filter(continues).map_or(at, |last| last.since);
+            note.refusal = Some(Refused { step: step.clone(), refusal: refusal.clone(), since, at });
+            at - since
+        })
     }
 }

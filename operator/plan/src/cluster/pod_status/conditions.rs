@@ -6,6 +6,7 @@ use super::{Details, Findings, Numbers, diagnosis, has_recovered};
 use crate::cluster::node_status::{cluster_ids, full};
 use crate::cluster::{Problem, TokenProblem};
 use crate::roll::{Decision, PodState, RollStep};
+use crate::wording::{cluster_message, roll_waits};
 use crate::{NodeAnswer, Now};
 
 /// A condition's status, reason and message.
@@ -22,7 +23,9 @@ pub(super) fn conditions(found: Findings<'_>, numbers: Numbers, details: &Detail
     let awaited = awaited(found, numbers, pods.wait);
     let stalled = stalled(decision, trouble.as_ref(), awaited.as_ref());
     let true_if_some = |found: &Option<Problem>, otherwise: ClusterReason| match found {
-        Some(Problem { reason, why }) => (ConditionStatus::True, reason.as_str(), why.clone()),
+        Some(Problem { reason, why }) => {
+            (ConditionStatus::True, reason.as_str(), cluster_message(reason.as_str(), why))
+        }
         None => (ConditionStatus::False, otherwise.as_str(), String::new()),
     };
     // kstatus, which `helm --wait` uses, shows only the first of Reconciling and Stalled that is true.
@@ -208,8 +211,7 @@ fn rollout(found: Findings<'_>, decision: &Decision) -> Answer {
                 false if restarting => ClusterReason::Rolling,
                 false => ClusterReason::RollBlocked,
             };
-            let why: Vec<String> = why.iter().map(ToString::to_string).collect();
-            (ConditionStatus::False, reason.as_str(), why.join("; "))
+            (ConditionStatus::False, reason.as_str(), roll_waits(why))
         }
         step => (ConditionStatus::False, ClusterReason::Rolling.as_str(), step.to_string()),
     }
