@@ -22,6 +22,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(20);
 pub struct Cluster {
     client: AdminClient,
     url: String,
+    call_timeout: Duration,
     /// Whether a node answers at the URL that it advertises. Through a port forward, it does not.
     is_direct: RefCell<BTreeMap<String, bool>>,
     /// The transfers that have not been closed.
@@ -33,12 +34,19 @@ pub(crate) struct Session<'a> {
     client: &'a AdminClient,
     url: &'a str,
     id: &'a str,
+    call_timeout: Duration,
 }
 
 impl Cluster {
     /// `url` is the admin URL of any node.
     pub fn new(client: AdminClient, url: String) -> Self {
-        Self { client, url, is_direct: RefCell::default(), open: RefCell::default() }
+        Self { client, url, call_timeout: CALL_TIMEOUT, is_direct: RefCell::default(), open: RefCell::default() }
+    }
+
+    /// Shortens the timeout of a request, for tests.
+    #[doc(hidden)]
+    pub fn with_request_timeout(self, timeout: Option<Duration>) -> Self {
+        Self { call_timeout: timeout.unwrap_or(CALL_TIMEOUT), ..self }
     }
 
     pub(crate) async fn inventory(&self) -> Result<Inventory> {
@@ -58,7 +66,7 @@ impl Cluster {
     }
 
     async fn json<T: DeserializeOwned>(&self, method: Method, path: &[&str], body: Vec<u8>) -> Result<T> {
-        let answer = self.client.send_bytes(&self.url, method, path, body, CALL_TIMEOUT).await?;
+        let answer = self.client.send_bytes(&self.url, method, path, body, self.call_timeout).await?;
         serde_json::from_slice(&answer)
             .map_err(|error| Reason::Rejected.error(format_args!("this build cannot read the node's answer: {error}")))
     }
@@ -70,8 +78,7 @@ impl Cluster {
         work: impl AsyncFnOnce(&Session<'_>) -> Result<T>,
     ) -> Result<T> {
         self.open.borrow_mut().insert(transfer.id.clone());
-        let mut session =
-            Session { client: &self.client, url: transfer.url.as_ref().unwrap_or(&self.url), id: &transfer.id };
+        let mut session = self.session(transfer.url.as_ref().unwrap_or(&self.url), &transfer.id);
         if !self.is_direct(&session).await {
             session.url = &self.url;
         }
@@ -90,6 +97,10 @@ impl Cluster {
         result
     }
 
+    fn session<'a>(&'a self, url: &'a str, id: &'a str) -> Session<'a> {
+        Session { client: &self.client, url, id, call_timeout: self.call_timeout }
+    }
+
     async fn is_direct(&self, session: &Session<'_>) -> bool {
         // Behind a proxy that terminates TLS, a direct request would send the token in the clear.
         if self.url.starts_with("https:") && !session.url.starts_with("https:") {
@@ -105,8 +116,7 @@ impl Cluster {
 
     /// Closes the transfers whose work was cancelled.
     pub(crate) async fn close_all(&self) {
-        let close =
-            async |id: String| Session { client: &self.client, url: &self.url, id: &id }.signal(Method::DELETE).await;
+        let close = async |id: String| self.session(&self.url, &id).signal(Method::DELETE).await;
         join_all(self.open.take().into_iter().map(close)).await;
     }
 }
@@ -134,7 +144,7 @@ impl Session<'_> {
 
     async fn call(&self, method: Method, step: &[&str], body: Bytes) -> Result<Bytes> {
         let path = [&["v1", "transfers", self.id], step].concat();
-        Ok(self.client.send_bytes(self.url, method, &path, body, CALL_TIMEOUT).await?.into())
+        Ok(self.client.send_bytes(self.url, method, &path, body, self.call_timeout).await?.into())
     }
 
     async fn signal(&self, method: Method) -> bool {

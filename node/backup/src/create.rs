@@ -1,9 +1,13 @@
 //! Creates a backup. A block of the previous backup is reused, without being read or uploaded, if the stream still
 //! holds all its messages.
+//!
+//! A stream that the cluster cannot serve makes the backup partial. A failure of the storage ends it.
 
 use std::cell::{Cell, RefCell};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,14 +17,18 @@ use headwater_core::stream::{Span, StreamState};
 use headwater_protocol::api::backup::{Inventory, InventoryEntry, PinnedStream};
 use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::rfc3339::ApiTime;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 
+use crate::backup::failure;
 use crate::cluster::Session;
 use crate::lock::{Purpose, locked};
 use crate::manifest::{Block, Manifest, Object, StreamBackup, sha256, span_of, total};
 use crate::order::waves;
 use crate::repository::{DAMAGED, Entry, MANIFESTS, OBJECTS};
 use crate::{
-    BackupId, CONCURRENCY, Cluster, Error, Reason, Repository, Result, Selection, StreamName, Summary, blocking,
+    Backup, BackupId, CONCURRENCY, Cluster, Error, Missing, Reason, Repository, Result, Selection, StreamName, Summary,
+    blocking,
 };
 
 const BLOCK_BYTES: usize = 4 << 20;
@@ -29,35 +37,60 @@ const REUSED_BYTES_MIN: u64 = 1 << 20;
 /// A stream's copy restarts if its leader fails. Objects that are already uploaded are not sent again.
 const ATTEMPTS_MAX: usize = 3;
 const RETRY: Duration = Duration::from_millis(500);
+/// After this many streams have failed, it is an outage and not an election, so each further stream gets one attempt.
+const FAILURES_RETRIED_MAX: usize = 8;
+/// A stream that takes longer to pin lets another be copied meanwhile.
+const SLOW_PIN: Duration = Duration::from_secs(2);
+/// Streams that are being copied or waited for. A node serves 32 transfers.
+const IN_PROGRESS_MAX: usize = 16;
+const MESSAGE_BYTES_MAX: usize = 400;
 
 /// Backs up the selected streams. If backup `id` is already complete, returns it.
+///
+/// If only some streams can be copied, it stores a partial backup and fails.
 pub async fn create(
     repository: &Repository,
     cluster: &Cluster,
     id: &BackupId,
     selection: &Selection,
 ) -> Result<Summary> {
-    let manifest = match repository.manifest(id).await? {
+    let backup = create_allowing_partial(repository, cluster, id, selection).await?;
+    backup.require_complete().map(|()| backup.summary)
+}
+
+/// Like [`create`], but returns a partial backup. That has an id of its own, which leaves `id` free for a retry.
+pub async fn create_allowing_partial(
+    repository: &Repository,
+    cluster: &Cluster,
+    id: &BackupId,
+    selection: &Selection,
+) -> Result<Backup> {
+    let (id, manifest) = match repository.manifest(id).await? {
         Some(manifest) => {
             tracing::info!("backup {id} already exists; nothing was copied");
-            manifest
+            (id.clone(), manifest)
         }
         None => {
             let created = locked(repository, Purpose::Create(id), async |lock| {
                 let mut manifest = Uploader::new(repository).await?.back_up_all(cluster, selection).await?;
                 if let Some(first) = repository.manifest(id).await? {
-                    return Ok(first);
+                    return Ok((id.clone(), first));
+                }
+                let mut stored_as = id.clone();
+                if !manifest.missing.is_empty() {
+                    (stored_as, manifest.attempt_of) = (id.of_partial_attempt(), Some(id.0.clone()));
                 }
                 check_stored(repository, &manifest).await?;
                 lock.check()?;
-                repository.put(MANIFESTS, &id.0, manifest.encode().into()).await.map(|()| manifest)
+                repository.put(MANIFESTS, &stored_as.0, manifest.encode().into()).await?;
+                Ok((stored_as, manifest))
             });
             let created = created.await;
             cluster.close_all().await;
             created?
         }
     };
-    Ok(manifest.summary(id, repository.verification().await?(&manifest)))
+    Ok(manifest.describe(&id, repository.verification().await?(&manifest)))
 }
 
 /// Catches a bucket lifecycle rule, or a prune after an administrator removed this backup's lock.
@@ -83,14 +116,35 @@ fn capture_order(all: &[InventoryEntry]) -> Vec<(StreamName, StreamName)> {
     pairs
 }
 
+/// The blocks of the previous backup, by incarnation. The streams that it lacks have those of the backups before it.
+async fn previous_blocks(repository: &Repository) -> Result<BTreeMap<String, Vec<Block>>> {
+    let mut manifests = Vec::from_iter(repository.entries(MANIFESTS).await?);
+    manifests.sort_by_key(|(_, entry)| Reverse(entry.modified_ms));
+    let mut blocks = BTreeMap::new();
+    for (name, _) in manifests {
+        // Without a readable manifest, the messages are read again.
+        let Ok(Some(manifest)) = repository.manifest(&BackupId(name)).await else { break };
+        for stream in manifest.streams {
+            blocks.entry(stream.incarnation).or_insert(stream.blocks);
+        }
+        if manifest.missing.is_empty() {
+            break;
+        }
+    }
+    Ok(blocks)
+}
+
 struct Uploader<'a> {
     repository: &'a Repository,
     /// The size of each object that is not known to be damaged.
     stored: RefCell<BTreeMap<String, u64>>,
     damaged: BTreeMap<String, Entry>,
-    /// The previous backup's blocks, by incarnation.
     previous: BTreeMap<String, Vec<Block>>,
     uploaded_bytes: Cell<u64>,
+    /// One permit for each stream that may be copied at a time.
+    copying: Semaphore,
+    missing: RefCell<Vec<Missing>>,
+    has_storage_failed: Cell<bool>,
 }
 
 impl<'a> Uploader<'a> {
@@ -98,15 +152,16 @@ impl<'a> Uploader<'a> {
         let (objects, damaged) = (repository.entries(OBJECTS).await?, repository.entries(DAMAGED).await?);
         let intact = objects.into_iter().filter(|(name, _)| !damaged.contains_key(name));
         let stored = RefCell::new(intact.map(|(name, entry)| (name, entry.size)).collect());
-        let newest = repository.entries(MANIFESTS).await?.into_iter().max_by_key(|(_, entry)| entry.modified_ms);
-        let mut previous = BTreeMap::new();
-        // Without a readable previous manifest, every message is read again.
-        if let Some((name, _)) = newest
-            && let Ok(Some(manifest)) = repository.manifest(&BackupId(name)).await
-        {
-            previous.extend(manifest.streams.into_iter().map(|stream| (stream.incarnation, stream.blocks)));
-        }
-        Ok(Self { repository, stored, damaged, previous, uploaded_bytes: Cell::new(0) })
+        Ok(Self {
+            repository,
+            stored,
+            damaged,
+            previous: previous_blocks(repository).await?,
+            uploaded_bytes: Cell::new(0),
+            copying: Semaphore::new(CONCURRENCY),
+            missing: RefCell::default(),
+            has_storage_failed: Cell::new(false),
+        })
     }
 
     async fn back_up_all(&self, cluster: &Cluster, selection: &Selection) -> Result<Manifest> {
@@ -117,10 +172,17 @@ impl<'a> Uploader<'a> {
         selection.warn_of_unknown_exclusions(|name| names.contains(name));
         let mut streams = Vec::new();
         for wave in waves(selection.pick(names, |name| name, "the cluster")?, |name| name, &capture_order(&all)) {
-            let copies = stream::iter(&wave).map(|name| self.back_up(cluster, name)).buffer_unordered(CONCURRENCY);
+            let copies = stream::iter(&wave)
+                .map(|name| self.back_up(cluster, name, selection.streams.contains(name)))
+                .buffer_unordered(IN_PROGRESS_MAX);
             streams.extend(copies.try_collect::<Vec<_>>().await?.into_iter().flatten());
         }
-        let mut streams = selection.pick(streams, |backup: &StreamBackup| &backup.stream, "the cluster")?;
+        let mut missing = self.missing.take();
+        missing.sort_by(|a, b| a.stream.cmp(&b.stream));
+        if streams.is_empty() {
+            let error = failure(&missing).map(|error| error.about("no stream could be copied"));
+            return Err(error.unwrap_or_else(|| Reason::NotFound.error("the cluster has no streams")));
+        }
         streams.sort_by(|a, b| a.stream.cmp(&b.stream));
         Ok(Manifest {
             selection: selection.clone(),
@@ -129,35 +191,59 @@ impl<'a> Uploader<'a> {
             finished: now(),
             uploaded_bytes: self.uploaded_bytes.get(),
             streams,
+            missing,
+            attempt_of: None,
             checksum: String::new(),
         })
     }
 
-    /// `None` if the stream was deleted after it was listed.
-    async fn back_up(&self, cluster: &Cluster, name: &StreamName) -> Result<Option<StreamBackup>> {
+    /// `None` if the stream is missing, or was deleted after it was listed. Fails only if the storage does.
+    async fn back_up(&self, cluster: &Cluster, name: &StreamName, is_named: bool) -> Result<Option<StreamBackup>> {
         let mut attempts = 1;
-        loop {
-            let result = match cluster.pin(name).await {
-                Ok(pinned) => {
-                    cluster
-                        .with_transfer(&pinned.transfer, async |session| self.copy(session, name, &pinned).await)
-                        .await
-                }
-                Err(error) if error.reason == Reason::NotFound => {
+        let Error { reason, mut message } = loop {
+            let error = match self.attempt(cluster, name).await {
+                Ok(None) if is_named => break Reason::NotFound.error("it was deleted during the backup"),
+                Ok(None) => {
                     tracing::warn!("stream {name} was deleted during the backup");
                     return Ok(None);
                 }
-                Err(error) => Err(error),
+                Err(error) if self.has_storage_failed.get() => return Err(error.about(format_args!("stream {name}"))),
+                Err(error) => error,
+                copied => return copied,
             };
-            match result.map_err(|error| error.about(format_args!("stream {name}"))) {
-                Err(error) if error.reason == Reason::ClusterUnavailable && attempts < ATTEMPTS_MAX => {
-                    tracing::warn!("retrying {error}")
-                }
-                result => return result.map(Some),
+            if attempts == ATTEMPTS_MAX || self.missing.borrow().len() >= FAILURES_RETRIED_MAX {
+                break error;
             }
+            tracing::warn!("retrying stream {name}: {error}");
             attempts += 1;
-            tokio::time::sleep(RETRY).await;
-        }
+            sleep(RETRY).await;
+        };
+        tracing::error!("stream {name} is not in this backup: {message}");
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        self.missing.borrow_mut().push(Missing { stream: name.clone(), reason, message });
+        Ok(None)
+    }
+
+    /// `None` if the stream does not exist.
+    async fn attempt(&self, cluster: &Cluster, name: &StreamName) -> Result<Option<StreamBackup>> {
+        let mut permit = self.copying.acquire().await.ok();
+        let mut pinning = pin!(cluster.pin(name));
+        let pinned = match timeout(SLOW_PIN, &mut pinning).await {
+            Ok(pinned) => pinned,
+            Err(_) => {
+                drop(permit.take());
+                pinning.await
+            }
+        };
+        let pinned = match pinned {
+            Err(error) if error.reason == Reason::NotFound => return Ok(None),
+            pinned => pinned?,
+        };
+        let copied = cluster.with_transfer(&pinned.transfer, async |session| {
+            let _reacquired = if permit.is_none() { self.copying.acquire().await.ok() } else { None };
+            self.copy(session, name, &pinned).await
+        });
+        copied.await.map(Some)
     }
 
     async fn copy(&self, session: &Session<'_>, name: &StreamName, pinned: &PinnedStream) -> Result<StreamBackup> {
@@ -213,11 +299,12 @@ impl<'a> Uploader<'a> {
         let size = parts.iter().map(|part| part.len() as u64).sum();
         let (object, parts) = blocking(move || (Object { sha256: sha256(&parts), size }, parts)).await;
         if !self.has(&object) {
-            self.repository.put(OBJECTS, &object.sha256, parts.into_iter().collect()).await?;
+            let failed = |_: &Error| self.has_storage_failed.set(true);
+            self.repository.put(OBJECTS, &object.sha256, parts.into_iter().collect()).await.inspect_err(failed)?;
             self.stored.borrow_mut().insert(object.sha256.clone(), size);
             self.uploaded_bytes.set(self.uploaded_bytes.get() + size);
             if self.damaged.contains_key(&object.sha256) {
-                self.repository.delete(DAMAGED, &[&object.sha256]).await?;
+                self.repository.delete(DAMAGED, &[&object.sha256]).await.inspect_err(failed)?;
             }
         }
         Ok(object)

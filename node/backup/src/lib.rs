@@ -2,6 +2,7 @@
 //!
 //! This runs in the command, not in the nodes, which never see the storage or its credentials.
 
+mod backup;
 mod cluster;
 mod create;
 mod error;
@@ -12,19 +13,25 @@ mod order;
 mod prune;
 mod repository;
 mod restore;
+mod s3;
 mod selection;
+mod sources;
+mod store;
 mod verify;
 
+pub use backup::{Backup, Missing};
 pub use cluster::Cluster;
-pub use create::create;
+pub use create::{create, create_allowing_partial};
 pub use error::{Error, Reason, Result};
 pub use location::Location;
 pub use manifest::{BackupId, Summary};
 pub use prune::{Pruned, Retention, prune};
 pub use repository::{Listing, Repository};
-pub use restore::{RestorePlan, Restored, restore};
+pub use restore::{Restoration, RestorePlan, RestoreReport, Restored, restore};
+pub use s3::{S3Credentials, S3Options};
 pub use selection::{Selection, StreamName};
-pub use verify::verify;
+pub use sources::EarlierCopy;
+pub use verify::{verify, verify_allowing_partial};
 
 /// Streams that are copied at a time, and objects in flight for each.
 const CONCURRENCY: usize = 4;

@@ -20,6 +20,7 @@ const VALID: Duration = Duration::from_secs(4 * 60);
 const STALE: Duration = Duration::from_secs(10 * 60);
 const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
 const POLL: Duration = Duration::from_secs(1);
+/// Short, because a command that was told to stop may soon be killed.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,6 +37,7 @@ pub(crate) struct Lock<'a> {
     name: String,
     /// The last refresh by both clocks, because only the wall clock advances while the host is suspended.
     refreshed: Cell<(Instant, Timestamp)>,
+    is_written: Cell<bool>,
 }
 
 /// Runs `work` under a lock, which is also released on SIGINT and SIGTERM.
@@ -50,7 +52,8 @@ pub(crate) async fn locked<T>(
         Purpose::Prune => "prune",
     };
     let name = format!("{:016x}.{suffix}", rand::random::<u64>());
-    let lock = Lock { repository, name, refreshed: Cell::new((Instant::now(), clock::now())) };
+    let lock =
+        Lock { repository, name, refreshed: Cell::new((Instant::now(), clock::now())), is_written: Cell::new(false) };
     let acquired_work = Box::pin(async {
         match lock.refresh().await {
             Ok(()) => lock.wait_for_others(purpose).await?,
@@ -62,7 +65,11 @@ pub(crate) async fn locked<T>(
     let refreshing = async {
         loop {
             sleep(REFRESH).await;
-            let _noticed_by_check = lock.refresh().await;
+            if let Err(error) = lock.refresh().await
+                && lock.is_written.get()
+            {
+                tracing::warn!("the lock was not renewed: {error}");
+            }
         }
     };
     let result = tokio::select! {
@@ -71,7 +78,7 @@ pub(crate) async fn locked<T>(
         result = acquired_work => result,
         never = refreshing => never,
     };
-    let _goes_stale = timeout(RELEASE_TIMEOUT, repository.delete(LOCKS, &[&lock.name])).await;
+    lock.release().await;
     result
 }
 
@@ -96,7 +103,28 @@ impl Lock<'_> {
     async fn refresh(&self) -> Result<()> {
         let began = (Instant::now(), clock::now());
         self.repository.mark(LOCKS, &self.name).await?;
+        self.is_written.set(true);
         self.check().map(|()| self.refreshed.set(began))
+    }
+
+    async fn release(&self) {
+        let names = [&self.name];
+        let delete = || timeout(RELEASE_TIMEOUT, self.repository.delete(LOCKS, &names));
+        let mut deleted = delete().await;
+        // The delete was only a precaution, because a write that failed may still have taken effect.
+        if !self.is_written.get() {
+            return;
+        }
+        if deleted.is_err() {
+            deleted = delete().await;
+        }
+        if let Err(error) = deleted.unwrap_or_else(|_| Err(Reason::StorageUnavailable.error("the storage is down"))) {
+            tracing::warn!(
+                "{LOCKS}/{} was not removed, and may block other commands for {} minutes: {error}",
+                self.name,
+                STALE.as_secs() / 60
+            );
+        }
     }
 
     /// Waits for a running prune to finish. A prune itself does not wait: it fails if any other command holds a lock.
@@ -134,7 +162,9 @@ impl Lock<'_> {
                 _ => continue,
             };
             if entry.modified_ms < stale_before {
-                let _ignored_again = self.repository.delete(LOCKS, &[&name]).await;
+                if let Err(error) = self.repository.delete(LOCKS, &[&name]).await {
+                    tracing::warn!("{LOCKS}/{name} has expired, but was not removed: {error}");
+                }
             } else if !is_superseded {
                 return Ok(Some(name));
             }

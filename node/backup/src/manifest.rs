@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use headwater_core::archive::{self, ArchiveError};
@@ -11,10 +12,12 @@ use headwater_protocol::rfc3339::{self, ApiTime};
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
-use crate::{Reason, Result, Selection, StreamName};
+use crate::{Backup, Missing, Reason, Result, Selection, StreamName};
 
 const MAGIC: &str = "headwater-backup";
-const VERSION: &str = "1";
+const COMPLETE: &str = "1";
+/// Releases that do not know partial backups reject this version, and then neither choose a latest backup nor prune.
+const PARTIAL: &str = "2";
 const ID_BYTES_MAX: usize = 128;
 
 /// A backup's name, which is safe in a path.
@@ -26,6 +29,12 @@ impl BackupId {
     pub fn generate() -> Self {
         let time = rfc3339::format(headwater_host::clock::now().get())[..19].replace(['-', ':'], "");
         Self(format!("{time}Z-{:08x}", rand::random::<u32>()))
+    }
+
+    /// The id of an attempt that ended partial. This id stays free for a retry, and no manifest is ever overwritten.
+    pub(crate) fn of_partial_attempt(&self) -> Self {
+        let suffix = format!(".partial-{:08x}", rand::random::<u32>());
+        Self(format!("{}{suffix}", &self.0[..self.0.len().min(ID_BYTES_MAX - suffix.len())]))
     }
 }
 
@@ -56,6 +65,12 @@ pub(crate) struct Manifest {
     pub(crate) finished: ApiTime,
     pub(crate) uploaded_bytes: u64,
     pub(crate) streams: Vec<StreamBackup>,
+    /// Empty if the backup is complete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) missing: Vec<Missing>,
+    /// In a partial backup, the id that the command asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) attempt_of: Option<String>,
     /// The checksum of the JSON. Set by `encode` and `decode`.
     #[serde(skip)]
     pub(crate) checksum: String,
@@ -115,7 +130,16 @@ impl Manifest {
         self.streams.iter().flat_map(StreamBackup::objects)
     }
 
-    pub(crate) fn summary(&self, id: &BackupId, verified: bool) -> Summary {
+    pub(crate) fn describe(&self, id: &BackupId, verified: bool) -> Backup {
+        Backup {
+            summary: self.summary(id, verified),
+            missing: self.missing.clone(),
+            run: self.attempt_of.as_ref().unwrap_or(&id.0).clone(),
+            streams: Arc::new(self.streams.iter().map(|copy| copy.stream.clone()).collect()),
+        }
+    }
+
+    fn summary(&self, id: &BackupId, verified: bool) -> Summary {
         let total = |of: fn(&StreamBackup) -> u64| self.streams.iter().map(of).fold(0, u64::saturating_add);
         let Self { started, finished, uploaded_bytes, .. } = *self;
         let (messages, bytes) = (total(|stream| stream.messages), total(|stream| stream.bytes));
@@ -136,18 +160,21 @@ impl Manifest {
     pub(crate) fn encode(&mut self) -> String {
         let json = serde_json::to_string(self).expect("plain data");
         self.checksum = sha256(&[&json]);
-        format!("{MAGIC} {VERSION} {}\n{json}", self.checksum)
+        let version = if self.missing.is_empty() { COMPLETE } else { PARTIAL };
+        format!("{MAGIC} {version} {}\n{json}", self.checksum)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
         let (head, json) = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')).unwrap_or_default();
         match head.splitn(3, ' ').collect::<Vec<_>>()[..] {
-            [MAGIC, VERSION, checksum] if checksum == sha256(&[json]) => match serde_json::from_str(json) {
+            [MAGIC, COMPLETE | PARTIAL, checksum] if checksum == sha256(&[json]) => match serde_json::from_str(json) {
                 Ok(manifest) => Ok(Self { checksum: checksum.to_owned(), ..manifest }),
                 Err(error) => Err(Reason::Rejected.error(format_args!("this build cannot read the manifest: {error}"))),
             },
-            [MAGIC, version, ..] if version != VERSION && version.parse::<u32>().is_ok() => Err(Reason::Rejected
-                .error(format_args!("the manifest has version {version}, and this build reads {VERSION}"))),
+            [MAGIC, version, ..] if ![COMPLETE, PARTIAL].contains(&version) && version.parse::<u32>().is_ok() => {
+                Err(Reason::Rejected
+                    .error(format_args!("the manifest has version {version}, and this build reads up to {PARTIAL}")))
+            }
             _ => Err(Reason::Corrupt.error("the manifest is truncated or corrupt")),
         }
     }

@@ -1,15 +1,16 @@
 //! The objects under one storage prefix.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _, PutPayload};
+use object_store::{ObjectMeta, PutPayload};
 
 use crate::manifest::{Manifest, Object, sha256};
-use crate::{BackupId, CONCURRENCY, Error, Reason, Result, Summary, blocking};
+use crate::store::Store;
+use crate::{Backup, BackupId, CONCURRENCY, Error, Reason, Result, StreamName, Summary, blocking};
 
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const OBJECTS: &str = "objects";
@@ -20,9 +21,7 @@ pub(crate) const DAMAGED: &str = "damaged";
 pub(crate) const LOCKS: &str = "locks";
 
 pub struct Repository {
-    pub(crate) store: Box<dyn ObjectStore>,
-    /// Set if the storage is a directory.
-    pub(crate) dir: Option<PathBuf>,
+    pub(crate) store: Store,
 }
 
 pub(crate) struct Entry {
@@ -44,22 +43,30 @@ pub(crate) fn path(dir: &str, name: &str) -> Path {
 
 impl Repository {
     pub(crate) async fn entries(&self, dir: &str) -> Result<BTreeMap<String, Entry>> {
-        let (mut found, mut listing) = (BTreeMap::new(), self.store.list(Some(&dir.into())));
-        while let Some(meta) = listing.try_next().await? {
-            // Anything deeper may belong to another repository.
-            if let Some(name) = meta.location.filename().filter(|_| meta.location.parts_count() == 2) {
-                found.insert(
-                    name.to_owned(),
-                    Entry { size: meta.size, modified_ms: meta.last_modified.timestamp_millis() },
-                );
-            }
-        }
+        let mut found = BTreeMap::new();
+        let add = |meta: &ObjectMeta| {
+            let entry = Entry { size: meta.size, modified_ms: meta.last_modified.timestamp_millis() };
+            found.extend(meta.location.filename().map(|name| (name.to_owned(), entry)));
+        };
+        self.store.list(dir, add).await?;
         Ok(found)
+    }
+
+    /// Whether the storage answers and has no manifest, not even an unreadable one.
+    pub(crate) async fn has_no_backup(&self) -> Result<bool> {
+        if !self.entries(MANIFESTS).await?.is_empty() {
+            return Ok(false);
+        }
+        // A web server's page can pass for an empty listing. Such a server also has a page for any name.
+        if self.store.get(&path(MANIFESTS, &BackupId::generate().0), None).await?.is_some() {
+            return Err(Reason::Rejected.error("the storage does not behave like S3; check --s3-endpoint"));
+        }
+        Ok(true)
     }
 
     pub(crate) async fn put(&self, dir: &str, name: &str, payload: PutPayload) -> Result<()> {
         let written = self.store.put(&path(dir, name), payload).await;
-        written.map(drop).map_err(|error| Error::from(error).about(format_args!("cannot write {dir}/{name}")))
+        written.map_err(|error| error.about(format_args!("cannot write {dir}/{name}")))
     }
 
     pub(crate) async fn mark(&self, dir: &str, name: &str) -> Result<()> {
@@ -68,38 +75,28 @@ impl Repository {
 
     /// Deletes objects. A name that does not exist is not an error.
     pub(crate) async fn delete(&self, dir: &str, names: &[impl AsRef<str>]) -> Result<()> {
-        let paths: Vec<_> = names.iter().map(|name| Ok(path(dir, name.as_ref()))).collect();
-        let mut results = self.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(result) = results.next().await {
-            if !matches!(result, Err(object_store::Error::NotFound { .. })) {
-                result?;
-            }
-        }
-        Ok(())
+        let paths: Vec<_> = names.iter().map(|name| path(dir, name.as_ref())).collect();
+        self.store.delete(&paths).await.map_err(|error| error.about(format_args!("cannot delete in {dir}/")))
     }
 
     /// Reads an object, and verifies its size and checksum.
     pub(crate) async fn object(&self, object: &Object) -> Result<Bytes> {
         let path = path(OBJECTS, &object.sha256);
         let corrupt = |why: &str| Err(Reason::Corrupt.error(format_args!("{path} {why}")));
-        let found = match self.store.get(&path).await {
-            Err(object_store::Error::NotFound { .. }) => return corrupt("is missing"),
-            found => found?,
+        let bytes = match self.store.get(&path, Some(object.size)).await {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return corrupt("is missing"),
+            Err(error) if error.reason == Reason::Corrupt => return corrupt(&error.message),
+            Err(error) => return Err(error),
         };
-        if found.meta.size != object.size {
-            return corrupt(&format!("has {} bytes instead of {}", found.meta.size, object.size));
-        }
-        let bytes = found.bytes().await?;
         let (checksum, bytes) = blocking(move || (sha256(&[&bytes]), bytes)).await;
         if checksum == object.sha256 { Ok(bytes) } else { corrupt("does not match its checksum") }
     }
 
     pub(crate) async fn manifest(&self, id: &BackupId) -> Result<Option<Manifest>> {
         let path = path(MANIFESTS, &id.0);
-        match self.store.get(&path).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            found => Manifest::decode(&found?.bytes().await?).map(Some).map_err(|error| error.about(path)),
-        }
+        let found = self.store.get(&path, None).await?;
+        found.map(|bytes| Manifest::decode(&bytes)).transpose().map_err(|error| error.about(path))
     }
 
     /// The named backup, or the latest. If a manifest is unreadable it fails, rather than choose an older backup.
@@ -107,16 +104,16 @@ impl Repository {
         let id = match id {
             Some(id) => id.clone(),
             None => {
-                let Listing { mut backups, mut unreadable } = self.list().await?;
+                let (mut backups, mut unreadable) = self.list_with_partial().await?;
                 if let Some(error) = unreadable.pop() {
                     return Err(error.about("cannot tell which backup is the latest, so name one with --id"));
                 }
-                if backups.windows(2).any(|pair| pair[0].cluster != pair[1].cluster) {
+                if backups.windows(2).any(|pair| pair[0].summary.cluster != pair[1].summary.cluster) {
                     return Err(
                         Reason::Rejected.error("the storage has backups of several clusters, so name one with --id")
                     );
                 }
-                backups.pop().ok_or_else(|| Reason::NotFound.error("the storage has no backups"))?.id
+                backups.pop().ok_or_else(|| Reason::NotFound.error("the storage has no backups"))?.summary.id
             }
         };
         let manifest =
@@ -135,21 +132,32 @@ impl Repository {
 
     /// Every complete backup.
     pub async fn list(&self) -> Result<Listing> {
-        let (is_verified, mut listing) = (self.verification().await?, Listing::default());
+        let (backups, unreadable) = self.list_with_partial().await?;
+        let complete = backups.into_iter().filter(|backup| !backup.is_partial());
+        Ok(Listing { backups: complete.map(|backup| backup.summary).collect(), unreadable })
+    }
+
+    /// Every backup, oldest first, and an error for each unreadable manifest.
+    pub async fn list_with_partial(&self) -> Result<(Vec<Backup>, Vec<Error>)> {
+        let (is_verified, mut backups, mut unreadable) = (self.verification().await?, Vec::new(), Vec::new());
+        // Most backups have the same streams, and share one set of their names.
+        let mut sets = BTreeSet::<Arc<BTreeSet<StreamName>>>::new();
         let ids = self.entries(MANIFESTS).await?.into_keys().filter_map(|name| name.parse::<BackupId>().ok());
         let mut manifests = stream::iter(ids).map(|id| async { (self.manifest(&id).await, id) }).buffered(CONCURRENCY);
         while let Some((manifest, id)) = manifests.next().await {
             match manifest {
-                Ok(found) => {
-                    listing.backups.extend(found.map(|manifest| manifest.summary(&id, is_verified(&manifest))))
+                Ok(None) => {}
+                Ok(Some(manifest)) => {
+                    let mut backup = manifest.describe(&id, is_verified(&manifest));
+                    backup.streams = Arc::clone(sets.get(&backup.streams).unwrap_or(&backup.streams));
+                    sets.insert(Arc::clone(&backup.streams));
+                    backups.push(backup);
                 }
-                Err(error) if matches!(error.reason, Reason::Corrupt | Reason::Rejected) => {
-                    listing.unreadable.push(error)
-                }
+                Err(error) if matches!(error.reason, Reason::Corrupt | Reason::Rejected) => unreadable.push(error),
                 Err(error) => return Err(error),
             }
         }
-        listing.backups.sort_by_key(|backup| backup.started);
-        Ok(listing)
+        backups.sort_by_key(|backup| backup.summary.started);
+        Ok((backups, unreadable))
     }
 }

@@ -1,5 +1,6 @@
 //! Sends a backup's streams to a cluster. Each appears whole or not at all.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,16 +10,20 @@ use headwater_core::archive;
 use headwater_protocol::api::backup::{RestoreOptions, RestoreStatus, WRITE_BYTES_MAX};
 use headwater_protocol::api::stream_config::Retention;
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use crate::backup::names;
 use crate::cluster::Session;
 use crate::lock::{Purpose, locked};
 use crate::manifest::StreamBackup;
 use crate::order::waves;
+use crate::sources::Sources;
 use crate::verify::read_or_mark;
-use crate::{BackupId, CONCURRENCY, Cluster, Reason, Repository, Result, Selection, StreamName};
+use crate::{BackupId, CONCURRENCY, Cluster, EarlierCopy, Missing, Reason, Repository, Result, Selection, StreamName};
 
 const POLL: Duration = Duration::from_millis(100);
+/// For asking the cluster what a failed restore has created.
+const INQUIRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct RestorePlan {
     /// The latest backup if `None`.
@@ -44,6 +49,22 @@ pub struct Restored {
     pub streams: usize,
     pub messages: u64,
     pub bytes: u64,
+}
+
+/// What a restore did, whether or not it succeeded.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreReport {
+    /// The streams that it created, and those of earlier attempts with the same restore id.
+    pub restored: BTreeSet<StreamName>,
+    /// Whether it may have created others too.
+    pub is_in_doubt: bool,
+    /// Whether the chosen backup is partial.
+    pub is_partial: bool,
+    /// Streams that the chosen backup lacks and an earlier one has.
+    pub from_earlier: Vec<EarlierCopy>,
+    /// Streams that it lacks and no earlier one has.
+    pub missing: Vec<Missing>,
 }
 
 impl RestorePlan {
@@ -83,17 +104,72 @@ impl RestorePlan {
     }
 }
 
+/// Takes the streams that a partial backup lacks from earlier backups. If one has no copy, restores the rest and fails.
 pub async fn restore(repository: &Repository, cluster: &Cluster, plan: &RestorePlan) -> Result<Restored> {
-    let restored = locked(repository, Purpose::Read, async |_| restore_all(repository, cluster, plan).await).await;
-    cluster.close_all().await;
-    restored
+    Restoration::new(cluster, plan).run(repository).await
 }
 
-async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestorePlan) -> Result<Restored> {
-    let (id, manifest) = repository.resolve(plan.id.as_ref()).await?;
-    plan.selection.warn_of_unknown_exclusions(|name| manifest.streams.iter().any(|backup| backup.stream == *name));
-    let backups = plan.selection.pick(manifest.streams, |backup| &backup.stream, &format!("backup {id}"))?;
-    if backups.len() > 1 && (plan.rename.is_some() || !plan.subjects.is_empty() || plan.options.up_to_seq.is_some()) {
+/// A [`restore`] that can report what it did.
+pub struct Restoration<'a> {
+    cluster: &'a Cluster,
+    plan: &'a RestorePlan,
+    report: RefCell<RestoreReport>,
+    /// The streams whose commit was sent, and not rejected.
+    committing: RefCell<BTreeSet<StreamName>>,
+}
+
+impl<'a> Restoration<'a> {
+    pub fn new(cluster: &'a Cluster, plan: &'a RestorePlan) -> Self {
+        Self { cluster, plan, report: RefCell::default(), committing: RefCell::default() }
+    }
+
+    pub async fn run(&self, repository: &Repository) -> Result<Restored> {
+        let restored = locked(repository, Purpose::Read, async |_| restore_all(repository, self).await).await;
+        self.cluster.close_all().await;
+        restored
+    }
+
+    /// `None` if the storage has no backup at all.
+    pub async fn run_if_exists(&self, repository: &Repository) -> Result<Option<Restored>> {
+        if repository.has_no_backup().await? { Ok(None) } else { self.run(repository).await.map(Some) }
+    }
+
+    /// After a failure it asks the cluster, because an earlier attempt with this restore id may have got further.
+    pub async fn report(self, has_failed: bool) -> RestoreReport {
+        let mut report = self.report.into_inner();
+        if has_failed && self.plan.options.restore_id.is_some() {
+            match timeout(INQUIRY_TIMEOUT, self.cluster.inventory()).await {
+                Ok(Ok(inventory)) => {
+                    let own = inventory.streams.iter().filter(|entry| entry.restore_id == self.plan.options.restore_id);
+                    report.restored.extend(own.map(|entry| StreamName::new(&entry.account, &entry.name)));
+                }
+                _ => report.is_in_doubt = true,
+            }
+        }
+        report.is_in_doubt |= !self.committing.into_inner().is_subset(&report.restored);
+        report
+    }
+
+    async fn commit(&self, session: &Session<'_>, name: &StreamName) -> Result<()> {
+        self.committing.borrow_mut().insert(name.clone());
+        let committed = session.commit().await;
+        if committed.is_ok() {
+            self.report.borrow_mut().restored.insert(name.clone());
+        } else if committed.as_ref().is_err_and(|error| !error.reason.is_transient()) {
+            self.committing.borrow_mut().remove(name);
+        }
+        committed
+    }
+}
+
+async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> Result<Restored> {
+    let Restoration { cluster, plan, report, .. } = restoration;
+    let Sources { id, is_partial, streams: backups, mut earlier, mut missing } =
+        Sources::find(repository, plan.id.as_ref(), &plan.selection).await?;
+    report.borrow_mut().is_partial = is_partial;
+    if backups.len() + missing.len() > 1
+        && (plan.rename.is_some() || !plan.subjects.is_empty() || plan.options.up_to_seq.is_some())
+    {
         return Err(
             Reason::Rejected.error("--as, --subject and --up-to-seq need exactly one stream; choose it with --stream")
         );
@@ -104,14 +180,17 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
         .into_iter()
         .map(|entry| (StreamName { account: entry.account, name: entry.name }, entry.restore_id));
     let existing: BTreeMap<_, _> = existing.collect();
-    let (mut names, mut skipped, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut targets, mut skipped, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
     for backup in &backups {
         let (name, options) = plan.target(backup, inventory.nodes)?;
         match existing.get(&name) {
             None => uploads.push((backup, name.clone(), options)),
-            Some(by) if by.is_some() && *by == options.restore_id => {}
+            Some(by) if by.is_some() && *by == options.restore_id => {
+                report.borrow_mut().restored.insert(name.clone());
+            }
             Some(_) if plan.skips_existing => {
                 tracing::info!("skipping stream {name}, which exists");
+                earlier.retain(|copy| copy.stream != backup.stream);
                 skipped.push(name);
                 continue;
             }
@@ -121,11 +200,19 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
                 )));
             }
         }
-        names.push(name);
+        targets.push(name);
     }
-    upload_all(repository, cluster, uploads).await?;
-    let (uploaded, mut restored) = (Instant::now(), Restored { id, streams: names.len(), messages: 0, bytes: 0 });
-    for name in &names {
+    if plan.skips_existing && plan.rename.is_none() {
+        missing.retain(|each| !existing.contains_key(&each.stream));
+    }
+    for EarlierCopy { stream, id: source, started } in &earlier {
+        tracing::warn!("backup {id} lacks stream {stream}, so that comes from backup {source} of {started}");
+    }
+    report.borrow_mut().from_earlier = earlier;
+    report.borrow_mut().missing.clone_from(&missing);
+    upload_all(repository, restoration, uploads).await?;
+    let (uploaded, mut restored) = (Instant::now(), Restored { id, streams: targets.len(), messages: 0, bytes: 0 });
+    for name in &targets {
         let status = until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
         restored.messages += status.messages;
         restored.bytes += status.bytes;
@@ -134,13 +221,21 @@ async fn restore_all(repository: &Repository, cluster: &Cluster, plan: &RestoreP
     for name in &skipped {
         until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
     }
+    if !missing.is_empty() {
+        return Err(Reason::NotFound.error(format_args!(
+            "backup {} is partial, and no earlier backup has {}; the other selected streams were restored; \
+             to accept that, leave these out with --exclude",
+            restored.id,
+            names(&missing)
+        )));
+    }
     Ok(restored)
 }
 
 /// A bad stream does not keep the others from being restored, but an outage ends the run.
 async fn upload_all(
     repository: &Repository,
-    cluster: &Cluster,
+    restoration: &Restoration<'_>,
     uploads: Vec<(&StreamBackup, StreamName, RestoreOptions)>,
 ) -> Result<()> {
     // An origin stops keeping messages for a mirror or source that does not exist, so those come first.
@@ -159,8 +254,12 @@ async fn upload_all(
                     return Err(Reason::Rejected
                         .error("not restored: it would drop messages that a failed stream has yet to copy"));
                 }
-                let transfer = cluster.begin_restore(name, options).await?;
-                cluster.with_transfer(&transfer, async |session| upload(repository, session, backup).await).await
+                let transfer = restoration.cluster.begin_restore(name, options).await?;
+                let sent = restoration.cluster.with_transfer(&transfer, async |session| {
+                    upload(repository, session, backup).await?;
+                    restoration.commit(session, name).await
+                });
+                sent.await
             };
             (name, sending.await.map_err(|error| error.about(format_args!("stream {name}"))))
         });
@@ -200,8 +299,7 @@ async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamB
     });
     // Two writes are in flight, so that one is sent while the node stores the previous one.
     let writing = writes.buffered(2).try_collect::<()>();
-    tokio::try_join!(reading, writing)?;
-    session.commit().await
+    tokio::try_join!(reading, writing).map(drop)
 }
 
 async fn until_ready(cluster: &Cluster, name: &StreamName, is_late: impl Fn() -> bool) -> Result<RestoreStatus> {

@@ -7,10 +7,18 @@ use headwater_core::stream::StreamState;
 use crate::lock::{Purpose, locked};
 use crate::manifest::{Object, StreamBackup, span_of, total};
 use crate::repository::{DAMAGED, VERIFIED};
-use crate::{BackupId, CONCURRENCY, Error, Reason, Repository, Result, Summary, blocking};
+use crate::{Backup, BackupId, CONCURRENCY, Error, Reason, Repository, Result, Summary, blocking};
 
 /// Verifies a backup, by default the latest. Bad objects are marked, so that the next backup does not reuse them.
+///
+/// A partial backup is an error.
 pub async fn verify(repository: &Repository, id: Option<&BackupId>) -> Result<Summary> {
+    let backup = verify_allowing_partial(repository, id).await?;
+    backup.require_complete().map(|()| backup.summary)
+}
+
+/// Like [`verify`]. A partial backup passes if the streams that it has are intact.
+pub async fn verify_allowing_partial(repository: &Repository, id: Option<&BackupId>) -> Result<Backup> {
     locked(repository, Purpose::Read, async |_| {
         let (id, manifest) = repository.resolve(id).await?;
         let mut results = stream::iter(&manifest.streams).map(|stream| check(repository, stream)).buffered(CONCURRENCY);
@@ -32,7 +40,7 @@ pub async fn verify(repository: &Repository, id: Option<&BackupId>) -> Result<Su
             .mark(VERIFIED, &manifest.checksum)
             .await
             .map_err(|error| error.about("the backup is intact, but that was not recorded"))?;
-        Ok(manifest.summary(&id, true))
+        Ok(manifest.describe(&id, true))
     })
     .await
 }

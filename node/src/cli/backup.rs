@@ -1,107 +1,98 @@
 //! `headwater backup`: runs a subcommand and prints its result.
 
 mod args;
+mod output;
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use headwater_admin::table::Table;
 use headwater_admin_client::AdminClient;
 use headwater_backup::{
-    self as backup, BackupId, Cluster, Listing, Location, Pruned, Reason, Repository, RestorePlan, Restored, Result,
-    Retention, Selection, Summary,
+    self as backup, BackupId, Cluster, Location, Pruned, Reason, Repository, Restoration, RestorePlan, Result,
+    Retention, S3Credentials, S3Options, Selection,
 };
 use headwater_protocol::api::backup::RestoreOptions;
 use headwater_protocol::count::counted;
-use headwater_protocol::rfc3339;
 use indicatif::HumanBytes;
-use serde_json::{Value, json};
+use serde_json::json;
 
 pub(crate) use self::args::BackupArgs;
-use self::args::{ClusterArgs, CreateArgs, RestoreArgs, RetentionArgs, StorageArgs, Verb};
+use self::args::{ClusterArgs, CreateArgs, Credentials, RestoreArgs, RetentionArgs, StorageArgs, Verb};
+use self::output::Output;
 use super::recover::read_token;
 use super::recovery::base_url;
 
 const PERMANENT_FAILURE: u8 = 3;
-/// Keeps an error within the 4 KiB of a container's termination message.
-const MESSAGE_BYTES_MAX: usize = 1500;
 
 pub(crate) async fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
     super::telemetry("info,object_store=off");
-    let ((json, text), code) = match Box::pin(execute(args.verb)).await {
-        Ok(output) => (output, ExitCode::SUCCESS),
-        Err(mut error) => {
-            eprintln!("headwater: {error}");
-            error.message.truncate(error.message.floor_char_boundary(MESSAGE_BYTES_MAX));
-            let code = if error.reason.is_transient() { ExitCode::FAILURE } else { PERMANENT_FAILURE.into() };
-            ((json!({ "error": error }), String::new()), code)
-        }
-    };
-    let json = format!("{json}\n");
+    let (mut output, mut code) = (Output::default(), ExitCode::SUCCESS);
+    if let Err(error) = Box::pin(execute(args.verb, &mut output)).await {
+        eprintln!("headwater: {error}");
+        code = if error.reason.is_transient() { ExitCode::FAILURE } else { PERMANENT_FAILURE.into() };
+        output.add_error(error);
+    }
     if let Some(path) = args.result_file {
-        let written = std::fs::File::create(&path).and_then(|mut file| file.write_all(json.as_bytes()));
+        let written = std::fs::File::create(&path).and_then(|mut file| file.write_all(output.short_json().as_bytes()));
         written.with_context(|| format!("--result-file {}", path.display()))?;
     }
-    print!("{}", if args.json { json } else { text });
+    print!("{}", if args.json { format!("{}\n", output.json) } else { output.text });
     Ok(code)
 }
 
-/// Returns the result as JSON and as text.
-async fn execute(verb: Verb) -> Result<(Value, String)> {
-    match verb {
-        Verb::Create(args) => create(args).await,
-        Verb::Restore(args) => restore(*args).await,
+/// A command that fails may still have an `output`.
+async fn execute(verb: Verb, output: &mut Output) -> Result<()> {
+    *output = match verb {
+        Verb::Create(args) => return create(args, output).await,
+        Verb::Restore(args) => return restore(*args, output).await,
         Verb::List(storage) => {
-            let Listing { backups, unreadable } = storage.open(false)?.list().await?;
+            let (backups, unreadable) = storage.open(false)?.list_with_partial().await?;
             unreadable.iter().for_each(|error| tracing::warn!("{error}"));
-            Ok((json!({ "backups": backups, "unreadable": unreadable }), table(&backups)))
+            Output::of_listing(&backups, &unreadable)
         }
         Verb::Verify { storage, id } => {
-            let summary = backup::verify(&storage.open(false)?, id.as_ref()).await?;
-            Ok((json!(summary), table(&[summary])))
+            Output::of_backup(&backup::verify_allowing_partial(&storage.open(false)?, id.as_ref()).await?)
         }
         Verb::Prune { storage, retention, dry_run } => {
             let retention = retention.rules().expect("clap requires a rule");
             let result @ Pruned { pruned, kept, freed_bytes } =
                 backup::prune(&storage.open(false)?, &retention, dry_run).await?;
             let verb = if dry_run { "Would prune" } else { "Pruned" };
-            Ok((
-                json!(result),
-                format!(
-                    "{verb} {pruned} of {}, freeing {}.\n",
-                    counted(pruned + kept, "backup"),
-                    HumanBytes(freed_bytes)
-                ),
-            ))
+            let (all, freed) = (counted(pruned + kept, "backup"), HumanBytes(freed_bytes));
+            Output { json: json!(result), text: format!("{verb} {pruned} of {all}, freeing {freed}.\n") }
         }
-    }
+    };
+    Ok(())
 }
 
-async fn create(args: CreateArgs) -> Result<(Value, String)> {
-    let ((cluster, selection), repository) = (args.cluster.connect()?, args.storage.open(true)?);
+async fn create(args: CreateArgs, output: &mut Output) -> Result<()> {
+    let ((cluster, selection), repository) = (args.cluster.connect(&args.storage)?, args.storage.open(true)?);
     let id = args.id.unwrap_or_else(BackupId::generate);
-    let mut summary = backup::create(&repository, &cluster, &id, &selection).await?;
-    if args.verify && !summary.verified {
-        summary = backup::verify(&repository, Some(&id)).await?;
+    let mut created = backup::create_allowing_partial(&repository, &cluster, &id, &selection).await?;
+    let id = created.summary.id.clone();
+    *output = Output::of_backup(&created);
+    if args.verify && !created.summary.verified {
+        created = backup::verify_allowing_partial(&repository, Some(&id)).await?;
+        *output = Output::of_backup(&created);
     }
-    let mut json = json!(summary);
-    json["pruned"] = 0.into();
+    output.json["pruned"] = 0.into();
     if let Some(retention) = args.retention.rules() {
         match backup::prune(&repository, &retention, false).await {
-            Ok(result) => json["pruned"] = result.pruned.into(),
+            Ok(result) => output.json["pruned"] = result.pruned.into(),
             Err(error) if error.reason == Reason::Locked => tracing::warn!("pruning is left to the next run: {error}"),
             Err(error) => {
-                return Err(error.reason.error(format_args!("backup {id} is complete, but pruning failed: {error}")));
+                let state = if created.is_partial() { "partial, and" } else { "complete, but" };
+                return Err(error.reason.error(format_args!("backup {id} is {state} pruning failed: {error}")));
             }
         }
     }
-    Ok((json, table(&[summary])))
+    created.require_complete()
 }
 
-async fn restore(args: RestoreArgs) -> Result<(Value, String)> {
+async fn restore(args: RestoreArgs, output: &mut Output) -> Result<()> {
     let RestoreArgs { id, rename, replicas, wait, up_to_seq, up_to_time, no_consumers, restore_id, .. } = args;
-    let (cluster, selection) = args.cluster.connect()?;
+    let (cluster, selection) = args.cluster.connect(&args.storage)?;
     let plan = RestorePlan {
         id,
         selection,
@@ -114,53 +105,53 @@ async fn restore(args: RestoreArgs) -> Result<(Value, String)> {
         wait,
         options: RestoreOptions { up_to_seq, up_to_time, no_consumers, restore_id, ..RestoreOptions::default() },
     };
-    let restored = backup::restore(&args.storage.open(false)?, &cluster, &plan).await?;
-    let Restored { id, streams, messages, bytes } = &restored;
-    Ok((
-        json!(restored),
-        format!("Restored backup {id}. Streams: {streams}, messages: {messages} ({}).\n", HumanBytes(*bytes)),
-    ))
-}
-
-fn table(backups: &[Summary]) -> String {
-    let mut table =
-        Table::kubectl(&["ID", "CLUSTER", "STARTED", "STREAMS", "MESSAGES", "SIZE", "UPLOADED", "VERIFIED"]);
-    for backup in backups {
-        table.row(vec![
-            backup.id.to_string(),
-            backup.cluster.chars().take(8).collect(),
-            rfc3339::format(backup.started.ns().map_or(0, |ns| ns - ns % 1_000_000_000)),
-            backup.streams.to_string(),
-            backup.messages.to_string(),
-            HumanBytes(backup.bytes).to_string(),
-            HumanBytes(backup.uploaded_bytes).to_string(),
-            if backup.verified { "yes" } else { "no" }.to_owned(),
-        ]);
-    }
-    table.render()
+    let restoration = Restoration::new(&cluster, &plan);
+    let result = match args.storage.open(false) {
+        Ok(repository) if args.if_exists => restoration.run_if_exists(&repository).await,
+        Ok(repository) => restoration.run(&repository).await.map(Some),
+        Err(error)
+            if args.if_exists && error.reason == Reason::NotFound && args.storage.location().is_new_directory() =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    };
+    *output = Output::of_restore(&result, &restoration.report(result.is_err()).await);
+    result.map(drop)
 }
 
 impl StorageArgs {
-    fn open(self, may_create: bool) -> Result<Repository> {
-        let Self {
-            storage: url,
-            s3_endpoint: endpoint,
-            s3_region: region,
-            s3_ca_file: ca_file,
-            s3_retry_for: retry_for,
-        } = self;
-        Location { url, endpoint, region, ca_file, retry_for }.open(may_create)
+    fn location(&self) -> Location {
+        Location {
+            url: self.storage.clone(),
+            endpoint: self.s3_endpoint.clone(),
+            region: self.s3_region.clone(),
+            ca_file: self.s3_ca_file.clone(),
+            retry_for: self.s3_retry_for,
+        }
+    }
+
+    fn open(&self, may_create: bool) -> Result<Repository> {
+        let mut options = S3Options::default();
+        options.credentials = match self.s3_credentials {
+            Credentials::Static => S3Credentials::Static,
+            Credentials::WebIdentity => S3Credentials::WebIdentity,
+            Credentials::PodIdentity => S3Credentials::PodIdentity,
+        };
+        options.sts_endpoint.clone_from(&self.s3_sts_endpoint);
+        options.request_timeout = self.request_timeout;
+        self.location().open_with(may_create, &options)
     }
 }
 
 impl ClusterArgs {
-    fn connect(self) -> Result<(Cluster, Selection)> {
+    fn connect(self, storage: &StorageArgs) -> Result<(Cluster, Selection)> {
         let token = self.admin_token_file.as_deref().map(read_token).transpose();
         let client = token
             .and_then(|token| Ok(AdminClient::new(token)?))
             .map_err(|error| Reason::Rejected.error(format_args!("{error:#}")))?;
         Ok((
-            Cluster::new(client, base_url(&self.url)),
+            Cluster::new(client, base_url(&self.url)).with_request_timeout(storage.request_timeout),
             Selection { streams: self.stream, accounts: self.account, excluded: self.exclude },
         ))
     }

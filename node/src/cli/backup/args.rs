@@ -10,8 +10,13 @@ use headwater_protocol::rfc3339::ApiTime;
 use crate::cli::home;
 
 #[derive(clap::Args)]
-#[command(after_help = "S3 keys come from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if set, AWS_SESSION_TOKEN. \
-Exit code: 0 on success, 1 if a retry may succeed, 3 if it will not.")]
+#[command(
+    after_help = "Static S3 keys come from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if set, AWS_SESSION_TOKEN. \
+A web identity needs AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE. \
+A pod identity needs AWS_CONTAINER_CREDENTIALS_FULL_URI and AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE. \
+Exit code: 0 on success, 1 if a retry may succeed, 3 if it will not. \
+Creating a partial backup is a failure."
+)]
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     pub(super) verb: Verb,
@@ -27,7 +32,7 @@ pub(crate) struct BackupArgs {
 pub(super) enum Verb {
     /// Back up streams with their consumers, uploading only what the storage lacks
     Create(CreateArgs),
-    /// List the complete backups, oldest first
+    /// List the backups, oldest first
     List(StorageArgs),
     /// Read a backup and check every message
     Verify {
@@ -69,6 +74,22 @@ pub(super) struct StorageArgs {
     /// How long to retry a failed S3 request, at most 3m
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = retry_time, help_heading = "Storage")]
     pub(super) s3_retry_for: Duration,
+    /// Source of the S3 credentials; no other is tried
+    #[arg(long, value_name = "SOURCE", value_enum, default_value = "static", help_heading = "Storage")]
+    pub(super) s3_credentials: Credentials,
+    /// HTTPS URL of the token service for web-identity [default: AWS STS in the bucket's region]
+    #[arg(long, value_name = "URL", help_heading = "Storage")]
+    pub(super) s3_sts_endpoint: Option<String>,
+    /// Timeout of a request to S3 or to a node, for tests
+    #[arg(long, hide = true, value_parser = humantime::parse_duration, help_heading = "Storage")]
+    pub(super) request_timeout: Option<Duration>,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+pub(super) enum Credentials {
+    Static,
+    WebIdentity,
+    PodIdentity,
 }
 
 #[derive(clap::Args)]
@@ -125,6 +146,9 @@ pub(super) struct RestoreArgs {
     /// Backup to restore [default: the latest]
     #[arg(long)]
     pub(super) id: Option<BackupId>,
+    /// Succeed without restoring anything if the storage is reachable and has no backup at all
+    #[arg(long)]
+    pub(super) if_exists: bool,
     /// Leave existing streams as they are, and restore the others
     #[arg(long)]
     pub(super) skip_existing: bool,
