@@ -15,6 +15,7 @@ mod overrides;
 mod revision;
 mod security;
 mod status;
+mod stream_policy;
 mod topology;
 
 pub use limits::CountLimits;
@@ -30,6 +31,7 @@ pub use status::{
     ClusterOperation, ClusterOperationType, ClusterStep, GroupCount, NodeStatus, PodStatus, QuorumStatus,
     StreamClusterStatus,
 };
+pub use stream_policy::StreamPolicy;
 pub use topology::{BalanceMode, TopologySettings};
 
 /// Desired state of the cluster.
@@ -122,7 +124,7 @@ pub use topology::{BalanceMode, TopologySettings};
 #[x_kube(
     validation = Rule::new(
         "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security) || has(self.remotes))"
-    ).message("external excludes every other field but allowedNamespaces: nodes that run elsewhere are not the operator's to run").field_path(".external"),
+    ).message("external excludes every other field but allowedNamespaces, awaitRestore and streamPolicy: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new(
         "!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) \
          || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)"
@@ -143,7 +145,8 @@ pub use topology::{BalanceMode, TopologySettings};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamClusterSpec {
-    /// Connects to nodes that the operator does not run. Excludes every other field but `allowedNamespaces`.
+    /// Connects to nodes that the operator does not run. Excludes every other field but `allowedNamespaces`,
+    /// `awaitRestore` and `streamPolicy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalCluster>,
 
@@ -268,6 +271,11 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 45), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub await_restore: Option<String>,
+
+    /// What the cluster's Streams, KeyValues and ObjectStores may ask for. It does not bind NATS clients. A change
+    /// restarts no pod.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream_policy: Option<StreamPolicy>,
 
     /// Rolling restart settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,6 +9,8 @@ mod overrides;
 mod platform;
 mod pods;
 mod remotes;
+#[cfg(test)]
+mod restart_tests;
 mod revision;
 mod secrets;
 mod security;

@@ -15,6 +15,9 @@ pub struct RolloutStatus {
     /// Why the spec's revision was abandoned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RolloutFailure>,
+    /// Who paused rolling restarts: the user of `kubectl headwater roll --pause`, `spec.rollout.paused`, or both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused_by: Option<String>,
 }
 
 /// The failure of a canary pod.

@@ -3,6 +3,8 @@
 pub mod names;
 pub mod node_status;
 pub mod operation;
+#[doc(hidden)]
+pub mod pause;
 pub mod pod_status;
 pub mod rotation;
 pub mod security;

@@ -7,14 +7,15 @@ mod origins;
 use std::fmt;
 
 use headwater_crds::{
-    AdoptionPolicy, DeletionPolicy, GoDuration, PAUSED_ANNOTATION, Storage, Stream, StreamSpec, SyncMode, UpdatePolicy,
-    jetstream,
+    AdoptionPolicy, DeletionPolicy, GoDuration, PAUSED_ANNOTATION, Storage, Stream, StreamCluster, StreamSpec,
+    SyncMode, UpdatePolicy, jetstream,
 };
 use headwater_protocol::api::replay_limit;
 use headwater_protocol::api::stream_rules::SUBJECTS_WORK_MAX;
 use headwater_protocol::subject::FilterSet;
 use serde_json::Value;
 
+use crate::floor::Floor;
 use crate::observed::ServerStream;
 use crate::tenancy::Member as _;
 use crate::wire::Owner;
@@ -76,6 +77,7 @@ pub struct Desired {
     /// The creation time of the stream that this object manages, according to its status.
     pub applied_to: Option<String>,
     source: Source,
+    floor: Option<Floor>,
 }
 
 /// Where the desired configuration comes from.
@@ -134,6 +136,7 @@ impl Desired {
                 .and_then(|status| status.last_applied.as_ref())
                 .and_then(|applied| applied.created.clone()),
             source: Source::Manifest { metadata_name, spec: Box::new(spec.clone()), config, if_adopted: None },
+            floor: None,
         })
     }
 
@@ -152,7 +155,18 @@ impl Desired {
             adoption: AdoptionPolicy::Never,
             applied_to: None,
             source: Source::Server,
+            floor: None,
         }
+    }
+
+    /// Subjects this state to the `streamPolicy` of its cluster, in place of any earlier one.
+    pub fn follow_policy(&mut self, cluster: &StreamCluster) {
+        let mode = cluster.spec.stream_policy.as_ref().and_then(|policy| policy.min_sync_mode);
+        self.floor = mode.map(|mode| Floor { cluster: cluster.metadata.name.clone().unwrap_or_default(), mode });
+    }
+
+    pub(crate) fn floor(&self) -> Option<&Floor> {
+        self.floor.as_ref()
     }
 
     /// Whether this state comes from a manifest.

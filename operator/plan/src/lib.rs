@@ -23,8 +23,11 @@ pub mod desired;
 pub mod events;
 #[doc(hidden)]
 pub mod failure;
+mod floor;
 pub mod lint;
 mod policy;
+#[doc(hidden)]
+pub mod preview;
 #[doc(hidden)]
 pub mod refusal;
 pub mod replace;

@@ -15,6 +15,7 @@ use headwater_crds::{DeletionPolicy, UpdatePolicy};
 use serde_json::Value;
 
 use crate::desired::Desired;
+use crate::floor;
 use crate::observed::{Observed, ServerStream, StreamView};
 use crate::policy::{self, Allowed};
 use crate::safety::{self, Progress};
@@ -31,11 +32,25 @@ pub fn plan(desired: &Desired, observed: &Observed, now: Now) -> Plan {
     if desired.paused {
         return Plan::wait(vec![WaitingOn::Paused]);
     }
-    match &observed.stream {
+    let planned = match &observed.stream {
         StreamView::Unknown { why } => Plan::wait(vec![WaitingOn::StreamUnknown { why: why.clone() }]),
         StreamView::Absent => creation(desired, observed),
         StreamView::Present(server) => existing(desired, observed, server, now),
+    };
+    match planned.step.as_ref().and_then(|step| floor::forbids(desired, &observed.stream, step)) {
+        Some(why) => below_floor(desired, observed, why, now),
+        None => planned,
     }
+}
+
+/// The plan in place of a step that the floor forbids. A change that the nodes accepted earlier is completed first, so
+/// that the replicas do not stay in different modes.
+fn below_floor(desired: &Desired, observed: &Observed, why: String, now: Now) -> Plan {
+    let earlier = match &observed.stream {
+        StreamView::Present(server) if desired.manages(server) => durability(observed, server, now),
+        _ => Plan::default(),
+    };
+    if earlier.is_done() { Plan::wait(vec![WaitingOn::Refused { why }]) } else { earlier }
 }
 
 pub(crate) fn deletion(desired: &Desired, entry: &StreamView) -> Plan {

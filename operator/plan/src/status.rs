@@ -6,6 +6,7 @@
 
 mod blocked;
 mod details;
+mod floor;
 mod overrides;
 mod warnings;
 mod write;
@@ -118,6 +119,7 @@ impl Report<'_> {
             None => keep_data_lost(&mut conditions, self.old()),
         }
         self.keep_ready_during_edit(&mut conditions);
+        self.report_floor(&mut conditions);
         self.report_lost_volume(&mut conditions);
         let ready_replicas = self.observed.voters().filter(|voter| voter.is_sound()).count();
         let applied = self.observed.replicas.iter().filter_map(|replica| {

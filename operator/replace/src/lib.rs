@@ -13,6 +13,9 @@ pub use survey::{Survey, survey};
 /// Labels a retained PersistentVolume, and annotates the PVC that is being replaced. The value is the pod's name.
 pub const REPLACED: &str = "headwater.dev/replaced";
 
+/// The name under which Kubernetes records these changes.
+const FIELD_MANAGER: &str = "headwater-replace";
+
 /// A pod with its storage, as it was surveyed.
 #[derive(Clone, Debug)]
 pub struct Target {
@@ -45,7 +48,7 @@ impl Target {
         let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
         let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
         let (pod, pvc) = (self.pod.name_any(), self.pvc.name_any());
-        let patch = PatchParams { dry_run, ..PatchParams::default() };
+        let patch = PatchParams { dry_run, field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let delete = |uid: Option<String>, grace_period_seconds: Option<u32>| DeleteParams {
             dry_run,
             grace_period_seconds,

@@ -15,7 +15,7 @@ use kube_client::core::{PartialObjectMeta, Resource};
 use kube_client::{Api, ResourceExt as _};
 use kube_runtime::controller::{Action, Config, Controller};
 use kube_runtime::reflector::{self, ObjectRef};
-use kube_runtime::{WatchStreamExt as _, predicates, watcher};
+use kube_runtime::{Predicate as _, WatchStreamExt as _, predicates, watcher};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -62,7 +62,10 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
     let objects = watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
         .reflect(writer)
         .applied_objects()
-        .predicate_filter(predicates::generation, kube_runtime::PredicateConfig::default());
+        .predicate_filter(
+            predicates::generation.combine(predicates::annotations),
+            kube_runtime::PredicateConfig::default(),
+        );
     Controller::for_stream(objects, reader.clone())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(parts::<Pod>(&context), |pod| cluster_of(&pod))

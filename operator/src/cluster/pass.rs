@@ -20,6 +20,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube_client::{Api, ResourceExt as _};
 
 use headwater_crds::{ClusterOperation, ClusterReason, StreamCluster};
+use headwater_plan::cluster::pause::Pause;
 use headwater_plan::cluster::pod_status::{self, Details, Findings};
 use headwater_plan::cluster::rotation::Nodes;
 use headwater_plan::cluster::security::SecurityPlan;
@@ -135,7 +136,7 @@ impl Pass<'_> {
             pods: pods.into_iter().map(|(pod, answers)| PodView::new(pod, answers, at)).collect(),
             busy: sizing.node().map(|_| sizing.to_string()),
             settings: Settings {
-                paused: rollout.is_paused(),
+                paused: Pause::of(self.cluster).is_some(),
                 manual: rollout.strategy() == headwater_crds::RolloutStrategy::Manual,
                 recovery_timeout_ms: rollout.recovery_timeout_ms(),
                 leader_transfer_timeout_ms: rollout.leader_transfer_timeout_ms(),

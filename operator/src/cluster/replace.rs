@@ -4,6 +4,7 @@ use kube_client::{Resource as _, ResourceExt as _};
 use tracing::warn;
 
 use headwater_crds::StreamCluster;
+use headwater_plan::cluster::pause::Pause;
 use headwater_plan::events::Reason;
 use headwater_plan::replace::{Trigger, decide};
 use headwater_replace::survey;
@@ -15,7 +16,7 @@ use crate::reconciler::context::Context;
 /// Replaces at most one pod. A failure becomes an event, so that the rest of the reconcile still runs.
 pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) {
     let rollout = cluster.spec.rollout();
-    let Some(after_ms) = rollout.replace_after_ms().filter(|_| !rollout.is_paused()) else { return };
+    let Some(after_ms) = rollout.replace_after_ms().filter(|_| Pause::of(cluster).is_none()) else { return };
     let blocked = match replace_one(context, cluster, after_ms).await {
         Ok(blocked) => blocked,
         Err(error) if code(&error) == Some(403) => Some(format!(

@@ -47,6 +47,8 @@ pub(crate) trait Target: Send + Sync + 'static {
 
     /// Its name, owner and policies.
     fn object(&self) -> &Desired;
+    /// Subjects it to what its cluster allows. Call it with the cluster that the next plan is made for.
+    fn follow_policy(&mut self, _cluster: &StreamCluster) {}
     fn observe(
         &self,
         context: &Context,

@@ -82,7 +82,8 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return Ok(None);
         }
         let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
-        let Ok(target) = self.object.validate() else { return Ok(None) };
+        let Ok(mut target) = self.object.validate() else { return Ok(None) };
+        target.follow_policy(&cluster);
         let observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
         observation.check()?;
         let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
@@ -112,7 +113,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if let Some(next) = self.settle_finalizer(finalizer::decide(self.object, presence)).await? {
             return Ok(next);
         }
-        let target = match self.object.validate() {
+        let mut target = match self.object.validate() {
             Ok(target) => target,
             Err(problems) => {
                 let shared = status::invalid(self.generation(), &problems, self.shared().as_deref(), now());
@@ -128,6 +129,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return Ok(Next::new(Outcome::Blocked, WITHOUT_CLUSTER));
         };
 
+        target.follow_policy(&cluster);
         let mut observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Current).await;
         observation.check()?;
         let mut observed = self.observe(&target, &cluster, &observation, Freshness::Current).await;
@@ -144,6 +146,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 return Ok(Next::new(Outcome::Settled, self.context.resync));
             }
             if live.metadata.resource_version != cluster.metadata.resource_version {
+                target.follow_policy(&live);
                 observation = self.context.observer.poll_for(&live, target.object(), Freshness::Current).await;
                 observation.check()?;
                 observed = self.observe(&target, &live, &observation, Freshness::Current).await;

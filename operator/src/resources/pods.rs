@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::{Quantity, RawObject, Resources};
 use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
+use headwater_plan::preview::restart::{BOOTSTRAP_SIZE_ANNOTATION, DEFAULT_REQUESTS};
 use headwater_plan::roll::Budget;
 
 use super::config::{self, CONFIG_DIR, FILE};
@@ -20,8 +21,6 @@ use super::{
 
 /// Where a node keeps its data.
 pub(super) const STORE: &str = "/data";
-/// On the StatefulSet: the number of nodes in the bootstrap peer list.
-pub(crate) const BOOTSTRAP_SIZE_ANNOTATION: &str = "headwater.dev/founders";
 /// On the StatefulSet: the desired volume size. `volumeClaimTemplates` is immutable, so without this annotation a
 /// larger size would not change the manifest, and nothing would trigger the expansion of the PVCs.
 const VOLUME_SIZE_ANNOTATION: &str = "headwater.dev/volume-size";
@@ -193,7 +192,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
 fn resources(given: Option<&Resources>) -> Value {
     let given = given.cloned().unwrap_or_default();
     let mut requests = given.requests;
-    for (resource, least) in [("cpu", "100m"), ("memory", "256Mi")] {
+    for (resource, least) in DEFAULT_REQUESTS {
         // If a resource has a limit but no request, Kubernetes uses the limit as the request.
         if !given.limits.contains_key(resource) {
             requests.entry(resource.to_owned()).or_insert_with(|| Quantity::from(least));

@@ -15,7 +15,7 @@ fn spec(yaml: &str) -> StreamClusterSpec {
     serde_yaml::from_str(yaml).unwrap()
 }
 
-fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
+pub(super) fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
     Blueprint {
         namespace: "shop",
         name: "headwater",

@@ -32,6 +32,10 @@ impl Target for Desired {
         self
     }
 
+    fn follow_policy(&mut self, cluster: &StreamCluster) {
+        Desired::follow_policy(self, cluster);
+    }
+
     async fn observe(
         &self,
         context: &Context,

@@ -8,11 +8,12 @@ mod diagnosis_tests;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use headwater_crds::cluster::{GroupCount, QuorumStatus};
+use headwater_crds::cluster::{GroupCount, QuorumStatus, RolloutStatus};
 use headwater_crds::{ClusterOperation, PodStatus, ReplicaPhase, ReplicaRole, StreamCluster, StreamClusterStatus};
 
 use self::conditions::{conditions, unready};
 use crate::cluster::node_status::{cluster_ids, format_level};
+use crate::cluster::pause::Pause;
 use crate::cluster::{Problem, TokenProblem, names};
 use crate::roll::{ClusterView, Decision, PodState, PodView, container};
 use crate::wire::RecoveryReport;
@@ -51,6 +52,7 @@ pub fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamCl
     let ready = view.pods.iter().filter(|pod| pod.state == PodState::Ready).count();
     let recovered = answers.iter().filter(|answer| answer.report.as_ref().is_ok_and(has_recovered)).count();
     let majority = wanted / 2 + 1;
+    let paused_by = Pause::of(cluster).map(|pause| pause.by());
     StreamClusterStatus {
         observed_generation: cluster.metadata.generation,
         operator: published.and_then(|published| published.operator.clone()),
@@ -73,7 +75,8 @@ pub fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamCl
             .map(|((voters, healthy), majority)| QuorumStatus { voters, healthy, margin: healthy - majority }),
         operation: found.operation.cloned(),
         pods: answers.iter().filter_map(|answer| pod_status(answer, found)).map(|pod| details.describe(pod)).collect(),
-        rollout: Some(details.revisions.status()).filter(|status| !status.revision.is_empty()),
+        rollout: Some(RolloutStatus { paused_by, ..details.revisions.status() })
+            .filter(|status| !status.revision.is_empty()),
         security: details.security.clone(),
         nodes: Vec::new(),
         conditions: conditions(found, Numbers { wanted, ready, recovered, majority }, details, now),

@@ -91,6 +91,11 @@ impl DesiredConsumer {
         self.overlay(&json!({"ack_policy": "explicit"}))
     }
 
+    /// The configuration as the server stores it, if the status shows that the consumer has existed.
+    pub(crate) fn stored_config(&self) -> Option<Value> {
+        completed(self.new_config(), &Value::Null).ok().filter(|_| self.was_seen)
+    }
+
     fn overlay(&self, base: &Value) -> Value {
         let mut config = base.as_object().cloned().unwrap_or_default();
         for (key, replaced) in REPLACES {

@@ -215,6 +215,7 @@ impl Revisions {
             revision: self.wanted.clone(),
             last_good_revision: self.good.as_ref().filter(|good| good.is_usable()).map(|good| good.revision.clone()),
             failure: self.abandoned().cloned(),
+            ..RolloutStatus::default()
         }
     }
 }

@@ -133,7 +133,7 @@ impl fmt::Display for RollStep {
 pub enum RollWait {
     /// The StatefulSet's controller has yet to see the newest template.
     Revision,
-    /// `spec.rollout.paused`.
+    /// `spec.rollout.paused`, or the annotation that `kubectl headwater roll --pause` sets.
     Paused,
     /// With `rollout.strategy: Manual`, an administrator must transfer leadership.
     Manual {
@@ -251,7 +251,7 @@ impl fmt::Display for RollWait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Revision => f.write_str("the StatefulSet's controller has not seen the newest template yet"),
-            Self::Paused => f.write_str("the roll is paused by spec.rollout.paused"),
+            Self::Paused => f.write_str("the roll is paused; status.rollout.pausedBy says by whom"),
             Self::Manual { pod, leads } => write!(
                 f,
                 "{pod} leads {}, and rollout.strategy Manual requires you to transfer leadership: kubectl headwater transfer-leader --from {pod}",

@@ -29,7 +29,7 @@ fn roll_advice(wait: &RollWait) -> Option<&'static str> {
     Some(match wait {
         RollWait::Manual { .. } | RollWait::Broken { .. } | RollWait::Busy { .. } => return None,
         RollWait::Revision => "if this lasts, check that kube-controller-manager is running",
-        RollWait::Paused => "set it to false to resume",
+        RollWait::Paused => "to resume, run kubectl headwater roll --resume, or set spec.rollout.paused to false",
         RollWait::PodCount { .. } | RollWait::Gone { .. } => "if this lasts, see kubectl describe statefulset",
         RollWait::Terminating { .. } => "if this lasts, check the pod's Kubernetes node and finalizers",
         RollWait::Unready { .. } | RollWait::SameBoot { .. } => CHECK_POD,

@@ -3,9 +3,11 @@
 mod access;
 mod backup;
 mod features;
+mod floor;
 mod kinds;
 mod lint;
 mod origins;
+mod preview;
 mod properties;
 mod records;
 mod replace;

@@ -280,7 +280,7 @@ fn a_paused_roll_takes_no_step_even_while_a_pod_is_down() {
     choose hw-2
     restart hw-2
     -- paused
-    wait: the roll is paused by spec.rollout.paused
+    wait: the roll is paused; status.rollout.pausedBy says by whom
     -- resumed
     choose hw-1
     restart hw-1

@@ -7,6 +7,7 @@ use kube_client::{Api, Resource as _};
 use tracing::debug;
 
 use headwater_plan::cluster::{Problem, TokenProblem};
+use headwater_plan::preview::restart::grown_bootstrap_size;
 use headwater_plan::roll;
 
 use super::rollout::{Rollout, Wanted};
@@ -135,13 +136,6 @@ impl Pass<'_> {
 
 fn is_budget(manifest: &Manifest) -> bool {
     manifest.resource.kind == PodDisruptionBudget::kind(&())
-}
-
-/// The number of nodes in the bootstrap peer list. A cluster that was bootstrapped by one node and has grown lists
-/// three, because that node would otherwise bootstrap a second cluster if it lost its disk. The count jumps to three at
-/// once, even with only two pods, because each change of it restarts the pods.
-fn grown_bootstrap_size(recorded: i32, replicas: i32) -> i32 {
-    if replicas > 1 { recorded.max(3) } else { recorded }
 }
 
 #[cfg(test)]

@@ -4,8 +4,9 @@ use headwater_crds::{ClusterReason, Condition, ConditionStatus, ConditionType};
 
 use super::{Details, Findings, Numbers, diagnosis, has_recovered};
 use crate::cluster::node_status::{cluster_ids, full};
+use crate::cluster::pause::Pause;
 use crate::cluster::{Problem, TokenProblem};
-use crate::roll::{Decision, PodState, RollStep};
+use crate::roll::{Decision, PodState, RollStep, RollWait};
 use crate::wording::{cluster_message, roll_waits};
 use crate::{NodeAnswer, Now};
 
@@ -211,7 +212,8 @@ fn rollout(found: Findings<'_>, decision: &Decision) -> Answer {
                 false if restarting => ClusterReason::Rolling,
                 false => ClusterReason::RollBlocked,
             };
-            (ConditionStatus::False, reason.as_str(), roll_waits(why))
+            let pause = Pause::of(found.cluster).filter(|_| why.contains(&RollWait::Paused));
+            (ConditionStatus::False, reason.as_str(), pause.map_or_else(|| roll_waits(why), |pause| pause.message()))
         }
         step => (ConditionStatus::False, ClusterReason::Rolling.as_str(), step.to_string()),
     }

@@ -42,7 +42,9 @@ impl Details {
         let (failure, good) = (self.revisions.abandoned()?, &self.revisions.fallback()?.revision);
         let (stage, progress) = match self.on_wanted(found.pods) {
             0 if found.decision.operation.is_none() => (ClusterReason::RolledBack, "Rolled back"),
-            1.. if found.view.settings.paused => (ClusterReason::Paused, "rollout.paused blocks the rollback"),
+            1.. if found.view.settings.paused => {
+                (ClusterReason::Paused, "A pause (see status.rollout.pausedBy) blocks the rollback")
+            }
             _ => (ClusterReason::RollingBack, "Rolling back"),
         };
         let metadata = &found.cluster.metadata;

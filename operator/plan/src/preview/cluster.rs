@@ -1,0 +1,115 @@
+//! The forecast for a StreamCluster.
+
+use headwater_crds::{RolloutStrategy, StreamCluster, StreamClusterSpec};
+
+use super::Forecast;
+use super::restart::{Running, causes};
+use crate::Now;
+use crate::cluster::pause::Pause;
+use crate::roll::{self, ClusterView, RollStep};
+use crate::scale::{self, ScaleStep, ScaleView};
+use crate::wire::{CatalogueRole, NodeReport, NodeState, NodesReport};
+
+/// A revision that no pod has.
+const NEXT_REVISION: &str = "next";
+
+/// The steps from the stored cluster to the new one. `view` is the state of its pods, if the user can reach the nodes.
+pub fn forecast(
+    stored: Option<&StreamCluster>,
+    new: &StreamCluster,
+    running: &Running,
+    view: Option<ClusterView>,
+    now: Now,
+) -> Forecast {
+    let mut forecast = Forecast::default();
+    if new.spec.external.is_some() {
+        return forecast;
+    }
+    let Some(old) = stored.map(|stored| &stored.spec) else {
+        forecast.push("Create", format!("create a StatefulSet with replicas: {}", new.spec.replicas()));
+        return forecast;
+    };
+    let size = |spec: &StreamClusterSpec| spec.storage.clone().unwrap_or_default().size().to_owned();
+    if size(old) != size(&new.spec) {
+        let description = format!("request {} for each PVC that is smaller", size(&new.spec));
+        forecast.push("ExpandVolumes", description);
+    }
+    let count = |spec: &StreamClusterSpec| usize::try_from(spec.replicas()).unwrap_or_default();
+    let (have, want) = (count(old), count(&new.spec));
+    let scaling = scaling(new.metadata.name.as_deref().unwrap_or_default(), have, want);
+    let (first, last): (Vec<_>, Vec<_>) = scaling.iter().partition(|step| step.goes_beside_a_roll(have));
+    let (peers, others): (Vec<_>, Vec<_>) =
+        causes(old, &new.spec, running).into_iter().partition(|field| field == "spec.replicas");
+    first.iter().for_each(|step| forecast.push(step.kind(), step.to_string()));
+    if !others.is_empty() {
+        restarts(&mut forecast, new, view, now);
+    }
+    if running.has_peer_tls(old) != running.has_peer_tls(&new.spec) && have.max(want) > 1 {
+        forecast.push("Roll", "restart each pod again, because TLS between nodes is optional in between".to_owned());
+    }
+    last.iter().for_each(|step| forecast.push(step.kind(), step.to_string()));
+    if !peers.is_empty() {
+        forecast.push("Roll", "restart the first pod with a longer peer list".to_owned());
+    }
+    forecast
+}
+
+fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, now: Now) {
+    forecast.waits.extend(Pause::of(new).map(|pause| pause.message()));
+    if new.spec.rollout().strategy() == RolloutStrategy::Manual {
+        let wait = "spec.rollout.strategy is Manual: a pod that leads waits for kubectl headwater transfer-leader";
+        forecast.waits.push(wait.to_owned());
+    }
+    let Some(mut view) = view.filter(|view| !view.pods.is_empty()) else {
+        return forecast.push("Roll", "restart each pod, one at a time".to_owned());
+    };
+    view.revision = Some(NEXT_REVISION.to_owned());
+    (view.settings.paused, view.settings.manual) = (false, false);
+    let decision = roll::decide(&view, None, now);
+    forecast.push("Roll", format!("restart each pod, one at a time; the order is now {}", decision.order.join(", ")));
+    if let RollStep::Wait { why } = &decision.step {
+        forecast.waits.push(crate::wording::roll_waits(why));
+    }
+}
+
+/// The scale planner's steps for a cluster in which every node can leave.
+fn scaling(cluster: &str, mut have: usize, want: usize) -> Vec<ScaleStep> {
+    let pods = |count: usize| -> Vec<String> { (0..count).map(|ordinal| format!("{cluster}-{ordinal}")).collect() };
+    let nodes = pods(have).into_iter().map(member).collect();
+    let mut report = NodesReport { nodes, current: true, format_level: 1 };
+    let mut steps = Vec::new();
+    loop {
+        let pods = pods(have);
+        let view = ScaleView { have, want, cluster, pods: &pods, nodes: Ok(&report), electorates: &[], busy: None };
+        let step = scale::decide(&view);
+        match &step {
+            ScaleStep::Grow { to } | ScaleStep::Resume { to } | ScaleStep::Shrink { to, .. } => have = *to,
+            ScaleStep::Leave { node } => {
+                let leaving = report.nodes.iter_mut().filter(|each| each.name == *node);
+                leaving.for_each(|each| each.state = NodeState::Leaving);
+            }
+            ScaleStep::Forget { node } => report.nodes.retain(|each| each.name != *node),
+            ScaleStep::Done | ScaleStep::Stay { .. } | ScaleStep::Wait { .. } => return steps,
+        }
+        steps.push(step);
+    }
+}
+
+/// A node that has left as soon as it is asked to.
+fn member(name: String) -> NodeReport {
+    NodeReport {
+        name,
+        node_id: 0,
+        state: NodeState::Active,
+        client: String::new(),
+        cluster: String::new(),
+        admin: String::new(),
+        up: true,
+        replicas: 0,
+        catalogue: CatalogueRole::Learner,
+        waits: Vec::new(),
+        version: None,
+        format_level: None,
+        refused: None,
+    }
+}

@@ -1,0 +1,124 @@
+//! Which acknowledged messages each fault can lose: the table in `docs/durability.md`.
+
+use std::fmt;
+
+use headwater_crds::{GoDuration, SyncMode};
+
+use crate::wire::Durability;
+
+/// An R1 stream checks its sync timer this often (ms).
+const R1_TIMER_MS: u64 = 100;
+
+/// What decides a stream's losses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Guarantee {
+    pub durability: Durability,
+    pub replicas: usize,
+}
+
+/// How nodes stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fault {
+    ProcessCrash,
+    PowerLoss,
+}
+
+/// How many of a stream's nodes stop together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Extent {
+    OneNode,
+    Majority,
+    AllNodes,
+}
+
+/// Every fault that a forecast covers, with its description.
+pub const FAULTS: [(Fault, Extent, &str); 6] = [
+    (Fault::ProcessCrash, Extent::OneNode, "process crash of one node"),
+    (Fault::ProcessCrash, Extent::Majority, "process crash of a majority"),
+    (Fault::ProcessCrash, Extent::AllNodes, "process crash of all nodes"),
+    (Fault::PowerLoss, Extent::OneNode, "power loss of one node"),
+    (Fault::PowerLoss, Extent::Majority, "power loss of a majority"),
+    (Fault::PowerLoss, Extent::AllNodes, "power loss of all nodes"),
+];
+
+impl Guarantee {
+    /// What the fault can lose.
+    pub fn loss(self, fault: Fault, extent: Extent) -> String {
+        // One node of two is no minority, so the contract promises no more for it than for a majority.
+        if extent == Extent::OneNode && self.replicas > 2 {
+            return "nothing".to_owned();
+        }
+        let has_survivor = extent == Extent::OneNode || (extent == Extent::Majority && self.replicas > 2);
+        let text = match (self.durability.sync_mode, fault) {
+            (SyncMode::Always, _) | (SyncMode::Interval, Fault::ProcessCrash) => "nothing",
+            (SyncMode::Interval, Fault::PowerLoss) => {
+                let shortest = if self.replicas == 1 { R1_TIMER_MS } else { 0 };
+                let interval = self.durability.sync_interval_ms.map(|ms| GoDuration::from_millis(ms.max(shortest)));
+                return format!("at most the last {}", interval.map_or("syncInterval".into(), |t| t.to_string()));
+            }
+            (SyncMode::NoWait, Fault::PowerLoss) => "what arrived after the last checkpoint",
+            (SyncMode::NoWait, Fault::ProcessCrash) if self.replicas == 1 => "what was not yet written",
+            (SyncMode::NoWait, Fault::ProcessCrash) if has_survivor => {
+                "what no node had written; nothing if a replica that has it all stays up and reachable"
+            }
+            (SyncMode::NoWait, Fault::ProcessCrash) => "what no node had written",
+        };
+        text.to_owned()
+    }
+}
+
+impl fmt::Display for Guarantee {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "R{} {}", self.replicas, self.durability)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn guarantee(sync_mode: SyncMode, sync_interval_ms: Option<u64>, replicas: usize) -> Guarantee {
+        Guarantee { durability: Durability { sync_mode, sync_interval_ms, allow_async_flush: true }, replicas }
+    }
+
+    /// The cells of a row of the contract, without markup and without the remarks after "nothing".
+    fn row(title: &str) -> Vec<String> {
+        let page = include_str!("../../../../docs/durability.md").replace(['`', '['], "");
+        let page = page.replace("](#bounds-for-nowait)", "");
+        let line = page.lines().find(|line| line.starts_with(&format!("| {title} |"))).expect(title);
+        line.split('|').skip(2).take(3).map(|cell| cell.split(':').next().unwrap().trim().to_owned()).collect()
+    }
+
+    #[test]
+    fn losses_are_those_of_the_contract() {
+        use Extent::{AllNodes, Majority, OneNode};
+        use Fault::{PowerLoss, ProcessCrash};
+        let rows: [(&str, Fault, &[Extent], &[usize]); 6] = [
+            ("kill -9 of one node, R3 and R5", ProcessCrash, &[OneNode], &[3, 5]),
+            ("kill -9 of a majority or of all nodes", ProcessCrash, &[Majority, AllNodes], &[3, 5]),
+            ("power loss of a minority", PowerLoss, &[OneNode], &[3, 5]),
+            ("power loss of a majority or of all nodes", PowerLoss, &[Majority, AllNodes], &[3, 5]),
+            ("R1: kill -9", ProcessCrash, &[OneNode, Majority, AllNodes], &[1]),
+            ("R1: power loss", PowerLoss, &[OneNode, Majority, AllNodes], &[1]),
+        ];
+        for (title, fault, extents, sizes) in rows {
+            for (mode, cell) in [SyncMode::Always, SyncMode::Interval, SyncMode::NoWait].into_iter().zip(row(title)) {
+                for (&extent, &replicas) in extents.iter().flat_map(|e| sizes.iter().map(move |size| (e, size))) {
+                    // No replica stays up if all nodes stop.
+                    let cell = if extent == AllNodes { cell.split(';').next().unwrap() } else { &cell };
+                    assert_eq!(guarantee(mode, None, replicas).loss(fault, extent), cell, "{title}, {mode}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_interval_is_named_and_is_at_least_the_timer_of_a_single_replica() {
+        let loss =
+            |replicas| guarantee(SyncMode::Interval, Some(10), replicas).loss(Fault::PowerLoss, Extent::AllNodes);
+        assert_eq!([loss(3), loss(1)], ["at most the last 10ms", "at most the last 100ms"]);
+    }
+}

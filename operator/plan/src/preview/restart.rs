@@ -1,0 +1,154 @@
+//! Whether an edit of a StreamCluster restarts its pods.
+//!
+//! Pods restart when their template changes. Only the operator can render it, because it depends on the operator's
+//! default image and on the platform. This module reduces a spec to what the template is made from, and a test in the
+//! operator checks for every field of the CRD that the two change together.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use serde_json::{Value, json};
+
+use headwater_crds::StreamClusterSpec;
+use headwater_crds::cluster::{PortTls, Quantity};
+
+use crate::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
+
+/// The fields of the spec that the template depends on, at least in part.
+pub const IN_TEMPLATE: &[&str] = &[
+    "affinity",
+    "auth",
+    "config",
+    "image",
+    "imagePullPolicy",
+    "imagePullSecrets",
+    "nodeSelector",
+    "podAnnotations",
+    "podLabels",
+    "podTemplate",
+    "remotes",
+    "replicas",
+    "resources",
+    "security",
+    "tls",
+    "tolerations",
+    "topologySpreadConstraints",
+    "users",
+];
+/// The fields whose change restarts no pod.
+pub const NOT_IN_TEMPLATE: &[&str] = &[
+    "allowedNamespaces",
+    "awaitRestore",
+    "external",
+    "networkPolicy",
+    "rollout",
+    "service",
+    "storage",
+    "streamPolicy",
+    "topology",
+];
+/// Empty, these render as if they were absent.
+const EMPTY_IS_ABSENT: [&str; 7] = [
+    "/config/limits",
+    "/podTemplate/metadata",
+    "/podTemplate/spec",
+    "/config",
+    "/podAnnotations",
+    "/podLabels",
+    "/podTemplate",
+];
+/// The settings that the nodes get as a number of bytes.
+const BYTE_SIZES: [&str; 4] = ["maxPayload", "minFreeSpace", "maxStoreSize", "scrubRate"];
+
+/// On the StatefulSet: the number of nodes in the bootstrap peer list.
+pub const BOOTSTRAP_SIZE_ANNOTATION: &str = "headwater.dev/founders";
+/// What a pod requests of a resource for which its spec has neither a request nor a limit.
+pub const DEFAULT_REQUESTS: [(&str, &str); 2] = [("cpu", "100m"), ("memory", "256Mi")];
+
+/// The number of nodes in the bootstrap peer list. A cluster that was bootstrapped by one node and has grown lists
+/// three, because that node would otherwise bootstrap a second cluster if it lost its disk. The count jumps to three at
+/// once, even with only two pods, because each change of it restarts the pods.
+pub fn grown_bootstrap_size(recorded: i32, replicas: i32) -> i32 {
+    if replicas > 1 { recorded.max(3) } else { recorded }
+}
+
+/// What a cluster's template depends on besides its spec.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Running {
+    pub bootstrap_size: i32,
+    pub has_peer_tls_by_default: bool,
+    /// The operator's image for a spec that names none, if it is known.
+    pub default_image: Option<String>,
+}
+
+impl Running {
+    /// From the spec in force and its StatefulSet. Without the latter, the cluster is assumed to be as it was created.
+    pub fn new(spec: &StreamClusterSpec, set: Option<&StatefulSet>) -> Self {
+        let annotation = |key: &str| set?.metadata.annotations.as_ref()?.get(key);
+        let containers = set.and_then(|set| set.spec.as_ref()?.template.spec.as_ref()).map(|pod| &pod.containers);
+        let image = containers.and_then(|all| all.iter().find(|each| each.name == "node")?.image.clone());
+        Self {
+            bootstrap_size: annotation(BOOTSTRAP_SIZE_ANNOTATION)
+                .and_then(|size| size.parse().ok())
+                .unwrap_or(spec.replicas()),
+            has_peer_tls_by_default: set.is_none() || annotation(PEER_TLS_DEFAULT_ANNOTATION).is_some(),
+            default_image: image.filter(|_| spec.image.is_none()),
+        }
+    }
+
+    /// Whether the nodes use TLS among themselves under this spec.
+    pub fn has_peer_tls(&self, spec: &StreamClusterSpec) -> bool {
+        spec.security().peer_tls.as_ref().and_then(PortTls::requested).unwrap_or(self.has_peer_tls_by_default)
+    }
+}
+
+/// The top-level fields whose change restarts the pods.
+pub fn causes(old: &StreamClusterSpec, new: &StreamClusterSpec, running: &Running) -> Vec<String> {
+    let (old, new) = (inputs(old, running), inputs(new, running));
+    let mut fields: Vec<&String> = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect();
+    fields.sort();
+    fields.dedup();
+    fields.into_iter().map(|field| format!("spec.{field}")).collect()
+}
+
+/// What the template is made from, by field, in a form that is equal whenever the template is.
+pub fn inputs(spec: &StreamClusterSpec, running: &Running) -> BTreeMap<String, Value> {
+    let mut all = json!(spec);
+    all["replicas"] = json!(grown_bootstrap_size(running.bootstrap_size, spec.replicas()));
+    all["image"] = json!(spec.image.as_ref().or(running.default_image.as_ref()));
+    let security = spec.security();
+    all["security"] =
+        json!([running.has_peer_tls(spec), security.serves_https(), security.token_for_reads == Some(true)]);
+    all["tls"] = json!(spec.tls.as_ref().map(|tls| (&tls.secret_name, tls.client_certificates == Some(true))));
+    // With Users, the pods mount a generated file, into which the operator copies that of `auth`.
+    all["users"] = json!(spec.enabled_users().is_some());
+    all["auth"] = json!(spec.auth.as_ref().filter(|_| spec.enabled_users().is_none()));
+    let mut resources = spec.resources.clone().unwrap_or_default();
+    for (resource, least) in DEFAULT_REQUESTS {
+        if !resources.limits.contains_key(resource) {
+            resources.requests.entry(resource.to_owned()).or_insert_with(|| Quantity::from(least));
+        }
+    }
+    all["resources"] = json!(resources);
+    if spec.topology_spread_constraints.is_none() && all["affinity"] == json!({}) {
+        all["affinity"] = Value::Null;
+    }
+    for field in BYTE_SIZES {
+        if let Some(size) = all.pointer_mut(&format!("/config/{field}"))
+            && let Some(bytes) = size.as_str().and_then(|text| Quantity::from(text).bytes().ok())
+        {
+            *size = json!(bytes);
+        }
+    }
+    for path in EMPTY_IS_ABSENT {
+        let (parent, field) = path.rsplit_once('/').unwrap_or_default();
+        if let Some(Value::Object(parent)) = all.pointer_mut(parent)
+            && parent.get(field) == Some(&json!({}))
+        {
+            parent.remove(field);
+        }
+    }
+    let Value::Object(all) = all else { return BTreeMap::new() };
+    all.into_iter().filter(|(field, value)| !value.is_null() && !NOT_IN_TEMPLATE.contains(&field.as_str())).collect()
+}

@@ -1,0 +1,99 @@
+//! `streamPolicy.minSyncMode`.
+
+use headwater_crds::conditions::find;
+use headwater_crds::{ConditionType, DeletionPolicy, StreamCluster};
+use headwater_plan::{Desired, Step, plan, status};
+
+use crate::world::{Script, World, desired_state};
+
+const INTERVAL: &str = "replicas: 3, syncMode: interval, syncInterval: 1s";
+const NO_WAIT: &str = "replicas: 3, syncMode: noWait";
+
+pub(crate) fn under(floor: &str, spec: &str) -> Desired {
+    let cluster = format!("metadata: {{name: hw}}\nspec: {{streamPolicy: {{minSyncMode: {floor}}}}}");
+    let mut desired = desired_state(spec);
+    desired.follow_policy(&serde_yaml::from_str::<StreamCluster>(&cluster).unwrap());
+    desired
+}
+
+/// The next step, and `Ready`, `Stalled` and `DurabilityInSync` with their reasons.
+fn outcome(world: &World, desired: &Desired) -> String {
+    let observed = world.observe();
+    let planned = plan(desired, &observed, world.now());
+    headwater_plan::lint(desired, &observed, &planned, world.now()).unwrap();
+    let status = status::report(desired, &observed, &planned, None, world.now());
+    let conditions = [ConditionType::Ready, ConditionType::Stalled, ConditionType::DurabilityInSync].map(|kind| {
+        let found = find(&status.conditions, kind).unwrap();
+        format!("{}/{}", found.status.as_str(), found.reason)
+    });
+    format!("{} {}", planned.step.as_ref().map_or("-", Step::kind), conditions.join(" "))
+}
+
+fn stall(world: &World, desired: &Desired) -> String {
+    let observed = world.observe();
+    let status = status::report(desired, &observed, &plan(desired, &observed, world.now()), None, world.now());
+    find(&status.conditions, ConditionType::Stalled).unwrap().message.clone()
+}
+
+#[test]
+fn a_stream_below_the_floor_is_not_created() {
+    let (world, desired) = (World::empty(3), under("interval", NO_WAIT));
+    assert_eq!(outcome(&world, &desired), "- False/BelowMinSyncMode True/BelowMinSyncMode Unknown/Unknown");
+    assert_eq!(
+        stall(&world, &desired),
+        "spec.syncMode is noWait, but spec.streamPolicy.minSyncMode of StreamCluster hw is interval; \
+         set spec.syncMode to interval or always"
+    );
+    assert!(outcome(&world, &under("interval", INTERVAL)).starts_with("CreateStream"));
+}
+
+#[test]
+fn a_stream_is_not_weakened_below_the_floor() {
+    let refused = "- False/BelowMinSyncMode True/BelowMinSyncMode False/BelowMinSyncMode";
+    let world = World::with(&desired_state(INTERVAL), 3);
+    assert_eq!(outcome(&world, &under("interval", NO_WAIT)), refused);
+    assert_eq!(outcome(&world, &under("always", &INTERVAL.replace("1s", "2s"))), refused);
+    assert!(outcome(&world, &under("interval", &INTERVAL.replace("1s", "2s"))).starts_with("UpdateStream"));
+}
+
+#[test]
+fn a_stream_that_the_floor_has_risen_above_keeps_serving_and_can_be_edited_tightened_and_deleted() {
+    let world = World::with(&desired_state(NO_WAIT), 3);
+    assert_eq!(outcome(&world, &under("always", NO_WAIT)), "- True/Available True/BelowMinSyncMode True/InSync");
+    assert!(outcome(&world, &under("always", &format!("{NO_WAIT}, maxAge: 1h"))).starts_with("UpdateStream"));
+    let mut deleting = under("always", NO_WAIT);
+    (deleting.deleting, deleting.deletion) = (true, DeletionPolicy::Delete);
+    assert!(outcome(&world, &deleting).starts_with("DeleteStream False/Deleting False/NotStalled"));
+
+    let mut script = Script::new(world, under("always", INTERVAL));
+    script.finish(100);
+    assert_eq!(script.world.observe().promise().unwrap().to_string(), "interval(1s)+async");
+    script.desired_state = under("always", "replicas: 3");
+    script.finish(100);
+    assert_eq!(outcome(&script.world, &script.desired_state), "- True/Available False/NotStalled True/InSync");
+}
+
+#[test]
+fn a_weak_stream_is_adopted_only_by_a_spec_that_tightens_it() {
+    let mut world = World::with(&desired_state(NO_WAIT), 3);
+    world.set_owner(None);
+    let silent = under("always", "replicas: 3");
+    assert!(outcome(&world, &silent).starts_with("- False/BelowMinSyncMode True/BelowMinSyncMode"));
+    assert!(stall(&world, &silent).starts_with("spec.syncMode is not set, so the existing stream keeps noWait"));
+    assert!(outcome(&world, &under("always", "syncMode: always")).starts_with("Adopt"));
+    let observing = under("always", &format!("{NO_WAIT}, updatePolicy: ObserveOnly"));
+    assert_eq!(outcome(&world, &observing), "- True/Available False/NotStalled True/InSync");
+}
+
+#[test]
+fn a_change_that_was_accepted_is_completed_while_a_later_one_is_withheld() {
+    let mut script = Script::new(World::with(&desired_state(NO_WAIT), 3), desired_state("replicas: 3"));
+    script.rounds(3);
+    script.desired_state = under("always", NO_WAIT);
+    for _ in 0..10 {
+        script.round();
+        script.world.pass(10, 100);
+    }
+    assert_eq!(script.world.observe().promise().unwrap().to_string(), "always+async");
+    assert!(outcome(&script.world, &script.desired_state).starts_with("- False/BelowMinSyncMode True/BelowMin"));
+}
