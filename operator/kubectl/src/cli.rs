@@ -35,6 +35,11 @@ pub(crate) enum Command {
     WhyBlocked(ListArgs),
     /// Preview, pause or resume a rolling restart
     Roll(RollArgs),
+    /// Follow changes as they roll out
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
+    /// Say what applying manifests would do; changes nothing
+    Plan(crate::plan::PlanArgs),
     /// Replace a pod whose Kubernetes node is dead or whose store is unusable, keeping its old volume
     Replace(crate::replace::ReplaceArgs),
     /// Open the web console of a cluster
@@ -50,6 +55,12 @@ pub(crate) enum Command {
         /// Shell that will load the script
         shell: clap_complete::Shell,
     },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum RolloutCommand {
+    /// Wait until streams, buckets and clusters match their specs, and show the progress
+    Status(crate::rollout::StatusArgs),
 }
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -181,6 +192,11 @@ mod tests {
         for wrong in [
             &["roll"][..],
             &["roll", "--pause", "--resume"],
+            &["rollout", "status", "orders", "-l", "a=b"],
+            &["rollout", "status", "orders", "-A"],
+            &["rollout", "status", "--timeout", "5"],
+            &["plan"],
+            &["plan", "-f", "a.yaml", "--force-conflicts"],
             &["transfer-leader"],
             &["transfer-leader", "s", "--from", "n"],
         ] {

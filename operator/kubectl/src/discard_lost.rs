@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail, ensure};
 use headwater_admin_client::AdminClient;
 use headwater_crds::StreamCluster;
-use headwater_plan::wire::{GroupReport, StreamDelete};
+use headwater_plan::wire::{GroupReport, Owner, StreamDelete};
 use headwater_plan::{ACCOUNT, Request};
 
 use crate::cli::{Output, Wide};
@@ -15,7 +15,7 @@ pub(crate) struct DiscardLostArgs {
     /// Name of the stream in JetStream, as in the DataLost condition: ACCOUNT/NAME outside $G
     #[arg(value_name = "STREAM")]
     stream: String,
-    /// StreamCluster of the stream (default: the only one in the namespace)
+    /// StreamCluster of the stream (default: the only one that the namespace has or uses)
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
     #[command(flatten)]
@@ -26,26 +26,29 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &DiscardLostArgs) -> anyh
     let name = &args.stream;
     let (account, stream) = name.split_once('/').unwrap_or((ACCOUNT, name));
     let cluster = cluster(kubernetes, args.cluster.as_deref()).await?;
+    let kubernetes = &kubernetes.within(cluster.metadata.namespace.as_deref().unwrap_or(&kubernetes.namespace));
     let client = nodes::admin(kubernetes, &cluster).await?;
     let all = nodes::all(kubernetes, &cluster).await?;
     for url in all.iter().filter_map(|node| node.url.as_ref().ok()) {
         if !is_lost(&client, url, account, stream).await {
             continue;
         }
-        let fence = nodes::fence(&client, url).await?;
-        let entry = client.stream(url, account, stream).await.with_context(|| format!("cannot read stream {name}"))?;
-        // The stream may have been recreated during the wait for the fence.
-        ensure!(
-            is_lost(&client, url, account, stream).await,
-            "{name} is no longer reported as lost; nothing was deleted"
-        );
-        let next = match &entry.owner {
+        let delete = async |fence: u64| -> anyhow::Result<Option<Owner>> {
+            let entry = client.stream(url, account, stream).await;
+            let entry = entry.with_context(|| format!("cannot read stream {name}"))?;
+            // The stream may have been recreated during the wait for the fence.
+            ensure!(
+                is_lost(&client, url, account, stream).await,
+                "{name} is no longer reported as lost; nothing was deleted"
+            );
+            let delete = StreamDelete { owner: entry.owner.clone(), generation: entry.generation, fence };
+            client.send(url, account, stream, &Request::Delete(delete)).await?;
+            Ok(entry.owner)
+        };
+        let next = match nodes::fenced(&client, url, delete).await? {
             Some(owner) => format!("the operator recreates it empty if {owner} still exists"),
             None => "no object manages it, so create it again yourself".to_owned(),
         };
-        let delete = StreamDelete { owner: entry.owner, generation: entry.generation, fence };
-        client.send(url, account, stream, &Request::Delete(delete)).await?;
-        nodes::release_fence(&client, url).await;
         let result = serde_json::json!({"account": account, "stream": stream, "deleted": true});
         return Ok(args.output.choose(format!("deleted the lost stream {name}; {next}\n"), &result));
     }
@@ -62,7 +65,10 @@ async fn cluster(kubernetes: &Kubernetes, name: Option<&str>) -> anyhow::Result<
     }
     let mut clusters = kubernetes.read(Wide { all_namespaces: false }).await?.clusters;
     let namespace = &kubernetes.namespace;
-    ensure!(clusters.len() < 2, "namespace {namespace} has several StreamClusters: name one with --cluster");
+    ensure!(
+        clusters.len() < 2,
+        "namespace {namespace} has or uses several StreamClusters: name one with --cluster, and its namespace with -n"
+    );
     clusters
         .pop()
         .with_context(|| format!("there is no StreamCluster in namespace {namespace}; choose another with -n"))

@@ -7,19 +7,14 @@ use serde_json::json;
 
 use crate::cli::Output;
 use crate::nodes;
-use crate::objects::Kubernetes;
+use crate::objects::{ClusterKey, Kubernetes, account};
 
 pub(crate) async fn run(kubernetes: &Kubernetes, stream: &Stream, output: Output) -> anyhow::Result<String> {
     let object = stream.metadata.name.as_deref().unwrap_or_default();
     let name = stream.status.as_ref().and_then(|status| status.name.as_deref());
     let name = name.with_context(|| format!("{object} has no status yet; see `kubectl headwater why-blocked`"))?;
-    let bound = stream.status.as_ref().and_then(|status| status.account.as_deref());
-    let account = bound.unwrap_or_else(|| stream.spec.account());
-    let kubernetes = &Kubernetes {
-        client: kubernetes.client.clone(),
-        namespace: stream.spec.cluster_ref.namespace.as_ref().unwrap_or(&kubernetes.namespace).clone(),
-        context: kubernetes.context.clone(),
-    };
+    let account = account(stream);
+    let kubernetes = &kubernetes.within(&ClusterKey::of(&stream.metadata, &stream.spec.cluster_ref).namespace);
     let cluster_name = &stream.spec.cluster_ref.name;
     let cluster = kubernetes.cluster(cluster_name).await?;
     let client = match cluster.spec.external {

@@ -8,9 +8,13 @@ mod discard_lost;
 mod history;
 mod nodes;
 mod objects;
+mod pause;
+mod plan;
 mod proxy;
 mod replace;
+mod reports;
 mod roll;
+mod rollout;
 mod show;
 mod transfer;
 
@@ -22,7 +26,7 @@ use anyhow::Context as _;
 use clap::{CommandFactory as _, Parser as _};
 use headwater_admin::table::printable;
 
-use cli::{Cli, Command, ListArgs, RecoveryArgs, RollArgs};
+use cli::{Cli, Command, ListArgs, RecoveryArgs, RollArgs, RolloutCommand};
 use objects::Kubernetes;
 
 /// The poll interval of `--watch`.
@@ -92,7 +96,7 @@ fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
     // The HTTP clients use the process-wide provider, and none has been installed yet.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(ask(cli))
+    runtime.block_on(Box::pin(ask(cli)))
 }
 
 async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
@@ -121,9 +125,11 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         }
         Command::Recovery(args) => return recovery(&kubernetes, args).await,
         Command::Replace(args) => print(&Box::pin(replace::run(&kubernetes, args)).await?)?,
-        Command::Roll(args) => roll(&kubernetes, args).await?,
+        Command::Roll(args) => Box::pin(roll(&kubernetes, args)).await?,
+        Command::Rollout(RolloutCommand::Status(args)) => Box::pin(rollout::run(&kubernetes, args)).await?,
+        Command::Plan(args) => return Box::pin(plan::run(&kubernetes, &cli.place, args)).await,
         Command::Console(args) => Box::pin(console::run(kubernetes, args)).await?,
-        Command::DiscardLost(args) => print(&discard_lost::run(&kubernetes, args).await?)?,
+        Command::DiscardLost(args) => print(&Box::pin(discard_lost::run(&kubernetes, args)).await?)?,
         Command::TransferLeader(args) => print(&Box::pin(transfer::run(&kubernetes, args)).await?)?,
         Command::Completions { shell } => print(&completions(*shell))?,
         Command::Convert(args) => return convert::command::run(args),
@@ -167,7 +173,10 @@ async fn roll(kubernetes: &Kubernetes, args: &RollArgs) -> anyhow::Result<()> {
         return print(&roll::dry_run(kubernetes, &cluster, args.output).await?);
     }
     roll::check_managed(&cluster)?;
-    kubernetes.pause(&args.cluster, args.what.pause).await?;
+    match args.what.pause {
+        true => Box::pin(pause::pause(kubernetes, &cluster)).await?,
+        false => Box::pin(pause::resume(kubernetes, &cluster)).await?,
+    }
     let text = if args.what.pause { "paused; a restart in progress still finishes\n" } else { "resumed\n" };
     print(&args.output.choose(text.to_owned(), &serde_json::json!({"paused": args.what.pause})))
 }

@@ -28,6 +28,8 @@ const HOLDER: &str = "kubectl-headwater";
 const FENCE_TTL_MS: u64 = 10_000;
 /// How long to wait for another holder's fence. The operator keeps its own for 15 s after a change.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long `kubectl port-forward` may take to start. It hangs on a dead Kubernetes node.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One node, and how to reach it.
 pub(crate) struct Node {
@@ -68,27 +70,33 @@ pub(crate) async fn reach(kubernetes: &Kubernetes, pod: &Pod) -> Node {
     }
     command.args(["--namespace", &kubernetes.namespace, "port-forward", "--address", "127.0.0.1"]);
     command.args([format!("pod/{name}"), format!(":{ADMIN_PORT}")]);
-    let opened = tokio::task::spawn_blocking(move || open(command)).await;
-    match opened.map_err(anyhow::Error::from).and_then(|opened| opened) {
+    let opened = tokio::time::timeout(FORWARD_TIMEOUT, open(command)).await;
+    match opened
+        .unwrap_or_else(|_| Err(anyhow!("kubectl port-forward does not answer; check the pod's Kubernetes node")))
+    {
         Ok((forward, port)) => Node { name, url: Ok(format!("{scheme}://127.0.0.1:{port}")), _forward: Some(forward) },
         Err(why) => Node { name, url: Err(why), _forward: None },
     }
 }
 
-fn open(mut command: Command) -> anyhow::Result<(Forward, u16)> {
+/// Dropping the future kills the process, which also ends the thread that waits for its output.
+async fn open(mut command: Command) -> anyhow::Result<(Forward, u16)> {
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut forward = Forward(child.context("kubectl cannot be started")?);
-    let mut line = String::new();
-    if let Some(out) = &mut forward.0.stdout {
-        // Keep the pipe open afterwards, because kubectl exits when it cannot write.
-        BufReader::new(out).read_line(&mut line)?;
-    }
+    let (mut out, mut errors) = forward.0.stdout.take().zip(forward.0.stderr.take()).context("kubectl has no pipes")?;
+    let read = tokio::task::spawn_blocking(move || {
+        let (mut line, mut why) = (String::new(), String::new());
+        BufReader::new(&mut out).read_line(&mut line)?;
+        if forwarded(&line).is_none() {
+            errors.read_to_string(&mut why)?;
+        }
+        std::io::Result::Ok((line, why, out, errors))
+    });
+    let (line, why, out, errors) = read.await??;
+    // Keep the pipes open, because kubectl exits when it cannot write.
+    (forward.0.stdout, forward.0.stderr) = (Some(out), Some(errors));
     if let Some(port) = forwarded(&line) {
         return Ok((forward, port));
-    }
-    let mut why = String::new();
-    if let Some(mut errors) = forward.0.stderr.take() {
-        errors.read_to_string(&mut why)?;
     }
     bail!("kubectl port-forward: {}; check that the pod runs and that you may create pods/portforward", why.trim())
 }
@@ -138,8 +146,19 @@ async fn client(
     Ok(AdminClient::verifying(identity)?.with_token(token))
 }
 
-/// Acquires the cluster's fence, and returns the fencing token that a change must carry.
-pub(crate) async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64> {
+/// Makes one change under the cluster's fence, with the fencing token that the change must carry. The fence is released
+/// whatever the outcome, so that the operator need not wait for it to expire.
+pub(crate) async fn fenced<T>(
+    client: &AdminClient,
+    url: &str,
+    change: impl AsyncFnOnce(u64) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    let result = change(fence(client, url).await?).await;
+    let _expires_anyway = client.fence(url, &FenceRequest { holder: HOLDER.to_owned(), ttl_ms: 0 }).await;
+    result
+}
+
+async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64> {
     let ask = FenceRequest { holder: HOLDER.to_owned(), ttl_ms: FENCE_TTL_MS };
     let give_up = Instant::now() + FENCE_TIMEOUT;
     loop {
@@ -153,11 +172,6 @@ pub(crate) async fn fence(client: &AdminClient, url: &str) -> anyhow::Result<u64
     }
 }
 
-/// Releases the fence, so that the operator need not wait for it to expire.
-pub(crate) async fn release_fence(client: &AdminClient, url: &str) {
-    let _expires_anyway = client.fence(url, &FenceRequest { holder: HOLDER.to_owned(), ttl_ms: 0 }).await;
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -168,11 +182,11 @@ mod tests {
         assert_eq!(forwarded("error: pod not found"), None);
     }
 
-    #[test]
-    fn a_failed_port_forward_says_why() {
+    #[tokio::test]
+    async fn a_failed_port_forward_says_why() {
         let mut command = Command::new("sh");
         command.args(["-c", "echo 'no such pod' >&2; exit 1"]);
-        let error = open(command).err().unwrap().to_string();
+        let error = open(command).await.err().unwrap().to_string();
         assert_eq!(
             error,
             "kubectl port-forward: no such pod; check that the pod runs and that you may create pods/portforward"

@@ -1,26 +1,52 @@
-//! The API server: reading objects, and pausing a roll.
+//! The API server: reading objects.
 
 mod kinds;
+
+use std::collections::BTreeSet;
+use std::sync::Once;
 
 use anyhow::Context as _;
 use headwater_admin_client::AdminToken;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube_client::api::{ListParams, Patch, PatchParams};
+use kube_client::api::ListParams;
 use kube_client::config::KubeConfigOptions;
+use kube_client::core::ObjectMeta;
 use kube_client::{Api, Client, Config};
-use serde_json::json;
 
-use headwater_crds::{Stream, StreamCluster};
+use headwater_crds::{ClusterRef, Stream, StreamCluster};
 
 use crate::cli::{Place, Wide};
 use crate::show::Objects;
+
+pub(crate) use kinds::as_stream;
 
 /// Label of every object of a managed cluster; its value is the StreamCluster's name.
 const CLUSTER_LABEL: &str = "headwater.dev/cluster";
 const LIST_ALL: &str = "`kubectl headwater status -A` lists those of all namespaces";
 
+/// The namespace and name of a StreamCluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClusterKey {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+impl ClusterKey {
+    /// The cluster that an object refers to.
+    pub(crate) fn of(object: &ObjectMeta, reference: &ClusterRef) -> Self {
+        let namespace = reference.namespace_or(object.namespace.as_deref().unwrap_or_default());
+        Self { namespace: namespace.to_owned(), name: reference.name.clone() }
+    }
+}
+
+/// A stream's account: the one that its cluster binds its namespace to, or else the spec's.
+pub(crate) fn account(stream: &Stream) -> &str {
+    stream.status.as_ref().and_then(|status| status.account.as_deref()).unwrap_or(stream.spec.account())
+}
+
 /// The API server, and the selected namespace.
+#[derive(Clone)]
 pub(crate) struct Kubernetes {
     pub(crate) client: Client,
     pub(crate) namespace: String,
@@ -38,7 +64,16 @@ impl Kubernetes {
         Ok(Self { client, namespace, context: place.context.clone() })
     }
 
+    /// The same connection, with another namespace selected.
+    pub(crate) fn within(&self, namespace: &str) -> Self {
+        Self { namespace: namespace.to_owned(), ..self.clone() }
+    }
+
+    /// The clusters, streams and buckets in scope, and the clusters elsewhere that those refer to.
     pub(crate) async fn read(&self, wide: Wide) -> anyhow::Result<Objects> {
+        // `--watch` reads repeatedly, and says each of these once.
+        static FORBIDDEN: Once = Once::new();
+        static SHARED: Once = Once::new();
         let all = ListParams::default();
         let (clusters, streams): (Api<StreamCluster>, Api<Stream>) = if wide.all_namespaces {
             (Api::all(self.client.clone()), Api::all(self.client.clone()))
@@ -48,9 +83,33 @@ impl Kubernetes {
                 Api::namespaced(self.client.clone(), &self.namespace),
             )
         };
-        let clusters = clusters.list(&all).await.map_err(cannot_list)?.items;
-        let mut streams = streams.list(&all).await.context("Streams cannot be listed")?.items;
+        let (mut clusters, mut streams) = match (clusters.list(&all).await, streams.list(&all).await) {
+            // A team that uses a shared cluster may have access to its Streams alone.
+            (Err(kube_client::Error::Api(status)), Ok(streams)) if status.code == 403 => {
+                FORBIDDEN.call_once(|| crate::print_stderr(&format!("warning: {}\n", status.message)));
+                (Vec::new(), streams.items)
+            }
+            (clusters, streams) => {
+                (clusters.map_err(cannot_list)?.items, streams.context("Streams cannot be listed")?.items)
+            }
+        };
         streams.extend(self.buckets(wide).await?);
+        if let Some(cluster) = clusters.iter().find(|it| !wide.all_namespaces && !it.spec.allowed_namespaces.is_empty())
+        {
+            let name = cluster.metadata.name.as_deref().unwrap_or_default();
+            SHARED.call_once(|| {
+                crate::print_stderr(&format!(
+                    "note: other namespaces may use StreamCluster {name} too; -A includes them\n"
+                ));
+            });
+        }
+        let keys = streams.iter().map(|stream| ClusterKey::of(&stream.metadata, &stream.spec.cluster_ref));
+        let elsewhere: BTreeSet<_> =
+            keys.filter(|key| !wide.all_namespaces && key.namespace != self.namespace).collect();
+        for key in elsewhere {
+            // A stream's own status repeats what matters of a cluster that is missing or may not be read.
+            clusters.extend(self.within(&key.namespace).cluster(&key.name).await.ok());
+        }
         Ok(Objects { clusters, streams, everywhere: wide.all_namespaces, namespace: self.namespace.clone() })
     }
 
@@ -92,14 +151,6 @@ impl Kubernetes {
             secret.data.unwrap_or_default().remove(key).with_context(|| format!("Secret {name} has no key {key}"))?;
         let token = AdminToken::with_warnings(&value.0).map(|(token, _)| token);
         token.with_context(|| format!("key {key} of Secret {name} does not hold a token"))
-    }
-
-    pub(crate) async fn pause(&self, cluster: &str, paused: bool) -> anyhow::Result<()> {
-        let clusters: Api<StreamCluster> = Api::namespaced(self.client.clone(), &self.namespace);
-        let change = json!({"spec": {"rollout": {"paused": paused}}});
-        let changed = clusters.patch(cluster, &PatchParams::default(), &Patch::Merge(change)).await;
-        changed.with_context(|| format!("StreamCluster {cluster} cannot be changed"))?;
-        Ok(())
     }
 }
 

@@ -30,8 +30,9 @@ pub(crate) struct ReplaceArgs {
 pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::Result<String> {
     let (pod, namespace) = (&args.pod, &kubernetes.namespace);
     let (cluster, _) = pod.rsplit_once('-').with_context(|| format!("{pod} is not a pod name like headwater-2"))?;
-    let is_managed = kubernetes.cluster(cluster).await?.spec.external.is_none();
-    ensure!(is_managed, "StreamCluster {cluster} is external, so it has no pods");
+    let spec = kubernetes.cluster(cluster).await?.spec;
+    let scope = if spec.allowed_namespaces.is_empty() { format!("-n {namespace}") } else { "-A".to_owned() };
+    ensure!(spec.external.is_none(), "StreamCluster {cluster} is external, so it has no pods");
     let found =
         Box::pin(survey(&kubernetes.client, namespace, cluster)).await.context("pods and volumes cannot be read")?;
     let member = found.members.iter().find(|member| member.name == *pod);
@@ -65,7 +66,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
     Ok(args.output.choose(
         format!(
             "{pod} restarts with an empty volume; PersistentVolume {volume} is kept\n\
-         Follow its recovery with: kubectl headwater recovery --watch -n {namespace}\n"
+         Follow its recovery with: kubectl headwater recovery --watch {scope}\n"
         ),
         &result,
     ))

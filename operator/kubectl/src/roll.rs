@@ -7,12 +7,15 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::bail;
 use futures::future::join_all;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use headwater_admin_client::AdminClient;
 use headwater_crds::cluster::RolloutFailure;
 use headwater_crds::{RolloutStrategy, StreamCluster};
 use headwater_plan::Now;
+use headwater_plan::cluster::pause::Pause;
 use headwater_plan::roll::revisions::Revisions;
 use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, PodView, RollStep, Settings, Trial};
 
@@ -30,6 +33,33 @@ pub(crate) async fn dry_run(
     output: Output,
 ) -> anyhow::Result<String> {
     check_managed(cluster)?;
+    let (view, set, pods) = observe(kubernetes, cluster).await?;
+    let (rollout, now) = (cluster.spec.rollout(), now());
+    let mut state = set.as_ref().map(|set| Revisions::of(set, 1)).unwrap_or_default();
+    // A dry run sends no test write, and assumes that it would succeed.
+    let written: Vec<String> = view.pods.iter().filter_map(|pod| Some(pod.report(now).ok()?.boot_id.clone())).collect();
+    let trial = Trial { view: &view, pods: &pods, canary_ms: rollout.canary_duration_ms(), written: &written, now };
+    let planned = roll::decide(&trial.aim(&state), None, now);
+    let decision = trial.gate(&mut state, planned, None);
+    if output.json {
+        return Ok(format!("{}\n", to_json(&decision, state.abandoned())));
+    }
+    let Some(failure) = state.abandoned() else { return Ok(render(&decision)) };
+    let rest = match decision.step {
+        RollStep::Done => "every pod has the last good revision\n".to_owned(),
+        _ => render(&decision),
+    };
+    Ok(format!("revision {} failed on {}: {}\n{rest}", failure.revision, failure.pod, failure.message))
+}
+
+/// What the roll planner knows of a managed cluster, with its StatefulSet and pods.
+///
+/// # Errors
+/// If the API server does not answer.
+pub(crate) async fn observe(
+    kubernetes: &Kubernetes,
+    cluster: &StreamCluster,
+) -> anyhow::Result<(ClusterView, Option<StatefulSet>, Vec<Pod>)> {
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let endpoints = nodes::all(kubernetes, cluster).await?;
     let (set, pods) = kubernetes.pods(name).await?;
@@ -49,27 +79,13 @@ pub(crate) async fn dry_run(
         pods: views.collect(),
         busy: None,
         settings: Settings {
-            paused: rollout.is_paused(),
+            paused: Pause::of(cluster).is_some(),
             manual: rollout.strategy() == RolloutStrategy::Manual,
             recovery_timeout_ms: rollout.recovery_timeout_ms(),
             leader_transfer_timeout_ms: rollout.leader_transfer_timeout_ms(),
         },
     };
-    let mut state = set.as_ref().map(|set| Revisions::of(set, 1)).unwrap_or_default();
-    // A dry run sends no test write, and assumes that it would succeed.
-    let written: Vec<String> = view.pods.iter().filter_map(|pod| Some(pod.report(now).ok()?.boot_id.clone())).collect();
-    let trial = Trial { view: &view, pods: &pods, canary_ms: rollout.canary_duration_ms(), written: &written, now };
-    let planned = roll::decide(&trial.aim(&state), None, now);
-    let decision = trial.gate(&mut state, planned, None);
-    if output.json {
-        return Ok(format!("{}\n", to_json(&decision, state.abandoned())));
-    }
-    let Some(failure) = state.abandoned() else { return Ok(render(&decision)) };
-    let rest = match decision.step {
-        RollStep::Done => "every pod has the last good revision\n".to_owned(),
-        _ => render(&decision),
-    };
-    Ok(format!("revision {} failed on {}: {}\n{rest}", failure.revision, failure.pod, failure.message))
+    Ok((view, set, pods))
 }
 
 /// Checks that the operator manages the cluster's pods.
@@ -95,7 +111,7 @@ async fn ask(client: &AdminClient, node: &Node) -> NodeAnswers {
 }
 
 #[expect(clippy::disallowed_methods, reason = "answers of a moment ago are compared with it")]
-fn now() -> Now {
+pub(crate) fn now() -> Now {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Now::from_unix_ms(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }

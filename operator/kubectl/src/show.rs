@@ -11,6 +11,9 @@ use std::collections::hash_map::{Entry, HashMap};
 use headwater_admin::table::Table;
 use headwater_crds::conditions::{Condition, ConditionStatus, ConditionType, find};
 use headwater_crds::{GoDuration, ReplicaPhase, ReplicaStatus, Stream, StreamCluster, SyncMode};
+use headwater_plan::ACCOUNT;
+
+use crate::objects::account;
 
 /// How many objects with the same problem are listed by name.
 const NAMED_MAX: usize = 5;
@@ -40,10 +43,28 @@ impl Objects {
     fn name(&self, metadata: &kube_client::core::ObjectMeta) -> String {
         let name = metadata.name.clone().unwrap_or_default();
         match &metadata.namespace {
-            Some(namespace) if self.everywhere => format!("{namespace}/{name}"),
+            Some(namespace) if self.everywhere || *namespace != self.namespace => format!("{namespace}/{name}"),
             _ => name,
         }
     }
+}
+
+/// A stream's cluster, with its namespace if that is not the stream's.
+fn cluster_name(stream: &Stream) -> String {
+    let reference = &stream.spec.cluster_ref;
+    match &reference.namespace {
+        Some(namespace) if reference.namespace != stream.metadata.namespace => {
+            format!("{namespace}/{}", reference.name)
+        }
+        _ => reference.name.clone(),
+    }
+}
+
+/// The first few names, and how many more there are.
+pub(crate) fn some_of(names: &[String]) -> String {
+    let (named, more) = names.split_at(names.len().min(NAMED_MAX));
+    let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+    format!("{}{more}", named.join(", "))
 }
 
 fn cluster_conditions(cluster: &StreamCluster) -> &[Condition] {
@@ -89,7 +110,7 @@ pub(crate) fn status(objects: &Objects) -> String {
             awaits(conditions),
         ]);
     }
-    let has_accounts = objects.streams.iter().any(|stream| stream.spec.account.is_some());
+    let has_accounts = objects.streams.iter().any(|stream| stream.spec.account.is_some() || account(stream) != ACCOUNT);
     let mut titles = vec!["STREAM", "CLUSTER", "READY", "STATUS", "LEADER", "RECOVERED", "PROMISE"];
     titles.extend(has_accounts.then_some("ACCOUNT"));
     titles.push("AWAITS");
@@ -102,14 +123,14 @@ pub(crate) fn status(objects: &Objects) -> String {
         let recovered = replicas.iter().filter(|replica| replica.phase.serves()).count();
         let mut row = vec![
             objects.name(&stream.metadata),
-            stream.spec.cluster_ref.name.clone(),
+            cluster_name(stream),
             is_ready,
             reason,
             status.and_then(|status| status.leader.clone()).unwrap_or_default(),
             if replicas.is_empty() { String::new() } else { format!("{recovered}/{}", replicas.len()) },
             status.and_then(promise).unwrap_or_default(),
         ];
-        row.extend(has_accounts.then(|| stream.spec.account().to_owned()));
+        row.extend(has_accounts.then(|| account(stream).to_owned()));
         row.push(awaits(conditions));
         streams.row(row);
     }
@@ -196,9 +217,7 @@ pub(crate) fn blocked(objects: &Objects) -> String {
 fn causes<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> String {
     let mut text = String::new();
     for (names, wrong) in by_cause(objects) {
-        let (named, more) = names.split_at(names.len().min(NAMED_MAX));
-        let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
-        text.push_str(&format!("{}{more}\n", named.join(", ")));
+        text.push_str(&format!("{}\n", some_of(&names)));
         let mut printed: Vec<&str> = Vec::new();
         for condition in wrong {
             let Condition { r#type, status, reason, message, last_transition_time: since, .. } = condition;

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::cli::TransferArgs;
 use crate::nodes::{self, Node};
-use crate::objects::Kubernetes;
+use crate::objects::{ClusterKey, Kubernetes, account};
 
 /// How long a node leads no group after `--from` (ms).
 const MAINTENANCE_MS: u64 = 60_000;
@@ -19,8 +19,10 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
         return everything(kubernetes, args, args.from.as_deref().unwrap_or_default()).await;
     };
     let stream = kubernetes.stream(name).await?;
-    let cluster = kubernetes.cluster(&stream.spec.cluster_ref.name).await?;
-    let account = stream.spec.account();
+    let key = ClusterKey::of(&stream.metadata, &stream.spec.cluster_ref);
+    let kubernetes = &kubernetes.within(&key.namespace);
+    let cluster = kubernetes.cluster(&key.name).await?;
+    let account = account(&stream);
     let server_name = stream.spec.name.clone().unwrap_or_else(|| name.clone());
     let client = nodes::admin(kubernetes, &cluster).await?;
     let endpoints = nodes::all(kubernetes, &cluster).await?;
@@ -38,14 +40,17 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &TransferArgs) -> anyhow:
     if args.to.as_ref() == Some(&from) {
         return Ok(args.output.choose(format!("{from} leads {server_name} already\n"), &result));
     }
-    let body = LeadershipTransfer {
-        account: account.to_owned(),
-        stream: Some(server_name.clone()),
-        from: from.clone(),
-        to: args.to.clone(),
-        fence: nodes::fence(&client, &url).await?,
+    let transfer = async |fence: u64| -> anyhow::Result<()> {
+        let body = LeadershipTransfer {
+            account: account.to_owned(),
+            stream: Some(server_name.clone()),
+            from: from.clone(),
+            to: args.to.clone(),
+            fence,
+        };
+        Ok(client.send(&url, account, &server_name, &Request::Transfer(body)).await?)
     };
-    client.send(&url, account, &server_name, &Request::Transfer(body)).await?;
+    nodes::fenced(&client, &url, transfer).await?;
     let to = args.to.as_deref().unwrap_or("the most caught up replica");
     Ok(args.output.choose(format!("{from} is transferring leadership of {server_name} to {to}\n"), &result))
 }
@@ -55,8 +60,10 @@ async fn everything(kubernetes: &Kubernetes, args: &TransferArgs, from: &str) ->
     let client = nodes::admin(kubernetes, &cluster).await?;
     let endpoints = nodes::all(kubernetes, &cluster).await?;
     let url = find(&client, &endpoints, from).await?;
-    let order = Maintenance { ttl_ms: MAINTENANCE_MS, fence: nodes::fence(&client, &url).await? };
-    client.maintenance(&url, &order).await?;
+    let drain = async |fence: u64| -> anyhow::Result<()> {
+        Ok(client.maintenance(&url, &Maintenance { ttl_ms: MAINTENANCE_MS, fence }).await?)
+    };
+    nodes::fenced(&client, &url, drain).await?;
     let result = json!({"from": from, "maintenanceMs": MAINTENANCE_MS});
     Ok(args.output.choose(
         format!("{from} is transferring all leadership, and leads nothing for {} s\n", MAINTENANCE_MS / 1_000),

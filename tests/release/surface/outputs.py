@@ -18,9 +18,11 @@ LITERALS = {
     "headwater migrate": f"{NODE}/migrate/report.rs",
     "headwater recover": f"{NODE}/recover.rs",
     "kubectl-headwater discard-lost": f"{PLUGIN}/discard_lost.rs",
+    "kubectl-headwater plan": f"{PLUGIN}/plan/report.rs",
     "kubectl-headwater replace": f"{PLUGIN}/replace.rs",
     "kubectl-headwater roll --dry-run": f"{PLUGIN}/roll.rs",
     "kubectl-headwater roll --pause": f"{PLUGIN}/main.rs",
+    "kubectl-headwater rollout status": f"{PLUGIN}/rollout/progress.rs",
     "kubectl-headwater status|why-blocked|recovery": f"{PLUGIN}/show/json.rs",
     "kubectl-headwater transfer-leader": f"{PLUGIN}/transfer.rs",
 }

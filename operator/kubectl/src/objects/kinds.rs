@@ -14,7 +14,7 @@ use headwater_crds::{Account, Bucket, Consumer, KeyValue, ObjectStore, Stream, U
 use super::Kubernetes;
 use crate::cli::Wide;
 
-fn as_stream<B: Bucket>(bucket: &B) -> Stream {
+pub(crate) fn as_stream<B: Bucket>(bucket: &B) -> Stream {
     let mut stream = bucket.to_stream();
     stream.metadata.name = stream.metadata.name.map(|name| format!("{}/{name}", B::SINGULAR));
     stream

@@ -21,7 +21,8 @@ pub(crate) fn status(objects: &Objects, accounts: &[Account], users: &[User]) ->
     }
     let mut of_users = Table::kubectl(&["USER", "ACCOUNT", "READY", "STATUS", "AWAITS"]);
     for user in users {
-        of_users.row(row(&user.metadata, user.spec.account(), user.status.as_ref()));
+        let bound = user.status.as_ref().and_then(|status| status.account.as_deref());
+        of_users.row(row(&user.metadata, bound.unwrap_or(user.spec.account()), user.status.as_ref()));
     }
     let tables = [of_accounts, of_users];
     tables.iter().filter(|table| !table.is_empty()).map(|table| format!("\n{}", table.render())).collect()

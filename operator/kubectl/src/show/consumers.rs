@@ -15,9 +15,11 @@ pub(crate) fn status(objects: &Objects, consumers: &[Consumer]) -> String {
     for consumer in consumers {
         let [is_ready, reason] = ready(conditions(consumer));
         let pending = consumer.status.as_ref().and_then(|status| status.pending);
+        let (bound, named) =
+            (consumer.status.as_ref().and_then(|it| it.account.as_deref()), consumer.spec.shared_fields());
         table.row(vec![
             objects.name(&consumer.metadata),
-            headwater_plan::qualified_name(consumer.spec.shared_fields().account(), &consumer.spec.stream_name),
+            headwater_plan::qualified_name(bound.unwrap_or(named.account()), &consumer.spec.stream_name),
             is_ready,
             reason,
             pending.map(|count| count.to_string()).unwrap_or_default(),

@@ -1,0 +1,68 @@
+//! What the user can learn of a cluster that the manifests change or refer to.
+
+use anyhow::Context as _;
+use kube_client::{Api, Error};
+use serde_json::Value;
+
+use headwater_crds::StreamCluster;
+use headwater_plan::{NodeAnswer, Now};
+
+use crate::objects::{ClusterKey, Kubernetes};
+use crate::reports::Connection;
+use crate::roll::now;
+
+/// The nodes of a cluster, and what they reported at one time.
+pub(super) struct Nodes {
+    pub(super) connection: Connection,
+    pub(super) answers: Vec<NodeAnswer>,
+}
+
+pub(super) struct Cluster {
+    /// False if the user may not read the StreamCluster, and the manifests do not have it.
+    pub(super) is_known: bool,
+    pub(super) stored: Option<StreamCluster>,
+    /// As it will be once the manifests are applied.
+    pub(super) applied: Option<StreamCluster>,
+    /// Or why they cannot be asked.
+    pub(super) nodes: Result<Nodes, String>,
+    pub(super) at: Now,
+}
+
+impl Cluster {
+    /// `edited` is the result of the cluster's own manifest, if there is one.
+    ///
+    /// # Errors
+    /// If the API server does not answer.
+    pub(super) async fn load(
+        kubernetes: &Kubernetes,
+        key: &ClusterKey,
+        edited: Option<&Value>,
+    ) -> anyhow::Result<Self> {
+        let api: Api<StreamCluster> = Api::namespaced(kubernetes.client.clone(), &key.namespace);
+        let (stored, is_readable) = match api.get_opt(&key.name).await {
+            Ok(stored) => (stored, true),
+            Err(Error::Api(status)) if status.code == 403 => (None, false),
+            Err(error) => return Err(error).with_context(|| format!("StreamCluster {} cannot be read", key.name)),
+        };
+        let edited = edited.map(|object| serde_json::from_value(object.clone())).transpose();
+        let edited: Option<StreamCluster> = edited.with_context(|| format!("StreamCluster {} is invalid", key.name))?;
+        let nodes = match &stored {
+            Some(stored) => Box::pin(ask(kubernetes, stored)).await.map_err(|why| crate::error_text(&why)),
+            None if is_readable => Err("the StreamCluster does not exist yet".to_owned()),
+            None => Err(format!("you may not read StreamCluster {}/{}", key.namespace, key.name)),
+        };
+        let is_known = is_readable || edited.is_some();
+        Ok(Self { is_known, applied: edited.or_else(|| stored.clone()), stored, nodes, at: now() })
+    }
+
+    /// How many nodes it will have. One that is not known is assumed to have enough.
+    pub(super) fn size(&self) -> Option<usize> {
+        let spec = &self.applied.as_ref()?.spec;
+        spec.external.as_ref().map(|external| external.admin_urls.len()).or(usize::try_from(spec.replicas()).ok())
+    }
+}
+
+async fn ask(kubernetes: &Kubernetes, cluster: &StreamCluster) -> anyhow::Result<Nodes> {
+    let connection = Connection::open(kubernetes, cluster).await?;
+    Ok(Nodes { answers: connection.answers().await?, connection })
+}

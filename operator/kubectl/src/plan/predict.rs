@@ -1,0 +1,316 @@
+//! Gathers what the operator would observe of each edited object, and asks for the forecast.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kube_client::Error;
+use kube_client::api::{GetParams, ListParams};
+use kube_client::core::Request;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use headwater_crds::conditions::find;
+use headwater_crds::{
+    Bucket as _, ConditionStatus, ConditionType, Consumer, DEFAULT_CLUSTER, KeyValue, ObjectStore, Reason, Stream,
+    StreamStatus,
+};
+use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
+use headwater_plan::preview::restart::{self, Running};
+use headwater_plan::preview::{self, Forecast};
+use headwater_plan::tenancy::Member;
+use headwater_plan::wire::Owner;
+use headwater_plan::{Desired, Observed, StreamView, assemble};
+
+use super::clusters::Cluster;
+use super::dry_run::Edit;
+use super::fields;
+use super::input::{Id, Kind};
+use super::report::{Action, Entry};
+use crate::objects::{ClusterKey, Kubernetes};
+use crate::roll;
+
+/// The kinds that the floor applies to.
+const STREAM_KINDS: [Kind; 3] = [Kind::Stream, Kind::KeyValue, Kind::ObjectStore];
+
+pub(super) struct Predictor<'a> {
+    kubernetes: &'a Kubernetes,
+    edits: &'a [Edit<'a>],
+    clusters: BTreeMap<ClusterKey, Cluster>,
+    /// The streams that the manifests declare: cluster, account and name.
+    declared: BTreeSet<(ClusterKey, String, String)>,
+}
+
+/// The cluster that an object is, or refers to.
+fn cluster_of(id: &Id, object: &Value) -> ClusterKey {
+    let reference = &object["spec"]["clusterRef"];
+    let name = match id.kind {
+        Kind::StreamCluster => &id.name,
+        _ => reference["name"].as_str().unwrap_or(DEFAULT_CLUSTER),
+    };
+    let namespace = reference["namespace"].as_str().unwrap_or(&id.namespace);
+    ClusterKey { namespace: namespace.to_owned(), name: name.to_owned() }
+}
+
+/// The object in the account that its cluster binds it to, or why the operator will not act on it.
+fn admitted<K: Member + DeserializeOwned>(object: &Value, cluster: &Cluster) -> Result<K, String> {
+    let read = |object: Value| serde_json::from_value::<K>(object).map_err(|why| why.to_string());
+    let typed = read(object.clone())?;
+    let Some(tenant) = typed.tenant().filter(|_| cluster.is_known) else { return Ok(typed) };
+    let mut bound = object.clone();
+    bound["status"]["account"] = json!(tenant.admit(cluster.applied.as_ref()).map_err(|obstacle| obstacle.why)?);
+    read(bound)
+}
+
+fn desired_stream(kind: Kind, object: &Value, cluster: &Cluster) -> Result<Desired, String> {
+    let desired = match kind {
+        Kind::KeyValue => Desired::from_bucket(&admitted::<KeyValue>(object, cluster)?),
+        Kind::ObjectStore => Desired::from_bucket(&admitted::<ObjectStore>(object, cluster)?),
+        _ => Desired::from_stream(&admitted::<Stream>(object, cluster)?),
+    };
+    let mut desired = desired.map_err(|problems| problems.to_string())?;
+    if let Some(applied) = &cluster.applied {
+        desired.follow_policy(applied);
+    }
+    Ok(desired)
+}
+
+fn desired_consumer(object: &Value, cluster: &Cluster) -> Result<DesiredConsumer, String> {
+    DesiredConsumer::new(&admitted::<Consumer>(object, cluster)?).map_err(|problems| problems.to_string())
+}
+
+/// What a stored stream or bucket implies of the state on the nodes.
+fn implied(kind: Kind, stored: Option<&Value>, cluster: &Cluster) -> Observed {
+    let desired = stored.and_then(|stored| desired_stream(kind, stored, cluster).ok());
+    let status = stored.and_then(|stored| serde_json::from_value::<StreamStatus>(stored["status"].clone()).ok());
+    preview::stream::from_status(desired.as_ref().zip(status.as_ref()), cluster.at)
+}
+
+fn stream_forecast(desired: &Desired, mut observed: Observed, cluster: &Cluster) -> Forecast {
+    preview::stream::set_node_count(&mut observed, cluster.size().unwrap_or(desired.replicas()), cluster.at);
+    preview::stream::forecast(desired, observed, cluster.at)
+}
+
+fn without_nodes(why: &str) -> String {
+    format!("planned without the nodes ({why}), so drift, adoption and other owners are not seen")
+}
+
+impl<'a> Predictor<'a> {
+    /// # Errors
+    /// If the API server does not answer.
+    pub(super) async fn new(kubernetes: &'a Kubernetes, edits: &'a [Edit<'a>]) -> anyhow::Result<Self> {
+        let accepted = || edits.iter().filter_map(|edit| Some((&edit.manifest.id, edit.result.as_ref().ok()?)));
+        let mut edited: BTreeMap<ClusterKey, Option<&Value>> = BTreeMap::new();
+        for (id, object) in accepted() {
+            let own = edited.entry(cluster_of(id, object)).or_default();
+            if id.kind == Kind::StreamCluster {
+                *own = Some(object);
+            }
+        }
+        let mut clusters = BTreeMap::new();
+        for (key, object) in edited {
+            let cluster = Box::pin(Cluster::load(kubernetes, &key, object)).await?;
+            clusters.insert(key, cluster);
+        }
+        let streams = accepted().filter(|(id, _)| STREAM_KINDS.contains(&id.kind)).filter_map(|(id, object)| {
+            let key = cluster_of(id, object);
+            let desired = desired_stream(id.kind, object, &clusters[&key]).ok()?;
+            Some((key, desired.account, desired.name))
+        });
+        let declared = streams.collect();
+        Ok(Self { kubernetes, edits, clusters, declared })
+    }
+
+    pub(super) async fn entry(&self, edit: &Edit<'_>) -> Entry {
+        let (manifest, stored) = (edit.manifest, edit.stored.as_ref());
+        let mut entry = Entry::new(manifest.id.clone(), Action::Refused);
+        entry.notes.clone_from(&manifest.findings);
+        let object = match &edit.result {
+            Ok(object) => object,
+            Err(why) => return Entry { refused: Some(why.clone()), ..entry },
+        };
+        entry.changes = stored.map(|stored| fields::changes(stored, object)).unwrap_or_default();
+        entry.kept = fields::kept(&manifest.object, object);
+        entry.action = match stored {
+            None => Action::Create,
+            Some(_) if entry.changes.is_empty() => Action::Unchanged,
+            Some(_) => Action::Update,
+        };
+        if !edit.is_validated {
+            entry.notes.push("the API server cannot validate it, because its namespace does not exist yet".to_owned());
+        }
+        let key = cluster_of(&manifest.id, object);
+        let cluster = &self.clusters[&key];
+        let forecast = match manifest.id.kind {
+            Kind::StreamCluster => Ok(Box::pin(self.cluster(&key, cluster, &mut entry)).await),
+            Kind::Consumer => Box::pin(self.consumer(object, stored, &key, &mut entry)).await,
+            _ => Box::pin(self.stream(object, stored, &key, &mut entry)).await,
+        };
+        entry.forecast = forecast.unwrap_or_else(Forecast::stalled);
+        if !cluster.is_known {
+            entry.notes.push("the cluster's spec.streamPolicy and spec.allowedNamespaces are not checked".to_owned());
+        } else if cluster.applied.is_none() && entry.forecast.stalled.is_none() {
+            let ClusterKey { namespace, name } = key;
+            let wait = format!("StreamCluster {name} does not exist in namespace {namespace}; check spec.clusterRef");
+            entry.forecast.waits.insert(0, wait);
+        }
+        entry
+    }
+
+    async fn stream(
+        &self,
+        object: &Value,
+        stored: Option<&Value>,
+        key: &ClusterKey,
+        entry: &mut Entry,
+    ) -> Result<Forecast, String> {
+        let cluster = &self.clusters[key];
+        let desired = desired_stream(entry.id.kind, object, cluster)?;
+        let (account, name) = (&desired.account, &desired.name);
+        let live = match &cluster.nodes {
+            Ok(nodes) => match nodes.connection.entry(&nodes.answers, account, name).await {
+                StreamView::Unknown { why } => Err(why),
+                view => Ok(assemble(account, name, &nodes.answers, view, cluster.at)),
+            },
+            Err(why) => Err(why.clone()),
+        };
+        let mut observed = live.unwrap_or_else(|why| {
+            entry.notes.push(without_nodes(&why));
+            implied(entry.id.kind, stored, cluster)
+        });
+        self.resolve_owner(&desired, &mut observed.stream, Kind::Stream, key).await;
+        Ok(stream_forecast(&desired, observed, cluster))
+    }
+
+    async fn consumer(
+        &self,
+        object: &Value,
+        stored: Option<&Value>,
+        key: &ClusterKey,
+        entry: &mut Entry,
+    ) -> Result<Forecast, String> {
+        let cluster = &self.clusters[key];
+        let desired = desired_consumer(object, cluster)?;
+        let mut wait = None;
+        let live = match &cluster.nodes {
+            Ok(nodes) => match desired.locate(&nodes.answers, cluster.at) {
+                Ok(url) => Ok(nodes.connection.client.observe_consumer(url, &desired).await),
+                Err((Reason::StreamMissing, why)) => {
+                    let stream = (key.clone(), desired.object.account.clone(), desired.stream.clone());
+                    wait = (!self.declared.contains(&stream)).then_some(why);
+                    Ok(ObservedConsumer::absent(""))
+                }
+                Err((_, why)) => Err(why),
+            },
+            Err(why) => Err(why.clone()),
+        };
+        let mut observed = live.unwrap_or_else(|why| {
+            entry.notes.push(without_nodes(&why));
+            preview::consumer::from_status(stored.and_then(|stored| desired_consumer(stored, cluster).ok()).as_ref())
+        });
+        self.resolve_owner(&desired.object, &mut observed.entry, Kind::Consumer, key).await;
+        let mut forecast = preview::consumer::forecast(&desired, &observed, cluster.at);
+        forecast.waits.extend(wait);
+        Ok(forecast)
+    }
+
+    /// As for the operator, an owner whose object is gone counts as none, and an object from outside the cluster's
+    /// namespace cannot adopt from another namespace. `kind` is that of an owner without a prefix.
+    async fn resolve_owner(&self, desired: &Desired, view: &mut StreamView, kind: Kind, cluster: &ClusterKey) {
+        let StreamView::Present(server) = view else { return };
+        let Some(Owner { namespace, name, .. }) = server.owner.as_ref().filter(|it| !it.same(&desired.owner)) else {
+            return;
+        };
+        let (kind, name) = match name.split_once('/') {
+            Some((KeyValue::SINGULAR, name)) => (Kind::KeyValue, name),
+            Some((ObjectStore::SINGULAR, name)) => (Kind::ObjectStore, name),
+            _ => (kind, name.as_str()),
+        };
+        let Ok(request) = Request::new(kind.path(Some(namespace))).get(name, &GetParams::default()) else { return };
+        let found = self.kubernetes.client.request::<Value>(request).await;
+        if matches!(found, Err(Error::Api(status)) if status.code == 404) {
+            server.owner = None;
+        } else if ![namespace, &cluster.namespace].contains(&&desired.owner.namespace) {
+            server.owner = Some(Owner::hidden());
+        }
+    }
+
+    async fn cluster(&self, key: &ClusterKey, cluster: &Cluster, entry: &mut Entry) -> Forecast {
+        let Some(new) = &cluster.applied else { return Forecast::default() };
+        let Some(old) = cluster.stored.as_ref().filter(|old| old.spec.external.is_none()) else {
+            return preview::cluster::forecast(None, new, &Running::new(&new.spec, None), None, cluster.at);
+        };
+        let kubernetes = &self.kubernetes.within(&key.namespace);
+        let set = kubernetes.pods(&key.name).await.ok().and_then(|(set, _)| set);
+        let running = Running::new(&old.spec, set.as_ref());
+        entry.restarts = restart::causes(&old.spec, &new.spec, &running);
+        let mut view = None;
+        if !entry.restarts.is_empty() {
+            if cluster.nodes.is_ok() {
+                view = Box::pin(roll::observe(kubernetes, old)).await.ok().map(|(view, ..)| view);
+            }
+            let conditions = old.status.as_ref().map_or(&[][..], |status| &status.conditions);
+            if find(conditions, ConditionType::RolloutComplete).is_some_and(|it| it.status == ConditionStatus::False) {
+                entry.notes.push("a roll is unfinished; pods that already match the new spec do not restart".into());
+            }
+            if old.spec.image.is_some() && new.spec.image.is_none() {
+                entry.notes.push("spec.image restarts no pod if the operator's default image is the same".into());
+            }
+        }
+        if set.is_none() && entry.action == Action::Update {
+            entry.notes.push("the StatefulSet cannot be read, so the cluster is assumed to be as created".into());
+        }
+        preview::cluster::forecast(Some(old), new, &running, view, roll::now())
+    }
+
+    /// The streams and buckets outside the manifests that an edit of their cluster stalls.
+    pub(super) async fn side_effects(&self) -> Vec<Entry> {
+        let mut entries = Vec::new();
+        for (key, cluster) in &self.clusters {
+            let (Some(old), Some(new)) = (&cluster.stored, &cluster.applied) else { continue };
+            let (old, new) = (&old.spec, &new.spec);
+            if old.stream_policy == new.stream_policy && old.allowed_namespaces == new.allowed_namespaces {
+                continue;
+            }
+            let allowed = old.allowed_namespaces.iter().chain(&new.allowed_namespaces).map(|allowed| &allowed.name);
+            for namespace in allowed.chain([&key.namespace]).collect::<BTreeSet<_>>() {
+                for kind in STREAM_KINDS {
+                    let objects = self.list(kind, namespace).await;
+                    entries.extend(objects.iter().filter_map(|object| self.side_effect(kind, object, key)));
+                }
+            }
+        }
+        entries
+    }
+
+    fn side_effect(&self, kind: Kind, object: &Value, key: &ClusterKey) -> Option<Entry> {
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
+        let id = Id { kind, namespace: text("namespace"), name: text("name") };
+        if cluster_of(&id, object) != *key || self.edits.iter().any(|edit| edit.manifest.id == id) {
+            return None;
+        }
+        let cluster = &self.clusters[key];
+        let why = match desired_stream(kind, object, cluster) {
+            Ok(desired) => stream_forecast(&desired, implied(kind, Some(object), cluster), cluster).stalled?,
+            Err(why) => why,
+        };
+        let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+        let is_stalled = conditions.any(|it| it["type"] == ConditionType::Stalled.as_str() && it["status"] == "True");
+        (!is_stalled).then(|| Entry { forecast: Forecast::stalled(why), ..Entry::new(id, Action::Affected) })
+    }
+
+    /// Warns of objects that cannot be listed.
+    async fn list(&self, kind: Kind, namespace: &str) -> Vec<Value> {
+        let list = async {
+            let request = Request::new(kind.path(Some(namespace))).list(&ListParams::default())?;
+            anyhow::Ok(self.kubernetes.client.request::<Value>(request).await?)
+        };
+        match list.await.map(|mut list| list["items"].take()) {
+            Ok(Value::Array(items)) => items,
+            Ok(_) => Vec::new(),
+            Err(why) => {
+                let (kind, why) = (kind.name(), crate::error_text(&why));
+                crate::print_stderr(&format!("warning: the {kind}s of namespace {namespace} are not checked: {why}\n"));
+                Vec::new()
+            }
+        }
+    }
+}

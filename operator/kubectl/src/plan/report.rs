@@ -1,0 +1,182 @@
+//! A plan as text, in which objects with the same outcome share a paragraph, and as JSON.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use headwater_admin::table::Table;
+use headwater_plan::preview::Forecast;
+use headwater_plan::preview::loss::{FAULTS, Guarantee};
+
+use super::fields::Change;
+use super::input::{Id, Kind, Other};
+use crate::show::some_of;
+
+/// The longest value that is shown as text (characters).
+const VALUE_CHARS_MAX: usize = 80;
+
+/// What applying does to the Kubernetes object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Action {
+    Create,
+    Update,
+    Unchanged,
+    Refused,
+    /// It is not in the manifests, but its cluster is.
+    Affected,
+}
+
+impl Action {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Create => "create",
+            Self::Update => "update",
+            Self::Unchanged => "unchanged",
+            Self::Refused => "refused",
+            Self::Affected => "affected",
+        }
+    }
+}
+
+/// The plan for one object.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) id: Id,
+    pub(super) action: Action,
+    pub(super) changes: Vec<Change>,
+    /// Fields that stay although the manifest lacks them.
+    pub(super) kept: Vec<Change>,
+    /// The API server's reason.
+    pub(super) refused: Option<String>,
+    pub(super) forecast: Forecast,
+    /// The fields whose change restarts the pods.
+    pub(super) restarts: Vec<String>,
+    pub(super) notes: Vec<String>,
+}
+
+fn shown(value: &Value) -> String {
+    let text = match value {
+        Value::Null => "unset".to_owned(),
+        Value::String(text) if !text.is_empty() && !text.contains('\n') => text.clone(),
+        other => other.to_string(),
+    };
+    let head: String = text.chars().take(VALUE_CHARS_MAX).collect();
+    if head.len() < text.len() { format!("{head}…") } else { head }
+}
+
+impl Entry {
+    pub(super) fn new(id: Id, action: Action) -> Self {
+        let (changes, kept, restarts, notes) = Default::default();
+        Self { id, action, changes, kept, refused: None, forecast: Forecast::default(), restarts, notes }
+    }
+
+    pub(super) fn fails(&self) -> bool {
+        self.refused.is_some() || self.forecast.stalled.is_some()
+    }
+
+    /// What each fault can lose before and after. Empty for an object without a stream.
+    fn losses(&self) -> Vec<(&'static str, Option<String>, String)> {
+        let Some(after) = self.forecast.after else { return Vec::new() };
+        let before = |fault, extent| self.forecast.before.map(|before| before.loss(fault, extent));
+        FAULTS
+            .into_iter()
+            .map(|(fault, extent, name)| (name, before(fault, extent), after.loss(fault, extent)))
+            .collect()
+    }
+
+    /// Everything but the object's name, so that equal outcomes have equal lines.
+    fn lines(&self) -> Vec<String> {
+        let Forecast { steps, waits, stalled, before, after, .. } = &self.forecast;
+        let mut lines: Vec<String> = Vec::new();
+        lines.extend(self.changes.iter().map(|it| format!("{}: {} → {}", it.field, shown(&it.from), shown(&it.to))));
+        lines.extend(self.kept.iter().map(|it| {
+            format!("{} stays {}: the manifest lacks it, but something else has set it", it.field, shown(&it.to))
+        }));
+        lines.extend(self.refused.iter().cloned());
+        lines.extend(steps.iter().zip(1..).map(|(step, number): (_, usize)| format!("{number}. {}", step.description)));
+        lines.extend(waits.iter().map(|wait| format!("waits: {wait}")));
+        lines.extend(stalled.iter().map(|why| format!("stalled: {why}")));
+        if !self.restarts.is_empty() {
+            lines.push(format!("pods restart, because of {}", self.restarts.join(", ")));
+        } else if self.action == Action::Update {
+            lines.push("no pod restarts".to_owned());
+        }
+        match after {
+            Some(after) if *before != Some(*after) => lines.extend(self.loss_table(*after).lines().map(str::to_owned)),
+            Some(after) if self.action == Action::Update => lines.push(format!("durability stays {after}")),
+            _ => {}
+        }
+        lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
+        lines
+    }
+
+    fn loss_table(&self, after: Guarantee) -> String {
+        let before = self.forecast.before.map(|before| format!("BEFORE: {before}"));
+        let titles: Vec<String> =
+            ["CAN BE LOST IN".to_owned()].into_iter().chain(before).chain([format!("AFTER: {after}")]).collect();
+        let mut table = Table::kubectl(&titles.iter().map(String::as_str).collect::<Vec<_>>());
+        for (fault, before, after) in self.losses() {
+            table.row([fault.to_owned()].into_iter().chain(before).chain([after]).collect());
+        }
+        table.render()
+    }
+
+    fn json(&self) -> Value {
+        let Forecast { steps, waits, stalled, before, after, .. } = &self.forecast;
+        let changes: Value =
+            self.changes.iter().map(|it| json!({"field": it.field, "from": it.from, "to": it.to})).collect();
+        let kept: Value = self.kept.iter().map(|it| json!({"field": it.field, "value": it.to})).collect();
+        let steps: Value = steps.iter().map(|it| json!({"type": it.kind, "description": it.description})).collect();
+        let guarantee = |it: &Option<Guarantee>| {
+            it.map(|it| json!({"replicas": it.replicas, "promise": it.durability.to_string()}))
+        };
+        let loss = |(fault, before, after): (&str, Option<String>, String)| json!({"fault": fault, "before": before, "after": after});
+        json!({
+            "kind": self.id.kind.name(), "namespace": self.id.namespace, "name": self.id.name,
+            "action": self.action.as_str(), "changes": changes, "kept": kept, "refused": self.refused,
+            "steps": steps, "waits": waits, "stalled": stalled,
+            "restartsPods": !self.restarts.is_empty(), "restartCauses": self.restarts,
+            "before": guarantee(before), "after": guarantee(after),
+            "losses": self.losses().into_iter().map(loss).collect::<Value>(), "notes": self.notes,
+        })
+    }
+}
+
+pub(super) fn text(entries: &[Entry], others: &[Other]) -> String {
+    let has_namespaces = entries.iter().map(|entry| &entry.id.namespace).collect::<BTreeSet<_>>().len() > 1;
+    let mut groups: BTreeMap<(Action, Kind, Vec<String>), Vec<String>> = BTreeMap::new();
+    let mut counts: BTreeMap<Action, usize> = BTreeMap::new();
+    for entry in entries {
+        let Id { kind, namespace, name } = &entry.id;
+        let name = if has_namespaces { format!("{namespace}/{name}") } else { name.clone() };
+        groups.entry((entry.action, *kind, entry.lines())).or_default().push(name);
+        *counts.entry(entry.action).or_default() += 1;
+    }
+    let mut text = String::new();
+    for ((action, kind, lines), names) in &groups {
+        let kind = if names.len() > 1 { format!("{} {}s", names.len(), kind.name()) } else { kind.name().to_owned() };
+        text.push_str(&format!("{} {kind}: {}\n", action.as_str(), some_of(names)));
+        lines.iter().for_each(|line| text.push_str(&format!("  {line}\n")));
+        text.push('\n');
+    }
+    let mut unplanned: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
+    for other in others {
+        unplanned.entry((&other.kind, &other.api_version)).or_default().push(other.name.clone());
+    }
+    for ((kind, api_version), names) in &unplanned {
+        text.push_str(&format!("not planned: {kind} ({api_version}) {}\n", some_of(names)));
+    }
+    let stalled = entries.iter().filter(|entry| entry.forecast.stalled.is_some()).count();
+    let counts = counts.iter().map(|(action, count)| (action.as_str(), *count));
+    let counts = counts.chain([("stalled", stalled), ("not planned", others.len())]).filter(|(_, count)| *count > 0);
+    let counts: Vec<String> = counts.map(|(what, count)| format!("{count} {what}")).collect();
+    format!("{text}plan: {}; nothing was applied\n", counts.join(", "))
+}
+
+pub(super) fn json(entries: &[Entry], others: &[Other]) -> Value {
+    let other = |it: &Other| json!({"apiVersion": it.api_version, "kind": it.kind, "name": it.name});
+    json!({
+        "items": entries.iter().map(Entry::json).collect::<Value>(),
+        "notPlanned": others.iter().map(other).collect::<Value>(),
+    })
+}
