@@ -662,7 +662,7 @@ def adoption_keeps_what_the_spec_leaves_open(world):
         expect(info["config"].get(key) == made["config"].get(key), f"{key}: {made['config'].get(key)} -> {info['config'].get(key)}")
     expect(info["config"]["max_msgs"] == 2000, "the spec's own field was not applied")
     expect(info["config"]["metadata"].get("team") == "blue", "metadata was wiped")
-    told("adopted", "Adopted", contains=("max_msgs",))
+    told("adopted", "Adopted", contains=("maxMsgs",))
     # What it has may be written down.
     patch("adopted", {"replicas": 3})
     settled("adopted")
