@@ -38,6 +38,8 @@ rbac:
   secretNames: []
   # Let the operator patch PersistentVolumes and delete PVCs, which a StreamCluster's rollout.replaceAfter needs.
   replacePods: false
+  # Let the operator delete PVCs, which a StreamCluster's storage.whenScaled: Delete needs.
+  deleteVolumes: false
   # Let the built-in roles view, edit and admin include Stream and StreamCluster.
   aggregate: true
 

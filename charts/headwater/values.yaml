@@ -8,6 +8,12 @@ cluster: {}
   # storage:
   #   size: 100Gi
   #   storageClassName: fast
+  #   whenScaled: Delete   # needs rbac.deleteVolumes in the operator's chart
+  # rollout:
+  #   window: {days: [Saturday], start: "02:00", duration: 4h, timeZone: Europe/Berlin}
+  # podServices:
+  #   advertise: "{pod}.nats.example.com:4222"
+  #   service: {spec: {type: LoadBalancer}}
   # resources:
   #   requests: {cpu: "1", memory: 1Gi}
   # security:

@@ -12,19 +12,22 @@ mod limits;
 mod managed;
 mod namespaces;
 mod overrides;
+mod pod_services;
 mod revision;
 mod security;
 mod status;
 mod stream_policy;
 mod topology;
+mod window;
 
 pub use limits::CountLimits;
 pub use managed::{
     AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, RemotesSource,
-    Resources, Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeSettings,
+    Resources, Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeRetention, VolumeSettings,
 };
 pub use namespaces::AllowedNamespace;
 pub use overrides::{MetadataOverride, ObjectOverride};
+pub use pod_services::PodServices;
 pub use revision::{RolloutFailure, RolloutStatus};
 pub use security::{CertificateStatus, PeerTlsMode, PortTls, SecuritySettings, SecurityStatus};
 pub use status::{
@@ -33,6 +36,7 @@ pub use status::{
 };
 pub use stream_policy::StreamPolicy;
 pub use topology::{BalanceMode, TopologySettings};
+pub use window::{RolloutWindow, Weekday};
 
 /// Desired state of the cluster.
 ///
@@ -123,7 +127,7 @@ pub use topology::{BalanceMode, TopologySettings};
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security) || has(self.remotes))"
+        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes))"
     ).message("external excludes every other field but allowedNamespaces, awaitRestore and streamPolicy: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new(
         "!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) \
@@ -138,10 +142,7 @@ pub use topology::{BalanceMode, TopologySettings};
         .field_path(".external"),
     validation = Rule::new(
         "(has(self.storage) && has(self.storage.storageClassName) ? self.storage.storageClassName : '') == (has(oldSelf.storage) && has(oldSelf.storage.storageClassName) ? oldSelf.storage.storageClassName : '')"
-    ).message("storage.storageClassName is immutable").field_path(".storage"),
-    validation = Rule::new(
-        "quantity(has(self.storage) && has(self.storage.size) ? self.storage.size : '10Gi').compareTo(quantity(has(oldSelf.storage) && has(oldSelf.storage.size) ? oldSelf.storage.size : '10Gi')) >= 0"
-    ).message("storage.size can only grow (it is 10Gi where it is not given)").field_path(".storage")
+    ).message("storage.storageClassName is immutable").field_path(".storage")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamClusterSpec {
@@ -150,10 +151,10 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalCluster>,
 
-    /// Number of nodes: 1, 3 or 5. Default: 3.
+    /// Number of nodes: 1, 3, 5, 7 or 9. Default: 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 5))]
-    #[x_kube(validation = Rule::new("self in [1, 3, 5]").message("replicas must be 1, 3 or 5: an even number tolerates no more failures than the odd one below it"))]
+    #[schemars(range(min = 1, max = 9))]
+    #[x_kube(validation = Rule::new("self in [1, 3, 5, 7, 9]").message("replicas must be 1, 3, 5, 7 or 9: an even number tolerates no more failures than the odd one below it"))]
     pub replicas: Option<i32>,
 
     /// Image of the nodes, as `repository[:tag][@digest]`. Default: the operator's own.
@@ -232,6 +233,10 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ObjectOverride>,
 
+    /// One Service for each pod, named after it, for clients outside Kubernetes. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_services: Option<PodServices>,
+
     /// Node configuration. A change triggers a rolling restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub config: Option<NodeConfig>,
@@ -300,6 +305,11 @@ impl StreamClusterSpec {
     /// The settings for Accounts and Users, if the cluster accepts them.
     pub fn enabled_users(&self) -> Option<&crate::UserSettings> {
         self.users.as_ref().filter(|users| users.enabled)
+    }
+
+    /// The settings for the pods' own Services, if the cluster has those.
+    pub fn enabled_pod_services(&self) -> Option<&PodServices> {
+        self.pod_services.as_ref().filter(|services| services.enabled != Some(false))
     }
 
     /// The rolling restart settings, or their defaults.

@@ -10,6 +10,9 @@ mod tests;
 use std::collections::BTreeMap;
 
 use k8s_openapi::ByteString;
+use rustls::client::verify_server_name;
+use rustls::pki_types::ServerName;
+use rustls::server::ParsedCertificate;
 
 use headwater_admin_client::tls_files;
 use headwater_crds::cluster::CertificateStatus;
@@ -173,6 +176,13 @@ pub(crate) fn status(data: &Data, port: Port, step: &RotationStep) -> Vec<Certif
 /// The status of a PEM certificate chain.
 pub(crate) fn chain_status(name: &str, chain: &str) -> Option<CertificateStatus> {
     tls_files::expiries(chain).into_iter().min().map(|at| expiring(name, at))
+}
+
+/// Whether the first certificate of a PEM chain names `host`, as a client checks it.
+pub(crate) fn is_valid_for(chain: &str, host: &str) -> bool {
+    let chain = decode(chain);
+    let own = chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+    own.zip(ServerName::try_from(host).ok()).is_some_and(|(own, host)| verify_server_name(&own, &host).is_ok())
 }
 
 fn expiring(name: &str, unix_seconds: u64) -> CertificateStatus {

@@ -7,6 +7,7 @@ mod config;
 mod network;
 mod overrides;
 mod platform;
+mod pod_services;
 mod pods;
 mod remotes;
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub(crate) use headwater_plan::cluster::names::{CLUSTER_LABEL, HTTP_PORT, select
 pub(crate) use network::policy_name;
 pub(crate) use overrides::check_overrides;
 pub(crate) use platform::Platform;
+pub(crate) use pod_services::POD_LABEL;
 pub(crate) use pods::{bootstrap_size, pvc_size, security_context};
 pub(crate) use remotes::REMOTES_KEY;
 pub(crate) use revision::WantedSet;
@@ -77,6 +79,7 @@ impl Blueprint<'_> {
         let mut manifests = vec![pods::service_account(self)];
         manifests.extend(network::services(self));
         manifests.extend(network::policy(self));
+        manifests.extend(pod_services::services(self));
         manifests.push(pods::stateful_set(self, &settings));
         Ok(manifests)
     }

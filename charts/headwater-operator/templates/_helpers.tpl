@@ -86,8 +86,8 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
   verbs: [list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
-  # patch grows a volume; no claim is ever deleted.
-  verbs: [list, patch]
+  # patch grows a volume; only rbac.deleteVolumes adds delete.
+  verbs: [list, patch{{ if .Values.rbac.deleteVolumes }}, delete{{ end }}]
 # Backups and Restores run in Jobs, which are deleted with their owners.
 - apiGroups: [batch]
   resources: [jobs]

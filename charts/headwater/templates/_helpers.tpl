@@ -40,6 +40,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- $port }}
 {{- end }}
 
+{{/* Not empty if cluster.storage.size is below the 704Mi that the WAL grows to. */}}
+{{- define "headwater.isVolumeTooSmall" -}}
+{{- $size := (.Values.cluster.storage).size | default "10Gi" | toString }}
+{{- $unit := regexFind "[A-Za-z]*$" $size }}
+{{- $factor := get (dict "" 1 "k" 1e3 "Ki" 1024 "M" 1e6 "Mi" 1048576 "G" 1e9 "Gi" 1073741824) $unit | default 1e12 }}
+{{- if lt (mulf (trimSuffix $unit $size) $factor) (mulf 704 1048576) }}true{{ end }}
+{{- end }}
+
 {{- define "headwater.clientURL" -}}
 {{- $scheme := empty .Values.cluster.tls | ternary "nats" "tls" }}
 {{- $service := printf "%s://%s.%s.svc:%s" $scheme (include "headwater.name" .) .Release.Namespace (include "headwater.port" .) }}

@@ -42,7 +42,7 @@ impl ImagePullPolicy {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeSettings {
-    /// Volume size; can only grow. Default: 10Gi.
+    /// Volume size. A larger one expands the volumes; one below their actual size changes nothing. Default: 10Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$"))]
     pub size: Option<String>,
@@ -50,6 +50,21 @@ pub struct VolumeSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
+    /// What happens to the PVC of a node that a scale-in has removed: `Retain` or `Delete`. `Delete` needs the
+    /// operator's chart value `rbac.deleteVolumes`. Default: Retain.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub when_scaled: Option<VolumeRetention>,
+}
+
+/// What happens to the PVC of a node that a scale-in has removed: `Retain` or `Delete`. `Delete` needs the
+/// operator's chart value `rbac.deleteVolumes`. Default: Retain.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum VolumeRetention {
+    /// It is kept.
+    Retain,
+    /// It is deleted.
+    Delete,
 }
 
 impl VolumeSettings {
@@ -331,6 +346,9 @@ pub struct Rollout {
     #[schemars(length(min = 2, max = 32), regex(pattern = r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$"))]
     #[x_kube(validation = Rule::new("duration(self) >= duration('10s')").message("replaceAfter must be at least 10s"))]
     pub replace_after: Option<String>,
+    /// When the restart of a working pod may begin. Repairs and rollbacks do not wait for it. Default: at any time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window: Option<super::RolloutWindow>,
 }
 
 impl Rollout {

@@ -18,6 +18,10 @@ pub struct RolloutStatus {
     /// Who paused rolling restarts: the user of `kubectl headwater roll --pause`, `spec.rollout.paused`, or both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_by: Option<String>,
+    /// When `rollout.window` opens next. Present only while a rolling restart waits for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub window_opens_at: Option<String>,
 }
 
 /// The failure of a canary pod.

@@ -87,7 +87,7 @@ pub struct StreamClusterStatus {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct QuorumStatus {
-    /// Number of voting nodes.
+    /// Number of nodes that vote in the catalog's Raft group: up to five.
     #[schemars(range(min = 0))]
     pub voters: i32,
     /// Number of voters that are reachable and have recovered.
@@ -176,7 +176,7 @@ pub enum ClusterStep {
     WaitRecovered,
     /// The node moves its replicas to other nodes.
     Leave,
-    /// The pod is stopped, and its volume is kept.
+    /// The pod is stopped.
     Shrink,
     /// The node is removed from the catalog.
     Forget,
@@ -220,6 +220,9 @@ pub struct PodStatus {
     /// Kubernetes node that runs the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<String>,
+    /// Address that the node advertises to clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertised_address: Option<String>,
     /// Raft ID of the node, as a string because it exceeds 2^53.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<String>,

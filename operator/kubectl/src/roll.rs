@@ -16,6 +16,7 @@ use headwater_crds::cluster::RolloutFailure;
 use headwater_crds::{RolloutStrategy, StreamCluster};
 use headwater_plan::Now;
 use headwater_plan::cluster::pause::Pause;
+use headwater_plan::roll::deferral::Deferral;
 use headwater_plan::roll::revisions::Revisions;
 use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, PodView, RollStep, Settings, Trial};
 
@@ -39,7 +40,10 @@ pub(crate) async fn dry_run(
     // A dry run sends no test write, and assumes that it would succeed.
     let written: Vec<String> = view.pods.iter().filter_map(|pod| Some(pod.report(now).ok()?.boot_id.clone())).collect();
     let trial = Trial { view: &view, pods: &pods, canary_ms: rollout.canary_duration_ms(), written: &written, now };
-    let planned = roll::decide(&trial.aim(&state), None, now);
+    let mut planned = roll::decide(&trial.aim(&state), None, now);
+    if let Some(deferral) = Deferral::of(cluster, &state.wanted, now) {
+        planned = deferral.apply(&trial, &state, None, planned);
+    }
     let decision = trial.gate(&mut state, planned, None);
     if output.json {
         return Ok(format!("{}\n", to_json(&decision, state.abandoned())));

@@ -1,5 +1,7 @@
 //! The status of a StreamCluster, computed from its pods and the answers of its nodes.
 
+#[doc(hidden)]
+pub mod addresses;
 pub mod names;
 pub mod node_status;
 pub mod operation;
@@ -8,8 +10,14 @@ pub mod pause;
 pub mod pod_status;
 pub mod rotation;
 pub mod security;
+#[doc(hidden)]
+pub mod volumes;
 
 use headwater_crds::ClusterReason;
+
+/// The most voters in the catalog's Raft group. In a larger cluster, the other nodes remain learners.
+#[doc(hidden)]
+pub const CATALOG_VOTERS_MAX: usize = 5;
 
 /// Why a cluster cannot match its spec.
 #[derive(Clone, Debug, PartialEq, Eq)]

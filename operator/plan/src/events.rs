@@ -45,6 +45,7 @@ pub enum Reason {
     ScaledOut,
     NodeLeaving,
     NodeRemoved,
+    VolumeDeleted,
     ReplicaRecovering,
     ReplicaFailed,
     LeftToAnother,
@@ -90,6 +91,7 @@ impl Reason {
             Self::ScaledOut => "ScaledOut",
             Self::NodeLeaving => "NodeLeaving",
             Self::NodeRemoved => "NodeRemoved",
+            Self::VolumeDeleted => "VolumeDeleted",
             Self::ReplicaRecovering => "ReplicaRecovering",
             Self::ReplicaFailed => "ReplicaFailed",
             Self::LeftToAnother => "LeftToAnother",
@@ -143,6 +145,7 @@ impl Reason {
             | Self::ScaledOut
             | Self::NodeLeaving
             | Self::NodeRemoved
+            | Self::VolumeDeleted
             | Self::ReplicaRecovering
             | Self::RunSucceeded
             | Self::LeftToAnother => false,

@@ -27,11 +27,14 @@ mod canary;
 mod candidate;
 pub mod container;
 mod decide;
+#[doc(hidden)]
+pub mod deferral;
 mod fitness;
 mod lint;
 mod operation;
 mod pod;
 pub mod revisions;
+mod schedule;
 #[doc(hidden)]
 pub mod steer;
 mod step;

@@ -1,8 +1,8 @@
 //! Plans adding nodes to a cluster and removing them.
 //!
 //! New pods join by themselves. A leaving node first moves all its replicas to other nodes and gives up its vote in the
-//! catalog's Raft group. Only then is its pod stopped; its volume is kept. Nodes leave one at a time, highest ordinal
-//! first, because that is the pod that a StatefulSet removes.
+//! catalog's Raft group. Only then is its pod stopped. Nodes leave one at a time, highest ordinal first,
+//! because that is the pod that a StatefulSet removes.
 //!
 //! The catalog, not the spec, is the authority on which nodes are members. If a StreamCluster is recreated with fewer
 //! replicas, it first gets a pod for every node that has not left, and is then scaled in.
@@ -199,7 +199,7 @@ pub fn decide(view: &ScaleView<'_>) -> ScaleStep {
 }
 
 /// The ordinal of a node's pod, if the node's name is that of one of the cluster's pods.
-fn ordinal(cluster: &str, node: &str) -> Option<usize> {
+pub(crate) fn ordinal(cluster: &str, node: &str) -> Option<usize> {
     let (prefix, ordinal) = node.rsplit_once('-')?;
     ordinal.parse().ok().filter(|_| prefix == cluster)
 }

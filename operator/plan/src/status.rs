@@ -36,6 +36,7 @@ pub use blocked::{
 pub use details::{add_details, add_subjects};
 #[doc(hidden)]
 pub use details::{add_replays, keep_rejoining};
+pub(crate) use warnings::raised;
 #[doc(hidden)]
 pub use warnings::sharing_warning;
 pub use warnings::{copy_warning, resource_warnings, subject_warning};

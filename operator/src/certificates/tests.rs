@@ -109,3 +109,12 @@ fn an_unusable_secret_is_explained_without_its_content() {
 fn a_certificate_that_never_expires_has_a_valid_date() {
     assert!(expiring("client", 253_402_300_799).not_after.starts_with("9999-12-30T"));
 }
+
+#[test]
+fn a_certificate_is_valid_for_its_names_wildcards_and_addresses() {
+    let names = ["*.nats.example.com".to_owned(), "192.0.2.1".to_owned()];
+    let chain = rcgen::generate_simple_self_signed(names).unwrap().cert.pem();
+    let hosts = ["hw-0.nats.example.com", "192.0.2.1", "nats.example.com", "hw-0.example.com"];
+    assert_eq!(hosts.map(|host| is_valid_for(&chain, host)), [true, true, false, false]);
+    assert!(!is_valid_for("", hosts[0]));
+}

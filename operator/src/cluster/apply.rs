@@ -2,26 +2,20 @@
 
 mod secret_content;
 
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::events::v1::Event;
 use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube_client::{Api, Client, ResourceExt as _};
 use serde_json::json;
 use tracing::info;
 
-use headwater_crds::cluster::Quantity;
 use headwater_crds::{ClusterReason, StreamClusterSpec};
-use headwater_plan::Now;
 use headwater_plan::cluster::Problem;
 
 use crate::certificates::Data;
-use crate::clock::now;
 use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message};
-use crate::ownership::{check_pvcs, conflict, find, is_numbered, is_ours};
+use crate::ownership::{check_pvcs, conflict, find, is_ours};
 use crate::resources::{self, GeneratedSecret, Manifest};
-
-/// How long an online file system resize may take (ms).
-const RESIZE_MS: i64 = 120_000;
 
 /// Applies one object, overriding other field managers, unless its name is taken by an object that does not belong to
 /// the cluster.
@@ -104,57 +98,6 @@ pub(crate) async fn ensure_secret(
     };
     let usable = is_ours(&found.metadata, cluster) || found.data.is_some_and(|data| data.contains_key(secret.key));
     Ok((!usable).then(|| conflict("Secret", &format!("{} (without the key {})", secret.name, secret.key))))
-}
-
-/// Expands the PVCs that are smaller than the spec asks for. They are patched directly, because a StatefulSet's
-/// `volumeClaimTemplates` are immutable.
-///
-/// # Errors
-/// The API server's. The returned problem says why a volume does not grow.
-pub(crate) async fn grow_volumes(
-    client: &Client,
-    namespace: &str,
-    cluster: &str,
-    spec: &StreamClusterSpec,
-) -> kube_client::Result<Option<Problem>> {
-    let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
-    let storage = spec.storage.clone().unwrap_or_default();
-    let bytes = |size: &str| Quantity::from(size).bytes().ok();
-    let mut waits = None;
-    for pvc in api.list(&ListParams::default().labels(&resources::selector(cluster))).await? {
-        let requests = pvc.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
-        let has = requests.and_then(|requests| bytes(&requests.get("storage")?.0));
-        let name = pvc.name_any();
-        if !is_numbered(&name, &format!("data-{cluster}")) {
-            continue;
-        }
-        if has >= bytes(storage.size()) {
-            if let Some(why) = waits_for_restart(&pvc, now()) {
-                let why = format!("storage.size: the volume {name} grows only after its pod is restarted: {why}");
-                waits = waits.or(Some(Problem::new(ClusterReason::VolumeProblem, why)));
-            }
-            continue;
-        }
-        let larger = json!({"spec": {"resources": {"requests": {"storage": storage.size()}}}});
-        match api.patch(&name, &PatchParams::default(), &Patch::Merge(&larger)).await {
-            Ok(_) => info!(namespace, claim = name, size = storage.size(), "volume expansion requested"),
-            Err(error) if matches!(code(&error), Some(403 | 422)) => {
-                let why = format!("storage.size: the volume {name} cannot grow: {}", error_message(&error));
-                return Ok(Some(Problem::new(ClusterReason::VolumeProblem, why)));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(waits)
-}
-
-/// Kubernetes' message for a PVC whose file system resize is waiting for a pod restart.
-fn waits_for_restart(pvc: &PersistentVolumeClaim, now: Now) -> Option<String> {
-    let conditions = pvc.status.as_ref()?.conditions.as_ref()?;
-    let pending = conditions.iter().find(|condition| condition.type_ == "FileSystemResizePending")?;
-    let since = Now::from_unix_ms(pending.last_transition_time.as_ref()?.0.as_millisecond());
-    let describe = || pending.message.clone().unwrap_or_else(|| pending.type_.clone());
-    (pending.status == "True" && now.since_ms(since) > RESIZE_MS).then(describe)
 }
 
 /// Why the StatefulSet controller cannot create a pod or its PVC, such as a quota or a policy, if that is its latest
@@ -255,16 +198,6 @@ mod tests {
         assert_eq!(last_refusal(&events).as_deref(), Some("exceeded quota"));
         events.push(event(3, "SuccessfulCreate"));
         assert_eq!(last_refusal(&events), None);
-    }
-
-    #[test]
-    fn a_pending_file_system_resize_is_reported_after_a_timeout() {
-        let condition = json!({"type": "FileSystemResizePending", "status": "True", "message": "restart the pod",
-            "lastTransitionTime": "1970-01-01T00:00:00Z"});
-        let pvc = serde_json::from_value(json!({"metadata": {}, "status": {"conditions": [condition]}})).unwrap();
-        assert_eq!(waits_for_restart(&pvc, Now::from_unix_ms(RESIZE_MS)), None);
-        let late = waits_for_restart(&pvc, Now::from_unix_ms(RESIZE_MS + 1));
-        assert_eq!(late.as_deref(), Some("restart the pod"));
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! resource version that was read as a precondition, so that only one of two competing operators acts. Then the step is
 //! taken.
 
+mod addresses;
 mod details;
 mod objects;
 mod report;
@@ -11,6 +12,7 @@ mod restart;
 mod rollout;
 mod scaling;
 mod security;
+mod volumes;
 
 use std::time::Duration;
 
@@ -27,10 +29,12 @@ use headwater_plan::cluster::security::SecurityPlan;
 use headwater_plan::cluster::{Problem, operation};
 use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, Operation, PodView, Settings};
 use headwater_plan::scale::ScaleStep;
+use headwater_plan::wire::NodesReport;
 
 use self::rollout::Rollout;
 use self::scaling::may_resize;
 use self::security::Certificates;
+use self::volumes::Volumes;
 use crate::clock::now;
 use crate::cluster::apply::refused_pods;
 use crate::cluster::controller::IDLE_POLL;
@@ -73,6 +77,9 @@ struct Seen<'a> {
     decision: &'a Decision,
     sizing: &'a ScaleStep,
     rollout: &'a Rollout,
+    /// The catalog's list of nodes, if it has a leader.
+    members: Option<&'a NodesReport>,
+    volumes: &'a Volumes,
     /// Why Kubernetes does not create a missing pod.
     refused_pod: Option<&'a str>,
 }
@@ -102,7 +109,10 @@ impl Pass<'_> {
         observation.check()?;
         self.renew_token(&observation).await;
         let recorded = self.recorded();
-        let sizing = self.sizing(set.as_ref(), &observation, recorded.as_ref()).await;
+        let members = self.context.observer.members(&observation).await.map_err(|error| error.to_string());
+        let members = members.as_ref().map_err(String::as_str);
+        let sizing = self.sizing(set.as_ref(), &observation, members, recorded.as_ref());
+        let volumes = Box::pin(self.maintain_volumes(set.as_ref(), &observation, members.ok(), &sizing)).await?;
         let view = self.view(set.as_ref(), &observation, &sizing).await;
         // When Kubernetes refuses to create a pod, only the StatefulSet's events say why.
         let refusal = match view.pods.len() < view.replicas {
@@ -120,10 +130,13 @@ impl Pass<'_> {
             decision: &decision,
             sizing: &sizing,
             rollout: &rollout,
+            members: members.ok(),
+            volumes: &volumes,
             refused_pod,
         };
         let refused = self.limit_disruptions(&seen).await?;
-        self.report_and_act(&seen, recorded.as_ref(), problem.or(unstored).or(refused)).await
+        let problem = problem.or(unstored).or(refused).or_else(|| roll::deferral::problem(self.cluster));
+        Box::pin(self.report_and_act(&seen, recorded.as_ref(), problem)).await
     }
 
     async fn view(&self, set: Option<&StatefulSet>, observation: &Observation, sizing: &ScaleStep) -> ClusterView {
@@ -179,11 +192,11 @@ impl Pass<'_> {
         };
         let published = self.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
         let roll = decision.operation.as_ref().map(|operation| self.describe(operation, decision));
-        let operation = roll.or_else(|| self.describe_sizing(sizing, published));
+        let operation = roll.or_else(|| self.describe_sizing(seen, published));
         let loaded = details::loaded_configs(observation).await;
         let nodes = Nodes { pods: &observation.pods, loaded: &loaded };
         let mut certificates = self.resume_rotation(nodes).await?;
-        let problem = problem.or(certificates.problem.take());
+        let problem = problem.or(certificates.problem.take()).or_else(|| seen.volumes.plan.problem.clone());
         let details = Details {
             security: Some(Box::pin(self.security_status(nodes, certificates)).await?),
             revisions: seen.rollout.state.clone(),
@@ -207,6 +220,12 @@ impl Pass<'_> {
             Box::pin(crate::cluster::topology::reconcile(self.context, self.cluster, observation, is_rolling)).await;
         computed.conditions.push(spread.condition);
         computed.conditions.extend(observation.cluster_warnings(self.cluster));
+        computed.conditions.extend(seen.volumes.plan.conditions(self.cluster, now()));
+        computed.conditions.extend(Box::pin(self.address_warning()).await?);
+        headwater_plan::cluster::addresses::report(&mut computed, self.cluster, seen.members);
+        if let Some(deferral) = &seen.rollout.deferred {
+            deferral.report(&mut computed);
+        }
         let outcome = crate::cluster::controller::outcome(&computed);
         // A changed operation must reach the status before its step is taken.
         let scales = |operation: Option<&ClusterOperation>| {
@@ -222,7 +241,9 @@ impl Pass<'_> {
         if decision.step.pod().is_some() {
             return self.act(seen).await;
         }
-        if may_resize(sizing, view.replicas, decision.operation.is_some(), problem.as_ref()) {
+        if !seen.volumes.holds_scaling
+            && may_resize(sizing, view.replicas, decision.operation.is_some(), problem.as_ref())
+        {
             return self.resize(seen).await;
         }
         self.leave_cordoned(observation, view, &spread.cordoned).await;

@@ -16,7 +16,7 @@ const AGE_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub(crate) struct Applied {
     pub(crate) manifests: Vec<Manifest>,
-    /// Whether the work around them is done too, such as generating Secrets and expanding volumes.
+    /// Whether the work around them is done too, such as generating Secrets and deleting surplus Services.
     pub(crate) is_complete: bool,
     /// When they are applied again, in case a watch missed a change.
     until: Instant,

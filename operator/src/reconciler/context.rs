@@ -11,6 +11,7 @@ use kube_runtime::reflector::{ObjectRef, Store};
 use tokio::time::Instant;
 
 use headwater_crds::StreamCluster;
+use headwater_plan::cluster::volumes::VolumeStep;
 use headwater_plan::roll::Stage;
 use headwater_plan::{Now, Step};
 
@@ -178,6 +179,8 @@ pub(crate) struct Note {
     pub(crate) leave_refused: Option<String>,
     /// Why the last scaling step failed, if a retry may succeed.
     pub(crate) scaling_delayed: Option<String>,
+    /// The changes to PVCs that Kubernetes has recently refused, with why and when.
+    pub(crate) volume_refusals: Vec<(VolumeStep, String, Instant)>,
     /// Why an unattended replacement is blocked, as last reported.
     pub(crate) replace_blocked: Option<String>,
     /// The stage of the roll, with its start time, for which a `RollBlocked` event was published.
@@ -219,6 +222,7 @@ impl Notes {
             step_refused: None,
             leave_refused: None,
             scaling_delayed: None,
+            volume_refusals: Vec::new(),
             replace_blocked: None,
             wait_reported: None,
             test_writes: Vec::new(),

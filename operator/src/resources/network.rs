@@ -12,9 +12,6 @@ use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Mani
 /// The Service for clients, and the one by which the nodes find each other.
 pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
     let selector = json!({CLUSTER_LABEL: cluster.name});
-    // A service mesh must not wait to detect the protocol, because in NATS the server speaks first. Nor may it route
-    // the admin API by host name: the operator calls pods by address.
-    let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": name, "appProtocol": "tcp"});
     [
         cluster.manifest::<Service>(
             &cluster.nodes_service(),
@@ -34,6 +31,12 @@ pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
             ),
         ),
     ]
+}
+
+/// A Service's port. A service mesh must not wait to detect the protocol, because in NATS the server speaks first. Nor
+/// may it route the admin API by host name: the operator calls pods by address.
+pub(super) fn port(name: &str, port: u16) -> Value {
+    json!({"name": name, "port": port, "targetPort": name, "appProtocol": "tcp"})
 }
 
 /// The NetworkPolicy's name. It is also needed to delete a policy that is no longer wanted.

@@ -1,4 +1,4 @@
-//! `spec.podTemplate` and `spec.service`: how they merge into the generated objects, and what they may not change.
+//! `spec.podTemplate` and the Services' patches: how they merge into the generated objects, and what they may not change.
 
 #[cfg(test)]
 mod tests;
@@ -11,6 +11,7 @@ use thiserror::Error;
 use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::ObjectOverride;
 
+use super::pod_services::ADVERTISE_ENV;
 use super::pods::STORE;
 use super::{CLIENT_PORT, config, labels};
 
@@ -95,6 +96,8 @@ pub(crate) enum BadOverride {
     NotList(String),
     #[error("{path}: every item needs a {key}")]
     NoKey { path: String, key: &'static str },
+    #[error("podServices.advertise: the port of {0} must be from 1 to 65535")]
+    BadPort(String),
 }
 
 /// Rejects overrides of what the operator depends on. The API server validates the rest.
@@ -105,7 +108,28 @@ pub(crate) fn check_overrides(spec: &StreamClusterSpec) -> Result<(), BadOverrid
     check_metadata("podTemplate", spec.pod_template.as_ref())?;
     check_metadata("service", spec.service.as_ref())?;
     check_pod(&json!(spec.pod_template)["spec"])?;
-    check_service(&json!(spec.service)["spec"])
+    check_service("service.spec", &json!(spec.service)["spec"])?;
+    check_pod_services(spec)
+}
+
+fn check_pod_services(spec: &StreamClusterSpec) -> Result<(), BadOverride> {
+    let Some(settings) = spec.enabled_pod_services() else { return Ok(()) };
+    check_metadata("podServices.service", settings.service.as_ref())?;
+    check_service("podServices.service.spec", &json!(settings.service)["spec"])?;
+    let Some(template) = &settings.advertise else { return Ok(()) };
+    let pod = json!(spec.pod_template);
+    let nodes = items(&pod["spec"]["containers"]).iter().filter(|container| container["name"] == "node");
+    if nodes.flat_map(|node| items(&node["env"])).any(|variable| variable["name"] == ADVERTISE_ENV) {
+        let path = format!("podTemplate.spec.containers[node].env[{ADVERTISE_ENV}]");
+        return Err(BadOverride::HasSetting { path, setting: "podServices.advertise" });
+    }
+    for address in (0..spec.replicas()).map(|ordinal| template.replace("{ordinal}", &ordinal.to_string())) {
+        let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        if port.unwrap_or(0) == 0 {
+            return Err(BadOverride::BadPort(address));
+        }
+    }
+    Ok(())
 }
 
 fn check_metadata(path: &str, patch: Option<&ObjectOverride>) -> Result<(), BadOverride> {
@@ -173,8 +197,7 @@ fn check_mounts(path: &str, node: &Value) -> Result<(), BadOverride> {
     Ok(())
 }
 
-fn check_service(service: &Value) -> Result<(), BadOverride> {
-    let path = "service.spec";
+fn check_service(path: &str, service: &Value) -> Result<(), BadOverride> {
     check_fields(path, service, &[DIRECTIVE, "selector", "externalName"])?;
     check_list(path, service, "ports", &[])?;
     check_client_port(path, service, "targetPort")

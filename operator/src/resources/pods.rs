@@ -15,15 +15,12 @@ use headwater_plan::roll::Budget;
 use super::config::{self, CONFIG_DIR, FILE};
 use super::overrides::overridden;
 use super::{
-    Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge, remotes,
-    security,
+    Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge,
+    pod_services, remotes, security,
 };
 
 /// Where a node keeps its data.
 pub(super) const STORE: &str = "/data";
-/// On the StatefulSet: the desired volume size. `volumeClaimTemplates` is immutable, so without this annotation a
-/// larger size would not change the manifest, and nothing would trigger the expansion of the PVCs.
-const VOLUME_SIZE_ANNOTATION: &str = "headwater.dev/volume-size";
 /// The non-root user of distroless images. The image has no other.
 const USER: u32 = 65532;
 /// The mode of configuration and credential files: not readable by other users.
@@ -94,7 +91,6 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
     });
     let annotations = json!({
         BOOTSTRAP_SIZE_ANNOTATION: cluster.bootstrap_size.to_string(),
-        VOLUME_SIZE_ANNOTATION: storage.size(),
         PEER_TLS_DEFAULT_ANNOTATION: cluster.security.is_on_by_default.then_some("true"),
     });
     cluster.manifest::<StatefulSet>(cluster.name, json!({"metadata": {"annotations": annotations}, "spec": spec}))
@@ -121,7 +117,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
         "topologySpreadConstraints": spread(cluster),
-        "containers": [security::secured(cluster, container(cluster))],
+        "containers": [security::secured(cluster, pod_services::advertising(cluster, container(cluster)))],
         "volumes": [{"name": "settings", "projected": {"defaultMode": FILE_MODE, "sources": config::sources(cluster)}}],
     }})
 }
@@ -161,7 +157,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
         "args": ["node", "--config", format!("{CONFIG_DIR}/{FILE}")],
         "env": [
             {"name": "HEADWATER_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
-            {"name": "HEADWATER_CLIENT_ADVERTISE", "value": advertised(CLIENT_PORT)},
+            {"name": pod_services::ADVERTISE_ENV, "value": advertised(CLIENT_PORT)},
             {"name": "HEADWATER_CLUSTER_ADVERTISE", "value": advertised(CLUSTER_PORT)},
             // Not in the file, where release 0.1.0 (level 2) would reject it.
             {"name": "HEADWATER_SECRETS_BACKUP_FILE", "value": format!("{STORE}/secrets.backup")},

@@ -54,6 +54,14 @@ auth: {secretName: shop-users}
 networkPolicy: {enabled: false}
 "#;
 
+const POD_SERVICES: &str = r#"
+podServices:
+  advertise: "{pod}.example.com:3042{ordinal}"
+  service:
+    metadata: {annotations: {hostname: "{pod}.example.com", port: "{ordinal}"}}
+    spec: {type: NodePort, ports: [{name: client, nodePort: "3042{ordinal}"}]}
+"#;
+
 #[test]
 fn an_empty_spec_is_a_cluster_of_three() {
     insta::assert_snapshot!("defaults", yaml(&blueprint(&spec("{}")).manifests().unwrap()));
@@ -71,7 +79,7 @@ fn kubernetes_reads_every_field() {
         let read: K = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(&serde_json::to_value(read).unwrap(), object);
     }
-    for text in ["{}", EVERYTHING] {
+    for text in ["{}", EVERYTHING, POD_SERVICES] {
         let spec = spec(text);
         let budgets = [Budget::One, Budget::Unready, Budget::Nobody].map(|b| blueprint(&spec).disruption_budget(b));
         for manifest in blueprint(&spec).manifests().unwrap().into_iter().chain(budgets) {
@@ -104,14 +112,13 @@ fn scaling_restarts_no_pod_and_new_settings_do() {
 }
 
 #[test]
-fn a_larger_volume_size_changes_the_manifest_but_not_the_pvc_template() {
+fn another_volume_size_leaves_the_statefulset_unchanged() {
     let (old, new) = (spec("{storage: {size: 10Gi}}"), spec("{storage: {size: 20Gi}}"));
     let set = |spec| {
         let blueprint = Blueprint { pvc_size: Some("10Gi"), ..blueprint(spec) };
         blueprint.manifests().unwrap().pop().unwrap()
     };
-    assert_eq!(set(&old).object["spec"], set(&new).object["spec"]);
-    assert_ne!(set(&old), set(&new));
+    assert_eq!(set(&old), set(&new));
 }
 
 #[test]
@@ -176,4 +183,43 @@ fn an_override_cannot_contradict_the_security_settings() {
     let spec = spec("podTemplate: {spec: {containers: [{name: node, env: [{name: HEADWATER_CLUSTER_TLS_MODE}]}]}}");
     let error = check_overrides(&spec).unwrap_err().to_string();
     assert!(error.ends_with("TLS_MODE] cannot be overridden: set spec.security"));
+}
+
+#[test]
+fn each_pod_that_stays_gets_a_service_with_its_placeholders_filled_in() {
+    let spec = spec(POD_SERVICES);
+    let services = |replicas| pod_services::services(&Blueprint { replicas, ..blueprint(&spec) });
+    assert_eq!([1, 3, 5].map(|replicas| services(replicas).len()), [1, 3, 3]);
+    let last = services(3).remove(2).object;
+    assert_eq!(last["metadata"]["name"], "headwater-2");
+    assert_eq!(last["metadata"]["annotations"], json!({"hostname": "headwater-2.example.com", "port": "2"}));
+    assert_eq!(last["spec"]["selector"]["statefulset.kubernetes.io/pod-name"], "headwater-2");
+    assert_eq!(last["spec"]["ports"][0]["nodePort"], 30422);
+}
+
+#[test]
+fn of_the_pod_services_only_the_advertised_address_restarts_pods() {
+    let of = |yaml: &str| template(&blueprint(&spec(yaml)));
+    assert_eq!(of("{}"), of("podServices: {service: {spec: {type: LoadBalancer}}}"));
+    assert_eq!(of("{}"), of("podServices: {enabled: false, advertise: '{pod}:1'}"));
+    let advertising = of(POD_SERVICES);
+    let env = advertising["spec"]["containers"][0]["env"].as_array().unwrap();
+    // A variable can refer only to those before it.
+    assert_eq!(env[env.len() - 2]["name"], "POD_ORDINAL");
+    assert_eq!(env[env.len() - 1]["value"], "$(HEADWATER_NAME).example.com:3042$(POD_ORDINAL)");
+    assert_eq!(advertising.to_string().matches("HEADWATER_CLIENT_ADVERTISE").count(), 1);
+}
+
+#[test]
+fn pod_services_that_cannot_work_name_their_field() {
+    let own = "podTemplate: {spec: {containers: [{name: node, env: [{name: HEADWATER_CLIENT_ADVERTISE}]}]}}";
+    assert_eq!(check_overrides(&spec(own)), Ok(()));
+    for (yaml, expected) in [
+        (format!("{own}{POD_SERVICES}"), "cannot be overridden: set spec.podServices.advertise"),
+        ("{replicas: 7, podServices: {advertise: 'a:6553{ordinal}'}}".to_owned(), "the port of a:65536 must be"),
+        ("podServices: {service: {spec: {selector: {}}}}".to_owned(), "podServices.service.spec.selector cannot"),
+    ] {
+        let error = check_overrides(&spec(&yaml)).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
 }

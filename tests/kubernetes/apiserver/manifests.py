@@ -62,7 +62,9 @@ REFUSED = [
     ("an admin URL of another scheme", cluster(**{**GOOD_URL, "adminURLs": ["ftp://x"]}), "spec.external.adminURLs[0]"),
     ("a client URL of another scheme", cluster(**{**GOOD_URL, "clientURL": "http://x"}), "spec.external.clientURL"),
     ("pods for an external cluster", pods(external=GOOD_URL, replicas=3), "spec.external"),
-    ("two nodes", pods(replicas=2), "replicas must be 1, 3 or 5"),
+    ("two nodes", pods(replicas=2), "replicas must be 1, 3, 5, 7 or 9"),
+    ("a window at 24:00", pods(rollout={"window": {"start": "24:00", "duration": "1h"}}), "spec.rollout.window.start"),
+    ("one address for all pods", pods(podServices={"advertise": "example.com:4222"}), "needs {pod} or {ordinal}"),
     ("a size without a number", pods(storage={"size": "big"}), "spec.storage.size"),
     ("a label of the operator's", pods(podLabels={"headwater.dev/cluster": "x"}), "spec.podLabels"),
     ("an annotation of the operator's", pods(podAnnotations={"headwater.dev/x": "x"}), "spec.podAnnotations"),
@@ -84,7 +86,6 @@ REFUSED_CHANGES = [
 ]
 # The same for a StreamCluster.
 REFUSED_CLUSTER_CHANGES = [
-    ("smaller volumes", {"storage": {"size": "20Gi"}}, {"storage": {"size": "10Gi"}}, "storage.size can only grow"),
     ("another storage class", {}, {"storage": {"storageClassName": "fast"}}, "storageClassName is immutable"),
     ("pods given up", {}, {"external": GOOD_URL}, "external can neither be added nor removed"),
 ]

@@ -5,13 +5,15 @@ mod details;
 mod diagnosis;
 #[cfg(test)]
 mod diagnosis_tests;
+mod quorum;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use headwater_crds::cluster::{GroupCount, QuorumStatus, RolloutStatus};
+use headwater_crds::cluster::{GroupCount, RolloutStatus};
 use headwater_crds::{ClusterOperation, PodStatus, ReplicaPhase, ReplicaRole, StreamCluster, StreamClusterStatus};
 
 use self::conditions::{conditions, unready};
+use self::quorum::Quorum;
 use crate::cluster::node_status::{cluster_ids, format_level};
 use crate::cluster::pause::Pause;
 use crate::cluster::{Problem, TokenProblem, names};
@@ -51,7 +53,7 @@ pub fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamCl
     let wanted = usize::try_from(cluster.spec.replicas()).unwrap_or_default().max(view.replicas);
     let ready = view.pods.iter().filter(|pod| pod.state == PodState::Ready).count();
     let recovered = answers.iter().filter(|answer| answer.report.as_ref().is_ok_and(has_recovered)).count();
-    let majority = wanted / 2 + 1;
+    let quorum = Quorum::of(found, wanted);
     let paused_by = Pause::of(cluster).map(|pause| pause.by());
     StreamClusterStatus {
         observed_generation: cluster.metadata.generation,
@@ -69,17 +71,14 @@ pub fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamCl
         recovered_replicas: count(recovered),
         updated_replicas: count(details.updated(found)),
         selector: Some(names::selector(name)),
-        quorum: count(wanted)
-            .zip(count(recovered))
-            .zip(count(majority))
-            .map(|((voters, healthy), majority)| QuorumStatus { voters, healthy, margin: healthy - majority }),
+        quorum: quorum.status(),
         operation: found.operation.cloned(),
         pods: answers.iter().filter_map(|answer| pod_status(answer, found)).map(|pod| details.describe(pod)).collect(),
         rollout: Some(RolloutStatus { paused_by, ..details.revisions.status() })
             .filter(|status| !status.revision.is_empty()),
         security: details.security.clone(),
         nodes: Vec::new(),
-        conditions: conditions(found, Numbers { wanted, ready, recovered, majority }, details, now),
+        conditions: conditions(found, Numbers { wanted, ready, recovered, quorum }, details, now),
     }
 }
 
@@ -88,7 +87,7 @@ struct Numbers {
     wanted: usize,
     ready: usize,
     recovered: usize,
-    majority: usize,
+    quorum: Quorum,
 }
 
 fn has_recovered(report: &RecoveryReport) -> bool {
@@ -152,6 +151,7 @@ fn report(found: Findings<'_>, now: Now) -> StreamClusterStatus {
 #[cfg(test)]
 mod tests {
     use crate::roll::{NodeAnswers, Settings, decide};
+    use headwater_crds::cluster::QuorumStatus;
     use headwater_crds::{ClusterReason, Condition};
     use serde_json::{Value, json};
 
@@ -206,7 +206,7 @@ mod tests {
         let answers: Vec<NodeAnswer> = pods.iter().map(answer).collect();
         let settings =
             Settings { paused: false, manual: false, recovery_timeout_ms: 1000, leader_transfer_timeout_ms: 1000 };
-        let view = ClusterView { replicas: 3, revision: Some("r1".to_owned()), pods, busy: None, settings };
+        let view = ClusterView { replicas: pods.len(), revision: Some("r1".to_owned()), pods, busy: None, settings };
         let decision = decide(&view, None, NOW);
         let cluster: Value = json!({
             "apiVersion": "headwater.dev/v1alpha1", "kind": "StreamCluster",
@@ -247,6 +247,34 @@ mod tests {
         );
         assert_eq!((found.nodes_ready.as_deref(), found.version.as_deref()), (Some("3/3"), Some("0.2.0")));
         assert_eq!(found.quorum, Some(QuorumStatus { voters: 3, healthy: 3, margin: 1 }));
+    }
+
+    #[test]
+    fn the_quorum_of_a_large_cluster_is_that_of_the_catalog() {
+        let always = json!({"sync_mode": "always", "allow_async_flush": false});
+        let voter = |n: u64| json!({"node": format!("hw-{n}"), "node_id": (n + 1).to_string(), "effective": always, "generation": 0});
+        let catalog: crate::wire::GroupReport = serde_json::from_value(json!({
+            "group": 0, "stream": "", "account": "", "role": ReplicaRole::Follower, "term": 1,
+            "phase": ReplicaPhase::Recovered,
+            "watermarks": crate::wire::Watermarks::default(), "effective": always, "desired": always,
+            "promise": always, "generation": 0, "voters": ([0, 1, 2, 7, 8].map(voter)),
+        }))
+        .unwrap();
+        let without = |down: &[u64]| {
+            let member = |n| {
+                let mut pod = pod(n, if down.contains(&n) { PodState::Terminating } else { PodState::Ready });
+                pod.node.recovery.iter_mut().for_each(|report| report.groups.push(catalog.clone()));
+                pod
+            };
+            let found = status_of((0..9).map(member).collect(), None, "");
+            (
+                found.conditions[0].status.as_str(),
+                found.quorum.map(|quorum| (quorum.voters, quorum.healthy, quorum.margin)),
+            )
+        };
+        assert_eq!(without(&[]), ("True", Some((5, 5, 2))));
+        assert_eq!(without(&[2, 3, 4, 5, 6]), ("True", Some((5, 4, 1))));
+        assert_eq!(without(&[0, 7, 8]), ("False", Some((5, 2, -1))));
     }
 
     #[test]

@@ -67,11 +67,9 @@ pub fn of_sizing(step: &ScaleStep) -> Option<ClusterEvent> {
         ScaleStep::Leave { node } => {
             Some(ClusterEvent::of(node, Reason::NodeLeaving, format!("{node} is moving its replicas to other nodes")))
         }
-        ScaleStep::Shrink { node, .. } => Some(ClusterEvent::of(
-            node,
-            Reason::NodeRemoved,
-            format!("{node} has no replicas left and is stopping; its volume is kept"),
-        )),
+        ScaleStep::Shrink { node, .. } => {
+            Some(ClusterEvent::of(node, Reason::NodeRemoved, format!("{node} has no replicas left and is stopping")))
+        }
         ScaleStep::Done | ScaleStep::Stay { .. } | ScaleStep::Forget { .. } | ScaleStep::Wait { .. } => None,
     }
 }

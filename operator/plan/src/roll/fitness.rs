@@ -2,7 +2,8 @@
 //!
 //! A pod is healthy if it is Ready, its node has a recent report, and all its replicas have recovered. An R1 stream
 //! whose files are gone is left out (`live_groups`), because no wait brings it back. A group is healthy if it has one
-//! leader, no learner, no replica that is changing its durability settings, and every voter has recovered.
+//! leader, no learner that is to vote, no replica that is changing its durability settings, and every voter has
+//! recovered.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,7 @@ use headwater_crds::{ReplicaPhase, ReplicaRole};
 
 use super::step::RollWait;
 use super::view::{ClusterView, PodState, PodView};
+use crate::cluster::CATALOG_VOTERS_MAX;
 use crate::observed::failed;
 use crate::time::Now;
 use crate::wire::{GroupReport, RecoveryReport, Voter};
@@ -126,7 +128,9 @@ fn group_blocker(
     };
     let counts = |node: &str| !(stopped && is_except(node));
     let learners: Vec<String> = lead.learners.iter().filter(|node| counts(node)).cloned().collect();
-    if !learners.is_empty() {
+    // No learner is promoted once the catalog has all its voters, so waiting for that would never end.
+    let is_complete = stream.is_empty() && lead.voters.len() >= CATALOG_VOTERS_MAX;
+    if !learners.is_empty() && !is_complete {
         return Some(RollWait::Members { stream, learners });
     }
     if let Some(moving) = lead.voters.iter().find(|voter| voter.granted.is_some() && counts(&voter.node)) {

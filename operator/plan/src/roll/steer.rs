@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use headwater_crds::cluster::PeerTlsMode;
 
+use super::deferral::Deferral;
 use super::revisions::Revisions;
 use super::{ClusterView, Decision, Operation, PodView, RollStep, RollWait, Trial, decide, lint};
 use crate::NodeAnswer;
@@ -34,6 +35,8 @@ pub struct Course<'a> {
     pub is_step_refused: bool,
     /// The mode of TLS between nodes in the wanted template.
     pub peer_mode: PeerTlsMode,
+    /// Set while `rollout.window` is closed.
+    pub deferral: Option<&'a Deferral>,
 }
 
 /// A decision that has been through the lint.
@@ -74,6 +77,9 @@ impl<'a> Course<'a> {
         let aimed = trial.aim(state);
         let Checked { mut decision, veto } =
             Checked::new(&aimed, recorded, decide(&aimed, recorded, trial.now), trial.now);
+        if let Some(deferral) = self.deferral {
+            decision = deferral.apply(&trial, state, recorded, decision);
+        }
         match self.wanted {
             // A rollback needs nothing from the spec, so only it continues while the spec is unusable.
             Err(problem) if state.abandoned().is_none() && decision.step.pod().is_some() => {

@@ -69,7 +69,7 @@ pub fn sharing_warning(cluster: &StreamCluster, now: Now) -> Option<Condition> {
     Some(raised(Warning::SharingIncomplete, reason, message.to_owned(), generation, previous, now))
 }
 
-fn raised(
+pub(crate) fn raised(
     warning: Warning,
     reason: &str,
     message: String,

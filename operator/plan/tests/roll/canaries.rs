@@ -1,5 +1,6 @@
 //! Revisions and canaries against a model of a StatefulSet, which recreates every pod from its current template.
 
+mod deferrals;
 mod steering;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -8,6 +9,7 @@ use serde_json::json;
 
 use headwater_crds::cluster::PeerTlsMode;
 use headwater_plan::Now;
+use headwater_plan::roll::deferral::Deferral;
 use headwater_plan::roll::revisions::{REVISION_ANNOTATION, Revisions};
 use headwater_plan::roll::steer::{Checked, Course};
 use headwater_plan::roll::{ClusterView, NodeAnswers, Operation, PodView, RollStep, Settings, Trial};
@@ -42,6 +44,7 @@ struct Model {
     refuses_evictions: bool,
     /// A pod that behaves as in the third field while it has the second as its revision.
     quirk: Option<(usize, &'static str, &'static str)>,
+    deferral: Option<Deferral>,
 }
 
 fn at(second: i64) -> Now {
@@ -63,6 +66,7 @@ impl Model {
             takes_writes: true,
             refuses_evictions: false,
             quirk: None,
+            deferral: None,
         };
         model.run(2);
         model.state.want(next);
@@ -136,6 +140,7 @@ impl Model {
             refused_pod: None,
             is_step_refused: self.refuses_evictions,
             peer_mode: PeerTlsMode::Disabled,
+            deferral: self.deferral.as_ref(),
         })
     }
 

@@ -24,11 +24,11 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        12 => (0..5usize).prop_map(Event::Advance),
-        1 => (0..5usize).prop_map(Event::Crash),
-        1 => (0..5usize).prop_map(Event::Fail),
-        1 => (0..5usize).prop_map(Event::Delete),
-        2 => (0..9usize, 0..5usize).prop_map(|(group, pod)| Event::Lead(group, pod)),
+        12 => (0..9usize).prop_map(Event::Advance),
+        1 => (0..9usize).prop_map(Event::Crash),
+        1 => (0..9usize).prop_map(Event::Fail),
+        1 => (0..9usize).prop_map(Event::Delete),
+        2 => (0..9usize, 0..9usize).prop_map(|(group, pod)| Event::Lead(group, pod)),
         1 => prop::bool::weighted(0.7).prop_map(Event::Template),
         1 => prop::bool::weighted(0.3).prop_map(Event::Pause),
         10 => Just(Event::Decide),
@@ -36,10 +36,10 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A cluster with some streams of one to all replicas.
+/// A cluster with some streams of one to five replicas.
 fn cluster() -> impl Strategy<Value = World> {
-    let streams = prop::collection::vec((1..6usize, 0..5usize), 0..6);
-    (prop_oneof![Just(1usize), Just(3), Just(5)], streams).prop_map(|(pods, streams)| {
+    let streams = prop::collection::vec((1..6usize, 0..9usize), 0..6);
+    (prop_oneof![Just(1usize), Just(3), Just(5), Just(7), Just(9)], streams).prop_map(|(pods, streams)| {
         let mut world = World::new(pods);
         for (replicas, first) in streams {
             let voters: Vec<usize> = (0..replicas.min(pods)).map(|n| (first + n) % pods).collect();
@@ -138,7 +138,7 @@ proptest! {
     }
 
     #[test]
-    fn a_missing_or_stale_report_from_any_node_blocks_the_roll(start in cluster(), silent in 0..5usize, late in any::<bool>()) {
+    fn a_missing_or_stale_report_from_any_node_blocks_the_roll(start in cluster(), silent in 0..9usize, late in any::<bool>()) {
         let mut world = start;
         world.template(true);
         world.now_ms = 60_000;

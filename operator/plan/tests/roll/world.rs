@@ -4,6 +4,7 @@
 
 use headwater_crds::{ReplicaPhase, ReplicaRole, SyncMode};
 use headwater_plan::Now;
+use headwater_plan::cluster::CATALOG_VOTERS_MAX;
 use headwater_plan::roll::{
     ClusterView, Decision, NodeAnswers, Operation, PodState, PodView, RollStep, Settings, decide, lint,
 };
@@ -76,9 +77,15 @@ pub(crate) fn index(name: &str) -> usize {
 }
 
 impl World {
-    /// `pods` healthy pods on revision 1, each with a replica of the catalog and of one stream. Pod 0 leads both.
+    /// `pods` healthy pods on revision 1. The first five vote in the catalog and in one stream, and the others are the
+    /// catalog's learners. Pod 0 leads both groups.
     pub(crate) fn new(pods: usize) -> Self {
-        let group = |stream| Group { stream, voters: (0..pods).collect(), leader: Some(0), moving: None };
+        let group = |stream| Group {
+            stream,
+            voters: (0..pods.min(CATALOG_VOTERS_MAX)).collect(),
+            leader: Some(0),
+            moving: None,
+        };
         let pod = |n: usize| Pod { uid: n as u32, revision: 1, life: Life::Up, boot: 1, taken: false };
         Self {
             now_ms: 0,
@@ -213,13 +220,18 @@ impl World {
             Life::Failed => ReplicaPhase::Failed,
             _ => ReplicaPhase::CatchingUp,
         };
-        let kept = self.groups.iter().enumerate().filter(|(_, group)| group.voters.contains(&pod));
+        let learners = |group: &Group| CATALOG_VOTERS_MAX..if group.stream.is_empty() { self.pods.len() } else { 0 };
+        let is_member = |group: &Group| group.voters.contains(&pod) || learners(group).contains(&pod);
+        let report = |(id, group): (usize, &Group)| GroupReport {
+            learners: learners(group).map(name).collect(),
+            ..group_report(id as u64 + 1, group, pod, phase)
+        };
         RecoveryReport {
             cluster_id: "c".into(),
             node: name(pod),
             node_id: pod as u64 + 1,
             boot_id: format!("{pod}-{}", self.pods[pod].boot),
-            groups: kept.map(|(id, group)| group_report(id as u64 + 1, group, pod, phase)).collect(),
+            groups: self.groups.iter().enumerate().filter(|(_, group)| is_member(group)).map(report).collect(),
             space: None,
             format_level: 1,
         }

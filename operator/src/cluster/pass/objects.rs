@@ -42,8 +42,8 @@ impl Pass<'_> {
         set: Option<&StatefulSet>,
         rollout: &Rollout,
     ) -> kube_client::Result<Option<Problem>> {
-        let (client, spec) = (&self.context.client, &self.cluster.spec);
-        let Wanted { set, others: mut manifests } = match Wanted::new(&self.current_blueprint(set), &rollout.secrets) {
+        let blueprint = self.current_blueprint(set);
+        let Wanted { set, others: mut manifests } = match Wanted::new(&blueprint, &rollout.secrets) {
             Ok(wanted) => wanted,
             Err(problem) => return Ok(Some(problem)),
         };
@@ -61,10 +61,9 @@ impl Pass<'_> {
         }
         // The record exists before the first call, so that a watch event from now on drops it.
         self.context.note(&self.uid, |note| note.applied = Some(Applied::resume(note.applied.take(), &manifests)));
-        let problem = match self.apply_all(&manifests).await? {
-            None => apply::grow_volumes(client, &self.namespace, &self.name, spec).await?,
-            problem => problem,
-        };
+        // First, because a Service that is no longer wanted may hold quota or a node port that another needs.
+        Box::pin(self.remove_pod_services(blueprint.replicas)).await?;
+        let problem = self.apply_all(&manifests).await?;
         self.record(|applied| applied.is_complete = problem.is_none());
         Ok(problem)
     }

@@ -12,6 +12,7 @@ use tracing::{error, info, warn};
 use headwater_crds::{ClusterReason, StreamClusterSpec};
 use headwater_plan::cluster::Problem;
 use headwater_plan::cluster::node_status::format_level;
+use headwater_plan::roll::deferral::Deferral;
 use headwater_plan::roll::revisions::Revisions;
 use headwater_plan::roll::steer::{Checked, Course, Veto, store_refused};
 use headwater_plan::roll::{ClusterView, Decision, Operation, Trial, decide};
@@ -33,6 +34,8 @@ pub(super) struct Rollout {
     pub(super) state: Revisions,
     /// Whether a node would accept the Secrets that the spec names.
     pub(super) secrets: Result<(), Problem>,
+    /// Set once the step has been decided, if the roll waits for `rollout.window`.
+    pub(super) deferred: Option<Deferral>,
 }
 
 /// The objects that the spec describes.
@@ -82,7 +85,7 @@ impl Pass<'_> {
             Err(_) => state.window = None,
         }
         self.watch_window(&mut state, usize::try_from(blueprint.replicas).unwrap_or_default()).await?;
-        let rollout = Rollout { state, secrets };
+        let rollout = Rollout { state, secrets, deferred: None };
         if was_open && rollout.state.window.is_none() {
             // A refusal is reported when all objects are applied, which comes next.
             self.store(set, &rollout).await?;
@@ -146,6 +149,7 @@ impl Pass<'_> {
         let canary_ms = self.cluster.spec.rollout().canary_duration_ms();
         let (written, is_step_refused) =
             self.context.note(&self.uid, |note| (note.test_writes.clone(), note.step_refused.is_some()));
+        let deferral = Deferral::of(self.cluster, &rollout.state.wanted, now());
         let course = Course {
             trial: Trial { view, pods: &observation.pods, canary_ms, written: &written, now: now() },
             recorded,
@@ -156,6 +160,7 @@ impl Pass<'_> {
             refused_pod: refused,
             is_step_refused,
             peer_mode: self.security.peer_mode,
+            deferral: deferral.as_ref(),
         };
         let decision = self.log_veto(course.steer(&mut rollout.state));
 
@@ -172,6 +177,7 @@ impl Pass<'_> {
         if !rollout.state.is_unproven() {
             self.context.note(&self.uid, |note| note.test_writes.clear());
         }
+        rollout.deferred = deferral.filter(|deferral| deferral.holds(&decision));
         Ok((decision, problem))
     }
 

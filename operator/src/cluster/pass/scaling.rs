@@ -8,8 +8,9 @@ use headwater_admin_client::FailureClass;
 use headwater_crds::ClusterOperation;
 use headwater_plan::cluster::{Problem, operation};
 use headwater_plan::events::cluster_events;
-use headwater_plan::roll::Operation;
+use headwater_plan::roll::{Operation, RollStep};
 use headwater_plan::scale::{self, Electorate, ScaleStep, ScaleView};
+use headwater_plan::wire::NodesReport;
 use headwater_plan::wording::scale_refusal;
 
 use super::rollout::Wanted;
@@ -22,16 +23,16 @@ use crate::telemetry::metrics::{Kind, Outcome};
 
 impl Pass<'_> {
     /// The next scaling step.
-    pub(super) async fn sizing(
+    pub(super) fn sizing(
         &self,
         set: Option<&StatefulSet>,
         observation: &Observation,
+        members: Result<&NodesReport, &str>,
         roll: Option<&Operation>,
     ) -> ScaleStep {
         let count = |n: i32| usize::try_from(n).unwrap_or_default();
         let want = count(self.cluster.spec.replicas());
         let pods: Vec<String> = observation.pods.iter().map(|pod| pod.name_any()).collect();
-        let nodes = self.context.observer.members(observation).await.map_err(|error| error.to_string());
         let reports = observation.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
         let electorates: Vec<Electorate> = reports.filter_map(Electorate::of).collect();
         let restarting = roll.and_then(|roll| roll.pod.as_ref()).map(|pod| format!("{} is restarting", pod.name));
@@ -40,7 +41,7 @@ impl Pass<'_> {
             want,
             cluster: &self.name,
             pods: &pods,
-            nodes: nodes.as_ref().map_err(String::as_str),
+            nodes: members,
             electorates: &electorates,
             busy: restarting.as_deref(),
         })
@@ -111,9 +112,10 @@ impl Pass<'_> {
     /// The `status.operation` for a scaling step, with why the nodes have not taken it yet.
     pub(super) fn describe_sizing(
         &self,
-        step: &ScaleStep,
+        seen: &Seen<'_>,
         published: Option<&ClusterOperation>,
     ) -> Option<ClusterOperation> {
+        let step = seen.sizing;
         let is_sent = matches!(step, ScaleStep::Leave { .. } | ScaleStep::Stay { .. } | ScaleStep::Forget { .. });
         let delayed = self.context.note(&self.uid, |note| {
             note.scaling_delayed.take_if(|_| !is_sent);
@@ -122,6 +124,14 @@ impl Pass<'_> {
         let mut described = operation::of_sizing(step, published, now())?;
         if let Some(why) = delayed {
             described.blocked_by = Some(format!("cannot {step}: {why}"));
+        }
+        let grows_from_one = seen.view.replicas == 1 && matches!(step, ScaleStep::Grow { .. });
+        let is_deferred = seen.rollout.deferred.is_some() && seen.rollout.state.fallback().is_some();
+        if grows_from_one
+            && is_deferred
+            && let RollStep::Wait { why } = &seen.decision.step
+        {
+            described.blocked_by = why.first().map(|why| format!("a single node grows after its restart, but {why}"));
         }
         Some(described)
     }

@@ -155,12 +155,11 @@ fn recovering(answer: &NodeAnswer) -> Option<String> {
 }
 
 fn ready(found: Findings<'_>, numbers: Numbers, trouble: Option<&Problem>, awaited: Option<&Problem>) -> Answer {
-    let Numbers { wanted, ready, majority, .. } = numbers;
-    let full = full_and_ready(found);
-    if ready >= majority && ready.saturating_sub(full.len()) < majority {
-        return (ConditionStatus::False, ClusterReason::VolumeProblem.as_str(), full.join("; "));
-    }
-    if ready >= majority {
+    let Numbers { wanted, ready, quorum, .. } = numbers;
+    if quorum.ready >= quorum.majority() {
+        if quorum.writable < quorum.majority() {
+            return (ConditionStatus::False, ClusterReason::VolumeProblem.as_str(), full_and_ready(found).join("; "));
+        }
         let reason = if ready >= wanted { ClusterReason::Available } else { ClusterReason::NodesMissing };
         return (ConditionStatus::True, reason.as_str(), format!("{ready} of {wanted} nodes are serving"));
     }
