@@ -57,7 +57,8 @@ proptest! {
             for (world, wanted) in &mut streams {
                 let seen = world.observe();
                 if let Some(step) = wave::step_on(node, &seen, &plan(wanted, &seen, world.now())) {
-                    prop_assert!(matches!(step, Step::ProposeDurability { .. }) || step.node() == node);
+                    let is_proposal = matches!(step, Step::ProposeDurability { .. });
+                    prop_assert!(is_proposal || step.node() == node);
                     let next = Plan::step(step);
                     lint(wanted, &seen, &next, world.now()).unwrap();
                     world.take(wanted, &seen, &next).unwrap();
