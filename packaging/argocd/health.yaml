@@ -27,13 +27,18 @@ data:
       return {status = state, message = message}
     end
 
-    if status.observedGeneration ~= obj.metadata.generation or conditions.Ready == nil then
-      return {status = "Progressing", message = "the operator has yet to see this spec"}
-    end
+    local current = status.observedGeneration == obj.metadata.generation and conditions.Ready ~= nil
     for _, type in ipairs({"DataLost", "Stalled"}) do
-      if holds(type) then
+      if current and holds(type) then
         return health("Degraded", type)
       end
+    end
+    -- The operator retries, so one failed call must not fail a sync.
+    if holds("ReconcileFailed") then
+      return health("Progressing", "ReconcileFailed")
+    end
+    if not current then
+      return {status = "Progressing", message = "the operator has yet to see this spec"}
     end
     if because("Ready", "Suspended") or because("Ready", "Paused") then
       return health("Suspended", "Ready")
@@ -46,6 +51,9 @@ data:
       if because(type, "Paused") or because(type, "OutsideWindow") then
         return health("Suspended", type)
       end
+    end
+    if status.rollout ~= nil and status.rollout.pausedBy ~= nil then
+      return {status = "Suspended", message = "rolling restarts are paused by " .. status.rollout.pausedBy}
     end
     -- A schedule is Ready before its first run, and no sync should wait for a run.
     if holds("Reconciling") and obj.kind ~= "Backup" then

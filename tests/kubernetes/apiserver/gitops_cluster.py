@@ -1,6 +1,7 @@
 """A namespace for the objects of examples/gitops.yaml. This module does the kubelet's part for its three pods."""
 
 import copy
+import functools
 import ipaddress
 import itertools
 import json
@@ -68,7 +69,7 @@ class Site:
         peers.dir = self.world.dir / self.space
         (peers.dir / "log").mkdir(parents=True)
         self.auth_file = peers.dir / "auth.toml"
-        # A process id has at most 22 bits, and the first block of the other stand-in begins there.
+        # The admin port is fixed, so each node of each test process has its own address.
         hosts = [str(ipaddress.ip_address(f"127.{next(_BLOCKS)}.0.1") + os.getpid() % 65000) for _ in range(3)]
         self.nodes = peers.nodes = [Node(peers, f"headwater-{n}", host=host, http=8222) for n, host in enumerate(hosts)]
         wait_until(TIMEOUT, "the auth file exists", self._deliver)
@@ -77,7 +78,7 @@ class Site:
             node.start(f"--auth-file={self.auth_file}")
             conditions = [{"type": kind, "status": "True"} for kind in ("PodScheduled", "Ready")]
             status = {"phase": "Running", "podIP": node.host, "podIPs": [{"ip": node.host}], "conditions": conditions}
-            wait_until(TIMEOUT, "the pod exists", lambda name=node.name: get("pod", name, self.space))  # type: ignore[misc]
+            wait_until(TIMEOUT, "the pod exists", functools.partial(get, "pod", node.name, self.space))
             patch = json.dumps({"status": status})
             self.kubectl("patch", "pod", node.name, "--subresource=status", "--type=merge", "-p", patch)
         self.becomes("StreamCluster", "Healthy")
@@ -119,6 +120,7 @@ class Site:
 
     def back_up(self, job: str) -> Any:
         self.kubectl("create", "job", job, "--from=cronjob/nightly-backup")
+        wait_until(TIMEOUT, "the run is seen", lambda: self.becomes("Backup", "Healthy")["status"].get("activeJob"))
         self.run(job)
         return self.becomes("Backup", f"Healthy: Succeeded: Job {job}")["status"]["lastSuccess"]
 
