@@ -59,6 +59,10 @@ data:
     if holds("Reconciling") and obj.kind ~= "Backup" then
       return health("Progressing", "Reconciling")
     end
+    -- The window may be days away, and the cluster serves meanwhile.
+    if because("RolloutComplete", "OutsideWindow") then
+      return health("Healthy", "RolloutComplete")
+    end
     return health("Healthy", "Ready")
   resource.customizations.health.headwater.dev_Stream: *health
   resource.customizations.health.headwater.dev_Consumer: *health

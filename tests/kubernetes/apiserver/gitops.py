@@ -4,6 +4,8 @@ import atexit
 import contextlib
 import functools
 import json
+import time
+from typing import Any
 
 from argocd import becomes, health
 from cases import js, shard
@@ -102,6 +104,21 @@ def a_failed_restore_holds_backups_only_if_data_is_missing(world: World) -> None
     first.schedule_becomes(suspended=True)
     first.kubectl("delete", "hrs", "again", "lost")
     first.schedule_becomes(suspended=False)
+
+
+@typed_case
+def a_deferred_roll_is_not_degraded(world: World) -> None:
+    """a cluster whose roll waits for its window is Healthy, and one whose roll is paused is Suspended"""
+    first = site(world, "first")
+
+    def change(**spec: Any) -> None:
+        first.kubectl("patch", "stc", "headwater", "--type=merge", "-p", json.dumps({"spec": spec}))
+
+    window = {"start": time.strftime("%H:%M", time.gmtime(time.time() + 12 * 3600)), "duration": "1h"}
+    change(podAnnotations={"changed": "yes"}, rollout={"window": window})
+    first.becomes("StreamCluster", "Healthy: OutsideWindow")
+    change(rollout={"window": None, "paused": True})
+    first.becomes("StreamCluster", "Suspended")
 
 
 @typed_case

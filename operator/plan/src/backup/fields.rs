@@ -18,6 +18,7 @@ const FIELDS: &[(&str, &str)] = &[
     ("--no-origins", "spec.origins: false"),
     ("--no-placement", "spec.placement: false"),
     ("--replicas", "spec.replicas"),
+    ("--request-timeout", "the Job's time limit for a request"),
     ("--restore-id", "metadata.uid"),
     ("--result-file", "the pod's termination message"),
     ("--s3-ca-file", "spec.storage.s3.caSecretName"),
@@ -44,6 +45,9 @@ impl Task<'_> {
             let word = piece.trim_end_matches(|c| !is_part(c));
             format!("{}{}", self.field(word).unwrap_or(word), &piece[word.len()..])
         };
+        // The field's name already has the flag's value.
+        let text =
+            text.replace("credentials web-identity", "credentials").replace("credentials pod-identity", "credentials");
         text.split_inclusive(|c| !is_part(c)).map(rewrite).collect()
     }
 
@@ -61,7 +65,8 @@ impl Task<'_> {
             "--id" => "the backup's ID",
             "--s3-credentials" if s3.is_some_and(|s3| s3.web_identity.is_some()) => "spec.storage.s3.webIdentity",
             "--s3-credentials" if s3.is_some_and(|s3| s3.pod_identity.is_some()) => "spec.storage.s3.podIdentity",
-            "--s3-credentials" => "spec.storage.s3.secretName",
+            "--s3-credentials" => "spec.storage.s3",
+            "AWS_ROLE_ARN" if s3?.web_identity.as_ref()?.role_arn.is_some() => "spec.storage.s3.webIdentity.roleARN",
             _ => FIELDS.iter().find(|(known, _)| *known == flag)?.1,
         })
     }
