@@ -50,7 +50,7 @@ def login(cluster: Cluster, space: str, user: str) -> Login:
 def exists(cluster: Cluster, account: str, stream: str) -> bool:
     """Whether some node has a replica of the stream."""
     reports = [wait_until(TIMEOUT, "a report", functools.partial(node.get, "/v1/recovery")) for node in cluster.nodes]
-    return any((each["account"], each["name"]) == (account, stream) for it in reports for each in it["streams"])
+    return any((each["account"], each["stream"]) == (account, stream) for it in reports for each in it["groups"])
 
 
 def messages(cluster: Cluster, user: Login, stream: str = "SALES") -> int:
