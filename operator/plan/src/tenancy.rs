@@ -162,20 +162,21 @@ fn not_allowed(why: String) -> Obstacle {
     Obstacle::new(AccessReason::NotAllowed, why)
 }
 
+/// Whether a User must learn nothing of its cluster: it is refused, and no login of it awaits revocation.
+pub fn is_outsider(user: &User, cluster: Option<&StreamCluster>) -> bool {
+    user.tenant().is_some_and(|tenant| tenant.admit(cluster).is_err())
+        && user.status.as_ref().is_none_or(|status| status.entry.is_none())
+}
+
 /// What a User is told of an obstacle that keeps all of its cluster's Users from being reconciled.
 pub fn obstacle_for(user: &User, cluster: Option<&StreamCluster>, obstacle: &Obstacle) -> Obstacle {
     let Some(tenant) = user.tenant() else { return obstacle.clone() };
-    let is_unwritable = obstacle.reason == AccessReason::AuthFileUnavailable;
     // A login that stays in the file must not be reported as revoked.
-    let is_still_valid = is_unwritable && user.status.as_ref().is_some_and(|status| status.entry.is_some());
-    match tenant.admit(cluster) {
-        Err(refusal) if !is_still_valid => refusal,
+    if obstacle.reason == AccessReason::AuthFileUnavailable && !is_outsider(user, cluster) {
         // The cause can name the cluster's Secrets and logins.
-        _ if is_unwritable => {
-            let cluster = tenant.cluster_name();
-            let why = format!("the auth file of StreamCluster {cluster} cannot be written; ask its administrator");
-            Obstacle::new(obstacle.reason, why)
-        }
-        _ => obstacle.clone(),
+        let cluster = tenant.cluster_name();
+        let why = format!("the auth file of StreamCluster {cluster} cannot be written; ask its administrator");
+        return Obstacle::new(obstacle.reason, why);
     }
+    tenant.admit(cluster).err().unwrap_or_else(|| obstacle.clone())
 }

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use headwater_crds::conditions::find;
 use headwater_crds::{AccessStatus, Account, ConditionStatus, ConditionType, User};
 use headwater_plan::failure::Failure;
+use headwater_plan::tenancy;
 
 use crate::kubernetes::calls;
 use crate::observer::ClusterKey;
@@ -44,6 +45,8 @@ pub(super) async fn share(context: &Context, key: &ClusterKey, failure: &Failure
     let (mut accounts, mut users) = (objects.all::<Account>(), objects.all::<User>());
     accounts.retain(|it| persists || !is_ready(it.metadata.generation, it.status.as_ref()));
     users.retain(|it| persists || !is_ready(it.metadata.generation, it.status.as_ref()));
+    let cluster = context.cached_cluster(&key.namespace, &key.name);
+    users.retain(|user| !tenancy::is_outsider(user, cluster.as_ref()));
     let of_accounts = accounts.iter().map(|account| publish(context, account, Some(failure)).boxed_local());
     let of_users = users.iter().map(|user| publish(context, user, Some(failure)).boxed_local());
     let writes = stream::iter(of_accounts.chain(of_users)).buffer_unordered(CONCURRENCY).count();

@@ -183,7 +183,9 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             restores.iter().find(|it| holds_creation(it, &observation.key.name, &stream.account, &stream.name));
         Ok(match holder {
             Some(restore) => {
-                Some(status::awaiting_restore(generation, &restore.name_any(), previous.as_deref(), now()))
+                let place = self.object.tenant().map(|_| format!("{}/", observation.key.namespace));
+                let name = format!("{}{}", place.unwrap_or_default(), restore.name_any());
+                Some(status::awaiting_restore(generation, &name, previous.as_deref(), now()))
             }
             None => absent_restore(cluster, &restores, observation.has_streams())
                 .map(|name| status::restore_not_found(generation, name, previous.as_deref(), now())),

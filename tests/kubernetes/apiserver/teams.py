@@ -187,7 +187,7 @@ def a_restore_holds_a_teams_stream(world: World) -> None:
     declare("Restore", "back", space=PLATFORM, storage=VOLUME, streams=["bank/ledger"])
     for space in (BANK, SHOP):
         join(space, "Stream", "ledger", deletionPolicy="Delete")
-    cluster.reaches("Stream", "ledger", "AwaitingRestore", space=BANK)
+    cluster.reaches("Stream", "ledger", "AwaitingRestore", "Restore platform/back", space=BANK)
     cluster.reaches("Stream", "ledger", space=SHOP)
     kubectl("delete", "-n", PLATFORM, resource("Restore"), "back")
     cluster.reaches("Stream", "ledger", space=BANK)
