@@ -12,6 +12,7 @@ use headwater_admin::table::Table;
 use headwater_crds::conditions::{Condition, ConditionStatus, ConditionType, find};
 use headwater_crds::{GoDuration, ReplicaPhase, ReplicaStatus, Stream, StreamCluster, SyncMode};
 use headwater_plan::ACCOUNT;
+use headwater_plan::roll::deferral::OUTSIDE_WINDOW;
 
 use crate::objects::account;
 
@@ -90,7 +91,9 @@ fn awaits(conditions: &[Condition]) -> String {
         (Some(stalled), _) => format!("you: {}", stalled.message),
         (None, Some(reconciling)) => reconciling.message.clone(),
         (None, None) => {
-            holds(ConditionType::DataLost).map(|lost| format!("data was lost: {}", lost.message)).unwrap_or_default()
+            let lost = holds(ConditionType::DataLost).map(|lost| format!("data was lost: {}", lost.message));
+            let deferred = conditions.iter().find(|condition| condition.reason == OUTSIDE_WINDOW);
+            lost.or(deferred.map(|deferred| deferred.message.clone())).unwrap_or_default()
         }
     }
 }

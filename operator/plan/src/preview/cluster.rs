@@ -1,11 +1,13 @@
 //! The forecast for a StreamCluster.
 
+use headwater_crds::cluster::VolumeRetention;
 use headwater_crds::{RolloutStrategy, StreamCluster, StreamClusterSpec};
 
 use super::Forecast;
 use super::restart::{Running, causes};
 use crate::Now;
 use crate::cluster::pause::Pause;
+use crate::roll::deferral::Deferral;
 use crate::roll::{self, ClusterView, RollStep};
 use crate::scale::{self, ScaleStep, ScaleView};
 use crate::wire::{CatalogueRole, NodeReport, NodeState, NodesReport};
@@ -31,7 +33,7 @@ pub fn forecast(
     };
     let size = |spec: &StreamClusterSpec| spec.storage.clone().unwrap_or_default().size().to_owned();
     if size(old) != size(&new.spec) {
-        let description = format!("request {} for each PVC that is smaller", size(&new.spec));
+        let description = format!("request {} for each PVC that is smaller; no volume shrinks", size(&new.spec));
         forecast.push("ExpandVolumes", description);
     }
     let count = |spec: &StreamClusterSpec| usize::try_from(spec.replicas()).unwrap_or_default();
@@ -48,6 +50,10 @@ pub fn forecast(
         forecast.push("Roll", "restart each pod again, because TLS between nodes is optional in between".to_owned());
     }
     last.iter().for_each(|step| forecast.push(step.kind(), step.to_string()));
+    let deletes = new.spec.storage.as_ref().and_then(|storage| storage.when_scaled) == Some(VolumeRetention::Delete);
+    if deletes && want < have {
+        forecast.push("DeleteVolumes", "delete the PVC of each node that has left (spec.storage.whenScaled)".into());
+    }
     if !peers.is_empty() {
         forecast.push("Roll", "restart the first pod with a longer peer list".to_owned());
     }
@@ -56,6 +62,7 @@ pub fn forecast(
 
 fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, now: Now) {
     forecast.waits.extend(Pause::of(new).map(|pause| pause.message()));
+    forecast.waits.extend(Deferral::of(new, NEXT_REVISION, now).map(|deferral| deferral.cause()));
     if new.spec.rollout().strategy() == RolloutStrategy::Manual {
         let wait = "spec.rollout.strategy is Manual: a pod that leads waits for kubectl headwater transfer-leader";
         forecast.waits.push(wait.to_owned());

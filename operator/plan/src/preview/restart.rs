@@ -25,6 +25,7 @@ pub const IN_TEMPLATE: &[&str] = &[
     "nodeSelector",
     "podAnnotations",
     "podLabels",
+    "podServices",
     "podTemplate",
     "remotes",
     "replicas",
@@ -121,6 +122,7 @@ pub fn inputs(spec: &StreamClusterSpec, running: &Running) -> BTreeMap<String, V
     all["security"] =
         json!([running.has_peer_tls(spec), security.serves_https(), security.token_for_reads == Some(true)]);
     all["tls"] = json!(spec.tls.as_ref().map(|tls| (&tls.secret_name, tls.client_certificates == Some(true))));
+    all["podServices"] = json!(spec.enabled_pod_services().and_then(|services| services.advertise.as_ref()));
     // With Users, the pods mount a generated file, into which the operator copies that of `auth`.
     all["users"] = json!(spec.enabled_users().is_some());
     all["auth"] = json!(spec.auth.as_ref().filter(|_| spec.enabled_users().is_none()));

@@ -22,7 +22,8 @@ pub const OUTSIDE_WINDOW: &str = "OutsideWindow";
 pub struct Deferral {
     /// When it opens; `None` if it is invalid.
     opens_at: Option<Now>,
-    why: String,
+    /// The command that exempts the wanted revision.
+    command: String,
 }
 
 /// What is wrong with the cluster's window, if anything.
@@ -41,14 +42,18 @@ impl Deferral {
             return None;
         }
         let opens_at = schedule.and_then(|schedule| schedule.next_opening(now));
-        let until = opens_at.map_or_else(|| "is corrected".to_owned(), |at| format!("opens at {at}"));
-        let why = format!(
-            "no pod is restarted until rollout.window {until}. To restart them now: kubectl annotate \
-             streamclusters.headwater.dev/{} -n {} --overwrite {ROLL_NOW_ANNOTATION}={revision}",
+        let command = format!(
+            "kubectl annotate streamclusters.headwater.dev/{} -n {} --overwrite {ROLL_NOW_ANNOTATION}={revision}",
             metadata.name.as_deref().unwrap_or_default(),
             metadata.namespace.as_deref().unwrap_or_default(),
         );
-        Some(Self { opens_at, why })
+        Some(Self { opens_at, command })
+    }
+
+    /// What a roll waits for.
+    pub fn cause(&self) -> String {
+        let until = self.opens_at.map_or_else(|| "is corrected".to_owned(), |at| format!("opens at {at}"));
+        format!("no pod is restarted until rollout.window {until}")
     }
 
     /// Replaces the roll planner's decision with a wait if it leads to the restart of another working pod.
@@ -87,7 +92,8 @@ impl Deferral {
     }
 
     fn step(&self) -> RollStep {
-        RollStep::Wait { why: vec![RollWait::Busy { why: self.why.clone() }] }
+        let why = format!("{}. To restart them now: {}", self.cause(), self.command);
+        RollStep::Wait { why: vec![RollWait::Busy { why }] }
     }
 }
 
