@@ -87,18 +87,28 @@ class Storage:
         with self.start(*args) as process:
             return outcome(process, fails)
 
+    def run(self, *args: str, fails: str = "") -> tuple[Any, str]:
+        """The whole result, even of a failure, and the log."""
+        with self.start(*args) as process:
+            return result_and_log(process, fails)
+
     def ids(self) -> list[str]:
         return [backup["id"] for backup in self("list")["backups"]]
 
 
 def outcome(process: subprocess.Popen[str], fails: str = "") -> Any:
     """The command's result, or the message of its error, whose reason must be `fails`."""
+    result, _ = result_and_log(process, fails)
+    return result["error"]["message"] if fails else result
+
+
+def result_and_log(process: subprocess.Popen[str], fails: str = "") -> tuple[Any, str]:
     output, log = process.communicate(timeout=120)
     assert process.returncode == (1 if fails in TRANSIENT else 3 if fails else 0), (process.returncode, output, log)
     assert not any(key in output + log for key in KEYS.values()), log
     result = json.loads(output)
     assert result.get("error", {}).get("reason", "") == fails, output
-    return result["error"]["message"] if fails else result
+    return result, log
 
 
 def create(client: Client, name: str, count: int = 0, size: int = 100, **config: object) -> None:

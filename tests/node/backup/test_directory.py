@@ -220,8 +220,8 @@ class Directory(unittest.TestCase):
             self.backup("create", self.url, f"--id={name}")
         manifest = self.path / "manifests" / "new"
         text = manifest.read_text()
-        manifest.write_text(text.replace("backup 1", "backup 2", 1))
-        self.assertIn("version 2", self.backup("verify", "--id=new", fails="Rejected"))
+        manifest.write_text(text.replace("backup 1", "backup 3", 1))
+        self.assertIn("version 3", self.backup("verify", "--id=new", fails="Rejected"))
         for broken in ("", text[:-9], text.replace('"messages":5', '"messages":4')):
             manifest.write_text(broken)
             self.assertIn("manifests/new", self.backup("restore", self.url, fails="Corrupt"))

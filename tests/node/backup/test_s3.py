@@ -62,7 +62,7 @@ class ObjectStorage(unittest.TestCase):
     def test_tls_needs_a_trusted_certificate(self):
         secure = Storage(self.storage, self.s3.tls_port, "https")
         self.assertTrue(secure("verify", f"--s3-ca-file={self.s3.ca_file}")["verified"])
-        self.assertIn("certificate", secure("list", "--s3-retry-for=0s", fails="StorageUnavailable"))
+        self.assertIn("--s3-ca-file", secure("list", fails="Rejected"))
 
     def test_listings_past_a_thousand_objects(self):
         # These sort before the real objects, which are then on the second page.

@@ -9,9 +9,9 @@ from common import SurfaceError, rust
 from messages import Types
 
 NODE, PLUGIN = "node/src/cli", "operator/kubectl/src"
-# The file that builds a command's output with `json!`.
+# The files that build a command's output with `json!`.
 LITERALS = {
-    "headwater backup": f"{NODE}/backup.rs",
+    "headwater backup": f"{NODE}/backup.rs {NODE}/backup/*.rs",
     "headwater demo": f"{NODE}/demo.rs",
     "headwater dev": f"{NODE}/dev/dry_run.rs",
     "headwater inspect": f"{NODE}/inspect.rs",
@@ -38,7 +38,7 @@ TYPED = {
 
 def lines(source: Path) -> Iterator[str]:
     for command, path in LITERALS.items():
-        keys = re.findall(r'"(\w+)"(?:: |\] = )', rust(source, path))
+        keys = re.findall(r'"(\w+)"(?:: |\] = )', rust(source, *path.split()))
         if not keys:
             raise SurfaceError(f"outputs.py finds no JSON in {path}: update its table if the code has moved")
         yield from (f"output {command} key {key}" for key in keys)
