@@ -6,7 +6,7 @@ metadata:
   # Streams that name no cluster belong to the one called headwater in their namespace.
   name: headwater
 spec:
-  # 1, 3 or 5. Scaling in first moves replicas off the departing nodes.
+  # 1, 3, 5, 7 or 9. Scaling in first moves replicas off the departing nodes.
   replicas: 3
   # Default: the image that the operator runs, so that both are upgraded together.
   # image: headwater:0.2.0
@@ -17,10 +17,12 @@ spec:
 
   # The volume of each node. It outlives the pod, this object and the operator.
   storage:
-    # Can only grow, if the storage class allows that.
+    # A larger size expands the volumes, if the storage class allows that. They never shrink.
     size: 10Gi
     # Cannot be changed. Default: the default class.
     # storageClassName: fast
+    # With Delete, a scale-in also deletes the PVCs of the nodes that it removes.
+    # whenScaled: Retain
 
   resources:
     requests:
@@ -69,6 +71,8 @@ spec:
     # A step that takes longer makes the cluster Stalled, and the next pod is not restarted.
     recoveryTimeout: 15m
     leaderTransferTimeout: 30s
+    # Restart working pods only at these times.
+    # window: {days: [Saturday, Sunday], start: "02:00", duration: 4h, timeZone: Europe/Berlin}
 
   # Limits the peer and admin ports to the nodes, the operator and Prometheus.
   networkPolicy:

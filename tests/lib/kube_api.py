@@ -26,6 +26,7 @@ _PATHS = {
     "pvc": "/api/v1/namespaces/{}/persistentvolumeclaims",
     "quota": "/api/v1/namespaces/{}/resourcequotas",
     "secret": "/api/v1/namespaces/{}/secrets",
+    "service": "/api/v1/namespaces/{}/services",
     "statefulset": "/apis/apps/v1/namespaces/{}/statefulsets",
     "accounts.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/accounts",
     "users.headwater.dev": "/apis/headwater.dev/v1alpha1/namespaces/{}/users",

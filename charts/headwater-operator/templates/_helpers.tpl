@@ -86,8 +86,8 @@ headwater-operator{{ if .Values.watch.namespace }}-local{{ end }}
   verbs: [list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [persistentvolumeclaims]
-  # patch grows a volume; only rbac.deleteVolumes adds delete.
-  verbs: [list, patch{{ if .Values.rbac.deleteVolumes }}, delete{{ end }}]
+  # patch grows a volume; delete needs rbac.deleteVolumes or rbac.replacePods.
+  verbs: [list, patch]
 # Backups and Restores run in Jobs, which are deleted with their owners.
 - apiGroups: [batch]
   resources: [jobs]

@@ -140,7 +140,21 @@ def the_values_of_each_release_still_render(charts: Path) -> None:
             assert render(copy, {}) == render(charts / chart, values), chart
 
 
+def the_notes_warn_of_a_volume_below_the_wals_size(charts: Path) -> None:
+    """a storage.size below 704Mi is recognized in every unit"""
+    with tempfile.TemporaryDirectory() as directory:
+        copy = Path(shutil.copytree(charts / "headwater", Path(directory, "headwater")))
+        # `helm template` does not print the notes.
+        (copy / "templates/notes.yaml").write_text(
+            '{kind: Notes, text: {{ include (print .Template.BasePath "/NOTES.txt") . | toJson }} }'
+        )
+        for size, warns in {"703Mi": 1, "704Mi": 0, "0.5Gi": 1, "738M": 1, "1G": 0, "1000": 1, "0.5Ti": 0}.items():
+            objects = render(copy, {"cluster": {"storage": {"size": size}}})
+            assert holds(objects, "Notes WARNING: cluster.storage.size") == warns, size
+
+
 CASES = [
+    the_notes_warn_of_a_volume_below_the_wals_size,
     every_value_has_its_effect,
     names_that_look_like_numbers_stay_strings,
     a_flux_version_gives_valid_labels,

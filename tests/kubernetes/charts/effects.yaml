@@ -16,6 +16,7 @@ headwater-operator:
     log.filter: [warn, Deployment env.value="warn"]
     rbac.aggregate: [false, no ClusterRole aggregate-to]
     rbac.replacePods: [true, ClusterRole resources="persistentvolumes", ClusterRoleBinding replace-claims]
+    rbac.deleteVolumes: [true, ClusterRole delete-volumes, ClusterRoleBinding delete-volumes]
     rbac.secretNames: [[one], ClusterRole resourceNames="one"]
     serviceAccount.name: [me, ServiceAccount name="me", Deployment serviceAccountName="me", RoleBinding subjects.name="me"]
     serviceAccount.annotations: [{a: account}, ServiceAccount annotations.a="account"]

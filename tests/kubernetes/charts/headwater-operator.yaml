@@ -44,7 +44,7 @@ rules:
     verbs: [list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    # patch grows a volume; only rbac.deleteVolumes adds delete.
+    # patch grows a volume; delete needs rbac.deleteVolumes or rbac.replacePods.
     verbs: [list, patch]
   # Backups and Restores run in Jobs, which are deleted with their owners.
   - apiGroups: [batch]
