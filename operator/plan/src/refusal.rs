@@ -101,10 +101,11 @@ impl Refusal {
 
     /// Puts the refusal into a status that was computed from [`Self::plan`].
     pub fn show(&self, status: &mut StreamStatus, stalls: bool, published: &[Condition], now: Now) {
-        status.operation = None;
+        // A rejection is there already, and any other stall comes first.
         if stall(&status.conditions).is_some() {
             return;
         }
+        status.operation = None;
         let (generation, now) = (status.observed_generation.unwrap_or(0), now.to_string());
         let new = |kind, holds: bool| {
             let holds = ConditionStatus::from_bool(holds);

@@ -6,7 +6,6 @@ use headwater_admin::safety::{self, Progress};
 use headwater_admin::wire::Durability;
 use headwater_admin::{GoDuration, Observed, Step, StreamView, WaitingOn, rollout};
 use headwater_plan::wording::{self, Kind};
-use headwater_protocol::api::replay_limit;
 
 /// Follows a durability change, to report each replica that completes it.
 #[derive(Default)]
