@@ -2,6 +2,7 @@
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ClusterReason, Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
+use headwater_protocol::api::replay_limit;
 
 use crate::wording::{self, CHECK_NODES, Kind};
 use crate::{Now, Plan, Step, WaitingOn};
@@ -159,6 +160,12 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
         "10028" => limit("maxBytes times replicas must fit in the Account's maxMemory: lower them, or raise it"),
         "10027" => limit("delete a stream or bucket, or raise the Account's maxStreams or the nodes' own limit"),
         "10026" => limit("delete a consumer, or raise maxConsumers of its Stream or its Account"),
+        // The spec's value is valid, so either the nodes do not know the key, or the format level is too low for it.
+        "10052" if is_about_replay_limit(message) => {
+            let why = "maxReplayBytes needs format level 4; upgrade and start every node without a lower format level, \
+                       or remove maxReplayBytes";
+            (Reason::Refused.as_str(), Outlook::Rejected, why.to_owned())
+        }
         "10039" => (NO_JETSTREAM, at_once, said("set jetstream: true in the Account")),
         "no_leader" | "not_leader" | "10008" => {
             (Reason::NoLeader.as_str(), Outlook::Passes, said(&format!("the operator keeps retrying; {CHECK_NODES}")))
@@ -171,6 +178,11 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
             (Reason::Refused.as_str(), Outlook::Rejected, why)
         }
     }
+}
+
+/// An error about another unknown key names this one too, among those that it lists.
+fn is_about_replay_limit(message: &str) -> bool {
+    message.split("; there are ").next().is_some_and(|subject| subject.contains(replay_limit::KEY))
 }
 
 /// `message` ends in the tags that rule out some node.

@@ -226,6 +226,8 @@ fn the_servers_terms_become_fields_and_the_users_text_stays() {
         ),
         (Kind::KeyValue, "max age needs to be >= 100ms", "ttl needs"),
         (Kind::KeyValue, "subject_delete_marker_ttl needs format level 3", "limitMarkerTtl needs"),
+        (Kind::Stream, "metadata key \"headwater.max_replay_bytes\" is not known; there are", "maxReplayBytes needs"),
+        (Kind::Stream, "headwater.max_replay_bytes needs format level 4", "or remove maxReplayBytes"),
         (Kind::KeyValue, "max_msgs_per_subject must be set", "history must"),
         (Kind::Stream, "names no remote in --remotes-file", "spec.remotes"),
         (Kind::Stream, "subject \"max_bytes\" overlaps: $G/max_age", "subject \"max_bytes\" overlaps: $G/max_age"),
