@@ -59,7 +59,8 @@ impl Failure {
     fn is_transient(&self) -> bool {
         match self.status {
             None => !self.is_untrusted() && !self.summary.contains("Received redirect"),
-            Some(408 | 429 | 499 | 500 | 502..) => true,
+            Some(501) => false,
+            Some(408 | 429 | 499..) => true,
             Some(_) => TRANSIENT_CODES.contains(&self.element("Code")),
         }
     }

@@ -29,8 +29,10 @@ impl Retry {
             let error = match timeout(self.timeout, attempt()).await {
                 Ok(Err(error)) if error.reason.is_transient() => error,
                 Ok(result) => return result,
-                Err(_) => Reason::StorageUnavailable
-                    .error(format_args!("storage: a request did not finish within {:?}", self.timeout)),
+                Err(_) => Reason::StorageUnavailable.error(format_args!(
+                    "storage: a request to S3 or its token service did not finish within {:?}",
+                    self.timeout
+                )),
             };
             if self.retry_for.is_zero() || (attempts >= ATTEMPTS_MIN && began.elapsed() >= self.retry_for) {
                 return Err(error);
