@@ -87,7 +87,7 @@ impl Failure {
         };
         let (reason, advice) = match (self.status, self.element("Code")) {
             _ if self.is_untrusted() => (Reason::Rejected, UNTRUSTED),
-            (None | Some(300..400), _)
+            (None | Some(300..=399), _)
             | (_, "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException" | "InvalidRegion") => {
                 return (Reason::Rejected, format!("set --s3-region to {}", or("Region", "the bucket's region")));
             }
