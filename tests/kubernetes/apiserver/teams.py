@@ -130,7 +130,7 @@ def no_object_reaches_another_namespace(world: World) -> None:
         ("ObjectStore", "global", {"account": "$G"}, "NotAllowed", "spec.account"),
         ("User", "theirs", {"account": "bank"}, "NotAllowed", "spec.account"),
         ("User", "system", {"account": "$SYS"}, "NotAllowed", "spec.account"),
-        ("Stream", "audit", {"name": "AUDIT", **greedy}, "AdoptionRefused", "an object in another namespace"),
+        ("Stream", "audit", {"name": "AUDIT", **greedy}, "AdoptionRefused", "another namespace; use another name"),
         ("Stream", "remote", {"mirror": {"name": "ORDERS", "remote": "east"}}, "Refused", "no remote of this account"),
         ("Consumer", "pay", {"streamName": "PAY"}, "StreamMissing", "shop/PAY"),
         ("User", "grants", {"grants": {"publish": ["payments"]}}, "GrantUnresolved", "payments does not exist"),

@@ -30,6 +30,9 @@ pub fn wait(kind: Kind, waiting: &WaitingOn) -> String {
             "the {noun} does not exist, and updatePolicy: ObserveOnly forbids creating it; create it with a NATS client, or change updatePolicy"
         ),
         WaitingOn::TooFewNodes { .. } => advised("lower replicas, or add nodes to the StreamCluster"),
+        WaitingOn::AdoptionRefused { owner: Some(owner) } if owner.is_hidden() => format!(
+            "the {noun} belongs to {owner}; use another name, or ask the StreamCluster's administrator to delete that object"
+        ),
         WaitingOn::AdoptionRefused { owner: Some(owner) } => {
             format!(
                 "the {noun} belongs to {owner}; delete that object, use another name, or set adoptionPolicy: Always"
