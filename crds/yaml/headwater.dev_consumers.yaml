@@ -59,7 +59,9 @@ spec:
             description: A durable consumer of a stream in a Headwater cluster.
             properties:
               account:
-                description: 'Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.'
+                description: |-
+                  Name, on the server, of the account that holds the stream. Immutable. Default: `$G`, or the one
+                  that a StreamCluster in another namespace binds this namespace to.
                 maxLength: 64
                 minLength: 1
                 pattern: ^([A-Za-z0-9_-]+|\$G)$
@@ -98,7 +100,7 @@ spec:
               clusterRef:
                 default:
                   name: headwater
-                description: The StreamCluster, in the same namespace, that hosts this consumer. Immutable.
+                description: The StreamCluster that hosts this consumer. Immutable.
                 properties:
                   name:
                     default: headwater
@@ -106,10 +108,20 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  namespace:
+                    description: |-
+                      Namespace of the StreamCluster, whose `allowedNamespaces` must list the object's. Not for an Account, a Backup
+                      or a Restore. Default: the object's own.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: 'clusterRef.name is immutable: data does not move between clusters'
                   rule: self.name == oldSelf.name
+                - message: 'clusterRef.namespace is immutable: data does not move between clusters'
+                  rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
               deletionPolicy:
                 description: |-
                   What happens to the data when the object is deleted: `Retain` keeps the stream on the server,
@@ -349,6 +361,9 @@ spec:
                 type: Ready
             description: 'Observed state of the consumer. The counts are samples: see `observedAt`.'
             properties:
+              account:
+                description: The account that a StreamCluster in another namespace has bound this object to.
+                type: string
               ackPending:
                 description: Delivered messages that await an acknowledgment.
                 format: int64
@@ -433,6 +448,7 @@ spec:
         - message: spec.durableName is required when metadata.name contains a dot
           rule: has(self.spec.durableName) || !self.metadata.name.contains('.')
     selectableFields:
+    - jsonPath: .spec.clusterRef.namespace
     - jsonPath: .spec.clusterRef.name
     - jsonPath: .spec.streamName
     served: true

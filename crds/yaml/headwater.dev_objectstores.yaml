@@ -78,7 +78,9 @@ spec:
             description: An object store bucket kept by a Headwater cluster.
             properties:
               account:
-                description: 'Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`.'
+                description: |-
+                  Name, on the server, of the account that holds the bucket. Immutable. Default: `$G`, or the one
+                  that a StreamCluster in another namespace binds this namespace to.
                 maxLength: 64
                 minLength: 1
                 pattern: ^([A-Za-z0-9_-]+|\$G)$
@@ -104,7 +106,7 @@ spec:
               clusterRef:
                 default:
                   name: headwater
-                description: The StreamCluster, in the same namespace, that hosts this bucket. Immutable.
+                description: The StreamCluster that hosts this bucket. Immutable.
                 properties:
                   name:
                     default: headwater
@@ -112,10 +114,20 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  namespace:
+                    description: |-
+                      Namespace of the StreamCluster, whose `allowedNamespaces` must list the object's. Not for an Account, a Backup
+                      or a Restore. Default: the object's own.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: 'clusterRef.name is immutable: data does not move between clusters'
                   rule: self.name == oldSelf.name
+                - message: 'clusterRef.namespace is immutable: data does not move between clusters'
+                  rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
               deletionPolicy:
                 description: |-
                   What happens to the data when the object is deleted: `Retain` keeps the stream on the server,
@@ -134,6 +146,15 @@ spec:
                 minimum: -1.0
                 pattern: ^([0-9]{1,18}|[0-9]{1,9}(\.[0-9]{1,3})?(k|Ki|Mi?|Gi?)|[0-9]{1,6}(\.[0-9]{1,3})?Ti?|[0-9]{1,3}(\.[0-9]{1,3})?Pi?)$
                 x-kubernetes-int-or-string: true
+              maxReplayBytes:
+                description: 'Limit on what a replica replays after a crash, as for a Stream: at least `1Mi`, or -1 for none. Default: -1.'
+                maxLength: 32
+                minimum: -1.0
+                pattern: ^([0-9]{1,18}|[0-9]{1,9}(\.[0-9]{1,3})?(k|Ki|Mi?|Gi?)|[0-9]{1,6}(\.[0-9]{1,3})?Ti?|[0-9]{1,3}(\.[0-9]{1,3})?Pi?)$
+                x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: maxReplayBytes must be at least 1Mi, or -1 for no limit
+                  rule: quantity(string(self)).compareTo(quantity('1Mi')) >= 0 || quantity(string(self)).compareTo(quantity('0')) <= 0
               metadata:
                 additionalProperties:
                   maxLength: 4096
@@ -235,6 +256,9 @@ spec:
                 type: Ready
             description: Observed state of the stream.
             properties:
+              account:
+                description: The account that a StreamCluster in another namespace has bound this object to.
+                type: string
               bytes:
                 description: Size of the messages in bytes; as recent as `messages`.
                 format: int64
@@ -587,6 +611,64 @@ spec:
                     pod:
                       description: Pod of that node, if it runs in this cluster.
                       type: string
+                    progress:
+                      description: Present during a replay, a catch-up or a snapshot transfer.
+                      properties:
+                        done:
+                          description: Entries or bytes so far.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        remainingMs:
+                          description: Milliseconds that the rest of the stage takes at its rate so far. Absent until there is a rate.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        stage:
+                          description: '`Replay` and `CatchUp` count Raft entries, and `SnapshotTransfer` counts bytes.'
+                          enum:
+                          - Replay
+                          - CatchUp
+                          - SnapshotTransfer
+                          type: string
+                        total:
+                          description: Entries or bytes of the whole stage.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                      required:
+                      - done
+                      - stage
+                      - total
+                      type: object
+                    replay:
+                      description: |-
+                        What a crash would replay, up to ten minutes ago. Absent while the replica is not running, and for nodes of
+                        releases that do not report it.
+                      properties:
+                        bytes:
+                          description: Bytes applied since the last completed checkpoint.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        bytesPerSecond:
+                          description: Rate of the replica's last replay of at least 1 MiB. Absent before the first one.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        estimatedMs:
+                          description: Milliseconds that replaying `bytes` would take at that rate.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        maxBytes:
+                          description: The `maxReplayBytes` that this replica applies. Absent if it applies none.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                      required:
+                      - bytes
+                      type: object
                     role:
                       description: Role in the Raft group.
                       enum:
@@ -673,6 +755,7 @@ spec:
         - message: spec.bucket is required when metadata.name contains a dot
           rule: has(self.spec.bucket) || !self.metadata.name.contains('.')
     selectableFields:
+    - jsonPath: .spec.clusterRef.namespace
     - jsonPath: .spec.clusterRef.name
     served: true
     storage: true

@@ -73,9 +73,30 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  namespace:
+                    description: |-
+                      Namespace of the StreamCluster, whose `allowedNamespaces` must list the object's. Not for an Account, a Backup
+                      or a Restore. Default: the object's own.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                 type: object
               consumers:
                 description: 'Restore the consumers with their positions. Default: true.'
+                type: boolean
+              exclude:
+                description: Streams to leave out, as `NAME` or `ACCOUNT/NAME`.
+                items:
+                  maxLength: 320
+                  pattern: ^((\$G|[A-Za-z0-9_-]+)/)?[^\s.*>/\\]+$
+                  type: string
+                maxItems: 256
+                type: array
+              ifBackupExists:
+                description: |-
+                  Succeed without restoring anything if `storage` can be read and has no backup, as at a first install.
+                  Excludes `backupID`. Default: false.
                 type: boolean
               job:
                 description: Settings of the Jobs.
@@ -164,6 +185,17 @@ spec:
                         maxLength: 512
                         pattern: ^https?://[^\s@?#]+$
                         type: string
+                      podIdentity:
+                        description: Get the keys from the EKS Pod Identity agent.
+                        properties:
+                          serviceAccountName:
+                            description: The ServiceAccount, in the same namespace, that the Jobs run as. It needs a Pod Identity association.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                        required:
+                        - serviceAccountName
+                        type: object
                       prefix:
                         description: 'Key prefix, such as `prod/nightly`. Give each schedule its own. Default: none.'
                         maxLength: 512
@@ -175,14 +207,41 @@ spec:
                         pattern: ^[A-Za-z0-9_-]+$
                         type: string
                       secretName:
-                        description: Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally `AWS_SESSION_TOKEN`.
+                        description: |-
+                          Secret with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally `AWS_SESSION_TOKEN`. Set exactly one of
+                          this, `webIdentity` and `podIdentity`.
                         maxLength: 253
                         pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
                         type: string
+                      webIdentity:
+                        description: Exchange a ServiceAccount's token for the keys of a role, as with IAM roles for service accounts (IRSA).
+                        properties:
+                          roleARN:
+                            description: |-
+                              The role to assume, with a projected token for the audience `sts.amazonaws.com`. Default: the role and the token
+                              that the EKS webhook injects for the ServiceAccount's annotation.
+                            maxLength: 2048
+                            pattern: ^arn:[A-Za-z0-9:/_+=,.@-]+$
+                            type: string
+                          serviceAccountName:
+                            description: The ServiceAccount, in the same namespace, that the Jobs run as.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                            type: string
+                          stsEndpoint:
+                            description: 'URL of the token service. Default: AWS STS in the bucket''s region.'
+                            maxLength: 512
+                            pattern: ^https://[^\s@?#]+$
+                            type: string
+                        required:
+                        - serviceAccountName
+                        type: object
                     required:
                     - bucket
-                    - secretName
                     type: object
+                    x-kubernetes-validations:
+                    - message: s3 needs exactly one of secretName, webIdentity and podIdentity
+                      rule: '(has(self.secretName) ? 1 : 0) + (has(self.webIdentity) ? 1 : 0) + (has(self.podIdentity) ? 1 : 0) == 1'
                 type: object
                 x-kubernetes-validations:
                 - message: storage needs exactly one of s3 and persistentVolumeClaim
@@ -219,10 +278,14 @@ spec:
             - storage
             type: object
             x-kubernetes-validations:
+            - message: 'clusterRef.namespace is not allowed: create a Restore in its StreamCluster''s namespace'
+              rule: '!has(self.clusterRef) || !has(self.clusterRef.__namespace__)'
             - message: streams cannot be combined with accounts; write ACCOUNT/NAME
               rule: '!has(self.streams) || !has(self.accounts)'
             - message: newName, subjects and upToSequence need exactly one entry in streams
               rule: (has(self.streams) && size(self.streams) == 1) || !(has(self.newName) || has(self.subjects) || has(self.upToSequence))
+            - message: 'ifBackupExists cannot be combined with backupID: a backup that is named must exist'
+              rule: '!(has(self.ifBackupExists) && self.ifBackupExists && has(self.backupID))'
             - message: a Restore is immutable; create another
               rule: self == oldSelf
           status:
@@ -298,8 +361,28 @@ spec:
                   message:
                     description: What failed, and where.
                     type: string
+                  partial:
+                    description: Set if the run stored a backup that lacks some streams.
+                    properties:
+                      id:
+                        description: ID of the backup in its storage.
+                        type: string
+                      missing:
+                        description: The streams that it lacks, as `NAME` or `ACCOUNT/NAME`. Of many, only the first are listed.
+                        items:
+                          type: string
+                        type: array
+                      missingCount:
+                        description: Number of streams that it lacks.
+                        format: int64
+                        minimum: 0.0
+                        type: integer
+                    required:
+                    - id
+                    - missingCount
+                    type: object
                   reason:
-                    description: The cause, such as `AccessDenied`, `StreamExists` or `DeadlineExceeded`.
+                    description: The cause, such as `AccessDenied`, `StreamExists`, `Partial` or `DeadlineExceeded`.
                     type: string
                 required:
                 - finishedAt
@@ -319,6 +402,18 @@ spec:
                     description: When the Job completed.
                     format: date-time
                     type: string
+                  fromEarlier:
+                    description: |-
+                      The streams that a Restore took from earlier backups, because its own was partial. Of many, only the first are
+                      listed.
+                    items:
+                      type: string
+                    type: array
+                  fromEarlierCount:
+                    description: Number of streams that a Restore took from earlier backups.
+                    format: int64
+                    minimum: 0.0
+                    type: integer
                   id:
                     description: ID of the backup in its storage.
                     type: string
@@ -330,6 +425,9 @@ spec:
                     format: int64
                     minimum: 0.0
                     type: integer
+                  noBackup:
+                    description: True if a Restore with `ifBackupExists` found no backup, and so restored nothing.
+                    type: boolean
                   startedAt:
                     description: When the Job was created. A backup has every message acknowledged before then.
                     format: date-time

@@ -85,7 +85,9 @@ spec:
               Field names follow NACK's `Stream`, but some defaults differ: migrate with `kubectl headwater convert`.
             properties:
               account:
-                description: 'Name, on the server, of the account that holds the stream. Immutable. Default: `$G`.'
+                description: |-
+                  Name, on the server, of the account that holds the stream. Immutable. Default: `$G`, or the one
+                  that a StreamCluster in another namespace binds this namespace to.
                 maxLength: 64
                 minLength: 1
                 pattern: ^([A-Za-z0-9_-]+|\$G)$
@@ -125,7 +127,7 @@ spec:
               clusterRef:
                 default:
                   name: headwater
-                description: The StreamCluster, in the same namespace, that hosts this stream. Immutable.
+                description: The StreamCluster that hosts this stream. Immutable.
                 properties:
                   name:
                     default: headwater
@@ -133,10 +135,20 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  namespace:
+                    description: |-
+                      Namespace of the StreamCluster, whose `allowedNamespaces` must list the object's. Not for an Account, a Backup
+                      or a Restore. Default: the object's own.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: 'clusterRef.name is immutable: data does not move between clusters'
                   rule: self.name == oldSelf.name
+                - message: 'clusterRef.namespace is immutable: data does not move between clusters'
+                  rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
               deletionPolicy:
                 description: |-
                   What happens to the data when the object is deleted: `Retain` keeps the stream on the server,
@@ -195,6 +207,13 @@ spec:
                 minimum: -1.0
                 pattern: ^([0-9]{1,18}|[0-9]{1,9}(\.[0-9]{1,3})?(k|Ki|Mi?|Gi?)|[0-9]{1,6}(\.[0-9]{1,3})?Ti?|[0-9]{1,3}(\.[0-9]{1,3})?Pi?)$
                 x-kubernetes-int-or-string: true
+              maxConsumers:
+                description: |-
+                  Maximum number of consumers; -1 or 0 is unlimited. Lowering it deletes none. If the field was never set, a limit
+                  that a client set stays. Default: -1.
+                format: int64
+                minimum: -1.0
+                type: integer
               maxMsgSize:
                 description: |-
                   Maximum message size with headers, in bytes or as a quantity such as `1Mi`; -1 or 0 is the server's limit.
@@ -216,6 +235,18 @@ spec:
                 format: int64
                 minimum: -1.0
                 type: integer
+              maxReplayBytes:
+                description: |-
+                  Limit on what a replica replays after a crash, in bytes or as a quantity: at least `1Mi`, or -1 or 0 for none.
+                  Replicas checkpoint at half of it, and exceed it only if the other half arrives during a checkpoint.
+                  Default: -1.
+                maxLength: 32
+                minimum: -1.0
+                pattern: ^([0-9]{1,18}|[0-9]{1,9}(\.[0-9]{1,3})?(k|Ki|Mi?|Gi?)|[0-9]{1,6}(\.[0-9]{1,3})?Ti?|[0-9]{1,3}(\.[0-9]{1,3})?Pi?)$
+                x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: maxReplayBytes must be at least 1Mi, or -1 for no limit
+                  rule: quantity(string(self)).compareTo(quantity('1Mi')) >= 0 || quantity(string(self)).compareTo(quantity('0')) <= 0
               metadata:
                 additionalProperties:
                   maxLength: 4096
@@ -589,6 +620,9 @@ spec:
                 type: Ready
             description: Observed state of the stream.
             properties:
+              account:
+                description: The account that a StreamCluster in another namespace has bound this object to.
+                type: string
               bytes:
                 description: Size of the messages in bytes; as recent as `messages`.
                 format: int64
@@ -941,6 +975,64 @@ spec:
                     pod:
                       description: Pod of that node, if it runs in this cluster.
                       type: string
+                    progress:
+                      description: Present during a replay, a catch-up or a snapshot transfer.
+                      properties:
+                        done:
+                          description: Entries or bytes so far.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        remainingMs:
+                          description: Milliseconds that the rest of the stage takes at its rate so far. Absent until there is a rate.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        stage:
+                          description: '`Replay` and `CatchUp` count Raft entries, and `SnapshotTransfer` counts bytes.'
+                          enum:
+                          - Replay
+                          - CatchUp
+                          - SnapshotTransfer
+                          type: string
+                        total:
+                          description: Entries or bytes of the whole stage.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                      required:
+                      - done
+                      - stage
+                      - total
+                      type: object
+                    replay:
+                      description: |-
+                        What a crash would replay, up to ten minutes ago. Absent while the replica is not running, and for nodes of
+                        releases that do not report it.
+                      properties:
+                        bytes:
+                          description: Bytes applied since the last completed checkpoint.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        bytesPerSecond:
+                          description: Rate of the replica's last replay of at least 1 MiB. Absent before the first one.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        estimatedMs:
+                          description: Milliseconds that replaying `bytes` would take at that rate.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                        maxBytes:
+                          description: The `maxReplayBytes` that this replica applies. Absent if it applies none.
+                          format: int64
+                          minimum: 0.0
+                          type: integer
+                      required:
+                      - bytes
+                      type: object
                     role:
                       description: Role in the Raft group.
                       enum:
@@ -1027,6 +1119,7 @@ spec:
         - message: spec.name is required when metadata.name contains a dot, because a stream name may not
           rule: has(self.spec.name) || !self.metadata.name.contains('.')
     selectableFields:
+    - jsonPath: .spec.clusterRef.namespace
     - jsonPath: .spec.clusterRef.name
     served: true
     storage: true

@@ -75,10 +75,20 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  namespace:
+                    description: |-
+                      Namespace of the StreamCluster, whose `allowedNamespaces` must list the object's. Not for an Account, a Backup
+                      or a Restore. Default: the object's own.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: 'clusterRef.name is immutable: data does not move between clusters'
                   rule: self.name == oldSelf.name
+                - message: 'clusterRef.namespace is immutable: data does not move between clusters'
+                  rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
               jetstream:
                 description: 'Whether its clients may manage streams and consumers. Default: true.'
                 type: boolean
@@ -90,9 +100,8 @@ spec:
                 type: integer
               maxConsumers:
                 description: 'Maximum consumers of each stream. Default: unlimited.'
-                format: int32
-                maximum: 2147483647.0
-                minimum: 1.0
+                format: int64
+                minimum: -1.0
                 type: integer
               maxMemory:
                 description: 'Like `maxStorage`, for streams with `storage: memory`. Default: -1.'
@@ -124,6 +133,8 @@ spec:
                 type: string
             type: object
             x-kubernetes-validations:
+            - message: 'clusterRef.namespace is not allowed: create an Account in its StreamCluster''s namespace'
+              rule: '!has(self.clusterRef) || !has(self.clusterRef.__namespace__)'
             - fieldPath: .jetstream
               message: an account without JetStream takes only maxConnections
               rule: '!has(self.jetstream) || self.jetstream || !(has(self.maxStreams) || has(self.maxConsumers) || has(self.maxStorage) || has(self.maxMemory))'
@@ -137,6 +148,9 @@ spec:
                 type: Ready
             description: Observed state of the object.
             properties:
+              account:
+                description: The account that a StreamCluster in another namespace has bound this object to.
+                type: string
               conditions:
                 description: Conditions of the object.
                 items:

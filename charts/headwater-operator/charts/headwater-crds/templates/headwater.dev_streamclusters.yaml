@@ -90,6 +90,40 @@ spec:
                 description: Affinity of the pods, as in a pod's spec.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              allowedNamespaces:
+                description: |-
+                  Other namespaces whose Streams, Consumers, buckets and Users may use this cluster, each in an account of its
+                  own. A change restarts no pod. Default: none.
+                items:
+                  description: A namespace, and the one account that its objects can reach.
+                  properties:
+                    account:
+                      description: Name, on the server, of its account, which an Account or the nodes' auth file must define. Not `$G` or `$SYS`.
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^([A-Za-z0-9_-]+|\$G|\$SYS)$
+                      type: string
+                      x-kubernetes-validations:
+                      - message: $G and $SYS have rights over the whole cluster; give the namespace an account of its own
+                        rule: '!self.startsWith(''$'')'
+                    name:
+                      description: Name of the namespace.
+                      maxLength: 63
+                      minLength: 1
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                  required:
+                  - account
+                  - name
+                  type: object
+                maxItems: 200
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: two namespaces cannot share an account
+                  rule: self.all(a, self.exists_one(b, b.account == a.account))
               auth:
                 description: 'Client authentication. Default: none.'
                 properties:
@@ -101,6 +135,13 @@ spec:
                 required:
                 - secretName
                 type: object
+              awaitRestore:
+                description: |-
+                  Name of a Restore in the same namespace. While the cluster has no stream, none is created from a manifest until
+                  that Restore exists, so the manifests can be applied in any order. Allowed with `external`. Default: none.
+                maxLength: 45
+                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                type: string
               config:
                 description: Node configuration. A change triggers a rolling restart.
                 properties:
@@ -211,7 +252,9 @@ spec:
                       rule: '!string(self).startsWith(''-'') && !string(self).endsWith(''m'')'
                 type: object
               external:
-                description: Connects to nodes that the operator does not run. Excludes every other field.
+                description: |-
+                  Connects to nodes that the operator does not run. Excludes every other field but `allowedNamespaces`,
+                  `awaitRestore` and `streamPolicy`.
                 properties:
                   adminTokenSecretRef:
                     description: Secret, in the same namespace, with the admin token. Without it, calls carry no token.
@@ -312,6 +355,52 @@ spec:
                 x-kubernetes-validations:
                 - message: podLabels starting with headwater.dev/ or app.kubernetes.io/ are the operator's
                   rule: self.all(k, !k.startsWith('headwater.dev/') && !k.startsWith('app.kubernetes.io/'))
+              podServices:
+                description: 'One Service for each pod, named after it, for clients outside Kubernetes. Default: none.'
+                properties:
+                  advertise:
+                    description: |-
+                      `HOST:PORT` that each node advertises to clients, with `{pod}` for its pod's name or `{ordinal}` for the number
+                      in it, like `{pod}.nats.example.com:4222`. A change triggers a rolling restart. Default: the pod's DNS name.
+                    maxLength: 260
+                    type: string
+                    x-kubernetes-validations:
+                    - message: podServices.advertise must be HOST:PORT, and its only placeholders are {pod} and {ordinal}
+                      rule: self.matches('^([A-Za-z0-9.-]|[{]pod[}]|[{]ordinal[}])+:([0-9]|[{]ordinal[}])+$')
+                    - message: podServices.advertise needs {pod} or {ordinal}, so that each node has its own address
+                      rule: self.contains('{pod}') || self.contains('{ordinal}')
+                  enabled:
+                    description: 'With false, the Services are deleted and the other fields have no effect. Default: true.'
+                    type: boolean
+                  service:
+                    description: |-
+                      Patch for each Service, like `spec.service`. `{pod}` and `{ordinal}` are replaced in its values, also in a
+                      quoted `port` or `nodePort`.
+                    properties:
+                      metadata:
+                        description: Additional labels and annotations.
+                        properties:
+                          annotations:
+                            additionalProperties:
+                              maxLength: 16384
+                              type: string
+                            description: Additional annotations.
+                            maxProperties: 64
+                            type: object
+                          labels:
+                            additionalProperties:
+                              maxLength: 63
+                              type: string
+                            description: Additional labels.
+                            maxProperties: 64
+                            type: object
+                        type: object
+                      spec:
+                        description: 'Merged into the generated spec. `$patch: replace` in a map replaces it, and `$patch: delete` removes it.'
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    type: object
+                type: object
               podTemplate:
                 description: |-
                   Patch for the pod template: sidecars, init containers, environment, volumes, priority, security context. The
@@ -352,14 +441,14 @@ spec:
                 - secretName
                 type: object
               replicas:
-                description: 'Number of nodes: 1, 3 or 5. Default: 3.'
+                description: 'Number of nodes: 1, 3, 5, 7 or 9. Default: 3.'
                 format: int32
-                maximum: 5.0
+                maximum: 9.0
                 minimum: 1.0
                 type: integer
                 x-kubernetes-validations:
-                - message: 'replicas must be 1, 3 or 5: an even number tolerates no more failures than the odd one below it'
-                  rule: self in [1, 3, 5]
+                - message: 'replicas must be 1, 3, 5, 7 or 9: an even number tolerates no more failures than the odd one below it'
+                  rule: self in [1, 3, 5, 7, 9]
               resources:
                 description: Resource requests and limits of each pod.
                 properties:
@@ -432,6 +521,49 @@ spec:
                     - HealthGated
                     - Manual
                     type: string
+                  window:
+                    description: 'When the restart of a working pod may begin. Repairs and rollbacks do not wait for it. Default: at any time.'
+                    properties:
+                      days:
+                        description: 'Days on which the window opens, such as `Saturday`. Default: every day.'
+                        items:
+                          description: A day of the week.
+                          enum:
+                          - Monday
+                          - Tuesday
+                          - Wednesday
+                          - Thursday
+                          - Friday
+                          - Saturday
+                          - Sunday
+                          type: string
+                        maxItems: 7
+                        minItems: 1
+                        type: array
+                      duration:
+                        description: How long it stays open, like `4h`; from 1m to 168h.
+                        maxLength: 32
+                        minLength: 2
+                        pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                        type: string
+                        x-kubernetes-validations:
+                        - message: window.duration must be between 1m and 168h
+                          rule: duration(self) >= duration('1m') && duration(self) <= duration('168h')
+                      start:
+                        description: Local time at which it opens, from `00:00` to `23:59`.
+                        maxLength: 5
+                        pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
+                        type: string
+                      timeZone:
+                        description: 'IANA name of the time zone of `days` and `start`, such as `Europe/Berlin`. Default: UTC.'
+                        maxLength: 64
+                        minLength: 1
+                        pattern: ^[A-Za-z][A-Za-z0-9/_+-]*$
+                        type: string
+                    required:
+                    - duration
+                    - start
+                    type: object
                 type: object
               security:
                 description: TLS between nodes, and protection of the admin port. Nodes of release 0.1.0 (level 2) support none of it.
@@ -515,7 +647,7 @@ spec:
                 description: Persistent volume of each node.
                 properties:
                   size:
-                    description: 'Volume size; can only grow. Default: 10Gi.'
+                    description: 'Volume size. A larger one expands the volumes; one below their actual size changes nothing. Default: 10Gi.'
                     maxLength: 32
                     minLength: 1
                     pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
@@ -524,6 +656,29 @@ spec:
                     description: 'StorageClass name. Immutable. Default: the default StorageClass.'
                     maxLength: 253
                     minLength: 1
+                    type: string
+                  whenScaled:
+                    description: |-
+                      What happens to the PVC of a node that a scale-in has removed: `Retain` or `Delete`. `Delete` needs the
+                      operator's chart value `rbac.deleteVolumes`. Default: Retain.
+                    enum:
+                    - Retain
+                    - Delete
+                    type: string
+                type: object
+              streamPolicy:
+                description: |-
+                  What the cluster's Streams, KeyValues and ObjectStores may ask for. It does not bind NATS clients. A change
+                  restarts no pod.
+                properties:
+                  minSyncMode:
+                    description: |-
+                      Weakest `syncMode` allowed; `always` is the strongest and `noWait` the weakest. An object below it is Stalled,
+                      and its stream is not created, adopted or weakened. Default: no limit.
+                    enum:
+                    - always
+                    - interval
+                    - noWait
                     type: string
                 type: object
               tls:
@@ -615,7 +770,7 @@ spec:
                     type: boolean
                   enabled:
                     description: |-
-                      Authenticate clients with this namespace's Account and User objects, in addition to the file of `auth`. A change
+                      Authenticate clients with Account and User objects, in addition to the file of `auth`. A change
                       triggers a rolling restart.
                     type: boolean
                 required:
@@ -624,8 +779,8 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .external
-              message: 'external excludes every other field: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.security) || has(self.remotes))'
+              message: 'external excludes every other field but allowedNamespaces, awaitRestore and streamPolicy: nodes that run elsewhere are not the operator''s to run'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes))'
             - fieldPath: .users
               message: 'this cluster admits clients without credentials: set users.allowAnonymous to true to keep them, or to false to lock them out'
               rule: '!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)'
@@ -638,9 +793,6 @@ spec:
             - fieldPath: .storage
               message: storage.storageClassName is immutable
               rule: '(has(self.storage) && has(self.storage.storageClassName) ? self.storage.storageClassName : '''') == (has(oldSelf.storage) && has(oldSelf.storage.storageClassName) ? oldSelf.storage.storageClassName : '''')'
-            - fieldPath: .storage
-              message: storage.size can only grow (it is 10Gi where it is not given)
-              rule: 'quantity(has(self.storage) && has(self.storage.size) ? self.storage.size : ''10Gi'').compareTo(quantity(has(oldSelf.storage) && has(oldSelf.storage.size) ? oldSelf.storage.size : ''10Gi'')) >= 0'
           status:
             default:
               conditions:
@@ -837,6 +989,9 @@ spec:
                 items:
                   description: Observed state of a pod and its Headwater node.
                   properties:
+                    advertisedAddress:
+                      description: Address that the node advertises to clients.
+                      type: string
                     bootId:
                       description: ID that changes each time the node starts.
                       type: string
@@ -914,7 +1069,7 @@ spec:
                     format: int32
                     type: integer
                   voters:
-                    description: Number of voting nodes.
+                    description: 'Number of nodes that vote in the catalog''s Raft group: up to five.'
                     format: int32
                     minimum: 0.0
                     type: integer
@@ -970,8 +1125,15 @@ spec:
                   lastGoodRevision:
                     description: Revision that pods return to if a change fails. Absent if there is none, or the format level rules it out.
                     type: string
+                  pausedBy:
+                    description: 'Who paused rolling restarts: the user of `kubectl headwater roll --pause`, `spec.rollout.paused`, or both.'
+                    type: string
                   revision:
                     description: Revision that the spec describes.
+                    type: string
+                  windowOpensAt:
+                    description: When `rollout.window` opens next. Present only while a rolling restart waits for it.
+                    format: date-time
                     type: string
                 required:
                 - revision

@@ -61,7 +61,9 @@ spec:
             description: A login to a Headwater cluster. It may do only what `grants` and `permissions` allow.
             properties:
               account:
-                description: 'Name, on the server, of the user''s account. Immutable. Default: `$G`.'
+                description: |-
+                  Name, on the server, of the user's account. Immutable. Default: `$G`, or the one
+                  that a StreamCluster in another namespace binds this namespace to.
                 maxLength: 64
                 minLength: 1
                 pattern: ^([A-Za-z0-9_-]+|\$G|\$SYS)$
@@ -69,7 +71,7 @@ spec:
               clusterRef:
                 default:
                   name: headwater
-                description: The StreamCluster, in the same namespace, that this user logs in to. Immutable.
+                description: The StreamCluster that this user logs in to. Immutable.
                 properties:
                   name:
                     default: headwater
@@ -77,12 +79,22 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  namespace:
+                    description: |-
+                      Namespace of the StreamCluster, whose `allowedNamespaces` must list the object's. Not for an Account, a Backup
+                      or a Restore. Default: the object's own.
+                    maxLength: 63
+                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: clusterRef.name is immutable
                   rule: self.name == oldSelf.name
+                - message: clusterRef.namespace is immutable
+                  rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
               grants:
-                description: Access to objects of the same cluster and account.
+                description: Access to objects of the same namespace, cluster and account.
                 properties:
                   consume:
                     description: Consumers to receive and acknowledge messages from, by object name.
@@ -273,6 +285,9 @@ spec:
                 type: Ready
             description: Observed state of the object.
             properties:
+              account:
+                description: The account that a StreamCluster in another namespace has bound this object to.
+                type: string
               conditions:
                 description: Conditions of the object.
                 items:
@@ -353,6 +368,7 @@ spec:
         - message: metadata.name may have at most 128 characters
           rule: size(self.metadata.name) <= 128
     selectableFields:
+    - jsonPath: .spec.clusterRef.namespace
     - jsonPath: .spec.clusterRef.name
     - jsonPath: .spec.account
     served: true
