@@ -121,10 +121,10 @@ fn is_due(shown: Option<&Condition>, wanted: Option<&Condition>, age: Option<Dur
     essence(shown) != essence(wanted) && age.is_none_or(|age| age >= REWRITE_PAUSE)
 }
 
-/// Whether another operator manages the object's cluster, and so its condition.
+/// Whether another operator may manage the object's cluster, and so its condition.
 async fn belongs_to_another<K: Reported>(context: &Context, object: &K) -> bool {
     let (namespace, name) = object.home();
-    let Some(cluster) = context.cached_cluster(namespace, name) else { return false };
+    let Some(cluster) = context.cached_cluster(namespace, name) else { return !context.watches(namespace) };
     matches!(Box::pin(context.claims.of(&cluster)).await, Claim::Theirs(_))
 }
 
