@@ -147,6 +147,13 @@ groups:
         annotations:
           summary: The operator cannot work on {{ $labels.kind }} objects
           description: The Kubernetes API refuses it or does not answer.
+      - alert: HeadwaterCRDMissing
+        expr: max by (namespace, crd) (headwater_operator_crd_missing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The CRD {{ $labels.crd }} is not installed
+          description: Objects of that kind cannot be applied. Their data stays on the nodes.
       - alert: HeadwaterObjectBlocked
         expr: sum by (namespace, kind, reason) (headwater_operator_conditions{condition="Reconciling", status="True", reason!="Running"}) > 0
         for: 15m

@@ -95,6 +95,10 @@
   within: 690
   series:
     'headwater_operator_reconciles_total{kind="stream",outcome="error"}': [2, 2+1]
+- alert: HeadwaterCRDMissing
+  within: 315
+  series:
+    'headwater_operator_crd_missing{crd="streams.headwater.dev"}': [0, 1]
 - alert: HeadwaterObjectBlocked
   within: 915
   series:
