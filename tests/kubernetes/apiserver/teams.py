@@ -57,6 +57,10 @@ def messages(cluster: Cluster, user: Login, stream: str = "SALES") -> int:
     return int(json.loads(cluster.nats(user, f"request --raw $JS.API.STREAM.INFO.{stream} {{}}"))["state"]["messages"])
 
 
+def sharing_warning(name: str, space: str) -> str:
+    return condition(get(resource("StreamCluster"), name, space), "SharingIncomplete")[1]
+
+
 def teams_share_a_cluster(world: World) -> None:
     """no namespace is allowed by default; allowed ones get their own streams, logins and Secrets from one manifest"""
     cluster = started(world)
@@ -89,10 +93,10 @@ def teams_share_a_cluster(world: World) -> None:
     expect([messages(cluster, bank, name) for name in ("SALES", "KV_carts")] == [0, 0], "the teams share a stream")
 
     expect(get("statefulset", "headwater", PLATFORM)["spec"] == template, "the pod template changed")
-    clients = get("networkpolicy", "headwater", PLATFORM)["spec"]["ingress"][0]
+    policy = json.loads(kubectl("get", "networkpolicy", "headwater", "-n", PLATFORM, "-o", "json")[0])
+    clients = policy["spec"]["ingress"][0]
     expect(clients == {"ports": [{"port": 4222, "protocol": "TCP"}]}, f"the client port is restricted: {clients}")
-    warning = functools.partial(get, resource("StreamCluster"), "headwater", PLATFORM)
-    wait_until(TIMEOUT, "a warning", lambda: "tokenForReads" in condition(warning(), "SharingIncomplete")[2])
+    cluster.until("a warning", lambda: sharing_warning("headwater", PLATFORM) == "AdminReadsOpen")
 
 
 def the_api_server_keeps_the_boundary(_: World) -> None:
@@ -194,7 +198,7 @@ def a_restore_holds_a_teams_stream(world: World) -> None:
 
 
 def an_operator_of_one_namespace_says_so(world: World) -> None:
-    """an operator with watch.namespace reports that it cannot serve the reference, and yields to one that can"""
+    """an operator with watch.namespace serves no reference from or to its namespace, says so, and yields to one that can"""
     cluster = started(world)
     values = (f"watch.namespace={LONER}", f"fullnameOverride={LONER}")
     templates = ("serviceaccount.yaml", "rbac-namespaced.yaml", "lease-role.yaml")
@@ -205,10 +209,17 @@ def an_operator_of_one_namespace_says_so(world: World) -> None:
         for kind in kinds:
             join(LONER, kind, "mine")
             cluster.reaches(kind, "mine", "ClusterNotFound", "watch.namespace", space=LONER)
+        external = {"clientURL": f"nats://127.0.0.1:{world.nodes[0].listen}", "adminURLs": [world.nodes[0].url()]}
+        allowed = [{"name": OUTSIDER, "account": "outsider"}]
+        declare("StreamCluster", "local", space=LONER, external=external, allowedNamespaces=allowed)
+        cluster.until("a warning", lambda: sharing_warning("local", LONER) == "NamespacesNotWatched")
         everywhere = world.start_operator()
         try:
             for kind in kinds:
                 cluster.reaches(kind, "mine", space=LONER)
+                declare(kind, "unseen", space=OUTSIDER, clusterRef={"name": "local", "namespace": LONER})
+                cluster.reaches(kind, "unseen", "NotAllowed", "watches only that namespace", space=OUTSIDER)
+            kubectl("delete", "-n", LONER, resource("StreamCluster"), "local")
             for kind, change in zip(kinds, ({"maxMsgs": 1}, {"privateInbox": True}), strict=True):
                 with Watch(resource(kind), "mine", LONER) as watch:
                     join(LONER, kind, "mine", **change)
@@ -240,7 +251,7 @@ def a_changed_binding_revokes_and_keeps_the_data(world: World) -> None:
     expect(messages(cluster, shop) == 1 and is_at("Stream", "fresh", "NotAllowed", space=SHOP), "it is not as it was")
     kubectl("delete", "-n", SHOP, resource("Stream"), "ledger", f"--timeout={TIMEOUT}s")
     cluster.until("an allowed object deletes its stream", lambda: not exists(cluster, "shop", "ledger"))
-    cluster.until("the namespace is gone", lambda: not get("namespace", BANK))
+    cluster.until("the namespace is gone", lambda: not kubectl("get", "namespace", BANK, "--ignore-not-found")[0])
     expect(exists(cluster, "bank", "ledger"), "a namespace that is not allowed deleted a stream")
 
 
