@@ -122,9 +122,11 @@ fn every_wait_of_a_cluster_says_what_to_do() {
 
 #[test]
 fn every_setting_is_named_by_a_field_of_the_kinds_crd() {
+    let crds = crd::all();
     let has_field = |kind: Kind, field: &str| {
-        let found = crd::all().into_iter().find(|crd| crd.spec.names.kind == format!("{kind:?}")).unwrap();
-        json!(found.spec.versions[0].schema)["openAPIV3Schema"]["properties"]["spec"]["properties"][field].is_object()
+        let found = crds.iter().find(|crd| crd.spec.names.kind == format!("{kind:?}")).unwrap();
+        let root = found.spec.versions[0].schema.as_ref().unwrap().open_api_v3_schema.as_ref().unwrap();
+        root.properties.as_ref().unwrap()["spec"].properties.as_ref().unwrap().contains_key(field)
     };
     let all = desired_state(
         "description: d, storage: memory, retention: interest, replicas: 3, maxMsgs: 1, maxBytes: 1, maxMsgSize: 1, \
