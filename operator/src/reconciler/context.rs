@@ -191,6 +191,8 @@ pub(crate) struct Note {
     pub(crate) other_operator: Option<String>,
     /// The last reconcile found nothing to do or wait for, so the next may use cached observations.
     pub(crate) is_settled: bool,
+    /// The object has changed since its last reconcile began.
+    pub(crate) is_edited: bool,
     /// When this process first saw that it is being deleted.
     pub(crate) deletion_seen: Option<Instant>,
     /// The nodes whose earlier recoveries still lack their events, so that their last one must stay out of the status.
@@ -228,6 +230,7 @@ impl Notes {
             test_writes: Vec::new(),
             other_operator: None,
             is_settled: false,
+            is_edited: false,
             deletion_seen: None,
             unreported_recoveries: Vec::new(),
             touched: now,

@@ -88,7 +88,11 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
         .inspect({
             // An edit or a pause stops the stream's steps at once, however many reconciles are queued.
             let context = Arc::clone(&context);
-            move |object| object.iter().filter_map(ResourceExt::uid).for_each(|uid| context.waves.leave(&uid))
+            move |object| {
+                let Some(uid) = object.as_ref().ok().and_then(ResourceExt::uid) else { return };
+                context.note(&uid, |note| note.is_edited = true);
+                context.waves.leave(&uid);
+            }
         });
     let released = context.waves.released(K::KIND).map(|metadata| Ok(metadata.into_response_partial::<K>()));
     let (subscriber, clusters) = mpsc::unbounded::<Guarded<StreamCluster>>();

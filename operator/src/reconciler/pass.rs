@@ -50,6 +50,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 pub(crate) async fn reconcile<K: Object>(context: &Context, object: &K) -> kube_client::Result<Next> {
     let pass = Pass { context, object, uid: object.uid().unwrap_or_default() };
     context.waves.leave(&pass.uid);
+    context.note(&pass.uid, |note| note.is_edited = false);
     if context.note(&pass.uid, |note| std::mem::take(&mut note.is_settled))
         && let Some(next) = Box::pin(pass.check_cached()).await?
     {

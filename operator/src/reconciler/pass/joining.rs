@@ -54,7 +54,10 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let mut shared = computed.shared().into_owned();
         wave::announce(&mut shared);
         self.publish(computed.with_shared(shared)).await?;
-        self.context.waves.join(&observation.key, member);
+        // An edit in the meantime has queued another reconcile.
+        if !self.context.note(&self.uid, |note| note.is_edited) {
+            self.context.waves.join(&observation.key, member);
+        }
         Ok(Some(Next::new(Outcome::Progressing, IN_WAVE)))
     }
 }
