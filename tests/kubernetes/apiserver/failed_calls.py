@@ -34,6 +34,8 @@ class Rig:
     world: World
     api: FaultyApi
     history: History
+    # The faults whose call was not made, because that depends on timing.
+    missed: list[str] = field(default_factory=list)
 
     def versions(self, space: str, kind: str, name: str) -> list[Any]:
         return list(self.history.versions[space, kind, name])
@@ -97,7 +99,7 @@ def changes(world: World) -> list[Change]:
     return [
         Change("StreamCluster", Call("patch", "statefulsets", "it"), small, starting),
         Change("StreamCluster", Call("get", "secrets", "headwater-admin"), external(world)["spec"]),
-        # Kubernetes refuses to expand an unbound PVC, which proves that it was asked.
+        # Kubernetes refuses to expand a volume without a StorageClass, which proves that it was asked.
         Change("StreamCluster", growth, large, ("Stalled", "cannot grow"), (small, starting)),
         Change("Stream", Call("list", "restores"), stream),
         Change("Stream", Call("patch", "streams", "it"), goal=None, before=(stream, ("Ready", "Available"))),
@@ -139,9 +141,18 @@ def attempt(rig: Rig, change: Change, space: str, name: str, faults: dict[Call, 
             wait_until(TIMEOUT, "the failure shows", partial(is_shown, call, fault))
     finally:
         api.faults[space] = {}
+    rig.missed += [f"{change.kind}: {call.verb} {call.plural}" for call in faults if not api.hits[space]]
     wait_until(TIMEOUT, "the change is seen", lambda: len(rig.versions(*it)) > start)
     rig.reaches(*it, change.goal)
     return set(api.calls[space]) - {REPORT}
+
+
+def volume(space: str) -> Any:
+    """A PersistentVolume that is reserved for the first pod."""
+    claim = {"namespace": space, "name": "data-it-0"}
+    spec = {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/unused"}}
+    metadata = {"name": space}
+    return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": {**spec, "claimRef": claim}}
 
 
 def attempt_alone(rig: Rig, change: Change, faults: dict[Call, Fault]) -> set[Call]:
@@ -152,16 +163,16 @@ def attempt_alone(rig: Rig, change: Change, faults: dict[Call, Fault]) -> set[Ca
         if change.kind == "StreamCluster"
         else [manifest("StreamCluster", "headwater", **external(rig.world)["spec"])]
     )
-    create_namespace(rig.world, space, *clusters)
+    has_pod = change.kind == "StreamCluster" and "external" not in change.spec
+    create_namespace(rig.world, space, *clusters, *([volume(space)] if has_pod and change.before else []))
     try:
         if clusters:
             rig.reaches(space, "StreamCluster", "headwater")
         if change.before:
             change.declare(space, "it", change.before[0])
             rig.reaches(space, change.kind, "it", change.before[1])
-        has_pod = change.kind == "StreamCluster" and "external" not in change.spec
         if has_pod and change.before:
-            wait_until(TIMEOUT, "the PVC exists", lambda: get("pvc", "data-it-0", space))
+            wait_until(TIMEOUT, "the PVC is bound", lambda: "Bound" in str(get("pvc", "data-it-0", space)))
         calls = attempt(rig, change, space, "it", faults)
         if has_pod:
             wait_until(TIMEOUT, "the pod exists", lambda: get("pod", "it-0", space))
@@ -257,4 +268,4 @@ def a_failed_call_shows_and_is_retried(world: World) -> Any:
         problems = [text for _, texts in results for text in texts]
         expect(not problems, "\n  ".join(problems))
         steady.result()
-    return f"{sum(count for count, _ in results)} faults"
+    return f"{sum(count for count, _ in results)} faults; not reached: {sorted(rig.missed)}"

@@ -110,12 +110,13 @@ class History:
     def __init__(self, port: int, token: str, kinds: list[str]) -> None:
         self.versions: dict[tuple[str, str, str], list[Any]] = defaultdict(list)
         for kind in kinds:
-            url = f"http://127.0.0.1:{port}/apis/headwater.dev/v1alpha1/{kind.lower()}s?watch=true"
+            url = f"http://127.0.0.1:{port}/apis/headwater.dev/v1alpha1/{kind.lower()}s?watch=true&resourceVersion=0"
             watch = urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"}))
             threading.Thread(target=self._follow, args=(kind, watch), daemon=True).start()
 
     def _follow(self, kind: str, watch: Any) -> None:
         for event in map(json.loads, watch):
+            assert event["type"] != "ERROR", event
             metadata = event["object"]["metadata"]
             version = None if event["type"] == "DELETED" else event["object"]
             self.versions[metadata.get("namespace"), kind, metadata.get("name")].append(version)
