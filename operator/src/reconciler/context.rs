@@ -191,6 +191,8 @@ pub(crate) struct Note {
     pub(crate) other_operator: Option<String>,
     /// The last reconcile found nothing to do or wait for, so the next may use cached observations.
     pub(crate) is_settled: bool,
+    /// A hash of the object and of its consumer when they were last found to agree.
+    pub(crate) settled_hash: Option<u64>,
     /// The object has changed since its last reconcile began.
     pub(crate) is_edited: bool,
     /// When this process first saw that it is being deleted.
@@ -230,6 +232,7 @@ impl Notes {
             test_writes: Vec::new(),
             other_operator: None,
             is_settled: false,
+            settled_hash: None,
             is_edited: false,
             deletion_seen: None,
             unreported_recoveries: Vec::new(),

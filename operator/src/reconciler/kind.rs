@@ -30,6 +30,10 @@ pub(crate) trait Object: Reported + Member + 'static {
     fn deletion(&self) -> DeletionPolicy;
     fn published(&self) -> Option<&StatusOf<Self>>;
     fn validate(&self) -> Result<Self::Target, Problems>;
+    /// The object as a Consumer. There are so many of them that a settled one is compared by a hash.
+    fn as_consumer(&self) -> Option<&headwater_crds::Consumer> {
+        (self as &dyn std::any::Any).downcast_ref()
+    }
 }
 
 pub(crate) type StatusOf<K> = <<K as Object>::Target as Target>::Status;

@@ -83,6 +83,11 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return Ok(None);
         }
         let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
+        let hash = self.consumer_hash(&cluster).await;
+        if hash.is_some() && self.context.note(&self.uid, |note| note.settled_hash.take()) == hash {
+            self.context.note(&self.uid, |note| (note.is_settled, note.settled_hash) = (true, hash));
+            return Ok(Some(Next::new(Outcome::Settled, self.context.resync)));
+        }
         let Ok(mut target) = self.object.validate() else { return Ok(None) };
         target.follow_policy(&cluster);
         let observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
@@ -93,7 +98,16 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if planned.step.is_some() || self.pace(&planned, &computed).outcome != Outcome::Settled {
             return Ok(None);
         }
-        self.publish_without_step(&planned, computed).await.map(Some)
+        let next = self.publish_without_step(&planned, computed).await?;
+        // The listing may have been refreshed in between.
+        if hash.is_some() && self.consumer_hash(&cluster).await == hash {
+            self.context.note(&self.uid, |note| note.settled_hash = hash);
+        }
+        Ok(Some(next))
+    }
+
+    async fn consumer_hash(&self, cluster: &StreamCluster) -> Option<u64> {
+        Box::pin(self.context.observer.consumer_hash(cluster, self.object.as_consumer()?)).await
     }
 
     async fn run(&self) -> kube_client::Result<Next> {
