@@ -13,6 +13,7 @@ from gitops_cluster import EXAMPLE, OBJECTS, Site
 from harness import World
 from kinds import apply_all, counted, manifest, patch, poke, resource, typed_case
 from lib import s3
+from lib.fake_s3 import FakeS3
 from lib.kube import TIMEOUT, kubectl, told
 from lib.waiting import expect, wait_until
 
@@ -25,13 +26,13 @@ shard("gitops")
 
 
 @functools.cache
-def storage(world: World) -> s3.S3:
-    return RUNNING.enter_context(s3.serve("weed", world.dir / "gitops-s3"))
+def storage() -> FakeS3:
+    return RUNNING.enter_context(FakeS3())
 
 
 @functools.cache
 def site(world: World, name: str) -> Site:
-    return RUNNING.enter_context(contextlib.closing(Site(world, f"gitops-{name}", storage(world))))
+    return RUNNING.enter_context(contextlib.closing(Site(world, f"gitops-{name}", storage().port)))
 
 
 def consumes(place: Site, text: str) -> None:

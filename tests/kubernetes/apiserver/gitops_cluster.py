@@ -35,8 +35,8 @@ _BLOCKS = itertools.count(20)
 
 
 class Site:
-    def __init__(self, world: World, space: str, storage: s3.S3) -> None:
-        self.world, self.space, self.endpoint = world, space, f"http://127.0.0.1:{storage.port}"
+    def __init__(self, world: World, space: str, s3_port: int) -> None:
+        self.world, self.space, self.endpoint = world, space, f"http://127.0.0.1:{s3_port}"
         self.nodes: list[Any] = []
         self.closed = threading.Event()
         kubectl("create", "namespace", space)
