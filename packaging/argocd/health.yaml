@@ -48,7 +48,7 @@ data:
       return health("Progressing", "Ready")
     end
     for _, type in ipairs({"Reconciling", "RolloutComplete"}) do
-      if because(type, "Paused") or because(type, "OutsideWindow") then
+      if because(type, "Paused") then
         return health("Suspended", type)
       end
     end

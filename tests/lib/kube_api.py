@@ -18,6 +18,7 @@ from urllib.parse import urlencode
 _PATHS = {
     "configmap": "/api/v1/namespaces/{}/configmaps",
     "crd": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+    "cronjob": "/apis/batch/v1/namespaces/{}/cronjobs",
     "event": "/api/v1/namespaces/{}/events",
     "job": "/apis/batch/v1/namespaces/{}/jobs",
     "lease": "/apis/coordination.k8s.io/v1/namespaces/{}/leases",

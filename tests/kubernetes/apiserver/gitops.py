@@ -14,7 +14,7 @@ from harness import World
 from kinds import apply_all, counted, manifest, patch, poke, resource, typed_case
 from lib import s3
 from lib.fake_s3 import FakeS3
-from lib.kube import TIMEOUT, kubectl, told
+from lib.kube import TIMEOUT, get, kubectl, told
 from lib.waiting import expect, wait_until
 
 STORAGE = {"s3": {"bucket": s3.BUCKET, "prefix": "shop", "secretName": "s3"}}
@@ -89,7 +89,7 @@ def the_manifests_come_back_after_a_prune(world: World) -> None:
 
 @typed_case
 def a_failed_restore_holds_backups_only_if_data_is_missing(world: World) -> None:
-    """a Restore that finds its streams in place names fields and releases the schedule; one for a lost stream does not"""
+    """a Restore that fails on intact streams names fields and releases the schedule; one for a lost stream does not"""
     first = site(world, "first")
     first.put(manifest("Restore", "again", storage=STORAGE))
     first.schedule_becomes(suspended=True)
@@ -126,7 +126,7 @@ def a_deferred_roll_is_not_degraded(world: World) -> None:
 def the_manifests_recover_from_a_disaster(world: World) -> None:
     """the example brings back messages and consumer positions in a new cluster, even with its Account applied last"""
     taken = site(world, "first").becomes("Backup", "Healthy")["status"]["lastSuccess"]
-    site(world, "first").close()
+    site(world, "first").destroy()
     second = site(world, "second")
     second.apply(*(kind for kind in OBJECTS if kind != "Account"))
     second.start_pods()
@@ -136,6 +136,8 @@ def the_manifests_recover_from_a_disaster(world: World) -> None:
     second.becomes("User", "Progressing: AccountNotFound")
 
     second.kubectl("apply", "-f", EXAMPLE)
+    second.becomes("Account", "Healthy")
+    second.poke("Restore")
     restored = second.restore()
     expect((restored["id"], restored["messages"]) == (taken["id"], 4), f"{restored} is not {taken}")
     second.all_become_healthy()
@@ -148,8 +150,15 @@ def a_partial_backup_fails_visibly(world: World) -> None:
     second = site(world, "second")
     second.put(manifest("Stream", "single", account="shop", replicas=1))
     holder = becomes("Stream", "single", "Healthy", space=second.space)["status"]["leader"]
+
+    def has_left(kind: str) -> bool:
+        return get(resource(kind), OBJECTS[kind], second.space)["status"].get("leader") not in (None, holder)
+
     complete = second.back_up("complete")
     next(node for node in second.nodes if node.name == holder).process.stop()
+    second.poke(*STREAMS)
+    for kind in STREAMS:
+        wait_until(TIMEOUT, f"{kind} has another leader", functools.partial(has_left, kind))
     second.kubectl("create", "job", "partial", "--from=cronjob/nightly-backup")
     second.run("partial")
     status = second.becomes("Backup", "Degraded: Failed", "Partial", "shop/single")["status"]
@@ -158,7 +167,8 @@ def a_partial_backup_fails_visibly(world: World) -> None:
     told("nightly", "RunFailed", "Warning", ["Partial"], namespace=second.space)
     series = ("headwater_operator_backup_missing_streams{", f'"{second.space}"')
     wait_until(TIMEOUT, "the metric counts the stream", lambda: counted(world, *series) == 1)
-    becomes("Stream", "single", "Progressing", space=second.space)
+    second.becomes("StreamCluster", "Progressing")
+    second.destroy()
     RUNNING.close()
 
 
@@ -166,7 +176,7 @@ def a_partial_backup_fails_visibly(world: World) -> None:
 def every_kind_shows_its_health(world: World) -> None:
     """new and edited objects are Progressing, paused ones Suspended, and stalled ones and data loss Degraded"""
     volume = {"persistentVolumeClaim": {"claimName": "data-headwater-0"}}
-    created = json.loads(kubectl("create", "--dry-run=server", "-o", "json", "-f", EXAMPLE, "-n", "kube-public")[0])
+    created = json.loads(kubectl("apply", "--dry-run=server", "-o", "json", "-f", EXAMPLE, "-n", "kube-public")[0])
     for found in created["items"]:
         expect(health(found).startswith("Progressing"), f"a new {found['kind']} is {health(found)}")
 
@@ -199,5 +209,20 @@ def every_kind_shows_its_health(world: World) -> None:
     becomes("Backup", "argo", "Healthy: Scheduled")
     patch("Backup", "argo", suspend=True)
     becomes("Backup", "argo", "Suspended")
+
+    rule = {"apiGroups": ["batch"], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["cronjobs"]}
+    webhook = {
+        "name": "down.example.com",
+        "clientConfig": {"url": f"https://127.0.0.1:{world.refusing_port}"},
+        "objectSelector": {"matchLabels": {"headwater.dev/task": "argo"}},
+        "rules": [rule],
+        "sideEffects": "None",
+        "admissionReviewVersions": ["v1"],
+    }
+    header = {"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration"}
+    apply_all({**header, "metadata": {"name": "argo"}, "webhooks": [webhook]})
+    patch("Backup", "argo", suspend=False)
+    becomes("Backup", "argo", "Progressing: APIError", "webhook")
+    kubectl("delete", "validatingwebhookconfiguration", "argo")
     names = [f"{resource(each['kind'])}/argo-stalled" for each in stalled]
     kubectl("delete", *names, *(f"{resource(kind)}/argo" for kind in (*pausable, "Backup")))

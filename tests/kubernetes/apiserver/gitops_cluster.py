@@ -1,5 +1,6 @@
 """A namespace for the objects of examples/gitops.yaml. This module does the kubelet's part for its three pods."""
 
+import contextlib
 import copy
 import functools
 import ipaddress
@@ -8,6 +9,7 @@ import json
 import os
 import subprocess
 import threading
+import time
 from typing import Any
 
 import argocd
@@ -16,7 +18,7 @@ from kubelet import run_job
 from lib import s3
 from lib.kube import TIMEOUT, get, kubectl
 from lib.programs import ROOT
-from lib.waiting import expect, wait_until
+from lib.waiting import Failed, expect, wait_until
 from users_cluster import secret
 
 EXAMPLE = ROOT / "examples/gitops.yaml"
@@ -61,6 +63,11 @@ class Site:
     def delete(self, *kinds: str) -> None:
         self.kubectl("delete", *(f"{kind.lower()}s.headwater.dev/{OBJECTS[kind]}" for kind in kinds))
 
+    def poke(self, *kinds: str) -> None:
+        """Triggers a reconcile before the next resync."""
+        names = (f"{kind.lower()}s.headwater.dev/{OBJECTS[kind]}" for kind in kinds)
+        self.kubectl("annotate", "--overwrite", *names, f"poke={time.time()}")
+
     def start_pods(self) -> None:
         pod = wait_until(TIMEOUT, "the last pod exists", lambda: get("pod", "headwater-2", self.space))
         sources = [each for volume in pod["spec"]["volumes"] for each in volume.get("projected", {}).get("sources", [])]
@@ -92,7 +99,8 @@ class Site:
 
     def _keep_delivering(self) -> None:
         while not self.closed.wait(0.2):
-            self._deliver()
+            with contextlib.suppress(Failed):
+                self._deliver()
 
     def becomes(self, kind: str, start: str, *texts: str) -> Any:
         return argocd.becomes(kind, OBJECTS[kind], start, *texts, space=self.space)
@@ -133,11 +141,12 @@ class Site:
         return run.stdout
 
     def close(self) -> None:
-        """Loses the nodes and the objects."""
-        if self.closed.is_set():
-            return
+        """Stops the nodes. It also runs at exit, when the API server is gone."""
         self.closed.set()
         for node in self.nodes:
             if node.process and node.process.running():
                 node.process.kill()
+
+    def destroy(self) -> None:
+        self.close()
         self.kubectl("delete", "headwater", "--all", "--wait=false")

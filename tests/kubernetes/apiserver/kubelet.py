@@ -85,7 +85,9 @@ def run_job(
     command = [world.node_binary, *args, *flags]
     run = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
     ended = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-    state = {"terminated": {"exitCode": run.returncode, "finishedAt": ended, "message": result.read_text() or run.stderr}}
+    state = {
+        "terminated": {"exitCode": run.returncode, "finishedAt": ended, "message": result.read_text() or run.stderr}
+    }
     phase = "Failed" if run.returncode else "Succeeded"
     status = {"status": {"phase": phase, "containerStatuses": [{"name": container["name"], "state": state}]}}
     kubectl("patch", "pod", name, "-n", namespace, "--subresource=status", "--type=merge", "-p", json.dumps(status))
