@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use headwater_crds::conditions::find;
 use headwater_crds::{Condition, ConditionStatus, ConditionType, DurabilityStatus, Reason, Stream, StreamCluster};
+use headwater_plan::failure::RECONCILE_FAILED;
 use headwater_plan::preview::stream::durability_of;
 use headwater_plan::wire::Durability;
 use headwater_plan::wording::wording;
@@ -93,6 +94,10 @@ impl<'a> Current<'a> {
         let waiting = |condition: &Condition| State::Waiting(condition.reason.clone(), condition.message.clone());
         if let Some(stalled) = self.holding(ConditionType::Stalled) {
             return State::Stalled(stalled.reason.clone(), stalled.message.clone());
+        }
+        // The other conditions may be outdated then.
+        if let Some(failed) = self.conditions.iter().find(|condition| condition.r#type == RECONCILE_FAILED) {
+            return waiting(failed);
         }
         if metadata.deletion_timestamp.is_some() {
             return State::Waiting(Reason::Deleting.to_string(), "the object is being deleted".to_owned());
@@ -198,8 +203,11 @@ impl Progress {
     fn count_replicas(&mut self, stream: &Stream, reports: &Reports) {
         let cluster = ClusterKey::of(&stream.metadata, &stream.spec.cluster_ref);
         let Some(status) = stream.status.as_ref().filter(|status| !status.replicas.is_empty()) else { return };
-        let is_in_sync = Current::of_stream(stream).holding(ConditionType::DurabilityInSync).is_some();
-        if !is_in_sync {
+        // Until the configuration is applied, `DurabilityInSync` may be about the old one.
+        let current = Current::of_stream(stream);
+        let goals = [ConditionType::ConfigSynced, ConditionType::DurabilityInSync];
+        let is_in_sync = goals.into_iter().all(|goal| current.holding(goal).is_some());
+        if !is_in_sync && !matches!(stream_state(stream), State::Drifted(..)) {
             self.changing.insert(cluster.clone());
         }
         let acting =

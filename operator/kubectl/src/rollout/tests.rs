@@ -80,7 +80,8 @@ fn the_status_of_an_earlier_generation_neither_finishes_nor_fails_a_rollout() {
 
 #[test]
 fn a_withheld_change_is_waited_for_unless_the_update_policy_ignores_it() {
-    assert_eq!(progress(&conditions(2, &[("ConfigSynced", "Paused", "differs")])).done, 0);
+    let paused = progress(&conditions(2, &[("ConfigSynced", "Paused", "differs")]));
+    assert!(paused.text().starts_with("0 of 1 rolled out\n  hw-0: 0 of 1 replicas"), "{}", paused.text());
     let ignored = progress(&conditions(2, &[("ConfigSynced", "DriftIgnored", "not corrected")]));
     assert_eq!(ignored.text(), "1 of 1 rolled out\n  1 not applied: s: not corrected\n");
 }

@@ -88,23 +88,21 @@ fn take(step: &Step, desired: &Desired, observed: &mut Observed, now: Now) {
     if let Request::Put(put) = request(step, desired, observed, 0) {
         let (generation, created) = (put.generation + 1, String::new());
         let server = ServerStream { config: put.config, owner: put.owner, generation, created };
+        let durability = Durability::from_config(&server.config);
         if observed.stream == StreamView::Absent {
             observed.replicas.clear();
-            observed.group = Some(group(String::new(), Durability::from_config(&server.config)));
+            observed.group = Some(group(String::new(), durability));
         }
         let is_resized = !matches!(&observed.stream, StreamView::Present(old) if old.replicas() == server.replicas());
         observed.stream = StreamView::Present(server);
         if is_resized {
             resize(observed, now);
         }
-        return;
+        // The stream's leader logs a new durability together with the configuration, so no proposal follows.
+        return propose(observed, durability);
     }
     match (step, &mut observed.group) {
-        (Step::ProposeDurability { generation, durability }, Some(group)) => {
-            (group.desired, group.generation, group.barrier) = (*durability, *generation, None);
-            // A proposal voids the grants of the one before.
-            observed.replicas.iter_mut().flat_map(|replica| &mut replica.recorded).for_each(|it| it.granted = None);
-        }
+        (Step::ProposeDurability { durability, .. }, _) => propose(observed, *durability),
         (Step::GrantDurability { node, .. }, Some(group)) => {
             group.barrier = None;
             for replica in observed.replicas.iter_mut().filter(|replica| replica.node == *node) {
@@ -118,6 +116,13 @@ fn take(step: &Step, desired: &Desired, observed: &mut Observed, now: Now) {
         (Step::DeleteStream { .. }, _) => observed.stream = StreamView::Absent,
         _ => {}
     }
+}
+
+fn propose(observed: &mut Observed, durability: Durability) {
+    let Some(group) = observed.group.as_mut().filter(|group| group.desired != durability) else { return };
+    (group.desired, group.generation, group.barrier) = (durability, group.generation + 1, None);
+    // A proposal voids the grants of the one before.
+    observed.replicas.iter_mut().flat_map(|replica| &mut replica.recorded).for_each(|it| it.granted = None);
 }
 
 /// Gives the group as many voters as its configuration asks for. The leader stays.

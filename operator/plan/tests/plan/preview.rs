@@ -22,11 +22,12 @@ fn kinds(forecast: &Forecast) -> Vec<&str> {
     forecast.steps.iter().map(|step| step.kind).collect()
 }
 
-/// The steps that the planner takes until it is done.
+/// The steps that the planner takes until it is done, without proposals: the model leaves those to the planner, but a
+/// node makes them itself when it is updated.
 fn taken(script: &mut Script) -> Vec<&'static str> {
     let mut steps = Vec::new();
     for _ in 0..50 {
-        steps.extend(script.round().step.as_ref().map(Step::kind));
+        steps.extend(script.round().step.as_ref().map(Step::kind).filter(|kind| *kind != "ProposeDurability"));
         script.world.pass(10, 100);
     }
     steps
