@@ -198,7 +198,7 @@ def a_restore_holds_a_teams_stream(world: World) -> None:
 
 
 def an_operator_of_one_namespace_says_so(world: World) -> None:
-    """an operator with watch.namespace serves no reference from or to its namespace, says so, and yields to one that can"""
+    """an operator with watch.namespace says that it serves no reference across namespaces, and yields to another"""
     cluster = started(world)
     values = (f"watch.namespace={LONER}", f"fullnameOverride={LONER}")
     templates = ("serviceaccount.yaml", "rbac-namespaced.yaml", "lease-role.yaml")
@@ -220,7 +220,8 @@ def an_operator_of_one_namespace_says_so(world: World) -> None:
                 declare(kind, "unseen", space=OUTSIDER, clusterRef={"name": "local", "namespace": LONER})
                 cluster.reaches(kind, "unseen", "NotAllowed", "watches only that namespace", space=OUTSIDER)
             kubectl("delete", "-n", LONER, resource("StreamCluster"), "local")
-            for kind, change in zip(kinds, ({"maxMsgs": 1}, {"privateInbox": True}), strict=True):
+            changes: dict[str, Any] = {"Stream": {"maxMsgs": 1}, "User": {"privateInbox": True}}
+            for kind, change in changes.items():
                 with Watch(resource(kind), "mine", LONER) as watch:
                     join(LONER, kind, "mine", **change)
                     cluster.reaches(kind, "mine", space=LONER)
