@@ -71,8 +71,8 @@ def wait_for_replicas(world: World) -> None:
 
 
 def fresh_status(name: str, node: Node, key: str) -> Any:
-    """Numbers alone are written rarely, so this makes a write due."""
-    patch(name, {"description": os.urandom(4).hex()})
+    """Numbers alone are written rarely, so this makes a write due, with an edit that changes nothing on the nodes."""
+    patch(name, {"preventUpdate": None if "preventUpdate" in current(name)["spec"] else False})
     return replicas(current(name)).get(node.name, {}).get(key)
 
 
