@@ -1132,8 +1132,8 @@ def alerts_and_panels_ask_for_what_is_exported(world):
     """every metric and label that an alert or a panel asks for is exported by a node or the operator"""
     # These have samples only with TLS: tests/node/alerts and certificates.py scrape them.
     exported = {f"headwater_{part}certificate_expiry_time_seconds": set() for part in ("", "operator_")}
-    # And these only with a scheduled Backup: backups.py scrapes them.
-    exported |= {f"headwater_operator_backup_{part}age_seconds": set() for part in ("", "max_")}
+    # And these only with a scheduled Backup: backups.py and gitops.py scrape them.
+    exported |= {f"headwater_operator_backup_{part}": set() for part in ("age_seconds", "max_age_seconds", "missing_streams")}
     for port in (world.operator.port, *(node.http for node in world.nodes)):
         for name, labels in re.findall(r"(?m)^(headwater_\w+)(?:\{(.*)\})? ", world.http(port, "/metrics")):
             exported.setdefault(name, set()).update(re.findall(r'(\w+)="', labels))

@@ -80,6 +80,7 @@ class Rules(unittest.TestCase):
         exported = node_series()
         operator = {metric.name: metric.labels for metric in metrics.of_operator(ROOT)}
         words = set(re.findall(r"\w+", rust(ROOT, "operator/src/telemetry/*.rs", "node/admin/src/conditions.rs")))
+        words |= {yaml.safe_load(crd.read_text())["metadata"]["name"] for crd in (ROOT / "crds/yaml").glob("*.yaml")}
         for name, labels in (parse(series) for case in CASES for series in case["series"]):
             labels.pop("pod", None)
             if name in operator:
