@@ -168,7 +168,7 @@ def a_large_cluster_advertises_each_pod(world: World) -> None:
 
 @case
 def a_roll_waits_for_its_window(world: World) -> None:
-    """a closed window defers a roll, but no durability change; an annotation lifts it, and the pod in progress finishes"""
+    """a closed window defers a roll but no durability change; an annotation lifts it; a pod in progress finishes"""
     pods = started(world)
     before = dict(pods.uids)
     opening = (datetime.now(UTC) + timedelta(days=2)).replace(second=0, microsecond=0)
@@ -198,7 +198,7 @@ def a_roll_waits_for_its_window(world: World) -> None:
 
 @case
 def a_scale_in_removes_pvcs_and_services(world: World) -> None:
-    """a large cluster shrinks to three nodes outside its window, keeps its messages, and loses PVCs once RBAC allows it"""
+    """a large cluster shrinks to three nodes, keeps its messages, and loses the others' PVCs once RBAC allows it"""
     pods = started(world)
     kept = [get("pvc", f"data-{NAME}-{n}", SPACE)["metadata"]["uid"] for n in range(3)]
     change(replicas=5)
