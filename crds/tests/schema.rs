@@ -158,6 +158,14 @@ fn the_examples_are_what_they_claim() {
 }
 
 #[test]
+fn an_account_takes_only_consumer_limits_that_its_type_can_hold() {
+    let account = serde_json::to_value(crd::account()).unwrap();
+    let spec = &account["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+    let range = ["minimum", "maximum"].map(|bound| spec["properties"]["maxConsumers"][bound].as_f64());
+    assert_eq!(range, [Some(1.0), Some(f64::from(i32::MAX))]);
+}
+
+#[test]
 fn a_status_with_nothing_known_is_empty() {
     assert_eq!(serde_json::to_value(StreamStatus::default()).unwrap(), json!({}));
 }

@@ -45,7 +45,7 @@ pub fn object_store() -> CustomResourceDefinition {
 
 /// The CRD of `Account`.
 pub fn account() -> CustomResourceDefinition {
-    derive(Account::crd(), "name", &["name"], |version, _| {
+    derive(Account::crd(), "name", &["name", "maxConsumers"], |version, _| {
         let rules = version["schema"]["openAPIV3Schema"][RULES].as_array_mut().expect("it has the rules for names");
         rules.push(json!({
             "rule": "has(self.spec.name) || size(self.metadata.name) <= 64",
