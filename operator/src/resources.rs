@@ -60,6 +60,8 @@ pub(crate) struct Blueprint<'a> {
     pub(crate) spec: &'a StreamClusterSpec,
     /// The image for a cluster whose spec names none.
     pub(crate) default_image: &'a str,
+    /// Where the operator's pods run.
+    pub(crate) operator_namespace: &'a str,
     /// The number of nodes in the bootstrap peer list, normally the size of the first StatefulSet. Later nodes join.
     pub(crate) bootstrap_size: i32,
     /// The StatefulSet's replica count.

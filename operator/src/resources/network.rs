@@ -49,15 +49,29 @@ pub(super) fn policy(cluster: &Blueprint<'_>) -> Option<Manifest> {
     let wanted = cluster.spec.network_policy.as_ref().and_then(|policy| policy.enabled).unwrap_or(true);
     let nodes = json!({"podSelector": match_labels(cluster.name)});
     let jobs = json!({"podSelector": {"matchLabels": {CLIENT_LABEL: cluster.name}}});
-    let anywhere =
-        |app: &str| json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"app.kubernetes.io/name": app}}});
+    let labeled = |app: &str| {
+        let pods = json!({"matchLabels": {"app.kubernetes.io/name": app}});
+        json!({"namespaceSelector": outside_teams(cluster), "podSelector": pods})
+    };
     let port = |port: u16| json!([{"protocol": "TCP", "port": port}]);
     let ingress: Value = json!([
         {"ports": port(CLIENT_PORT)},
         {"ports": port(CLUSTER_PORT), "from": [nodes]},
         // Changes need the token as well.
-        {"ports": port(HTTP_PORT), "from": [nodes, anywhere("headwater-operator"), anywhere("prometheus"), jobs]},
+        {"ports": port(HTTP_PORT), "from": [nodes, labeled("headwater-operator"), labeled("prometheus"), jobs]},
     ]);
     let spec = json!({"podSelector": match_labels(cluster.name), "policyTypes": ["Ingress"], "ingress": ingress});
     wanted.then(|| cluster.manifest::<NetworkPolicy>(policy_name(cluster.name), json!({"spec": spec})))
+}
+
+/// Selects every namespace but the teams', because a team can give its pods any label. The cluster's and the operator's
+/// namespaces are never left out.
+fn outside_teams(cluster: &Blueprint<'_>) -> Value {
+    let allowed = cluster.spec.allowed_namespaces.iter().map(|entry| entry.name.as_str());
+    let teams: Vec<&str> =
+        allowed.filter(|name| *name != cluster.namespace && *name != cluster.operator_namespace).collect();
+    if teams.is_empty() {
+        return json!({});
+    }
+    json!({"matchExpressions": [{"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": teams}]})
 }

@@ -22,6 +22,7 @@ pub(super) fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
         uid: "0b1c",
         spec,
         default_image: "headwater:0.1.0",
+        operator_namespace: "operators",
         bootstrap_size: 3,
         replicas: spec.replicas(),
         pvc_size: None,
@@ -183,6 +184,17 @@ fn an_override_cannot_contradict_the_security_settings() {
     let spec = spec("podTemplate: {spec: {containers: [{name: node, env: [{name: HEADWATER_CLUSTER_TLS_MODE}]}]}}");
     let error = check_overrides(&spec).unwrap_err().to_string();
     assert!(error.ends_with("TLS_MODE] cannot be overridden: set spec.security"));
+}
+
+#[test]
+fn no_label_opens_the_admin_port_to_a_team() {
+    let spec =
+        spec("allowedNamespaces: [{name: bank, account: a}, {name: operators, account: b}, {name: shop, account: c}]");
+    let policy = network::policy(&blueprint(&spec)).unwrap().object;
+    let peers = policy["spec"]["ingress"][2]["from"].as_array().unwrap();
+    let selectors: Vec<&Value> = peers.iter().filter_map(|peer| peer.get("namespaceSelector")).collect();
+    let others = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["bank"]});
+    assert_eq!(selectors, [&json!({"matchExpressions": [others]}); 2]);
 }
 
 #[test]

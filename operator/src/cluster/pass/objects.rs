@@ -27,6 +27,7 @@ impl Pass<'_> {
             uid: &self.uid,
             spec,
             default_image: &self.context.node_image,
+            operator_namespace: self.context.client.default_namespace(),
             bootstrap_size: set
                 .and_then(bootstrap_size)
                 .map_or(spec.replicas(), |bootstrap_size| grown_bootstrap_size(bootstrap_size, replicas)),
