@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import threading
 import unittest
 
 from fixtures import Storage, cluster, create, leader, ledger, names, publish
@@ -24,7 +25,7 @@ class Partial(unittest.TestCase):
         self.path = self.enterContext(scratch()) / "backups"
         self.backup = Storage(self.path)
         self.url = f"--url=http://127.0.0.1:{self.enterContext(loopback.serve(self.forward))}"
-        # For a stream and a step, the response or a function that returns it.
+        # For a stream and a step, the response or a function that may return one.
         self.faults, self.transfers = {}, {}
         for name in "AB":
             create(self.client, name, 3)
@@ -36,8 +37,9 @@ class Partial(unittest.TestCase):
             stream, step = rest[1:]
         elif kind == "transfers" and len(rest) > 1:
             stream, step = self.transfers[rest[0]], rest[1]
-        if fault := self.faults.get((stream, step)):
-            return fault() if callable(fault) else fault
+        fault = self.faults.get((stream, step))
+        if response := fault() if callable(fault) else fault:
+            return response
         node = http.client.HTTPConnection("127.0.0.1", self.site.ports[0][1])
         node.request(request.method, request.path, request.body, {"Content-Type": "application/json"})
         response = node.getresponse()
@@ -83,6 +85,14 @@ class Partial(unittest.TestCase):
         retried = self.backup(*flags)
         self.assertEqual((retried["partial"], retried["streams"], self.backup.ids()), (False, 5, ["job"]))
         self.assertTrue((self.path / "manifests" / "job").read_text().startswith("headwater-backup 1 "))
+
+    def test_streams_that_wait_for_a_leader_do_not_hold_up_the_others(self):
+        waiting, copied, waits = "ABCDEF", threading.Event(), []
+        for name in "CDEFZ":
+            create(self.client, name, 1)
+        self.faults = {(name, "backup"): lambda: waits.append(copied.wait(60)) for name in waiting}
+        self.faults["Z", "messages"] = copied.set
+        self.assertEqual((self.backup("create", self.url)["streams"], waits), (7, [True] * 6))
 
     def test_a_deleted_stream_is_missing_only_if_it_was_named(self):
         def delete():

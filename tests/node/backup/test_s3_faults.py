@@ -11,7 +11,7 @@ from lib.s3 import BUCKET
 from lib.waiting import eventually
 
 # A request outlasts the time for retries, as it does with the default settings.
-IMPATIENT = ("--request-timeout=1s", "--s3-retry-for=500ms")
+SHORT_TIMEOUTS = ("--request-timeout=1s", "--s3-retry-for=500ms")
 
 
 class Faults(unittest.TestCase):
@@ -50,7 +50,7 @@ class Faults(unittest.TestCase):
         left = self.fail_once(
             {"PUT objects": hang, "LIST objects": "stall", "GET objects": "stall", "BULK": hang, "DELETE locks": hang}
         )
-        self.assert_backs_up_and_prunes(*IMPATIENT)
+        self.assert_backs_up_and_prunes(*SHORT_TIMEOUTS)
         self.assertEqual(left, {})
         left = self.fail_once({"GET objects": hang})
         self.backup("restore", self.url, "--as=COPY", "--subject=copy", "--request-timeout=3s", "--s3-retry-for=1s")
