@@ -26,16 +26,21 @@ def _follow(tier: str, name: str, child: subprocess.Popen[str]) -> tuple[int, in
     return passed, failed
 
 
-def run_shards(tier: str, commands: Mapping[str, Sequence[str]]) -> int:
-    """Runs one command per shard, each of which ends with `report`. Returns the exit code."""
-    children: dict[str, subprocess.Popen[str]] = {}
-    with ThreadPoolExecutor(len(commands) or 1) as pool:
+def run_shards(tier: str, commands: Mapping[str, Sequence[str]], at_once: int | None = None) -> int:
+    """Runs one command per shard, in order, each of which ends with `report`. Returns the exit code."""
+    children: list[subprocess.Popen[str]] = []
+
+    def run(name: str) -> tuple[int, int]:
+        child = subprocess.Popen(commands[name], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        children.append(child)
+        return _follow(tier, name, child)
+
+    with ThreadPoolExecutor(at_once or len(commands) or 1) as pool:
         try:
-            for name, command in commands.items():
-                children[name] = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-            results = list(pool.map(lambda name: _follow(tier, name, children[name]), children))
+            results = list(pool.map(run, commands))
         finally:
             # After an interrupt, leaving the pool waits until each shard has cleaned up.
-            for child in children.values():
+            pool.shutdown(wait=False, cancel_futures=True)
+            for child in children:
                 child.terminate()
     return report(tier, sum(passed for passed, _ in results), sum(failed for _, failed in results))
