@@ -4,9 +4,8 @@ import functools
 import json
 import socket
 import subprocess
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
-from zoneinfo import ZoneInfo
 
 from cases import CLUSTERS, IS_LONG, STREAMS, case, long_case, shard
 from harness import World, apply, helm_template
@@ -20,7 +19,7 @@ from users_cluster import declare
 SPACE, NAME = "large", "wide"
 SIZE = 9 if IS_LONG else 7
 MESSAGES = 20
-ZONE = "Asia/Kathmandu"
+ZONE, OFFSET = "Asia/Kathmandu", timedelta(hours=5, minutes=45)
 
 
 def says(kind: str, status: str | None, reason: str = "", text: str = "", name: str = NAME) -> bool:
@@ -91,10 +90,6 @@ def started(world: World) -> Pods:
     return Pods(world, SPACE, NAME)
 
 
-shard("nodes")
-
-
-@case
 def a_failed_expansion_can_be_rolled_back(world: World) -> None:
     """helm rollback undoes a storage.size that no volume got; a size below the volume's, or the WAL's, is a warning"""
     name = "sized"
@@ -145,7 +140,6 @@ def a_failed_expansion_can_be_rolled_back(world: World) -> None:
     kubectl("delete", "-n", SPACE, f"pvc/data-{name}-0", f"pv/{name}", f"storageclass/{name}", "--wait=false")
 
 
-@case
 def a_large_cluster_advertises_each_pod(world: World) -> None:
     """of seven nodes (long form: nine), five vote, and each has a Service and its own address in connect_urls"""
     pods = started(world)
@@ -166,13 +160,12 @@ def a_large_cluster_advertises_each_pod(world: World) -> None:
     nats(pods, "publish", "--jetstream", f"--count={MESSAGES}", "kept", "x")
 
 
-@case
 def a_roll_waits_for_its_window(world: World) -> None:
     """a closed window defers a roll but no durability change; an annotation lifts it; a pod in progress finishes"""
     pods = started(world)
     before = dict(pods.uids)
     opening = (datetime.now(UTC) + timedelta(days=2)).replace(second=0, microsecond=0)
-    local = opening.astimezone(ZoneInfo(ZONE))
+    local = opening.astimezone(timezone(OFFSET))
     window = {"days": [f"{local:%A}"], "start": f"{local:%H:%M}", "duration": "1h", "timeZone": "Asia/Katmandoo"}
     change(rollout={"window": window, "canaryDuration": "1h"}, image="headwater:next")
     pods.until("the zone is named", lambda: says("Stalled", "True", "InvalidSpec", "rollout.window.timeZone"))
@@ -191,12 +184,11 @@ def a_roll_waits_for_its_window(world: World) -> None:
 
     message = condition(get(CLUSTERS, NAME, SPACE), "RolloutComplete")[2]
     kubectl(*message.partition("now: kubectl ")[2].split())
-    pods.until("a pod is chosen", lambda: status().get("operation", {}).get("pod"))
+    pods.until("a pod is evicted", lambda: pods.uids != before)
     kubectl("annotate", CLUSTERS, NAME, "-n", SPACE, "headwater.dev/roll-now-")
     pods.until("that pod is back", lambda: is_deferred() and has_settled(SIZE) and status()["updatedReplicas"] == 1)
 
 
-@case
 def a_scale_in_removes_pvcs_and_services(world: World) -> None:
     """a large cluster shrinks to three nodes, keeps its messages, and loses the others' PVCs once RBAC allows it"""
     pods = started(world)
@@ -221,7 +213,6 @@ def a_scale_in_removes_pvcs_and_services(world: World) -> None:
     expect(stored == MESSAGES, f"{stored} messages")
 
 
-@long_case
 def a_large_cluster_grows_back_and_rolls(world: World) -> None:
     """three nodes grow to nine, which are all restarted once the window is open"""
     pods = started(world)
@@ -232,7 +223,6 @@ def a_large_cluster_grows_back_and_rolls(world: World) -> None:
     pods.until("the roll ends", lambda: says("RolloutComplete", "True") and status()["updatedReplicas"] == SIZE, 600)
 
 
-@case
 def pod_services_are_checked_and_can_be_turned_off(world: World) -> None:
     """a client certificate that lacks an advertised host is a warning; without podServices, the Services are deleted"""
     pods = started(world)
@@ -255,3 +245,12 @@ def pod_services_are_checked_and_can_be_turned_off(world: World) -> None:
     pods.stop()
     expect(ordinals("pvc") == pvcs, "deleting the cluster has deleted PVCs")
     kubectl("delete", "namespace", SPACE, "--wait=false")
+
+
+shard("nodes")
+case(a_failed_expansion_can_be_rolled_back)
+case(a_large_cluster_advertises_each_pod)
+case(a_roll_waits_for_its_window)
+case(a_scale_in_removes_pvcs_and_services)
+long_case(a_large_cluster_grows_back_and_rolls)
+case(pod_services_are_checked_and_can_be_turned_off)
