@@ -52,7 +52,7 @@ pub enum Change {
     Mark {
         cluster_id: String,
     },
-    /// Remove that record, because a pod is to use it again.
+    /// Remove that record, because a pod is to use it again or the spec retains it.
     Unmark,
     Delete,
 }

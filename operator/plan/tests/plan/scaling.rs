@@ -175,6 +175,23 @@ fn a_late_deletion_fails_after_a_scale_out() {
     assert_eq!(model.count(|slot| matches!(slot.pvc, Some((_, None)))), 5);
 }
 
+#[test]
+fn a_return_to_retain_takes_back_a_deletion_that_has_not_happened() {
+    let mut model = Model::new(5, "Delete");
+    model.want = 3;
+    let deletion = (0..20).find_map(|_| {
+        (0..9).for_each(|n| model.advance(n));
+        model.reconcile(usize::MAX);
+        model.decide().1.steps.into_iter().find(|step| step.change == Change::Delete)
+    });
+    model.policy = "Retain";
+    model.settle();
+    model.change_pvc(&deletion.unwrap());
+    model.policy = "Delete";
+    model.settle();
+    assert_eq!(model.count(|slot| matches!(slot.pvc, Some((_, None)))), 5);
+}
+
 #[derive(Clone, Debug)]
 enum Event {
     Scale(usize),

@@ -5,7 +5,8 @@
 //! node is forgotten. Only a marked PVC is deleted, and only once its node is forgotten, which cannot be undone.
 //!
 //! The mark is removed before the StatefulSet gets a pod for that PVC again. That changes the PVC's resource version, so
-//! a deletion that was decided earlier fails.
+//! a deletion that was decided earlier fails. It is also removed under `Retain`, because a marked PVC passes the deletion
+//! guard.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
@@ -24,12 +25,12 @@ pub(super) fn decide(view: &VolumeView<'_>, ordinal: usize, pvc: &PersistentVolu
     let mark = pvc.metadata.annotations.as_ref().and_then(|all| all.get(REMOVED_ANNOTATION)).map(String::as_str);
     let resumed = if let ScaleStep::Resume { to } = view.sizing { *to } else { 0 };
     let needed = usize::try_from(spec.replicas()).unwrap_or_default().max(view.have).max(resumed);
-    if ordinal < needed || view.pods.iter().any(|pod| pod == node) {
+    let deletes = spec.storage.as_ref().and_then(|storage| storage.when_scaled) == Some(VolumeRetention::Delete);
+    if !deletes || ordinal < needed || view.pods.iter().any(|pod| pod == node) {
         plan.steps.extend(mark.map(|_| VolumeStep::new(pvc, Change::Unmark)));
         return;
     }
-    let deletes = spec.storage.as_ref().and_then(|storage| storage.when_scaled) == Some(VolumeRetention::Delete);
-    let Some((cluster_id, members)) = view.catalog.filter(|_| deletes) else { return };
+    let Some((cluster_id, members)) = view.catalog else { return };
     let is_listed = members.nodes.iter().any(|member| member.name == node);
     let is_forgotten_next = matches!(view.sizing, ScaleStep::Forget { node: next } if next == node);
     match (mark == Some(cluster_id), is_listed) {
