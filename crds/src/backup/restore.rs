@@ -67,7 +67,7 @@ pub struct RestoreSpec {
     pub exclude: Option<Vec<String>>,
 
     /// The backup to restore, as in a Backup's `status.lastSuccess.id`. Required if `storage` has backups of several
-    /// clusters. Default: the newest.
+    /// clusters, unless each was restored in full from the one before. Default: the newest.
     #[serde(rename = "backupID", default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 128), regex(pattern = r"^[A-Za-z0-9][A-Za-z0-9._-]*$"))]
     pub backup_id: Option<String>,

@@ -52,13 +52,15 @@ impl Backup {
 /// One error for all missing streams. It is transient if a retry may copy any of them.
 pub(crate) fn failure(missing: &[Missing]) -> Option<Error> {
     let Missing { stream, reason, message } = missing.iter().min_by_key(|each| !each.reason.is_transient())?;
-    let all = if missing.len() > 1 { format!("{}; ", names(missing)) } else { String::new() };
+    let all =
+        if missing.len() > 1 { format!("{}; ", names(missing.iter().map(|each| &each.stream))) } else { String::new() };
     Some(reason.error(format_args!("{all}stream {stream}: {message}")))
 }
 
-pub(crate) fn names(missing: &[Missing]) -> String {
-    let named: Vec<_> = missing.iter().take(NAMED_MAX).map(|each| each.stream.to_string()).collect();
-    match missing.len() - named.len() {
+pub(crate) fn names<'a>(streams: impl ExactSizeIterator<Item = &'a StreamName>) -> String {
+    let count = streams.len();
+    let named: Vec<_> = streams.take(NAMED_MAX).map(StreamName::to_string).collect();
+    match count - named.len() {
         0 => named.join(", "),
         more => format!("{} and {more} more", named.join(", ")),
     }

@@ -17,6 +17,7 @@ mod s3;
 mod selection;
 mod sources;
 mod store;
+mod succession;
 mod verify;
 
 pub use backup::{Backup, Missing};

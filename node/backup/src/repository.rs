@@ -10,6 +10,7 @@ use object_store::{ObjectMeta, PutPayload};
 
 use crate::manifest::{Manifest, Object, sha256};
 use crate::store::Store;
+use crate::succession::require_succession;
 use crate::{Backup, BackupId, CONCURRENCY, Error, Reason, Result, StreamName, Summary, blocking};
 
 pub(crate) const MANIFESTS: &str = "manifests";
@@ -99,6 +100,10 @@ impl Repository {
         found.map(|bytes| Manifest::decode(&bytes)).transpose().map_err(|error| error.about(path))
     }
 
+    pub(crate) async fn existing_manifest(&self, id: &BackupId) -> Result<Manifest> {
+        self.manifest(id).await?.ok_or_else(|| Reason::NotFound.error(format_args!("there is no backup {id}")))
+    }
+
     /// The named backup, or the latest. If a manifest is unreadable it fails, rather than choose an older backup.
     pub(crate) async fn resolve(&self, id: Option<&BackupId>) -> Result<(BackupId, Manifest)> {
         let id = match id {
@@ -108,16 +113,11 @@ impl Repository {
                 if let Some(error) = unreadable.pop() {
                     return Err(error.about("cannot tell which backup is the latest, so name one with --id"));
                 }
-                if backups.windows(2).any(|pair| pair[0].summary.cluster != pair[1].summary.cluster) {
-                    return Err(
-                        Reason::Rejected.error("the storage has backups of several clusters, so name one with --id")
-                    );
-                }
+                Box::pin(require_succession(self, &backups)).await?;
                 backups.pop().ok_or_else(|| Reason::NotFound.error("the storage has no backups"))?.summary.id
             }
         };
-        let manifest =
-            self.manifest(&id).await?.ok_or_else(|| Reason::NotFound.error(format_args!("there is no backup {id}")))?;
+        let manifest = self.existing_manifest(&id).await?;
         Ok((id, manifest))
     }
 

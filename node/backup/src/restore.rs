@@ -226,7 +226,7 @@ async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> 
             "backup {} is partial, and no earlier backup has {}; the other selected streams were restored; \
              to accept that, leave these out with --exclude",
             restored.id,
-            names(&missing)
+            names(missing.iter().map(|each| &each.stream))
         )));
     }
     Ok(restored)
