@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import re
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -197,9 +198,14 @@ def fail_access_calls(rig: Rig, kind: str) -> tuple[int, list[str]]:
     own = Call("create", "secrets", "it-nats") if kind == "User" else Call("update", "secrets", "headwater-auth-file")
     change = Change(kind, own)
 
+    def is_in_file() -> bool:
+        return bool(re.search(r"\bit\b", secret("headwater-auth-file", space)["auth.toml"]))
+
     def run(faults: dict[Call, Fault]) -> set[Call]:
+        wait_until(TIMEOUT, "the last attempt's object has left the auth file", lambda: not is_in_file())
         try:
             calls = attempt(rig, change, space, "it", faults)
+            expect(is_in_file(), "it is not in the auth file")
             expect(kind != "User" or secret("it-nats", space)["password"], "the Secret has no password")
             return calls
         finally:
