@@ -137,6 +137,11 @@ pub use window::{RolloutWindow, Weekday};
     validation = Rule::new(
         "!(has(self.auth) && has(self.users) && has(self.users.allowAnonymous) && self.users.allowAnonymous)"
     ).message("users.allowAnonymous cannot be combined with auth; set no_auth_user in that file").field_path(".users"),
+    validation = Rule::new(
+        "has(self.external) || !has(self.allowedNamespaces) || size(self.allowedNamespaces) == 0 \
+         || (has(self.security) && has(self.security.tokenForReads) && self.security.tokenForReads)"
+    ).message("allowedNamespaces needs security.tokenForReads: true, or a team could read about the others' streams \
+         from the admin port").field_path(".allowedNamespaces"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
         .field_path(".external"),

@@ -271,8 +271,8 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 43);
-    assert_eq!(count(&schema(&crd::cluster())), 26);
+    assert_eq!(count(&schema(&crd::stream())), 44);
+    assert_eq!(count(&schema(&crd::cluster())), 29);
 }
 
 fn object(spec: &str) -> Value {
@@ -317,11 +317,16 @@ fn only_some_kinds_name_a_namespace_and_none_changes_it() {
 #[test]
 fn an_allowed_namespace_has_an_account_of_its_own() {
     let changes = [
-        ("", "allowedNamespaces: [{name: a, account: A}, {name: b, account: B}]", ""),
+        ("", "security: {tokenForReads: true}, allowedNamespaces: [{name: a, account: A}, {name: b, account: B}]", ""),
+        ("", "allowedNamespaces: [{name: a, account: A}]", "needs security.tokenForReads"),
         ("external: {}", "external: {}, allowedNamespaces: [{name: a, account: A}]", ""),
-        ("", "allowedNamespaces: [{name: a, account: A}, {name: b, account: A}]", "cannot share an account"),
-        ("", "allowedNamespaces: [{name: a, account: $G}]", "an account of its own"),
-        ("", "allowedNamespaces: [{name: a, account: $SYS}]", "an account of its own"),
+        (
+            "",
+            "security: {tokenForReads: true}, allowedNamespaces: [{name: a, account: A}, {name: b, account: A}]",
+            "cannot share an account",
+        ),
+        ("", "security: {tokenForReads: true}, allowedNamespaces: [{name: a, account: $G}]", "an account of its own"),
+        ("", "security: {tokenForReads: true}, allowedNamespaces: [{name: a, account: $SYS}]", "an account of its own"),
     ];
     check_changes(&crd::cluster(), &changes);
 }

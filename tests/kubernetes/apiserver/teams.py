@@ -28,7 +28,8 @@ def started(world: World) -> Cluster:
     for space in (SHOP, BANK, OUTSIDER, LONER):
         kubectl("create", "namespace", space)
     own_file = '[[users]]\nuser = "own"\npassword = "own-password"\n'
-    return Cluster(world, own_file, space=PLATFORM, first_block=1, flags=[f"--remotes-file={remotes}"])
+    flags = [f"--remotes-file={remotes}", "--admin-token-for-reads=true"]
+    return Cluster(world, own_file, space=PLATFORM, first_block=1, flags=flags, security={"tokenForReads": True})
 
 
 def allow(bindings: dict[str, str], *flags: str, space: str = PLATFORM, ok: bool = True) -> str:
@@ -96,7 +97,18 @@ def teams_share_a_cluster(world: World) -> None:
     policy = json.loads(kubectl("get", "networkpolicy", "headwater", "-n", PLATFORM, "-o", "json")[0])
     clients = policy["spec"]["ingress"][0]
     expect(clients == {"ports": [{"port": 4222, "protocol": "TCP"}]}, f"the client port is restricted: {clients}")
-    cluster.until("a warning", lambda: sharing_warning("headwater", PLATFORM) == "AdminReadsOpen")
+
+    # Nor does the operator read the admin port for a team that declares the nodes as a cluster of its own.
+    external = {"clientURL": f"nats://127.0.0.1:{cluster.nodes[0].listen}", "adminURLs": [cluster.nodes[0].url()]}
+    declare("StreamCluster", "window", space=SHOP, external=external)
+    spec: Any = {"clusterRef": {"name": "window"}, "account": "bank", "name": "SALES", "updatePolicy": "ObserveOnly"}
+    declare("Stream", "spy", space=SHOP, **spec)
+    cluster.reaches("Stream", "spy", "ClusterUnreachable", "token", space=SHOP)
+    expect("subjects" not in get(resource("Stream"), "spy", SHOP)["status"], "a team sees another's stream")
+    kubectl("delete", "-n", SHOP, f"{resource('Stream')}/spy", f"{resource('StreamCluster')}/window")
+    closed = json.dumps({"spec": {"security": None}})
+    command = ["patch", resource("StreamCluster"), "headwater", "-n", PLATFORM, "--type=merge", "-p", closed]
+    expect("needs security.tokenForReads" in kubectl(*command, ok=False)[1], "reads can be opened to the teams")
 
 
 def the_api_server_keeps_the_boundary(_: World) -> None:

@@ -48,7 +48,13 @@ def is_at(kind: str, name: str, reason: str, text: str = "", space: str = SPACE)
 
 class Cluster:
     def __init__(
-        self, world: World, own_file: str, space: str = SPACE, first_block: int = 64, flags: Sequence[str] = ()
+        self,
+        world: World,
+        own_file: str,
+        space: str = SPACE,
+        first_block: int = 64,
+        flags: Sequence[str] = (),
+        **more: Any,
     ) -> None:
         """A second cluster needs its own namespace, and its own `first_block` of loopback addresses."""
         self.space, self.flags = space, flags
@@ -60,7 +66,7 @@ class Cluster:
         put_secret("own", {"auth.toml": own_file}, space)
         put_secret("tls", {name: (self.dir / name).read_text() for name in ("tls.crt", "tls.key", "ca.crt")}, space)
         spec: Any = {"users": {"enabled": True}, "auth": {"secretName": "own"}, "tls": {"secretName": "tls"}}
-        declare("StreamCluster", "headwater", space=space, **spec)
+        declare("StreamCluster", "headwater", space=space, **spec, **more)
         pod = wait_until(TIMEOUT, "the last pod exists", lambda: get("pod", "headwater-2", space))
         sources = [each for volume in pod["spec"]["volumes"] for each in volume.get("projected", {}).get("sources", [])]
         self.mounted = next(each["secret"]["name"] for each in sources if "auth.toml" in json.dumps(each))

@@ -50,23 +50,14 @@ pub fn subject_warning<'a>(
 
 /// The warning for a cluster whose `allowedNamespaces` do not work as its administrator expects.
 pub fn sharing_warning(cluster: &StreamCluster, now: Now) -> Option<Condition> {
-    let spec = &cluster.spec;
-    let (reason, message) = if spec.allowed_namespaces.is_empty() {
+    if cluster.spec.allowed_namespaces.is_empty() || !has_local_operator(cluster) {
         return None;
-    } else if has_local_operator(cluster) {
-        let message = "spec.allowedNamespaces has no effect, because this cluster's operator watches only one \
-                       namespace; replace it with an operator without watch.namespace";
-        ("NamespacesNotWatched", message)
-    } else if spec.external.is_none() && spec.security().token_for_reads != Some(true) {
-        let message = "other namespaces can read the names, subjects and sizes of every account's streams from the \
-                       admin port; set spec.security.tokenForReads";
-        ("AdminReadsOpen", message)
-    } else {
-        return None;
-    };
+    }
+    let message = "spec.allowedNamespaces has no effect, because this cluster's operator watches only one namespace; \
+                   replace it with an operator without watch.namespace";
     let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let generation = cluster.metadata.generation.unwrap_or(0);
-    Some(raised(Warning::SharingIncomplete, reason, message.to_owned(), generation, previous, now))
+    Some(raised(Warning::SharingIncomplete, "NamespacesNotWatched", message.to_owned(), generation, previous, now))
 }
 
 pub(crate) fn raised(

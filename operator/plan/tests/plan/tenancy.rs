@@ -115,8 +115,6 @@ fn an_operator_of_one_namespace_speaks_only_until_another_has() {
 #[test]
 fn a_cluster_warns_of_sharing_that_is_incomplete() {
     let warning = |spec: &str, status: &str| Some(status::sharing_warning(&cluster(spec, status), NOW)?.reason);
-    let closed = format!("{SHARED}, security: {{tokenForReads: true}}");
-    assert_eq!((warning("", ""), warning(&closed, "")), (None, None));
-    assert_eq!(warning(SHARED, "").unwrap(), "AdminReadsOpen");
-    assert_eq!(warning(&closed, "operator: p/headwater-operator-local").unwrap(), "NamespacesNotWatched");
+    assert_eq!((warning("", "operator: p/headwater-operator-local"), warning(SHARED, "")), (None, None));
+    assert_eq!(warning(SHARED, "operator: p/headwater-operator-local").unwrap(), "NamespacesNotWatched");
 }
