@@ -17,7 +17,7 @@ INTERVAL = {"syncMode": "interval", "syncInterval": "1s"}
 FLOOR = "BelowMinSyncMode"
 
 
-def stream(name: str, **spec: Any) -> dict[str, Any]:
+def stream(name: str, /, **spec: Any) -> dict[str, Any]:
     return manifest("Stream", name, **{"replicas": 3, "deletionPolicy": "Delete", **spec})
 
 
@@ -92,9 +92,11 @@ def a_plan_says_what_then_happens(world: World) -> None:
             ([stream("planned", storage="memory")], (), "storage is immutable"),
             ([stream("planned", maxMsgs=8)], ("--server-side",), "conflict"),
             ([stream("other", maxAgee="1h")], (), "maxAgee"),
+            ([stream("planned", maxAgee="1h")], (), "maxAgee"),
             ([stream("other", maxAgee="1h")], ("--server-side",), "maxAgee"),
         ):
             (item,) = space.plan(edit, *flags, code=1).values()
+            expect("managedFields" not in item["refused"], item)
             expect(why in item["refused"] and why in space.apply(edit, *flags, ok=False), item)
         twin = [stream("twin", name="planned")]
         stalled = space.plan(twin, code=1)["twin"]["stalled"]

@@ -49,7 +49,8 @@ pub(super) async fn run<'a>(
         }
         // Server-side apply reports a field that the schema lacks as an internal error.
         Err(Error::Api(status)) if REFUSALS.contains(&status.code) || status.message.contains("typed patch object") => {
-            Err(status.message)
+            // The refusal of a patch with an unknown field first quotes the whole object.
+            Err(status.message.rsplit("strict decoding error: ").next().unwrap_or_default().to_owned())
         }
         Err(error) => return Err(error).with_context(|| format!("{} {} cannot be planned", id.kind.name(), id.name)),
     };

@@ -106,6 +106,9 @@ impl Entry {
             Some(after) if self.action == Action::Update => lines.push(format!("durability stays {after}")),
             _ => {}
         }
+        if after.is_some_and(|after| after.replicas == 1) && before.is_some_and(|before| before.replicas > 1) {
+            lines.push("with one replica, a disk failure loses the whole stream".to_owned());
+        }
         lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
         lines
     }
