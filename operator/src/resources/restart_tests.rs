@@ -97,11 +97,15 @@ fn a_restart_is_predicted_exactly_when_the_template_changes() {
         running.default_image = Some(DEFAULT_IMAGE.to_owned());
         let both = |spec| (json!(inputs(spec, &running)).to_string(), template(spec, &running).to_string());
         let rendered: Vec<(String, String)> = specs.iter().map(both).collect();
+        let mut wrong = Vec::new();
         for (old, (old_inputs, old_template)) in specs.iter().zip(&rendered) {
             for (new, (new_inputs, new_template)) in specs.iter().zip(&rendered) {
                 let (predicted, restarts) = (old_inputs != new_inputs, old_template != new_template);
-                assert_eq!(predicted, restarts, "from {} to {}", json!(old), json!(new));
+                if predicted != restarts {
+                    wrong.push(format!("from {} to {}, pods restart: {restarts}", json!(old), json!(new)));
+                }
             }
         }
+        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     }
 }

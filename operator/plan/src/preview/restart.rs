@@ -106,15 +106,29 @@ impl Running {
 
 /// The top-level fields whose change restarts the pods.
 pub fn causes(old: &StreamClusterSpec, new: &StreamClusterSpec, running: &Running) -> Vec<String> {
-    let (old, new) = (inputs(old, running), inputs(new, running));
+    if inputs(old, running) == inputs(new, running) {
+        return Vec::new();
+    }
+    let (old, new) = (by_field(old, running), by_field(new, running));
     let mut fields: Vec<&String> = old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).collect();
     fields.sort();
     fields.dedup();
     fields.into_iter().map(|field| format!("spec.{field}")).collect()
 }
 
-/// What the template is made from, by field, in a form that is equal whenever the template is.
+/// What the template is made from, in a form that is equal whenever the template is.
 pub fn inputs(spec: &StreamClusterSpec, running: &Running) -> BTreeMap<String, Value> {
+    let mut spec = spec.clone();
+    // Labels and annotations can be given in two places.
+    if let Some(metadata) = spec.pod_template.as_mut().and_then(|template| template.metadata.take()) {
+        spec.pod_labels.get_or_insert_default().extend(metadata.labels);
+        spec.pod_annotations.get_or_insert_default().extend(metadata.annotations);
+    }
+    by_field(&spec, running)
+}
+
+/// What each field contributes to the template.
+fn by_field(spec: &StreamClusterSpec, running: &Running) -> BTreeMap<String, Value> {
     let mut all = json!(spec);
     all["replicas"] = json!(grown_bootstrap_size(running.bootstrap_size, spec.replicas()));
     all["image"] = json!(spec.image.as_ref().or(running.default_image.as_ref()));

@@ -28,7 +28,7 @@ impl Report<'_> {
                 (ConditionType::Reconciling, NO)
             } else if is(ConditionType::ConfigSynced) && is_withheld {
                 (ConditionType::ConfigSynced, NO)
-            } else if is(ConditionType::Ready) && is_withheld && is_unapplied {
+            } else if is(ConditionType::Ready) && is_withheld && (is_unapplied || condition.status == YES) {
                 (ConditionType::Ready, NO)
             } else if is(ConditionType::DurabilityInSync) && differs && condition.status == YES {
                 (ConditionType::DurabilityInSync, NO)
