@@ -46,6 +46,7 @@ spec:
   account: shop
   name: SALES
   subjects: [sales.>]
+  replicas: 3
 ---
 apiVersion: headwater.dev/v1alpha1
 kind: Consumer
@@ -61,6 +62,7 @@ metadata:
   name: carts
 spec:
   account: shop
+  replicas: 3
 ---
 apiVersion: headwater.dev/v1alpha1
 kind: ObjectStore
@@ -68,6 +70,7 @@ metadata:
   name: invoices
 spec:
   account: shop
+  replicas: 3
 ---
 # Its credentials are in the Secret shop-nats. They are not in a backup, so a recovery generates a new password.
 apiVersion: headwater.dev/v1alpha1
