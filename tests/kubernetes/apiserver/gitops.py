@@ -155,18 +155,19 @@ def a_partial_backup_fails_visibly(world: World) -> None:
         return get(resource(kind), OBJECTS[kind], second.space)["status"].get("leader") not in (None, holder)
 
     complete = second.back_up("complete")
-    next(node for node in second.nodes if node.name == holder).process.stop()
+    next(node for node in second.nodes if node.name == holder).process.kill()
     second.poke(*STREAMS)
     for kind in STREAMS:
         wait_until(TIMEOUT, f"{kind} has another leader", functools.partial(has_left, kind))
     second.kubectl("create", "job", "partial", "--from=cronjob/nightly-backup")
-    second.run("partial")
+    second.run("partial", "--request-timeout=3s")
     status = second.becomes("Backup", "Degraded: Failed", "Partial", "shop/single")["status"]
     expect(status["lastFailure"]["partial"]["missing"] == ["shop/single"], f"{status}")
     expect(status["lastSuccess"] == complete, f"{status}")
     told("nightly", "RunFailed", "Warning", ["Partial"], namespace=second.space)
     series = ("headwater_operator_backup_missing_streams{", f'"{second.space}"')
     wait_until(TIMEOUT, "the metric counts the stream", lambda: counted(world, *series) == 1)
+    second.poke("StreamCluster")
     second.becomes("StreamCluster", "Progressing")
     second.destroy()
     RUNNING.close()
