@@ -84,8 +84,9 @@ spec:
                 type: integer
               maxConsumers:
                 description: 'Maximum consumers of each stream. Default: unlimited.'
-                format: int64
-                minimum: -1.0
+                format: int32
+                maximum: 2147483647.0
+                minimum: 1.0
                 type: integer
               maxMemory:
                 description: 'Like `maxStorage`, for streams with `storage: memory`. Default: -1.'

@@ -771,6 +771,9 @@ spec:
             - fieldPath: .users
               message: users.allowAnonymous cannot be combined with auth; set no_auth_user in that file
               rule: '!(has(self.auth) && has(self.users) && has(self.users.allowAnonymous) && self.users.allowAnonymous)'
+            - fieldPath: .allowedNamespaces
+              message: 'allowedNamespaces needs security.tokenForReads: true, or a team could read about the others'' streams from the admin port'
+              rule: has(self.external) || !has(self.allowedNamespaces) || size(self.allowedNamespaces) == 0 || (has(self.security) && has(self.security.tokenForReads) && self.security.tokenForReads)
             - fieldPath: .external
               message: 'external can neither be added nor removed: data does not move between clusters; create another StreamCluster'
               rule: has(self.external) == has(oldSelf.external)

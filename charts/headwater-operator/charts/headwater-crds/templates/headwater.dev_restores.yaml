@@ -74,7 +74,7 @@ spec:
               backupID:
                 description: |-
                   The backup to restore, as in a Backup's `status.lastSuccess.id`. Required if `storage` has backups of several
-                  clusters. Default: the newest.
+                  clusters, unless each was restored in full from the one before. Default: the newest.
                 maxLength: 128
                 pattern: ^[A-Za-z0-9][A-Za-z0-9._-]*$
                 type: string
