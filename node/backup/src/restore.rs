@@ -65,6 +65,8 @@ pub struct RestoreReport {
     pub from_earlier: Vec<EarlierCopy>,
     /// Streams that it lacks and no earlier one has.
     pub missing: Vec<Missing>,
+    /// Streams that it left as they are, because they exist.
+    pub skipped: BTreeSet<StreamName>,
 }
 
 impl RestorePlan {
@@ -202,7 +204,10 @@ async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> 
         }
         targets.push(name);
     }
+    report.borrow_mut().skipped.extend(skipped.iter().cloned());
     if plan.skips_existing && plan.rename.is_none() {
+        let lacking = missing.iter().map(|each| &each.stream);
+        report.borrow_mut().skipped.extend(lacking.filter(|name| existing.contains_key(*name)).cloned());
         missing.retain(|each| !existing.contains_key(&each.stream));
     }
     for EarlierCopy { stream, id: source, started } in &earlier {

@@ -13,7 +13,7 @@ use headwater_crds::backup::RunStatus;
 use headwater_crds::conditions::{RunReason, find};
 use headwater_crds::{ConditionStatus, ConditionType, StreamCluster};
 use headwater_plan::backup::{
-    OWNER_LABEL, Obstacle, Task, awaited_account, ran_before_its_account, report, report_held, workload,
+    OWNER_LABEL, Obstacle, Task, awaited_account, ran_before_its_account, report, report_held, skipped_note, workload,
 };
 use headwater_plan::events::Reason;
 
@@ -92,7 +92,7 @@ pub(super) async fn reconcile<K: Runnable>(context: &Context, platform: Platform
         None => report(&task, obstacle, &jobs, &pods, now()),
     };
     let status = storable(&K::kind(&()), status);
-    publish(context, &object, &task.status, &status).await?;
+    publish(context, &object, &task.status, &status, &pods).await?;
     let holds = |kind| find(&status.conditions, kind).is_some_and(|found| found.status == ConditionStatus::True);
     Ok(match (holds(ConditionType::Reconciling), holds(ConditionType::Stalled)) {
         (true, _) => Next::new(Outcome::Progressing, ACTIVE_POLL),
@@ -138,7 +138,13 @@ async fn apply(client: &Client, namespace: &str, task: &Task<'_>, manifest: &Val
     }
 }
 
-async fn publish<K: Runnable>(context: &Context, object: &K, old: &RunStatus, new: &RunStatus) -> Result<()> {
+async fn publish<K: Runnable>(
+    context: &Context,
+    object: &K,
+    old: &RunStatus,
+    new: &RunStatus,
+    pods: &[Pod],
+) -> Result<()> {
     if old == new {
         return Ok(());
     }
@@ -151,7 +157,8 @@ async fn publish<K: Runnable>(context: &Context, object: &K, old: &RunStatus, ne
             None if run.no_backup == Some(true) => ": there is no backup to restore".to_owned(),
             None => String::new(),
         };
-        context.events.publish(&about, Reason::RunSucceeded, format!("Job {} succeeded{found}", run.job)).await;
+        let note = format!("Job {} succeeded{found}{}", run.job, skipped_note(pods));
+        context.events.publish(&about, Reason::RunSucceeded, note).await;
     }
     if let Some(run) = new.last_failure.as_ref().filter(|_| old.last_failure != new.last_failure) {
         let note = format!("Job {} failed: {}: {}", run.job, run.reason, run.message);

@@ -189,7 +189,9 @@ class Directory(unittest.TestCase):
         self.assertIn("exactly one", self.backup("restore", self.url, "--as=C", fails="Rejected"))
         self.backup("restore", self.url, "--stream=B", "--as=NOBODY/C", fails="Rejected")
         self.assertEqual(names(self.client), ["B"])
-        self.assertEqual(self.backup("restore", self.url, "--skip-existing", "--restore-id=x")["streams"], 1)
+        for _ in range(2):  # A retry does not count its own stream as skipped.
+            rest = self.backup("restore", self.url, "--skip-existing", "--restore-id=x")
+            self.assertEqual((rest["streams"], rest["skipped"], rest["skipped_count"]), (1, ["B"], 1))
         self.assertEqual(self.backup("restore", self.url, "--stream=A", "--restore-id=x")["messages"], 3)
         self.backup("restore", self.url, "--stream=A", "--restore-id=y", fails="StreamExists")
         self.assertEqual(len(ledger(self.client, "B")["messages"]), 4)

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const RESULT_FILE_BYTES_MAX: usize = 4000;
 const MESSAGE_BYTES_MAX: usize = 1500;
 /// The lists of streams. Each has its full length in the field `NAME_count`.
-const LISTS: [&str; 3] = ["missing", "from_earlier", "restored"];
+const LISTS: [&str; 4] = ["missing", "from_earlier", "restored", "skipped"];
 
 #[derive(Default)]
 pub(super) struct Output {
@@ -61,6 +61,12 @@ impl Output {
             earlier.push(json!({ "stream": stream.to_string(), "id": id, "started": started }));
             text += &format!("The backup lacks stream {stream}. Its newest copy is in backup {id} of {started}.\n");
         }
+        let skipped: Vec<String> = report.skipped.iter().map(ToString::to_string).collect();
+        if !skipped.is_empty() {
+            let streams = counted(skipped.len(), "existing stream");
+            text += &format!("Skipped {streams}, whose data was not restored: {}.\n", skipped.join(", "));
+        }
+        add_list(&mut json, "skipped", skipped.into_iter().map(Value::from).collect());
         add_list(&mut json, "from_earlier", earlier);
         add_list(&mut json, "missing", missing(&report.missing));
         add_list(&mut json, "restored", report.restored.iter().map(|name| name.to_string().into()).collect());

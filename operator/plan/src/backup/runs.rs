@@ -94,11 +94,11 @@ fn pending(doing: &str) -> (RunReason, String) {
     (RunReason::Pending, doing.to_owned())
 }
 
-fn state(pod: &Pod) -> Option<&ContainerState> {
+pub(super) fn state(pod: &Pod) -> Option<&ContainerState> {
     pod.status.as_ref()?.container_statuses.as_ref()?.iter().find(|each| each.name == CONTAINER)?.state.as_ref()
 }
 
-fn result(exit: &ContainerStateTerminated) -> Value {
+pub(super) fn result(exit: &ContainerStateTerminated) -> Value {
     exit.message.as_ref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
 }
 

@@ -7,7 +7,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::runs::Run;
-use super::{Hold, Task};
+use super::{Hold, Task, skipped_note};
 use crate::Now;
 
 /// Why a task's Job or CronJob is not in place.
@@ -16,9 +16,13 @@ pub type Obstacle = (RunReason, String);
 /// The status of a task with these Jobs and their pods.
 pub fn report(task: &Task<'_>, obstacle: Option<Obstacle>, jobs: &[Job], pods: &[Pod], now: Now) -> RunStatus {
     let (mut status, active) = runs(task, jobs, pods);
-    let state = obstacle
+    let mut state = obstacle
         .or_else(|| active.clone().filter(|_| task.schedule.is_none()))
         .unwrap_or_else(|| outcome(task, &status, now));
+    // A Restore that has succeeded is not reported again, so this outlasts its pod.
+    if matches!(state.0, RunReason::Succeeded) {
+        state.1.push_str(&skipped_note(pods));
+    }
     let is_stalled = matches!(state.0, RunReason::Failed | RunReason::Overdue | RunReason::Refused);
     status.conditions = conditions(task, &state, is_stalled, active.as_ref(), now);
     status

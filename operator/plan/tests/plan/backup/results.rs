@@ -50,6 +50,21 @@ fn a_restore_says_when_it_found_no_backup_or_older_streams() {
 }
 
 #[test]
+fn a_restore_names_the_streams_that_it_skipped() {
+    let message = |names: &[&str], count: u32| {
+        let result = json!({"skipped": names, "skipped_count": count});
+        status_after(0, &result.to_string()).conditions[0].message.clone()
+    };
+    assert_eq!(message(&[], 0), "Job j1 succeeded");
+    assert_eq!(
+        message(&["shop/A"], 1),
+        "Job j1 succeeded; spec.skipExisting skipped 1 existing stream, so its data was not restored: shop/A"
+    );
+    let many = message(&["A", "B", "C", "D"], 900);
+    assert!(many.ends_with("900 existing streams, so their data was not restored: A, B, C and 897 more"), "{many}");
+}
+
+#[test]
 fn a_partial_backup_is_a_failure_from_its_first_attempt_until_a_complete_one() {
     let result = json!({
         "id": "b.partial", "partial": true, "missing_count": 2, "missing": [{"stream": "shop/S"}],
