@@ -1,7 +1,7 @@
 //! Why the nodes did not take a step of a stream, bucket or consumer: the reason, what to do, and whether it stalls.
 
 use headwater_crds::conditions::find;
-use headwater_crds::{ClusterReason, Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
+use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
 use headwater_protocol::api::replay_limit;
 
 use crate::wording::{self, CHECK_NODES, Kind};
@@ -10,7 +10,6 @@ use crate::{Now, Plan, Step, WaitingOn};
 const PLACEMENT: &str = "PlacementUnsatisfiable";
 const TOO_FEW_NODES: &str = "TooFewNodes";
 const FENCE_HELD: &str = "FenceHeld";
-const LIMIT_REACHED: &str = "LimitReached";
 const NO_MEMORY: &str = "InsufficientMemory";
 const NO_JETSTREAM: &str = "JetStreamDisabled";
 const RETRYING: &str = "Retrying";
@@ -24,9 +23,9 @@ const FENCE_GRACE_MS: i64 = 360_000;
 
 /// Every reason that a [`Refusal`] can have.
 pub fn reasons() -> impl Iterator<Item = &'static str> {
-    let shared = [Reason::Refused, Reason::NoLeader, Reason::VolumeFull].map(Reason::as_str);
-    let own = [PLACEMENT, TOO_FEW_NODES, FENCE_HELD, LIMIT_REACHED, NO_MEMORY, NO_JETSTREAM, RETRYING];
-    own.into_iter().chain(shared).chain([ClusterReason::TokenRefused.as_str()])
+    let shared = [Reason::Refused, Reason::NoLeader].map(Reason::as_str);
+    let own = [PLACEMENT, TOO_FEW_NODES, FENCE_HELD, NO_MEMORY, NO_JETSTREAM, RETRYING];
+    own.into_iter().chain(shared)
 }
 
 /// How the admin client classifies a failed request.
@@ -136,11 +135,13 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
     let number = if code.parse::<u16>().is_ok() { format!(" ({code})") } else { String::new() };
     let said = |advice: &str| format!("{}{number}; {advice}", kind.translate(message));
     let at_once = Outlook::StallsAfter(0);
-    let limit = |advice: &str| (LIMIT_REACHED, at_once, said(advice));
+    // Scripts and alerts know every failure that is not transient by this reason.
+    let refused = Reason::Refused.as_str();
+    let limit = |advice: &str| (refused, at_once, said(advice));
     match code {
         _ if class == Class::Credentials => {
             let why = format!("{message}; correct the admin token's Secret, as the StreamCluster's status says");
-            (ClusterReason::TokenRefused.as_str(), at_once, why)
+            (refused, at_once, why)
         }
         "no_peers" if message.contains(", tags ") => {
             (PLACEMENT, Outlook::StallsAfter(PLACEMENT_GRACE_MS), unplaceable(step, message))
@@ -151,10 +152,13 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
             (TOO_FEW_NODES, Outlook::Passes, why.to_owned())
         }
         "fence_held" => (FENCE_HELD, Outlook::StallsAfter(FENCE_GRACE_MS), fence_held(message)),
-        "10047" if !full.is_empty() => (Reason::VolumeFull.as_str(), at_once, full.join("; ")),
+        "10047" if !full.is_empty() => (refused, at_once, full.join("; ")),
         "10023" | "10028" if message.contains("memory limit") => {
             let why = said("raise the memory limit in the StreamCluster's resources, or remove data");
-            (NO_MEMORY, Outlook::StallsAfter(MEMORY_GRACE_MS), why)
+            match class {
+                Class::Transient => (NO_MEMORY, Outlook::StallsAfter(MEMORY_GRACE_MS), why),
+                _ => (refused, at_once, why),
+            }
         }
         "10047" => limit("maxBytes times replicas must fit in the Account's maxStorage: lower them, or raise it"),
         "10028" => limit("maxBytes times replicas must fit in the Account's maxMemory: lower them, or raise it"),
@@ -164,7 +168,7 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
         "10052" if is_about_replay_limit(message) => {
             let why = "maxReplayBytes needs format level 4; upgrade and start every node without a lower format level, \
                        or remove maxReplayBytes";
-            (Reason::Refused.as_str(), Outlook::Rejected, why.to_owned())
+            (refused, Outlook::Rejected, why.to_owned())
         }
         "10039" => (NO_JETSTREAM, at_once, said("set jetstream: true in the Account")),
         "no_leader" | "not_leader" | "10008" => {
@@ -175,7 +179,7 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
         }
         _ => {
             let why = said("correct the manifest or that cause; the operator retries every minute");
-            (Reason::Refused.as_str(), Outlook::Rejected, why)
+            (refused, Outlook::Rejected, why)
         }
     }
 }

@@ -94,7 +94,7 @@ def max_consumers_is_enforced_only_where_it_is_declared(world: World) -> None:
     converged("Consumer", "w-first")
     second = manifest("Consumer", "w-second", streamName="w-limited")
     apply_all(second)
-    reaches("Consumer", "w-second", "Stalled", "True", "LimitReached", "raise maxConsumers")
+    reaches("Consumer", "w-second", "Stalled", "True", "Refused", "raise maxConsumers")
     patch("Stream", "w-limited", maxConsumers=None)
     told("w-limited", "ConfigApplied", contains=["update the stream: maxConsumers 1 → -1"])
     converged("Consumer", "w-second")

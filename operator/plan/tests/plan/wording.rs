@@ -183,23 +183,23 @@ fn refusal(kind: Kind, class: Class, code: &str, message: &str, full: &[String])
 }
 
 #[test]
-fn every_refusal_has_its_own_reason_and_advice() {
+fn every_refusal_has_a_reason_and_advice() {
     use Class::{Credentials, Terminal, Transient};
     const NEVER: i64 = i64::MAX;
     let fence = "fence 7 is held by dev-1 for another 900 ms";
-    let mut unused: Vec<&str> = refusal::reasons().filter(|reason| *reason != "VolumeFull").collect();
+    let mut unused: Vec<&str> = refusal::reasons().collect();
     for (class, code, message, reason, stalls_at, expected) in [
         (Transient, "no_peers", NO_TAG, "PlacementUnsatisfiable", 10_000, "fewer than 3 nodes match placement.tags"),
         (Transient, "no_peers", "no suitable peers for placement", "TooFewNodes", NEVER, "lower replicas"),
         (Transient, "fence_held", fence, "FenceHeld", 360_000, ": dev-1 holds the cluster's fence"),
-        (Terminal, "10027", "maximum number of streams reached", "LimitReached", 0, "maxStreams"),
-        (Terminal, "10026", "maximum consumers limit reached", "LimitReached", 0, "maxConsumers"),
-        (Terminal, "10047", "insufficient storage resources available", "LimitReached", 0, "maxStorage"),
-        (Terminal, "10028", "insufficient memory resources available", "LimitReached", 0, "maxMemory"),
-        (Terminal, "10028", "a node is near its memory limit", "InsufficientMemory", 60_000, "resources"),
+        (Terminal, "10027", "maximum number of streams reached", "Refused", 0, "maxStreams"),
+        (Terminal, "10026", "maximum consumers limit reached", "Refused", 0, "maxConsumers"),
+        (Terminal, "10047", "insufficient storage resources available", "Refused", 0, "maxStorage"),
+        (Terminal, "10028", "insufficient memory resources available", "Refused", 0, "maxMemory"),
+        (Terminal, "10028", "a node is near its memory limit", "Refused", 0, "resources"),
         (Transient, "10023", "a node is near its memory limit", "InsufficientMemory", 60_000, "resources"),
         (Transient, "10039", "JetStream not enabled for account", "JetStreamDisabled", 0, "jetstream: true"),
-        (Credentials, "unauthorized", "wrong token", "TokenRefused", 0, "Secret"),
+        (Credentials, "unauthorized", "wrong token", "Refused", 0, "Secret"),
         (Transient, "no_leader", "the catalog has no leader", "NoLeader", NEVER, "keeps retrying"),
         (Transient, "busy", "n2 is switching", "Retrying", NEVER, "keeps retrying"),
         (Transient, "", "connection refused", "Retrying", NEVER, "keeps retrying"),
@@ -214,8 +214,8 @@ fn every_refusal_has_its_own_reason_and_advice() {
     }
     assert!(unused.is_empty(), "{unused:?}");
     let full = ["the volume of n1 is full".to_owned()];
-    assert_eq!(refusal(Kind::Stream, Terminal, "10047", "", &full).reason, "VolumeFull");
-    assert_eq!(refusal(Kind::Stream, Terminal, "10065", "", &full).reason, "Refused", "the volume is not the cause");
+    let blames_volume = |code| refusal(Kind::Stream, Terminal, code, "", &full).message.contains(&full[0]);
+    assert!(blames_volume("10047") && !blames_volume("10065"));
 }
 
 #[test]
