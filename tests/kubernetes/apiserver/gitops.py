@@ -143,6 +143,13 @@ def the_manifests_recover_from_a_disaster(world: World) -> None:
     second.all_become_healthy()
     consumes(second, "four")
 
+    # Now the storage has backups of two clusters.
+    newest = second.back_up("after-recovery")
+    second.delete("Restore")
+    second.kubectl("apply", "-f", EXAMPLE)
+    expect(second.restore()["id"] == newest["id"], "the Restore did not choose the recovered cluster's backup")
+    second.all_become_healthy()
+
 
 @typed_case
 def a_partial_backup_fails_visibly(world: World) -> None:
