@@ -157,7 +157,7 @@ mod tests {
         let api = secrets();
         for (name, text) in [("403", "get Secret 403 failed with status 403: why"), ("x", "get Secret x timed out")] {
             let work = async {
-                api.get_opt("404").await?;
+                assert!(api.get("404").await.is_err());
                 api.get(name).await
             };
             let (result, failure) = trace(LIMIT, Box::pin(work)).await;
