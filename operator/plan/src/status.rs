@@ -370,15 +370,17 @@ impl Report<'_> {
         };
         // If a new configuration is about to be applied, compare with that one. Otherwise `kubectl wait` would succeed
         // while the old durability is still in force.
+        let is_held = self.desired.paused && self.desired.update == headwater_crds::UpdatePolicy::Enforce;
+        let held = is_held.then(|| self.desired.config_for(server, crate::policy::is_adopted(self.desired, server)));
         let config = match &self.plan.step {
             Some(Step::UpdateStream { config, .. } | Step::Adopt { config, .. }) => config,
-            _ => &server.config,
+            _ => held.as_ref().unwrap_or(&server.config),
         };
         let target = Durability::from_config(config).acting(acting.storage, acting.replicas);
         if !acting.same(target, group.desired) {
             let current = group.desired.acting(acting.storage, acting.replicas);
             let text = format!("the change to {} has not started yet", wording::durability(target, Some(current)));
-            return (NO, Reason::Proposing, text);
+            return (NO, if self.desired.paused { Reason::Paused } else { Reason::Proposing }, text);
         }
         let mut texts = Vec::new();
         let mut reason = Reason::InSync;

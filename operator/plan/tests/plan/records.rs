@@ -210,3 +210,13 @@ fn a_replay_limit_below_the_minimum_is_invalid() {
     assert_eq!((validate("1Mi"), validate("0")), (Ok(()), Ok(())));
     assert_eq!(validate("1M"), Err("spec.maxReplayBytes: must be at least 1Mi, or -1 for no limit".to_owned()));
 }
+
+#[test]
+fn a_paused_edit_of_the_durability_is_not_in_sync() {
+    let world = World::with(&desired_state(R3), 3);
+    for (edit, expected) in [("maxMsgs: 5", "True/InSync"), ("allowAsyncFlush: false", "False/Paused")] {
+        let mut wanted = desired_state(&format!("{R3}, {edit}"));
+        wanted.paused = true;
+        assert_eq!(condition(&report(&world, &wanted, None), ConditionType::DurabilityInSync), expected, "{edit}");
+    }
+}
