@@ -61,8 +61,8 @@ def a_restore_never_overwrites(world: World) -> None:
     js(world, "STREAM.DELETE.third")
     apply_all(manifest("Restore", "rest", storage=VOLUME, skipExisting=True, placement=False, origins=False))
     expect(succeeds(world, "Restore", "rest")["streams"] == 1, "not only the missing stream was restored")
-    reaches("Restore", "rest", "Ready", "True", "Succeeded", "data was not restored", "saved")
-    told("rest", "RunSucceeded", "Normal", ["data was not restored", "saved"])
+    reaches("Restore", "rest", "Ready", "True", "Succeeded", "data was not restored", "spec.skipExisting skipped")
+    told("rest", "RunSucceeded", "Normal", ["data was not restored", "spec.skipExisting skipped"])
     wait_until(TIMEOUT, "the schedule resumes", lambda: kubectl(*suspended)[0] == "false")
     expect(not get("job", "once-backup"), "the finished Backup ran again")
 

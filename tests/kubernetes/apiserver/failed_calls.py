@@ -225,10 +225,14 @@ def an_outage_is_quiet(rig: Rig) -> None:
     space, api = "retry-steady", rig.api
     it = (space, "StreamCluster", "headwater")
 
-    def fail(number: int, faults: dict[Call, Fault], times: int) -> None:
+    def fail(number: int, faults: dict[Call, Fault], times: int, shown_as: str = "") -> None:
         api.hits[space], api.faults[space] = [], faults
         kubectl("annotate", "--overwrite", "pod", "headwater-0", "-n", space, f"poke={number}")
         call = next(iter(faults))
+        if shown_as:
+            # The reconcile of Accounts and Users makes the same call, and may meet the fault first.
+            wait_until(TIMEOUT, "the failure shows", lambda: any(shown_as in text for text in rig.failures(*it, start)))
+            api.hits[space] = []
         wait_until(TIMEOUT, f"{call} is retried", lambda: api.hits[space].count(call) >= times)
         api.faults[space] = {}
 
@@ -242,10 +246,10 @@ def an_outage_is_quiet(rig: Rig) -> None:
         # A machine that is overloaded may cause timeouts.
         shown = [text for text in rig.failures(*it, start) if "status 409" in text]
         expect(not shown, f"a race is reported: {shown}")
-        fail(2, {Call("get", "secrets", "headwater-admin"): 500}, 3)
+        fail(2, {Call("get", "secrets", "headwater-admin"): 500}, 3, shown_as="get Secret headwater-admin")
         rig.reaches(*it)
         shown = [text for text in rig.failures(*it, start) if text.startswith("get Secret headwater-admin")]
-        expect(len(shown) == 1, f"three failures are to be written once: {shown}")
+        expect(len(shown) == 1, f"repeated failures are to be written once: {shown}")
         states = {(condition(each, "Ready")[0], condition(each, "Stalled")[0]) for each in rig.versions(*it)[start:]}
         expect(states == {("True", "False")}, f"Ready and Stalled were {states}")
 
