@@ -313,6 +313,7 @@ impl StreamClusterSpec {
     }
 
     /// The settings for the pods' own Services, if the cluster has those.
+    #[doc(hidden)]
     pub fn enabled_pod_services(&self) -> Option<&PodServices> {
         self.pod_services.as_ref().filter(|services| services.enabled != Some(false))
     }

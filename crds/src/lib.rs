@@ -56,6 +56,7 @@ pub const STREAM_FINALIZER: &str = "headwater.dev/stream";
 pub const PAUSED_ANNOTATION: &str = "headwater.dev/paused";
 /// Annotation of a `StreamCluster` that pauses its rolling restarts, like `spec.rollout.paused`. Its value says who
 /// set it.
+#[doc(hidden)]
 pub const ROLL_PAUSED_BY_ANNOTATION: &str = "headwater.dev/roll-paused-by";
 /// Annotation that removes the finalizer even if the cluster cannot be reached.
 pub const FORCE_FINALIZE_ANNOTATION: &str = "headwater.dev/force-finalize";

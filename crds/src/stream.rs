@@ -430,6 +430,7 @@ pub(crate) const HAS_NO_NAMESPACE: &str = "!has(self.clusterRef) || !has(self.cl
 
 impl ClusterRef {
     /// The StreamCluster's namespace, for an object in the namespace `own`.
+    #[doc(hidden)]
     pub fn namespace_or<'a>(&'a self, own: &'a str) -> &'a str {
         self.namespace.as_deref().unwrap_or(own)
     }

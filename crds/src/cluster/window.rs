@@ -41,6 +41,7 @@ pub enum Weekday {
 
 impl Weekday {
     /// 0 for Monday, up to 6 for Sunday.
+    #[doc(hidden)]
     pub fn days_since_monday(self) -> i8 {
         self as i8
     }

@@ -32,11 +32,13 @@ pub struct Missing {
 }
 
 impl Backup {
+    #[doc(hidden)]
     pub fn is_partial(&self) -> bool {
         !self.missing.is_empty()
     }
 
     /// Fails if the backup is partial.
+    #[doc(hidden)]
     pub fn require_complete(&self) -> Result<()> {
         let lacks = counted(self.missing.len(), "stream");
         failure(&self.missing).map_or(Ok(()), |error| {

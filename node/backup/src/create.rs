@@ -59,6 +59,7 @@ pub async fn create(
 }
 
 /// Like [`create`], but returns a partial backup. That has an id of its own, which leaves `id` free for a retry.
+#[doc(hidden)]
 pub async fn create_allowing_partial(
     repository: &Repository,
     cluster: &Cluster,

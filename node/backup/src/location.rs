@@ -29,6 +29,7 @@ impl Location {
     }
 
     /// Like [`Self::open`], with any source of credentials.
+    #[doc(hidden)]
     pub fn open_with(&self, may_create: bool, options: &S3Options) -> Result<Repository> {
         if let Some(dir) = self.directory() {
             if options.credentials != S3Credentials::Static || options.sts_endpoint.is_some() {
@@ -45,6 +46,7 @@ impl Location {
 
     /// Whether this is a directory that the first backup has yet to create. Its parent must exist, or its nearest
     /// existing ancestor must be a mount point. Otherwise the path is more likely wrong, or its volume not mounted.
+    #[doc(hidden)]
     pub fn is_new_directory(&self) -> bool {
         let Some(dir) = self.directory().and_then(|dir| std::path::absolute(dir).ok()) else { return false };
         let is_absent = |path: &&Path| path.symlink_metadata().is_err_and(|why| why.kind() == io::ErrorKind::NotFound);

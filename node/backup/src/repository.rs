@@ -138,6 +138,7 @@ impl Repository {
     }
 
     /// Every backup, oldest first, and an error for each unreadable manifest.
+    #[doc(hidden)]
     pub async fn list_with_partial(&self) -> Result<(Vec<Backup>, Vec<Error>)> {
         let (is_verified, mut backups, mut unreadable) = (self.verification().await?, Vec::new(), Vec::new());
         // Most backups have the same streams, and share one set of their names.

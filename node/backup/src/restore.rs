@@ -112,6 +112,7 @@ pub async fn restore(repository: &Repository, cluster: &Cluster, plan: &RestoreP
 }
 
 /// A [`restore`] that can report what it did.
+#[doc(hidden)]
 pub struct Restoration<'a> {
     cluster: &'a Cluster,
     plan: &'a RestorePlan,

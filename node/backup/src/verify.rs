@@ -18,6 +18,7 @@ pub async fn verify(repository: &Repository, id: Option<&BackupId>) -> Result<Su
 }
 
 /// Like [`verify`]. A partial backup passes if the streams that it has are intact.
+#[doc(hidden)]
 pub async fn verify_allowing_partial(repository: &Repository, id: Option<&BackupId>) -> Result<Backup> {
     locked(repository, Purpose::Read, async |_| {
         let (id, manifest) = repository.resolve(id).await?;

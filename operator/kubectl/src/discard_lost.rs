@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail, ensure};
 use headwater_admin_client::AdminClient;
 use headwater_crds::StreamCluster;
 use headwater_plan::wire::{GroupReport, Owner, StreamDelete};
-use headwater_plan::{ACCOUNT, Request};
+use headwater_plan::{Request, split_qualified};
 
 use crate::cli::{Output, Wide};
 use crate::nodes;
@@ -24,7 +24,7 @@ pub(crate) struct DiscardLostArgs {
 
 pub(crate) async fn run(kubernetes: &Kubernetes, args: &DiscardLostArgs) -> anyhow::Result<String> {
     let name = &args.stream;
-    let (account, stream) = name.split_once('/').unwrap_or((ACCOUNT, name));
+    let (account, stream) = split_qualified(name);
     let cluster = cluster(kubernetes, args.cluster.as_deref()).await?;
     let kubernetes = &kubernetes.within(cluster.metadata.namespace.as_deref().unwrap_or(&kubernetes.namespace));
     let client = nodes::admin(kubernetes, &cluster).await?;

@@ -6,8 +6,8 @@ use headwater_plan::wire::replay::HistoryReport;
 use serde_json::json;
 
 use crate::cli::Output;
-use crate::nodes;
 use crate::objects::{ClusterKey, Kubernetes, account};
+use crate::reports::Connection;
 
 pub(crate) async fn run(kubernetes: &Kubernetes, stream: &Stream, output: Output) -> anyhow::Result<String> {
     let object = stream.metadata.name.as_deref().unwrap_or_default();
@@ -15,14 +15,10 @@ pub(crate) async fn run(kubernetes: &Kubernetes, stream: &Stream, output: Output
     let name = name.with_context(|| format!("{object} has no status yet; see `kubectl headwater why-blocked`"))?;
     let account = account(stream);
     let kubernetes = &kubernetes.within(&ClusterKey::of(&stream.metadata, &stream.spec.cluster_ref).namespace);
-    let cluster_name = &stream.spec.cluster_ref.name;
-    let cluster = kubernetes.cluster(cluster_name).await?;
-    let client = match cluster.spec.external {
-        Some(_) => nodes::admin(kubernetes, &cluster).await?,
-        None => nodes::reader(kubernetes, cluster_name, &kubernetes.pods(cluster_name).await?.1).await?,
-    };
+    let cluster = kubernetes.cluster(&stream.spec.cluster_ref.name).await?;
+    let Connection { client, nodes } = Connection::open(kubernetes, &cluster).await?;
     let mut answers: Vec<(String, anyhow::Result<HistoryReport>)> = Vec::new();
-    for node in &nodes::all(kubernetes, &cluster).await? {
+    for node in &nodes {
         let report = match &node.url {
             Ok(url) => client.recovery_history(url, Some((account, name))).await.map_err(Into::into),
             Err(why) => Err(anyhow!("{why:#}")),

@@ -1,4 +1,4 @@
-//! Reads from the nodes for commands that can do without them: `plan` and `rollout status`.
+//! Reads from the nodes for `plan`, `rollout status` and `recovery --history`.
 
 use anyhow::{Context as _, bail};
 use futures::future::join_all;
@@ -15,7 +15,7 @@ use crate::roll::now;
 /// The way to each node of one cluster.
 pub(crate) struct Connection {
     pub(crate) client: AdminClient,
-    nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
 }
 
 impl Connection {

@@ -12,7 +12,7 @@ mod task;
 mod workload;
 
 pub use accounts::{awaited_account, ran_before_its_account};
-pub use hold::{absent_restore, holds_creation, holds_schedules};
+pub use hold::{absent_restore, holds_creation, holds_schedules, restore_wait};
 pub use schedule_hold::{ClusterContents, Hold, StoredStream, is_stalled, schedule_hold};
 pub use skipped::skipped_note;
 pub use status::{Obstacle, report, report_held};

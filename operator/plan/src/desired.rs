@@ -160,6 +160,7 @@ impl Desired {
     }
 
     /// Subjects this state to the `streamPolicy` of its cluster, in place of any earlier one.
+    #[doc(hidden)]
     pub fn follow_policy(&mut self, cluster: &StreamCluster) {
         let mode = cluster.spec.stream_policy.as_ref().and_then(|policy| policy.min_sync_mode);
         self.floor = mode.map(|mode| Floor { cluster: cluster.metadata.name.clone().unwrap_or_default(), mode });

@@ -56,3 +56,9 @@ pub use time::Now;
 
 /// The account of objects that name none.
 pub const ACCOUNT: &str = "$G";
+
+/// The account and the name in `NAME` or `ACCOUNT/NAME`.
+#[doc(hidden)]
+pub fn split_qualified(stream: &str) -> (&str, &str) {
+    stream.split_once('/').unwrap_or((ACCOUNT, stream))
+}

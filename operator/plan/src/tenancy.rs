@@ -9,10 +9,12 @@ use headwater_crds::cluster::AllowedNamespace;
 use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{
     ClusterRef, Condition, ConditionStatus, ConditionType, Consumer, KeyValue, ObjectStore, Reason, Stream,
-    StreamCluster, User,
+    StreamCluster, UpdatePolicy, User,
 };
 
 use crate::access::Obstacle;
+use crate::desired::Desired;
+use crate::wire::Owner;
 
 /// The end of `status.operator` if that operator watches only the cluster's namespace.
 pub const LOCAL_OPERATOR_SUFFIX: &str = "/headwater-operator-local";
@@ -70,6 +72,14 @@ fn is_absent(conditions: &[Condition]) -> bool {
 pub fn has_local_operator(cluster: &StreamCluster) -> bool {
     let operator = cluster.status.as_ref().and_then(|status| status.operator.as_deref());
     operator.is_some_and(|operator| operator.ends_with(LOCAL_OPERATOR_SUFFIX))
+}
+
+/// Whether `owner` is hidden from the object: a tenant may neither name nor adopt from an owner in another namespace.
+pub fn hides_owner(desired: &Desired, cluster_namespace: &str, owner: &Owner) -> bool {
+    let namespace = desired.owner.namespace.as_str();
+    // An object that only observes neither names the owner nor replaces it.
+    let acts = desired.update != UpdatePolicy::ObserveOnly || desired.deleting;
+    acts && namespace != cluster_namespace && namespace != owner.namespace
 }
 
 impl<'a> Tenant<'a> {
@@ -134,13 +144,19 @@ impl<'a> Tenant<'a> {
     }
 
     /// What an operator that watches only the object's namespace has to say. It is `None` once an operator that watches
-    /// all has written the status, so that the two never overwrite each other.
-    pub fn unwatched(&self, conditions: &[Condition]) -> Option<Obstacle> {
+    /// all has written the status, so that the two never overwrite each other, and once the status has `observed`
+    /// this `generation`.
+    pub fn unwatched(
+        &self,
+        conditions: &[Condition],
+        observed: Option<i64>,
+        generation: Option<i64>,
+    ) -> Option<Obstacle> {
         // No other operator gives a tenant this reason.
         let own = AccessReason::ClusterNotFound;
         let is_free = find(conditions, ConditionType::Ready)
             .is_none_or(|ready| [own.as_str(), Reason::NotReconciled.as_str()].contains(&ready.reason.as_str()));
-        is_free.then(|| {
+        (is_free && observed != generation).then(|| {
             let why = format!(
                 "spec.clusterRef.namespace: the operator of namespace {} watches no other, so it cannot serve \
                  StreamCluster {}; install an operator without watch.namespace",

@@ -17,9 +17,9 @@ use crate::telemetry::metrics::{Kind, Outcome};
 pub(super) async fn report(context: &Context, users: &[User]) -> kube_client::Result<Next> {
     for user in users {
         let (published, observed_generation) = (user.status.clone().unwrap_or_default(), user.metadata.generation);
-        if let Some(obstacle) = user.tenant().and_then(|tenant| tenant.unwatched(&published.conditions))
-            && published.observed_generation != observed_generation
-        {
+        if let Some(obstacle) = user.tenant().and_then(|tenant| {
+            tenant.unwatched(&published.conditions, published.observed_generation, observed_generation)
+        }) {
             let generation = observed_generation.unwrap_or(0);
             let conditions = conditions(Some(&obstacle), generation, &published.conditions, now());
             let status = AccessStatus { observed_generation, conditions, ..published };

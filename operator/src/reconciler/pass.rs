@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
-use headwater_plan::backup::{absent_restore, holds_creation};
+use headwater_plan::backup::restore_wait;
 use headwater_plan::events::object_events;
 use headwater_plan::{Plan, Step, StreamView, WaitingOn, refusal, status, wording};
 
@@ -193,18 +193,16 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         observation: &Observation,
     ) -> kube_client::Result<Option<StreamStatus>> {
         let restores = restores(&self.context.client, &observation.key.namespace).await?;
-        let (stream, generation, previous) = (target.object(), self.generation(), self.shared());
-        let holder =
-            restores.iter().find(|it| holds_creation(it, &observation.key.name, &stream.account, &stream.name));
-        Ok(match holder {
-            Some(restore) => {
-                let place = self.object.tenant().map(|_| format!("{}/", observation.key.namespace));
-                let name = format!("{}{}", place.unwrap_or_default(), restore.name_any());
-                Some(status::awaiting_restore(generation, &name, previous.as_deref(), now()))
-            }
-            None => absent_restore(cluster, &restores, observation.has_streams())
-                .map(|name| status::restore_not_found(generation, name, previous.as_deref(), now())),
-        })
+        let (has_streams, previous) = (observation.has_streams(), self.shared());
+        Ok(restore_wait(
+            target.object(),
+            cluster,
+            &restores,
+            has_streams,
+            self.generation(),
+            previous.as_deref(),
+            now(),
+        ))
     }
 
     fn generation(&self) -> i64 {

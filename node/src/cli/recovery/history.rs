@@ -6,14 +6,14 @@ use std::sync::Arc;
 use futures::future::join_all;
 use headwater_admin::table::{escape, printable};
 use headwater_plan::wire::replay::HistoryReport;
-use headwater_plan::{ACCOUNT, qualified_name};
+use headwater_plan::{qualified_name, split_qualified};
 
 use super::{CATALOG_ROW, RecoveryArgs, Seen, keep_only, members, poll, render_json};
 use crate::cli::planner::AdminClient;
 
 pub(super) async fn run(client: &AdminClient, args: &RecoveryArgs) -> anyhow::Result<ExitCode> {
     let members = members(client, &args.url).await;
-    let stream = args.stream.as_deref().map(|name| name.split_once('/').unwrap_or((ACCOUNT, name)));
+    let stream = args.stream.as_deref().map(split_qualified);
     let mut seen = Vec::new();
     let reports = join_all(members.iter().map(|member| client.recovery_history(&member.url, stream))).await;
     for (member, report) in members.iter().zip(reports) {

@@ -16,7 +16,7 @@ use headwater_crds::{
 use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
 use headwater_plan::preview::restart::{self, Running};
 use headwater_plan::preview::{self, Forecast};
-use headwater_plan::tenancy::Member;
+use headwater_plan::tenancy::{Member, hides_owner};
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Observed, StreamView, assemble};
 
@@ -216,9 +216,8 @@ impl<'a> Predictor<'a> {
     /// namespace cannot adopt from another namespace. `kind` is that of an owner without a prefix.
     async fn resolve_owner(&self, desired: &Desired, view: &mut StreamView, kind: Kind, cluster: &ClusterKey) {
         let StreamView::Present(server) = view else { return };
-        let Some(Owner { namespace, name, .. }) = server.owner.as_ref().filter(|it| !it.same(&desired.owner)) else {
-            return;
-        };
+        let Some(owner) = server.owner.as_ref().filter(|it| !it.same(&desired.owner)) else { return };
+        let Owner { namespace, name, .. } = owner;
         let (kind, name) = match name.split_once('/') {
             Some((KeyValue::SINGULAR, name)) => (Kind::KeyValue, name),
             Some((ObjectStore::SINGULAR, name)) => (Kind::ObjectStore, name),
@@ -228,7 +227,7 @@ impl<'a> Predictor<'a> {
         let found = self.kubernetes.client.request::<Value>(request).await;
         if matches!(found, Err(Error::Api(status)) if status.code == 404) {
             server.owner = None;
-        } else if ![namespace, &cluster.namespace].contains(&&desired.owner.namespace) {
+        } else if hides_owner(desired, &cluster.namespace, owner) {
             server.owner = Some(Owner::hidden());
         }
     }

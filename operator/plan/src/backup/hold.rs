@@ -1,8 +1,9 @@
 //! What waits for an unfinished Restore.
 
-use headwater_crds::{Restore, StreamCluster};
+use headwater_crds::{Restore, StreamCluster, StreamStatus};
 
-use crate::ACCOUNT;
+use crate::status::{awaiting_restore, restore_not_found};
+use crate::{Desired, Now, split_qualified};
 
 /// A failed Restore can be retried, so it counts as unfinished too.
 fn is_unfinished(restore: &Restore, cluster: &str) -> bool {
@@ -13,9 +14,26 @@ fn targets(restore: &Restore, cluster: &str) -> bool {
     restore.spec.cluster_ref.name == cluster && restore.metadata.deletion_timestamp.is_none()
 }
 
-/// The account and the name in `NAME` or `ACCOUNT/NAME`.
-pub(super) fn qualified(stream: &str) -> (&str, &str) {
-    stream.split_once('/').unwrap_or((ACCOUNT, stream))
+/// The status of an object whose stream is about to be created, if a Restore may yet bring that stream back.
+#[doc(hidden)]
+pub fn restore_wait(
+    desired: &Desired,
+    cluster: &StreamCluster,
+    restores: &[Restore],
+    has_streams: bool,
+    generation: i64,
+    previous: Option<&StreamStatus>,
+    now: Now,
+) -> Option<StreamStatus> {
+    let own = cluster.metadata.name.as_deref().unwrap_or_default();
+    let Some(holder) = restores.iter().find(|it| holds_creation(it, own, &desired.account, &desired.name)) else {
+        return absent_restore(cluster, restores, has_streams)
+            .map(|name| restore_not_found(generation, name, previous, now));
+    };
+    let name = holder.metadata.name.as_deref().unwrap_or_default();
+    let elsewhere = cluster.metadata.namespace.as_deref().filter(|namespace| *namespace != desired.owner.namespace);
+    let name = elsewhere.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}/{name}"));
+    Some(awaiting_restore(generation, &name, previous, now))
 }
 
 /// The Restore that `spec.awaitRestore` names, while it has yet to be applied. A cluster with streams waits for none,
@@ -36,7 +54,7 @@ pub fn holds_schedules(restore: &Restore, cluster: &str) -> bool {
 /// Whether this Restore may yet create the stream. It never overwrites one, so a manifest must not create it first.
 pub fn holds_creation(restore: &Restore, cluster: &str, account: &str, stream: &str) -> bool {
     let spec = &restore.spec;
-    let is_meant = |name: &String| qualified(name) == (account, stream);
+    let is_meant = |name: &String| split_qualified(name) == (account, stream);
     if !is_unfinished(restore, cluster) || spec.exclude.iter().flatten().any(is_meant) {
         return false;
     }

@@ -7,8 +7,8 @@ use headwater_crds::conditions::find;
 use headwater_crds::{ConditionStatus, ConditionType, Restore};
 use serde::Deserialize;
 
-use super::hold::qualified;
 use super::{Task, holds_schedules};
+use crate::split_qualified;
 
 /// A stream in the catalog, as `GET /v1/inventory` lists it.
 #[derive(Clone, Debug, Deserialize)]
@@ -80,7 +80,7 @@ fn risk(task: &Task<'_>, restore: &Restore, contents: Option<&ClusterContents>) 
     if !has_messages {
         return Some("the cluster has no messages".to_owned());
     }
-    let is_absent = |name: &&String| streams.iter().all(|it| qualified(name) != (&*it.account, &*it.name));
+    let is_absent = |name: &&String| streams.iter().all(|it| split_qualified(name) != (&*it.account, &*it.name));
     if let Some(name) = restore.spec.streams.iter().flatten().find(is_absent) {
         return Some(format!("stream {name} does not exist"));
     }

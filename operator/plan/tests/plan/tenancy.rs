@@ -107,8 +107,9 @@ fn another_namespaces_stream_is_neither_adopted_nor_deleted() {
 fn an_operator_of_one_namespace_speaks_only_until_another_has() {
     for (reason, speaks) in [("NotReconciled", true), ("ClusterNotFound", true), ("NotAllowed", false)] {
         let stream: Stream = object("", &not_ready(reason));
-        let said = stream.tenant().unwrap().unwatched(&stream.status.as_ref().unwrap().conditions);
-        assert_eq!(said.is_some(), speaks, "{reason}");
+        let (tenant, conditions) = (stream.tenant().unwrap(), &stream.status.as_ref().unwrap().conditions);
+        assert_eq!(tenant.unwatched(conditions, Some(1), Some(2)).is_some(), speaks, "{reason}");
+        assert!(tenant.unwatched(conditions, Some(2), Some(2)).is_none(), "{reason}");
     }
 }
 

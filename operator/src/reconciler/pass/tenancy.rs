@@ -3,9 +3,10 @@
 //! [`headwater_plan::tenancy`] decides. Such an object's `Desired` takes its account from `status.account`, so a pass
 //! may plan only after [`Pass::admit`] or [`Pass::is_admitted`].
 
-use headwater_crds::{AdoptionPolicy, StreamCluster, StreamStatus, UpdatePolicy};
+use headwater_crds::{AdoptionPolicy, StreamCluster, StreamStatus};
 use headwater_plan::access::Obstacle;
 use headwater_plan::events::Reason;
+use headwater_plan::tenancy::hides_owner;
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, StreamView, status};
 
@@ -73,8 +74,8 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return self.settle_finalizer(action).await;
         }
         let published = self.shared().unwrap_or_default();
-        if let Some(obstacle) = tenant.unwatched(&published.conditions)
-            && published.observed_generation != Some(self.generation())
+        if let Some(obstacle) =
+            tenant.unwatched(&published.conditions, published.observed_generation, Some(self.generation()))
         {
             let shared = status::obstructed(self.generation(), &obstacle, Some(&*published), now());
             self.write_unless_changed(shared).await?;
@@ -98,15 +99,16 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                     *why = trouble;
                 }
             }
-            // An object that only observes neither names the owner nor replaces it.
-            StreamView::Present(server) if desired.update != UpdatePolicy::ObserveOnly || desired.deleting => {
-                if let Some(owner) = server.owner.take_if(|owner| owner.namespace != tenant.namespace()) {
+            StreamView::Present(server) => {
+                if let Some(owner) =
+                    server.owner.take_if(|owner| hides_owner(desired, tenant.cluster_namespace(), owner))
+                {
                     // For `IfUnowned`, the owner has been looked up already.
                     let is_gone = desired.adoption == AdoptionPolicy::Always && T::is_gone(self.context, &owner).await;
                     server.owner = (!is_gone).then(Owner::hidden);
                 }
             }
-            StreamView::Present(_) | StreamView::Absent => {}
+            StreamView::Absent => {}
         }
     }
 }
