@@ -10,7 +10,7 @@ use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Step, StreamView, wording};
 
 use crate::clock::now;
-use crate::observer::{Freshness, Observation};
+use crate::observer::{Address, Freshness, Observation};
 use crate::reconciler::context::Context;
 use crate::reconciler::kind::{Status, Target};
 use crate::reconciler::owner;
@@ -25,6 +25,11 @@ impl Target for DesiredConsumer {
 
     fn object(&self) -> &Desired {
         &self.object
+    }
+
+    fn address(&self) -> Address {
+        let Desired { account, name, .. } = &self.object;
+        Address { account: account.clone(), stream: self.stream.clone(), consumer: Some(name.clone()) }
     }
 
     async fn observe(

@@ -1,7 +1,6 @@
 //! Consumers as their streams' leaders report them. Settled objects share one listing per node.
 
 use std::collections::HashMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,12 +8,11 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use headwater_admin_client::ClientError;
-use headwater_crds::{Consumer, StreamCluster};
 use headwater_plan::consumer::wire::ConsumerReport;
 use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
-use headwater_plan::{Step, StreamView, assemble};
+use headwater_plan::{Step, StreamView};
 
-use super::{CACHED_MAX_AGE, Freshness, Observation, Observer, note_refusal};
+use super::{Freshness, Observation, Observer, note_refusal};
 use crate::clock::now;
 use crate::telemetry::metrics::NodeCall;
 
@@ -63,27 +61,7 @@ impl Observer {
         Arc::clone(memory.consumers.entry(url.to_owned()).or_default())
     }
 
-    /// A hash of the object, its cluster's spec and its consumer in the leader's listing. `None` if the consumer is not
-    /// listed, or the counts in its status are outdated.
-    pub(crate) async fn consumer_hash(&self, cluster: &StreamCluster, object: &Consumer) -> Option<u64> {
-        let (spec, status) = (&object.spec, object.status.as_ref()?);
-        let account = status.account.as_deref().or(spec.account.as_deref()).unwrap_or(headwater_plan::ACCOUNT);
-        let key = (account.to_owned(), spec.stream_name.clone(), status.name.clone()?);
-        let observation = self.poll_within(cluster, CACHED_MAX_AGE).await;
-        let stream = assemble(account, &spec.stream_name, &observation.answers, StreamView::Absent, now());
-        let leader = stream.nodes.iter().find(|node| Some(node.name.as_str()) == stream.leader())?;
-        let hash = |report: &ConsumerReport| {
-            let counts = [report.num_pending, report.num_ack_pending, report.num_redelivered];
-            let mut hasher = DefaultHasher::new();
-            (&object.metadata.resource_version, &cluster.metadata.uid, cluster.metadata.generation).hash(&mut hasher);
-            (report.generation, &report.created, &report.config, &report.limits).hash(&mut hasher);
-            let shown = [status.pending, status.ack_pending, status.redelivered];
-            (counts.map(|count| i64::try_from(count).ok()) == shown).then(|| hasher.finish())
-        };
-        self.listed_consumer(&observation, &leader.url, &key, hash).await?
-    }
-
-    async fn listed_consumer<R>(
+    pub(super) async fn listed_consumer<R>(
         &self,
         observation: &Observation,
         url: &str,

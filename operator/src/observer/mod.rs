@@ -3,6 +3,7 @@
 //! All streams of a cluster share one round of requests, and one fence.
 
 mod fence;
+mod fingerprint;
 mod inventory;
 mod membership;
 mod recoveries;
@@ -15,7 +16,7 @@ mod consumers;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -40,10 +41,12 @@ use crate::kubernetes::{calls, served};
 use crate::resources;
 use crate::telemetry::metrics::{Metrics, NodeCall};
 
+pub(crate) use fingerprint::Address;
+
 /// How long the result of a poll is reused.
 const ROUND_MAX_AGE: Duration = Duration::from_secs(1);
 /// How old the nodes' reports may be for a settled object. The cluster's own reconciles poll more often than this.
-const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
+pub(crate) const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
 /// How long a fence lasts without renewal. It is short, so that the nodes' built-in planner can act between two of the
 /// operator's changes.
 const FENCE_TTL: Duration = Duration::from_secs(15);
@@ -85,6 +88,7 @@ pub(crate) struct Observation {
     pub(crate) token: Result<(), TokenProblem>,
     /// Why the pods or a Secret could not be read for this poll.
     outage: Option<Failure>,
+    hashes: OnceLock<fingerprint::Hashes>,
 }
 
 /// What a node reports for status only.
@@ -336,7 +340,7 @@ impl Observer {
             (Ok(_), Some(why)) => Err(TokenProblem::Refused(why)),
             (Ok(_), None) => Ok(()),
         };
-        Observation { key, nodes, answers, details, pods, token, outage: None }
+        Observation { key, nodes, answers, details, pods, token, outage: None, hashes: OnceLock::new() }
     }
 
     /// Lists the cluster's pods from the API server, because the watch cache may be stale.

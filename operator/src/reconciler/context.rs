@@ -23,6 +23,7 @@ use crate::reconciler::claim::Claims;
 use crate::reconciler::failure_condition::RecentWrites;
 use crate::reconciler::inputs::Inputs;
 use crate::reconciler::pacer::Pacer;
+use crate::reconciler::sweep::Idle;
 use crate::reconciler::waves::Waves;
 use crate::telemetry::events::Events;
 use crate::telemetry::metrics::Metrics;
@@ -191,8 +192,8 @@ pub(crate) struct Note {
     pub(crate) other_operator: Option<String>,
     /// The last reconcile found nothing to do or wait for, so the next may use cached observations.
     pub(crate) is_settled: bool,
-    /// A hash of the object and of its consumer when they were last found to agree.
-    pub(crate) settled_hash: Option<u64>,
+    /// Present while the sweep checks the object in place of its reconciles.
+    pub(super) idle: Option<Arc<Idle>>,
     /// The object has changed since its last reconcile began.
     pub(crate) is_edited: bool,
     /// When this process first saw that it is being deleted.
@@ -214,7 +215,8 @@ impl Notes {
     fn with<R>(&self, uid: &str, change: impl FnOnce(&mut Note) -> R) -> R {
         let now = Instant::now();
         let mut notes = self.lock();
-        if notes.len() >= NOTES_SWEEP_FROM && !notes.contains_key(uid) {
+        // Only before the map grows, so that adding many objects stays linear.
+        if notes.len() >= NOTES_SWEEP_FROM && notes.len() == notes.capacity() && !notes.contains_key(uid) {
             notes.retain(|_, note| now.duration_since(note.touched) < NOTES_MAX_AGE);
         }
         let note = notes.entry(uid.to_owned()).or_insert_with(|| Note {
@@ -232,7 +234,7 @@ impl Notes {
             test_writes: Vec::new(),
             other_operator: None,
             is_settled: false,
-            settled_hash: None,
+            idle: None,
             is_edited: false,
             deletion_seen: None,
             unreported_recoveries: Vec::new(),
@@ -250,7 +252,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn notes_of_objects_that_are_gone_are_dropped() {
         let notes = Notes::default();
-        for n in 0..NOTES_SWEEP_FROM {
+        notes.lock().reserve(NOTES_SWEEP_FROM);
+        let capacity = notes.lock().capacity();
+        for n in 0..capacity {
             notes.with(&n.to_string(), |note| note.failures += 1);
         }
         tokio::time::advance(NOTES_MAX_AGE).await;

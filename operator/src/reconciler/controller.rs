@@ -26,7 +26,7 @@ use crate::reconciler::failure_condition::without;
 use crate::reconciler::inputs::Input;
 use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::requeue::{no_error, readable, within};
-use crate::reconciler::{pass, wave};
+use crate::reconciler::{pass, sweep, wave};
 use crate::stop::{stopped_before_sync, until_stopped};
 
 /// Objects of one kind reconciled at a time; most of one reconcile is waiting for nodes.
@@ -94,14 +94,18 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
                 context.waves.leave(&uid);
             }
         });
-    let released = context.waves.released(K::KIND).map(|metadata| Ok(metadata.into_response_partial::<K>()));
+    let (drifts, drifted) = mpsc::unbounded();
+    // A task of its own, because the controller stops polling its triggers during a shutdown.
+    tokio::spawn(sweep::run(Arc::clone(&context), reader.clone(), drifts));
+    let requested = futures::stream::select(context.waves.released(K::KIND), drifted);
+    let requested = requested.map(|metadata| Ok(metadata.into_response_partial::<K>()));
     let (subscriber, clusters) = mpsc::unbounded::<Guarded<StreamCluster>>();
     subscribers.borrow_mut().push(subscriber);
     let waiting = reader.clone();
     Controller::for_stream(objects, reader.clone())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(clusters.map(Ok), move |cluster| members(&cluster, &waiting))
-        .watches_stream(released, |object| Some(ObjectRef::new(&object.name_any()).within(&object.namespace()?)))
+        .watches_stream(requested, |object| Some(ObjectRef::new(&object.name_any()).within(&object.namespace()?)))
         .graceful_shutdown_on(until_stopped(stop.clone()))
         .run(reconcile::<K>, no_error, context)
         .take_until(stopped_before_sync(stop, reader))

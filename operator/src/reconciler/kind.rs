@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -12,7 +13,7 @@ use headwater_plan::tenancy::Member;
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Problems, Step, StreamView, wording};
 
-use crate::observer::{Freshness, Observation};
+use crate::observer::{Address, Freshness, Observation};
 use crate::reconciler::context::Context;
 use crate::reconciler::failure_condition::Reported;
 use crate::telemetry::metrics::Kind;
@@ -30,10 +31,12 @@ pub(crate) trait Object: Reported + Member + 'static {
     fn deletion(&self) -> DeletionPolicy;
     fn published(&self) -> Option<&StatusOf<Self>>;
     fn validate(&self) -> Result<Self::Target, Problems>;
-    /// The object as a Consumer. There are so many of them that a settled one is compared by a hash.
-    fn as_consumer(&self) -> Option<&headwater_crds::Consumer> {
-        (self as &dyn std::any::Any).downcast_ref()
-    }
+}
+
+/// The namespace and name by which a reconcile of the object is requested.
+pub(super) fn name_of<K: Object>(object: &K) -> ObjectMeta {
+    let ObjectMeta { name, namespace, .. } = object.meta();
+    ObjectMeta { name: name.clone(), namespace: namespace.clone(), ..ObjectMeta::default() }
 }
 
 pub(crate) type StatusOf<K> = <<K as Object>::Target as Target>::Status;
@@ -51,6 +54,7 @@ pub(crate) trait Target: Send + Sync + 'static {
 
     /// Its name, owner and policies.
     fn object(&self) -> &Desired;
+    fn address(&self) -> Address;
     /// Subjects it to what its cluster allows. Call it with the cluster that the next plan is made for.
     fn follow_policy(&mut self, _cluster: &StreamCluster) {}
     fn observe(

@@ -14,5 +14,6 @@ pub(crate) mod owner;
 mod pacer;
 mod pass;
 pub(crate) mod requeue;
+mod sweep;
 mod wave;
 mod waves;

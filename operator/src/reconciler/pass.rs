@@ -8,6 +8,7 @@ mod recoveries;
 mod tenancy;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kube_client::{Api, ResourceExt as _};
@@ -30,6 +31,7 @@ use crate::reconciler::hold::restores;
 use crate::reconciler::kind::{Object, Status, Target};
 use crate::reconciler::owner;
 use crate::reconciler::requeue::Next;
+use crate::reconciler::sweep::{IDLE_RECONCILE, Idle};
 use crate::telemetry::metrics::{Kind, Outcome};
 
 /// The pause after a step, before its effect is observed.
@@ -50,7 +52,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(60);
 pub(crate) async fn reconcile<K: Object>(context: &Context, object: &K) -> kube_client::Result<Next> {
     let pass = Pass { context, object, uid: object.uid().unwrap_or_default() };
     context.waves.leave(&pass.uid);
-    context.note(&pass.uid, |note| note.is_edited = false);
+    context.note(&pass.uid, |note| (note.is_edited, note.idle) = (false, None));
     if context.note(&pass.uid, |note| std::mem::take(&mut note.is_settled))
         && let Some(next) = Box::pin(pass.check_cached()).await?
     {
@@ -83,31 +85,30 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return Ok(None);
         }
         let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
-        let hash = self.consumer_hash(&cluster).await;
-        if hash.is_some() && self.context.note(&self.uid, |note| note.settled_hash.take()) == hash {
-            self.context.note(&self.uid, |note| (note.is_settled, note.settled_hash) = (true, hash));
-            return Ok(Some(Next::new(Outcome::Settled, self.context.resync)));
-        }
         let Ok(mut target) = self.object.validate() else { return Ok(None) };
         target.follow_policy(&cluster);
         let observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
         observation.check()?;
+        let address = target.address();
+        let fingerprint = self.context.observer.fingerprint(&observation, &address).await;
         let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
         let planned = self.plan(&target, &observed);
         let computed = self.report(&target, &observation, &observed, &planned);
         if planned.step.is_some() || self.pace(&planned, &computed).outcome != Outcome::Settled {
             return Ok(None);
         }
-        let next = self.publish_without_step(&planned, computed).await?;
-        // The listing may have been refreshed in between.
-        if hash.is_some() && self.consumer_hash(&cluster).await == hash {
-            self.context.note(&self.uid, |note| note.settled_hash = hash);
+        let is_shown = self.published().is_some_and(|published| !published.write_due(&computed, i64::MAX))
+            && self.context.note(&self.uid, |note| note.unreported_recoveries.is_empty());
+        // A listing of consumers may have been refreshed in between.
+        if is_shown
+            && let Some(fingerprint) = fingerprint
+            && self.context.observer.fingerprint(&observation, &address).await == Some(fingerprint)
+        {
+            let idle = Arc::new(Idle::new(self.object.meta(), &cluster, address, fingerprint));
+            self.context.note(&self.uid, |note| (note.is_settled, note.idle) = (true, Some(idle)));
+            return Ok(Some(Next::new(Outcome::Settled, IDLE_RECONCILE.max(self.context.resync))));
         }
-        Ok(Some(next))
-    }
-
-    async fn consumer_hash(&self, cluster: &StreamCluster) -> Option<u64> {
-        Box::pin(self.context.observer.consumer_hash(cluster, self.object.as_consumer()?)).await
+        self.publish_without_step(&planned, computed).await.map(Some)
     }
 
     async fn run(&self) -> kube_client::Result<Next> {

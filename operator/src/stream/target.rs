@@ -15,7 +15,7 @@ use headwater_plan::{
 };
 
 use crate::clock::now;
-use crate::observer::{Freshness, Observation};
+use crate::observer::{Address, Freshness, Observation};
 use crate::reconciler::context::Context;
 use crate::reconciler::kind::{Status, Target};
 use crate::reconciler::owner;
@@ -30,6 +30,10 @@ impl Target for Desired {
 
     fn object(&self) -> &Desired {
         self
+    }
+
+    fn address(&self) -> Address {
+        Address { account: self.account.clone(), stream: self.name.clone(), consumer: None }
     }
 
     fn follow_policy(&mut self, cluster: &StreamCluster) {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube_client::ResourceExt as _;
 
 use headwater_crds::StreamCluster;
@@ -11,7 +10,7 @@ use headwater_plan::{Plan, Step};
 
 use super::{Pass, explains_refusal};
 use crate::observer::Observation;
-use crate::reconciler::kind::{Object, Status as _, Target};
+use crate::reconciler::kind::{Object, Status as _, Target, name_of};
 use crate::reconciler::requeue::Next;
 use crate::reconciler::waves::Member;
 use crate::telemetry::metrics::Outcome;
@@ -40,11 +39,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let member = Member {
             kind: K::KIND,
             uid: self.uid.clone(),
-            object: ObjectMeta {
-                name: Some(self.object.name_any()),
-                namespace: self.object.namespace(),
-                ..ObjectMeta::default()
-            },
+            object: name_of(self.object),
             desired: target.object().clone(),
             entry: stream.stream.clone(),
             cluster: (cluster.uid(), cluster.metadata.generation),
