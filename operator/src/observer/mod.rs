@@ -25,7 +25,7 @@ use kube_client::api::ListParams;
 use kube_client::{Api, Client, ResourceExt as _};
 use thiserror::Error;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use headwater_admin_client::{AdminClient, AdminToken, ClientError, FailureClass};
 use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
@@ -44,9 +44,12 @@ use crate::telemetry::metrics::{Metrics, NodeCall};
 pub(crate) use fingerprint::Address;
 
 /// How long the result of a poll is reused.
-const ROUND_MAX_AGE: Duration = Duration::from_secs(1);
+pub(crate) const ROUND_MAX_AGE: Duration = Duration::from_secs(1);
 /// How old the nodes' reports may be for a settled object. The cluster's own reconciles poll more often than this.
 pub(crate) const CACHED_MAX_AGE: Duration = Duration::from_secs(12);
+/// The pause between polls while many streams are changing, for each replica in the reports.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(400);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// How long a fence lasts without renewal. It is short, so that the nodes' built-in planner can act between two of the
 /// operator's changes.
 const FENCE_TTL: Duration = Duration::from_secs(15);
@@ -107,6 +110,14 @@ impl Observation {
     /// The API server's, during the poll.
     pub(crate) fn check(&self) -> kube_client::Result<()> {
         self.outage.clone().map_or(Ok(()), |outage| Err(kube_client::Error::Service(Box::new(outage))))
+    }
+
+    /// The pause before the next poll while many streams are changing. A poll costs the nodes and the operator in
+    /// proportion to the number of replicas, and without a pause it would take the CPU that the changes need.
+    pub(crate) fn pause(&self) -> Duration {
+        let reports = self.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+        let replicas: usize = reports.map(|report| report.groups.len()).sum();
+        PAUSE_PER_REPLICA.saturating_mul(u32::try_from(replicas).unwrap_or(u32::MAX)).min(PAUSE_MAX)
     }
 
     fn resources(&self) -> impl Iterator<Item = (&str, NodeResources)> {
@@ -255,7 +266,19 @@ impl Observer {
         freshness: Freshness,
     ) -> Arc<Observation> {
         let max_age = if freshness == Freshness::Cached { CACHED_MAX_AGE } else { ROUND_MAX_AGE };
-        self.round(cluster, max_age, Some((stream.account.clone(), stream.name.clone()))).await
+        let stream = (stream.account.clone(), stream.name.clone());
+        if let Some(due) = self.shared_poll_at(cluster, &stream).await {
+            sleep_until(due).await;
+        }
+        self.round(cluster, max_age, Some(stream)).await
+    }
+
+    /// When to poll for a stream that has changed together with others, so that one poll serves them all.
+    async fn shared_poll_at(&self, cluster: &StreamCluster, stream: &(String, String)) -> Option<Instant> {
+        let memory = self.memory(&ClusterKey::of(cluster));
+        let memory = memory.lock().await;
+        let (since, round) = memory.round.as_ref()?;
+        (memory.changed.len() > 1 && memory.changed.contains(stream)).then(|| *since + round.pause())
     }
 
     /// Polls every node, or returns a result that is younger than a second.

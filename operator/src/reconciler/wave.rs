@@ -17,13 +17,13 @@ use headwater_plan::wave::{self, Need, Turn};
 use headwater_plan::{Plan, assemble, lint};
 
 use crate::clock::now;
-use crate::observer::{ClusterKey, Freshness, Observation};
+use crate::observer::{ClusterKey, Freshness, Observation, ROUND_MAX_AGE};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::reconciler::kind::Target as _;
 use crate::reconciler::waves::Member;
 
-/// The pause between rounds, in which steps take effect.
+/// The shortest pause between rounds, in which steps take effect.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Steps sent at a time.
 const BATCH: usize = 64;
@@ -48,26 +48,34 @@ struct Wave<'a> {
     context: &'a Context,
     key: ClusterKey,
     turn: Turn,
+    /// When the last round ended. A later poll, whoever asked for it, shows that round's steps.
+    round_ended: Instant,
     /// Since when each stream has been waiting for its last step to take effect, by UID.
     waiting: HashMap<String, Instant>,
 }
 
 impl<'a> Wave<'a> {
     async fn run(context: &'a Context, key: ClusterKey) {
-        let mut wave = Self { context, key, turn: Turn::default(), waiting: HashMap::new() };
+        let mut wave =
+            Self { context, key, turn: Turn::default(), round_ended: Instant::now(), waiting: HashMap::new() };
         while let Some(members) = context.waves.members(&wave.key) {
             let ended = timeout(ROUND_DEADLINE, Box::pin(wave.round(&members))).await;
-            if let Err(why) = ended.unwrap_or_else(|late| Err(late.to_string())) {
+            let pause = ended.unwrap_or_else(|late| Err(late.to_string())).unwrap_or_else(|why| {
                 // Each stream's own reconcile reports the cause, or gets past it.
                 warn!(namespace = wave.key.namespace, cluster = wave.key.name, why, "streams continue one by one");
                 members.iter().for_each(|member| context.waves.expel(&wave.key, member));
-            }
-            sleep(PAUSE).await;
+                PAUSE
+            });
+            wave.round_ended = Instant::now();
+            sleep(pause).await;
         }
     }
 
-    async fn round(&mut self, members: &[Arc<Member>]) -> Result<(), String> {
-        let observation = self.context.observer.poll_now(&self.cluster().await?).await;
+    /// Takes the steps that are due, and returns the pause before the next round.
+    async fn round(&mut self, members: &[Arc<Member>]) -> Result<Duration, String> {
+        let cluster = self.cluster().await?;
+        let max_age = self.round_ended.elapsed().min(ROUND_MAX_AGE);
+        let observation = self.context.observer.poll_within(&cluster, max_age).await;
         let polled = Instant::now();
         let mut needs = Vec::with_capacity(members.len());
         for member in members {
@@ -91,7 +99,7 @@ impl<'a> Wave<'a> {
         if steps > 0 {
             info!(cluster = self.key.name, node, steps, streams = members.len(), "steps taken together");
         }
-        Ok(())
+        Ok(observation.pause().max(PAUSE))
     }
 
     /// The StreamCluster from the API server, if this process may act on it.

@@ -79,6 +79,10 @@ impl Waves {
         (recent.len() == wave::STREAMS_MIN || state.running.contains_key(key)) && !state.alone.contains_key(uid)
     }
 
+    pub(crate) fn is_running(&self, key: &ClusterKey) -> bool {
+        self.lock().running.contains_key(key)
+    }
+
     pub(crate) fn join(&self, key: &ClusterKey, member: Member) {
         let state = &mut *self.lock();
         if !state.running.contains_key(key) {

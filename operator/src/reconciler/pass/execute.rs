@@ -18,7 +18,7 @@ use crate::observer::Observation;
 use crate::reconciler::context::Refused;
 use crate::reconciler::kind::{Object, Status as _, Target};
 use crate::reconciler::requeue::Next;
-use crate::telemetry::metrics::Outcome;
+use crate::telemetry::metrics::{Kind, Outcome};
 
 /// How long Kubernetes may take to deliver a changed auth file to the nodes.
 const ACCOUNT_DELAY_MS: i64 = 180_000;
@@ -26,7 +26,8 @@ const ACCOUNT_DELAY_MS: i64 = 180_000;
 const STALLED_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
-    /// Records the step in the status, then takes it. A retry is recorded only once it succeeds.
+    /// Records the step in the status, then takes it. A retry is recorded only once it succeeds, and an update
+    /// beside a wave not at all: the next reconcile follows at once, and the API server is what limits a wave.
     pub(super) async fn take(
         &self,
         step: &Step,
@@ -49,7 +50,10 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         }
         let computed = computed.with_shared(shared);
         let is_retry = explains_refusal(self.shared().as_deref(), self.generation());
-        if !is_retry {
+        let is_in_wave = matches!(step, Step::UpdateStream { .. })
+            && K::KIND != Kind::Consumer
+            && self.context.waves.is_running(&observation.key);
+        if !is_retry && !is_in_wave {
             self.publish(computed.clone()).await?;
         }
         if let Err(error) = target.send(self.context, observation, observed, step, fence).await {
