@@ -14,6 +14,7 @@ from cases import prepare
 from fleet import Fleet, Publisher
 from harness import World
 from lib.tier import main_guard, say
+from lib.timings import cpu_seconds
 from lib.waiting import Failed, expect
 
 CHANGES: dict[str, dict[str, Any]] = {
@@ -22,22 +23,30 @@ CHANGES: dict[str, dict[str, Any]] = {
 }
 
 
+def cpu_by_program(world: World) -> dict[str, float]:
+    """CPU seconds so far."""
+    pids = {file.name: [int(file.read_text())] for file in sorted(world.dir.glob("kube/pid/*"))}
+    pids |= {"nodes": [node.process.pid for node in world.nodes], "operator": [world.operators[-1].pid]}
+    return {name: cpu_seconds(each) - cpu_seconds([]) for name, each in pids.items()}
+
+
 def measure(world: World, count: int) -> None:
     fleet = Fleet(world, count, 900)
     fleet.apply()
     fleet.finish()
     for name, spec in CHANGES.items():
         with Publisher(world.nodes[0].listen, fleet.names) as publisher:
-            begun, writes = time.monotonic(), fleet.status_writes()
+            begun, writes, cpu = time.monotonic(), fleet.status_writes(), cpu_by_program(world)
             fleet.apply(**spec)
             applied = time.monotonic() - begun
             fleet.finish()
             took, writes = time.monotonic() - begun, fleet.status_writes() - writes
+            used = ", ".join(f"{program} {now - cpu[program]:.0f}" for program, now in cpu_by_program(world).items())
         wanted = (spec.get("syncMode", "always"), spec.get("allowAsyncFlush", True))
         expect(fleet.on_nodes() == {wanted: 3 * count}, f"not every replica uses {wanted}")
         say(
             f"{count} Streams, {name}: {took:.0f} s, of which kubectl apply took {applied:.0f}; "
-            f"{writes} status writes; the slowest publish took {publisher.slowest:.2f} s"
+            f"{writes} status writes; the slowest publish took {publisher.slowest:.2f} s; CPU seconds: {used}"
         )
 
 
