@@ -7,7 +7,7 @@ use super::Forecast;
 use super::restart::{Running, causes};
 use crate::Now;
 use crate::cluster::pause::Pause;
-use crate::roll::deferral::Deferral;
+use crate::roll::deferral::{self, Deferral};
 use crate::roll::{self, ClusterView, RollStep};
 use crate::scale::{self, ScaleStep, ScaleView};
 use crate::wire::{CatalogueRole, NodeReport, NodeState, NodesReport};
@@ -27,6 +27,7 @@ pub fn forecast(
     if new.spec.external.is_some() {
         return forecast;
     }
+    forecast.stalled = deferral::problem(new).map(|problem| problem.why);
     let Some(old) = stored.map(|stored| &stored.spec) else {
         forecast.push("Create", format!("create a StatefulSet with replicas: {}", new.spec.replicas()));
         return forecast;

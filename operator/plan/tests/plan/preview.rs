@@ -82,19 +82,30 @@ fn what_the_operator_refuses_has_no_steps_and_leaves_the_promise() {
     }
 }
 
+fn cluster_forecast(from: &str, to: &str) -> Forecast {
+    let parse = |spec: &str| {
+        serde_yaml::from_str::<StreamCluster>(&format!("metadata: {{name: hw}}\nspec: {{{spec}}}")).unwrap()
+    };
+    let (old, new) = (parse(from), parse(to));
+    cluster::forecast(Some(&old), &new, &Running::new(&old.spec, None), None, Now::from_unix_ms(0))
+}
+
 #[test]
 fn a_cluster_scales_and_rolls_in_the_operators_order() {
-    let steps = |from: &str, to: &str| {
-        let parse = |spec: &str| {
-            serde_yaml::from_str::<StreamCluster>(&format!("metadata: {{name: hw}}\nspec: {{{spec}}}")).unwrap()
-        };
-        let (old, new) = (parse(from), parse(to));
-        let running = Running::new(&old.spec, None);
-        kinds(&cluster::forecast(Some(&old), &new, &running, None, Now::from_unix_ms(0))).join(" ")
-    };
+    let steps = |from: &str, to: &str| kinds(&cluster_forecast(from, to)).join(" ");
     assert_eq!(steps("", "streamPolicy: {minSyncMode: always}"), "");
     assert_eq!(steps("", "replicas: 5, image: b"), "Grow Roll");
     assert_eq!(steps("replicas: 5", "image: b"), "Roll Leave Shrink Forget Leave Shrink Forget");
     assert_eq!(steps("replicas: 1", ""), "Grow Roll");
     assert_eq!(steps("", "security: {peerTLS: {enabled: false}}"), "Roll Roll");
+}
+
+#[test]
+fn an_unknown_time_zone_stalls_the_cluster() {
+    let stalled = |zone: &str| {
+        cluster_forecast("", &format!("rollout: {{window: {{start: '02:00', duration: 4h, timeZone: {zone}}}}}"))
+            .stalled
+    };
+    assert_eq!(stalled("Europe/Berlin"), None);
+    assert!(stalled("Europe/Berlim").unwrap().contains("rollout.window.timeZone"));
 }
