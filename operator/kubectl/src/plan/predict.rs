@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use headwater_crds::conditions::find;
 use headwater_crds::{
     Bucket as _, ConditionStatus, ConditionType, Consumer, DEFAULT_CLUSTER, KeyValue, ObjectStore, Reason, Stream,
-    StreamStatus,
+    StreamStatus, UpdatePolicy,
 };
 use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
 use headwater_plan::preview::restart::{self, Running};
@@ -35,8 +35,8 @@ pub(super) struct Predictor<'a> {
     kubernetes: &'a Kubernetes,
     edits: &'a [Edit<'a>],
     clusters: BTreeMap<ClusterKey, Cluster>,
-    /// The streams that the manifests declare: cluster, account and name.
-    declared: BTreeSet<(ClusterKey, String, String)>,
+    /// The first object of the manifests that would manage each stream, by cluster, account and name.
+    declared: BTreeMap<(ClusterKey, String, String), Desired>,
 }
 
 /// The cluster that an object is, or refers to.
@@ -84,8 +84,17 @@ fn implied(kind: Kind, stored: Option<&Value>, cluster: &Cluster) -> Observed {
     preview::stream::from_status(desired.as_ref().zip(status.as_ref()), cluster.at)
 }
 
-fn stream_forecast(desired: &Desired, mut observed: Observed, cluster: &Cluster) -> Forecast {
+/// `earlier` is another object of the manifests that declares the same stream.
+fn stream_forecast(
+    desired: &Desired,
+    earlier: Option<&Desired>,
+    mut observed: Observed,
+    cluster: &Cluster,
+) -> Forecast {
     preview::stream::set_node_count(&mut observed, cluster.size().unwrap_or(desired.replicas()), cluster.at);
+    if let Some(earlier) = earlier {
+        preview::stream::create_first(earlier, &mut observed, cluster.at);
+    }
     preview::stream::forecast(desired, observed, cluster.at)
 }
 
@@ -110,12 +119,15 @@ impl<'a> Predictor<'a> {
             let cluster = Box::pin(Cluster::load(kubernetes, &key, object)).await?;
             clusters.insert(key, cluster);
         }
-        let streams = accepted().filter(|(id, _)| STREAM_KINDS.contains(&id.kind)).filter_map(|(id, object)| {
+        let mut declared = BTreeMap::new();
+        for (id, object) in accepted().filter(|(id, _)| STREAM_KINDS.contains(&id.kind)) {
             let key = cluster_of(id, object);
-            let desired = desired_stream(id.kind, object, &clusters[&key]).ok()?;
-            Some((key, desired.account, desired.name))
-        });
-        let declared = streams.collect();
+            if let Ok(desired) = desired_stream(id.kind, object, &clusters[&key])
+                && desired.update != UpdatePolicy::ObserveOnly
+            {
+                declared.entry((key, desired.account.clone(), desired.name.clone())).or_insert(desired);
+            }
+        }
         Ok(Self { kubernetes, edits, clusters, declared })
     }
 
@@ -177,7 +189,9 @@ impl<'a> Predictor<'a> {
             implied(entry.id.kind, stored, cluster)
         });
         self.resolve_owner(&desired, &mut observed.stream, Kind::Stream, key).await;
-        Ok(stream_forecast(&desired, observed, cluster))
+        // Only a cluster that is known says whether two namespaces share an account.
+        let first = self.declared.get(&(key.clone(), account.clone(), name.clone())).filter(|_| cluster.is_known);
+        Ok(stream_forecast(&desired, first.filter(|first| !first.owner.same(&desired.owner)), observed, cluster))
     }
 
     async fn consumer(
@@ -195,7 +209,7 @@ impl<'a> Predictor<'a> {
                 Ok(url) => Ok(nodes.connection.client.observe_consumer(url, &desired).await),
                 Err((Reason::StreamMissing, why)) => {
                     let stream = (key.clone(), desired.object.account.clone(), desired.stream.clone());
-                    wait = (!self.declared.contains(&stream)).then_some(why);
+                    wait = (!self.declared.contains_key(&stream)).then_some(why);
                     Ok(ObservedConsumer::absent(""))
                 }
                 Err((_, why)) => Err(why),
@@ -288,7 +302,7 @@ impl<'a> Predictor<'a> {
         }
         let cluster = &self.clusters[key];
         let why = match desired_stream(kind, object, cluster) {
-            Ok(desired) => stream_forecast(&desired, implied(kind, Some(object), cluster), cluster).stalled?,
+            Ok(desired) => stream_forecast(&desired, None, implied(kind, Some(object), cluster), cluster).stalled?,
             Err(why) => why,
         };
         let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();

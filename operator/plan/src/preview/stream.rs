@@ -55,6 +55,13 @@ pub fn forecast(desired: &Desired, mut observed: Observed, now: Now) -> Forecast
     forecast
 }
 
+/// Lets another object of the same apply create the stream, if it is absent and that object would.
+pub fn create_first(creator: &Desired, observed: &mut Observed, now: Now) {
+    if let Some(step @ Step::CreateStream { .. }) = &plan(creator, observed, now).step {
+        take(step, creator, observed, now);
+    }
+}
+
 /// Without a promise from the group, the configuration is all that is known.
 fn guarantee(observed: &Observed, promise: Option<Durability>) -> Option<Guarantee> {
     let StreamView::Present(server) = &observed.stream else { return None };

@@ -82,6 +82,18 @@ fn what_the_operator_refuses_has_no_steps_and_leaves_the_promise() {
     }
 }
 
+#[test]
+fn the_second_of_two_objects_for_one_new_stream_is_stalled() {
+    let (first, now) = (desired_state(SPECS[0]), Now::from_unix_ms(0));
+    let mut second = first.clone();
+    second.owner.name = "twin".to_owned();
+    let mut observed = stream::from_status(None, now);
+    stream::set_node_count(&mut observed, 3, now);
+    stream::create_first(&first, &mut observed, now);
+    let forecast = stream::forecast(&second, observed, now);
+    assert!(forecast.steps.is_empty() && forecast.stalled.is_some(), "{forecast:?}");
+}
+
 fn cluster_forecast(from: &str, to: &str) -> Forecast {
     let parse = |spec: &str| {
         serde_yaml::from_str::<StreamCluster>(&format!("metadata: {{name: hw}}\nspec: {{{spec}}}")).unwrap()
