@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures::StreamExt as _;
 use kube_client::Error;
 use kube_client::api::{GetParams, ListParams};
 use kube_client::core::Request;
@@ -18,9 +19,10 @@ use headwater_plan::preview::restart::{self, Running};
 use headwater_plan::preview::{self, Forecast};
 use headwater_plan::tenancy::{Member, hides_owner};
 use headwater_plan::wire::Owner;
-use headwater_plan::{Desired, Observed, StreamView, assemble};
+use headwater_plan::{Desired, Observed, StreamView, assemble, qualified_name, scale};
 
-use super::clusters::Cluster;
+use super::CONCURRENCY;
+use super::clusters::{Cluster, Nodes};
 use super::dry_run::Edit;
 use super::fields;
 use super::input::{Id, Kind};
@@ -271,7 +273,34 @@ impl<'a> Predictor<'a> {
         if set.is_none() && entry.action == Action::Update {
             entry.notes.push("the StatefulSet cannot be read, so the cluster is assumed to be as created".into());
         }
-        preview::cluster::forecast(Some(old), new, &running, view, roll::now())
+        let mut forecast = preview::cluster::forecast(Some(old), new, &running, view, roll::now());
+        if let Some(size) = cluster.size().filter(|_| new.spec.replicas() < old.spec.replicas()) {
+            if let Ok(nodes) = &cluster.nodes {
+                let streams = Box::pin(self.larger_streams(key, nodes, size)).await;
+                preview::cluster::block_scale_in(&mut forecast, size, &streams);
+            } else {
+                entry
+                    .notes
+                    .push(format!("planned without the nodes; none leaves while a stream's replicas exceed {size}"));
+            }
+        }
+        forecast
+    }
+
+    /// The streams that have more than `size` members now, each with its replica count once the manifests are applied.
+    async fn larger_streams(&self, key: &ClusterKey, nodes: &Nodes, size: usize) -> Vec<(String, usize)> {
+        let reports = nodes.answers.iter().filter_map(|answer| answer.report.as_ref().ok());
+        let counts = scale::larger_than(size, reports).into_iter().map(|(account, name)| async move {
+            let replicas = match self.declared.get(&(key.clone(), account.to_owned(), name.to_owned())) {
+                Some(desired) => desired.replicas(),
+                None => match Box::pin(nodes.connection.entry(&nodes.answers, account, name)).await {
+                    StreamView::Present(server) => server.replicas(),
+                    StreamView::Absent | StreamView::Unknown { .. } => 0,
+                },
+            };
+            (qualified_name(account, name), replicas)
+        });
+        futures::stream::iter(counts).buffered(CONCURRENCY).collect().await
     }
 
     /// The streams and buckets outside the manifests that an edit of their cluster stalls.

@@ -61,6 +61,15 @@ pub fn forecast(
     forecast
 }
 
+/// Stalls a scale-in to `nodes` nodes if a stream needs more. `streams` are names, each with its replica count.
+pub fn block_scale_in(forecast: &mut Forecast, nodes: usize, streams: &[(String, usize)]) {
+    let larger = streams.iter().filter(|(_, replicas)| *replicas > nodes);
+    let larger: Vec<(&str, usize)> = larger.map(|(name, replicas)| (name.as_str(), *replicas)).collect();
+    let Some(why) = scale::too_few(nodes, &larger) else { return };
+    forecast.steps.retain(|step| !["Leave", "Shrink", "Forget", "DeleteVolumes"].contains(&step.kind));
+    forecast.stalled = Some(format!("spec.replicas: {why}; lower their replicas first"));
+}
+
 fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, now: Now) {
     forecast.waits.extend(Pause::of(new).map(|pause| pause.message()));
     forecast.waits.extend(Deferral::of(new, NEXT_REVISION, now).map(|deferral| deferral.cause()));

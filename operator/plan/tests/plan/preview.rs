@@ -121,3 +121,14 @@ fn an_unknown_time_zone_stalls_the_cluster() {
     assert_eq!(stalled("Europe/Berlin"), None);
     assert!(stalled("Europe/Berlim").unwrap().contains("rollout.window.timeZone"));
 }
+
+#[test]
+fn a_scale_in_is_stalled_by_a_stream_that_needs_more_nodes() {
+    let mut forecast = cluster_forecast("replicas: 5", "image: b");
+    let unblocked = forecast.clone();
+    cluster::block_scale_in(&mut forecast, 3, &[("lowered".to_owned(), 3)]);
+    assert_eq!(forecast, unblocked);
+    cluster::block_scale_in(&mut forecast, 3, &[("lowered".to_owned(), 3), ("orders".to_owned(), 5)]);
+    assert_eq!(kinds(&forecast), ["Roll"]);
+    assert!(forecast.stalled.unwrap().contains("streams need more: orders (5)"));
+}
