@@ -12,6 +12,7 @@ use headwater_admin::table::Table;
 use headwater_crds::conditions::{Condition, ConditionStatus, ConditionType, find};
 use headwater_crds::{GoDuration, ReplicaPhase, ReplicaStatus, Stream, StreamCluster, SyncMode};
 use headwater_plan::ACCOUNT;
+use headwater_plan::conditions::holding;
 use headwater_plan::roll::deferral::OUTSIDE_WINDOW;
 
 use crate::objects::account;
@@ -86,7 +87,7 @@ fn ready(conditions: &[Condition]) -> [String; 2] {
 
 /// The AWAITS column: what an administrator must do, or else what the object is waiting for.
 fn awaits(conditions: &[Condition]) -> String {
-    let holds = |kind| find(conditions, kind).filter(|condition| condition.status == ConditionStatus::True);
+    let holds = |kind| holding(conditions, kind);
     match (holds(ConditionType::Stalled), holds(ConditionType::Reconciling)) {
         (Some(stalled), _) => format!("you: {}", stalled.message),
         (None, Some(reconciling)) => reconciling.message.clone(),

@@ -17,6 +17,8 @@
 pub mod access;
 pub mod backup;
 pub mod cluster;
+#[doc(hidden)]
+pub mod conditions;
 pub mod consumer;
 pub mod cordon;
 pub mod desired;

@@ -1,9 +1,9 @@
 //! Why the nodes did not take a step of a stream, bucket or consumer: the reason, what to do, and whether it stalls.
 
-use headwater_crds::conditions::find;
 use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
 use headwater_protocol::api::replay_limit;
 
+use crate::conditions::holding;
 use crate::wording::{self, CHECK_NODES, Kind};
 use crate::{Now, Plan, Step, WaitingOn};
 
@@ -126,7 +126,7 @@ impl Refusal {
 }
 
 fn stall(conditions: &[Condition]) -> Option<&Condition> {
-    find(conditions, ConditionType::Stalled).filter(|stalled| stalled.status == ConditionStatus::True)
+    holding(conditions, ConditionType::Stalled)
 }
 
 /// The reason, the outlook, and the cause with what to do about it.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tokio::time::timeout;
 
-use headwater_crds::conditions::find;
-use headwater_crds::{AccessStatus, Account, ConditionStatus, ConditionType, User};
+use headwater_crds::{AccessStatus, Account, ConditionType, User};
+use headwater_plan::conditions::holding;
 use headwater_plan::failure::Failure;
 use headwater_plan::tenancy;
 
@@ -54,6 +54,6 @@ pub(super) async fn share(context: &Context, key: &ClusterKey, failure: &Failure
 }
 
 fn is_ready(generation: Option<i64>, status: Option<&AccessStatus>) -> bool {
-    let ready = status.and_then(|status| find(&status.conditions, ConditionType::Ready));
-    ready.is_some_and(|ready| ready.status == ConditionStatus::True && ready.observed_generation == generation)
+    let ready = status.and_then(|status| holding(&status.conditions, ConditionType::Ready));
+    ready.is_some_and(|ready| ready.observed_generation == generation)
 }

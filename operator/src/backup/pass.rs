@@ -10,11 +10,12 @@ use kube_client::{Api, Client, ResourceExt as _, Result};
 use serde_json::Value;
 
 use headwater_crds::backup::RunStatus;
-use headwater_crds::conditions::{RunReason, find};
-use headwater_crds::{ConditionStatus, ConditionType, StreamCluster};
+use headwater_crds::conditions::RunReason;
+use headwater_crds::{ConditionType, StreamCluster};
 use headwater_plan::backup::{
     OWNER_LABEL, Obstacle, Task, awaited_account, ran_before_its_account, report, report_held, skipped_note, workload,
 };
+use headwater_plan::conditions::holding;
 use headwater_plan::events::Reason;
 
 use super::controller::Runnable;
@@ -93,7 +94,7 @@ pub(super) async fn reconcile<K: Runnable>(context: &Context, platform: Platform
     };
     let status = storable(&K::kind(&()), status);
     publish(context, &object, &task.status, &status, &pods).await?;
-    let holds = |kind| find(&status.conditions, kind).is_some_and(|found| found.status == ConditionStatus::True);
+    let holds = |kind| holding(&status.conditions, kind).is_some();
     Ok(match (holds(ConditionType::Reconciling), holds(ConditionType::Stalled)) {
         (true, _) => Next::new(Outcome::Progressing, ACTIVE_POLL),
         (false, true) => Next::new(Outcome::Stalled, context.resync),

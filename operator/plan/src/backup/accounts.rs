@@ -1,16 +1,17 @@
 //! A Restore needs the accounts of its streams, whose objects may be applied before it, with it or after it.
 
-use headwater_crds::conditions::{RunReason, find};
-use headwater_crds::{Account, Condition, ConditionStatus, ConditionType};
+use headwater_crds::conditions::RunReason;
+use headwater_crds::{Account, Condition, ConditionType};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::runs::Run;
 use super::{Obstacle, Task};
+use crate::conditions;
 
 fn holding(account: &Account, kind: ConditionType) -> Option<&Condition> {
-    find(&account.status.as_ref()?.conditions, kind).filter(|found| found.status == ConditionStatus::True)
+    conditions::holding(&account.status.as_ref()?.conditions, kind)
 }
 
 /// The wait for one of the cluster's Accounts that is on its way to the nodes. A stalled one holds nothing back.

@@ -3,11 +3,11 @@
 //! A backup of a cluster that lacks its data would become the newest, and its retention would prune the backups that
 //! have the data. So a failed Restore releases a schedule only on evidence that the cluster lacks nothing.
 
-use headwater_crds::conditions::find;
-use headwater_crds::{ConditionStatus, ConditionType, Restore};
+use headwater_crds::{ConditionType, Restore};
 use serde::Deserialize;
 
 use super::{Task, holds_schedules};
+use crate::conditions::holding;
 use crate::split_qualified;
 
 /// A stream in the catalog, as `GET /v1/inventory` lists it.
@@ -44,8 +44,7 @@ pub struct Hold {
 /// Whether the Restore will not run unless an administrator acts.
 #[doc(hidden)]
 pub fn is_stalled(restore: &Restore) -> bool {
-    let stalled = restore.status.as_ref().and_then(|status| find(&status.conditions, ConditionType::Stalled));
-    stalled.is_some_and(|stalled| stalled.status == ConditionStatus::True)
+    restore.status.as_ref().is_some_and(|status| holding(&status.conditions, ConditionType::Stalled).is_some())
 }
 
 /// The hold on a scheduled task. `contents` matters only for a stalled Restore, and is `None` if no node tells.

@@ -3,10 +3,11 @@
 use serde_json::json;
 
 use headwater_crds::jetstream::{META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE};
-use headwater_crds::{DurabilityStatus, GoDuration, ReplicaPhase, ReplicaRole, StreamStatus};
+use headwater_crds::{ConditionType, DurabilityStatus, GoDuration, ReplicaPhase, ReplicaRole, StreamStatus};
 
 use super::Forecast;
 use super::loss::Guarantee;
+use crate::conditions::holding;
 use crate::observed::{GroupView, Recorded};
 use crate::wire::Durability;
 use crate::wording::{self, Kind};
@@ -223,11 +224,8 @@ pub fn from_status(stored: Option<(&Desired, &StreamStatus)>, now: Now) -> Obser
     let size = status.ready_replicas.as_deref().and_then(|ready| ready.split_once('/')?.1.parse::<usize>().ok());
     config["num_replicas"] = json!(size.unwrap_or(desired.replicas()));
     // Only an adopted stream can be in sync with a spec whose defaults it does not have.
-    let is_synced = status.conditions.iter().any(|condition| {
-        condition.r#type == headwater_crds::ConditionType::ConfigSynced.as_str()
-            && condition.status == headwater_crds::ConditionStatus::True
-            && condition.observed_generation == Some(desired.generation)
-    });
+    let is_synced = holding(&status.conditions, ConditionType::ConfigSynced)
+        .is_some_and(|synced| synced.observed_generation == Some(desired.generation));
     owner.adopted =
         is_synced && (logged.sync_mode != written.sync_mode || size.is_some_and(|size| size != desired.replicas()));
     let created = applied.created.clone().unwrap_or_default();

@@ -5,6 +5,7 @@ use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamSt
 
 use super::keep_data_lost;
 use crate::access::Obstacle;
+use crate::conditions::holding;
 use crate::desired::Problems;
 use crate::step::WaitingOn;
 use crate::time::Now;
@@ -73,7 +74,7 @@ pub fn restore_not_found(generation: i64, restore: &str, previous: Option<&Strea
 /// an administrator need not look at both objects.
 pub fn cluster_trouble(cluster: &str, conditions: &[Condition]) -> Option<String> {
     let ready = find(conditions, ConditionType::Ready).filter(|ready| ready.status == ConditionStatus::False)?;
-    let stalled = find(conditions, ConditionType::Stalled).filter(|stalled| stalled.status == ConditionStatus::True);
+    let stalled = holding(conditions, ConditionType::Stalled);
     let Condition { reason, message, .. } = stalled.unwrap_or(ready);
     Some(format!("StreamCluster {cluster} is unavailable: {reason}: {message}"))
 }
