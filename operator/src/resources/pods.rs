@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::{Quantity, RawObject, Resources};
 use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
-use headwater_plan::preview::restart::{BOOTSTRAP_SIZE_ANNOTATION, DEFAULT_REQUESTS};
+use headwater_plan::cluster::template::{BOOTSTRAP_SIZE_ANNOTATION, DEFAULT_REQUESTS};
 use headwater_plan::roll::Budget;
 
 use super::config::{self, CONFIG_DIR, FILE};

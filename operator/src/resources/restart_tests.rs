@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::PeerTlsMode;
 use headwater_plan::cluster::security::SecurityPlan;
-use headwater_plan::preview::restart::{IN_TEMPLATE, NOT_IN_TEMPLATE, Running, grown_bootstrap_size, inputs};
+use headwater_plan::cluster::template::grown_bootstrap_size;
+use headwater_plan::preview::restart::{IN_TEMPLATE, NOT_IN_TEMPLATE, Running, inputs};
 
 use super::Blueprint;
 

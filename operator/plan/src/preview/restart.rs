@@ -13,6 +13,7 @@ use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::{PortTls, Quantity};
 
 use crate::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
+use crate::cluster::template::{BOOTSTRAP_SIZE_ANNOTATION, DEFAULT_REQUESTS, grown_bootstrap_size};
 
 /// The fields of the spec that the template depends on, at least in part.
 pub const IN_TEMPLATE: &[&str] = &[
@@ -60,18 +61,6 @@ const EMPTY_IS_ABSENT: [&str; 7] = [
 ];
 /// The settings that the nodes get as a number of bytes.
 const BYTE_SIZES: [&str; 4] = ["maxPayload", "minFreeSpace", "maxStoreSize", "scrubRate"];
-
-/// On the StatefulSet: the number of nodes in the bootstrap peer list.
-pub const BOOTSTRAP_SIZE_ANNOTATION: &str = "headwater.dev/founders";
-/// What a pod requests of a resource for which its spec has neither a request nor a limit.
-pub const DEFAULT_REQUESTS: [(&str, &str); 2] = [("cpu", "100m"), ("memory", "256Mi")];
-
-/// The number of nodes in the bootstrap peer list. A cluster that was bootstrapped by one node and has grown lists
-/// three, because that node would otherwise bootstrap a second cluster if it lost its disk. The count jumps to three at
-/// once, even with only two pods, because each change of it restarts the pods.
-pub fn grown_bootstrap_size(recorded: i32, replicas: i32) -> i32 {
-    if replicas > 1 { recorded.max(3) } else { recorded }
-}
 
 /// What a cluster's template depends on besides its spec.
 #[derive(Clone, Debug, PartialEq, Eq)]

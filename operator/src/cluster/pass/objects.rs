@@ -6,8 +6,8 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube_client::{Api, Resource as _};
 use tracing::debug;
 
+use headwater_plan::cluster::template::grown_bootstrap_size;
 use headwater_plan::cluster::{Problem, TokenProblem};
-use headwater_plan::preview::restart::grown_bootstrap_size;
 use headwater_plan::roll;
 
 use super::rollout::{Rollout, Wanted};
