@@ -3,6 +3,7 @@
 //! The API server's dry run gives the objects that would be stored. [`headwater_plan::preview`] gives what the operator
 //! would do about them.
 
+mod affected;
 mod clusters;
 mod dry_run;
 mod fields;
@@ -78,7 +79,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, place: &Place, args: &PlanArgs)
     let predictor = Box::pin(Predictor::new(kubernetes, &edits)).await?;
     let entries = stream::iter(&edits).map(|edit| Box::pin(predictor.entry(edit)));
     let mut entries: Vec<_> = entries.buffered(CONCURRENCY).collect().await;
-    entries.extend(Box::pin(predictor.side_effects()).await);
+    Box::pin(predictor.add_side_effects(&mut entries)).await;
     let (text, json) = (report::text(&entries, &input.others), report::json(&entries, &input.others));
     print(&args.output.choose(text, &json))?;
     Ok(if entries.iter().any(report::Entry::fails) { ExitCode::FAILURE } else { ExitCode::SUCCESS })

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use kube_client::Resource as _;
 use serde_json::Value;
 
-use headwater_crds::{Consumer, GROUP, KeyValue, ObjectStore, Stream, StreamCluster, VERSION};
+use headwater_crds::{Consumer, GROUP, KeyValue, ObjectStore, Stream, StreamCluster, User, VERSION};
 use headwater_manifest::{File, Object, schema};
 
-/// A kind that is planned.
+/// A kind that a plan reports on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     StreamCluster,
@@ -16,10 +16,13 @@ pub(super) enum Kind {
     KeyValue,
     ObjectStore,
     Consumer,
+    /// Only ever affected by an edit of its cluster.
+    User,
 }
 
 impl Kind {
-    const ALL: [Self; 5] = [Self::StreamCluster, Self::Stream, Self::KeyValue, Self::ObjectStore, Self::Consumer];
+    /// The kinds whose manifests are planned.
+    const PLANNED: [Self; 5] = [Self::StreamCluster, Self::Stream, Self::KeyValue, Self::ObjectStore, Self::Consumer];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -28,6 +31,7 @@ impl Kind {
             Self::KeyValue => "KeyValue",
             Self::ObjectStore => "ObjectStore",
             Self::Consumer => "Consumer",
+            Self::User => "User",
         }
     }
 
@@ -39,6 +43,7 @@ impl Kind {
             Self::KeyValue => KeyValue::url_path(&(), namespace),
             Self::ObjectStore => ObjectStore::url_path(&(), namespace),
             Self::Consumer => Consumer::url_path(&(), namespace),
+            Self::User => User::url_path(&(), namespace),
         }
     }
 }
@@ -98,7 +103,7 @@ pub(super) fn read(files: &[File], namespace: &str, is_explicit: bool) -> Result
                 continue;
             }
         };
-        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == object.kind && object.group() == GROUP)
+        let Some(kind) = Kind::PLANNED.into_iter().find(|kind| kind.name() == object.kind && object.group() == GROUP)
         else {
             let name = object.metadata("name").unwrap_or_default().to_owned();
             input.others.push(Other { api_version: object.api_version, kind: object.kind, name });

@@ -22,6 +22,7 @@ use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Observed, StreamView, assemble, qualified_name, scale};
 
 use super::CONCURRENCY;
+use super::affected::{self, CLIENT_KINDS};
 use super::clusters::{Cluster, Nodes};
 use super::dry_run::Edit;
 use super::fields;
@@ -303,9 +304,9 @@ impl<'a> Predictor<'a> {
         futures::stream::iter(counts).buffered(CONCURRENCY).collect().await
     }
 
-    /// The streams and buckets outside the manifests that an edit of their cluster stalls.
-    pub(super) async fn side_effects(&self) -> Vec<Entry> {
-        let mut entries = Vec::new();
+    /// Adds the objects outside the manifests that an edit of their cluster stalls. What cannot be listed becomes a
+    /// note on the cluster's entry.
+    pub(super) async fn add_side_effects(&self, entries: &mut Vec<Entry>) {
         for (key, cluster) in &self.clusters {
             let (Some(old), Some(new)) = (&cluster.stored, &cluster.applied) else { continue };
             let (old, new) = (&old.spec, &new.spec);
@@ -313,14 +314,26 @@ impl<'a> Predictor<'a> {
                 continue;
             }
             let allowed = old.allowed_namespaces.iter().chain(&new.allowed_namespaces).map(|allowed| &allowed.name);
-            for namespace in allowed.chain([&key.namespace]).collect::<BTreeSet<_>>() {
-                for kind in STREAM_KINDS {
-                    let objects = self.list(kind, namespace).await;
-                    entries.extend(objects.iter().filter_map(|object| self.side_effect(kind, object, key)));
+            let namespaces: BTreeSet<&String> = allowed.chain([&key.namespace]).collect();
+            let mut notes = Vec::new();
+            for kind in STREAM_KINDS.into_iter().chain(CLIENT_KINDS) {
+                let mut failures = Vec::new();
+                for &namespace in &namespaces {
+                    if CLIENT_KINDS.contains(&kind) && !affected::loses_account(namespace, old, new) {
+                        continue;
+                    }
+                    match self.list(kind, namespace).await {
+                        Ok(objects) => entries.extend(objects.iter().filter_map(|it| self.side_effect(kind, it, key))),
+                        Err(why) => failures.push((namespace.clone(), crate::error_text(&why))),
+                    }
                 }
+                notes.extend(affected::unchecked(kind, &failures));
+            }
+            let id = Id { kind: Kind::StreamCluster, namespace: key.namespace.clone(), name: key.name.clone() };
+            if let Some(entry) = entries.iter_mut().find(|entry| entry.id == id) {
+                entry.notes.extend(notes);
             }
         }
-        entries
     }
 
     fn side_effect(&self, kind: Kind, object: &Value, key: &ClusterKey) -> Option<Entry> {
@@ -330,29 +343,23 @@ impl<'a> Predictor<'a> {
             return None;
         }
         let cluster = &self.clusters[key];
+        if CLIENT_KINDS.contains(&kind) {
+            return affected::cut_off(id, object, cluster.stored.as_ref()?, cluster.applied.as_ref()?);
+        }
         let why = match desired_stream(kind, object, cluster) {
             Ok(desired) => stream_forecast(&desired, None, implied(kind, Some(object), cluster), cluster).stalled?,
             Err(why) => why,
         };
-        let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-        let is_stalled = conditions.any(|it| it["type"] == ConditionType::Stalled.as_str() && it["status"] == "True");
-        (!is_stalled).then(|| Entry { forecast: Forecast::stalled(why), ..Entry::new(id, Action::Affected) })
+        (!affected::is_stalled(object))
+            .then(|| Entry { forecast: Forecast::stalled(why), ..Entry::new(id, Action::Affected) })
     }
 
-    /// Warns of objects that cannot be listed.
-    async fn list(&self, kind: Kind, namespace: &str) -> Vec<Value> {
-        let list = async {
-            let request = Request::new(kind.path(Some(namespace))).list(&ListParams::default())?;
-            anyhow::Ok(self.kubernetes.client.request::<Value>(request).await?)
-        };
-        match list.await.map(|mut list| list["items"].take()) {
-            Ok(Value::Array(items)) => items,
-            Ok(_) => Vec::new(),
-            Err(why) => {
-                let (kind, why) = (kind.name(), crate::error_text(&why));
-                crate::print_stderr(&format!("warning: the {kind}s of namespace {namespace} are not checked: {why}\n"));
-                Vec::new()
-            }
-        }
+    async fn list(&self, kind: Kind, namespace: &str) -> anyhow::Result<Vec<Value>> {
+        let request = Request::new(kind.path(Some(namespace))).list(&ListParams::default())?;
+        let mut list = self.kubernetes.client.request::<Value>(request).await?;
+        Ok(match list["items"].take() {
+            Value::Array(items) => items,
+            _ => Vec::new(),
+        })
     }
 }

@@ -1,7 +1,9 @@
-use serde_json::json;
+use serde_json::{Value, json};
 
+use headwater_crds::StreamCluster;
 use headwater_manifest::File;
 
+use super::affected::{cut_off, loses_account, unchecked};
 use super::fields::{LAST_APPLIED, changes, client_side_patch, kept};
 use super::input::{self, Id, Input, Kind};
 use super::report::{self, Action, Entry};
@@ -76,4 +78,57 @@ fn objects_with_the_same_outcome_share_a_paragraph() {
 
     plan: 1000 update; nothing was applied
     ");
+}
+
+/// A cluster that binds namespace shop to this account, or does not allow it.
+fn shared(account: Option<&str>) -> StreamCluster {
+    let allowed: Vec<Value> = account.into_iter().map(|it| json!({"name": "shop", "account": it})).collect();
+    let object = json!({"metadata": {"name": "hw", "namespace": "platform"}, "spec": {"allowedNamespaces": allowed}});
+    serde_json::from_value(object).unwrap()
+}
+
+/// The entry of an object in namespace shop, when the namespace's account changes from `shop` to `account`.
+fn rebound(kind: Kind, status: &Value, account: Option<&str>) -> Option<Entry> {
+    let object = json!({
+        "metadata": {"name": "app", "namespace": "shop"},
+        "spec": {"clusterRef": {"name": "hw", "namespace": "platform"}},
+        "status": status,
+    });
+    let id = Id { kind, namespace: "shop".to_owned(), name: "app".to_owned() };
+    cut_off(id, &object, &shared(Some("shop")), &shared(account))
+}
+
+#[test]
+fn consumers_and_users_are_cut_off_when_their_namespace_is_removed_or_rebound() {
+    let status = json!({"account": "shop"});
+    for (account, is_cut_off) in [(None, true), (Some("other"), true), (Some("shop"), false)] {
+        assert_eq!(loses_account("shop", &shared(Some("shop")).spec, &shared(account).spec), is_cut_off);
+        for kind in [Kind::Consumer, Kind::User] {
+            let entry = rebound(kind, &status, account);
+            assert_eq!(entry.is_some_and(|entry| entry.fails()), is_cut_off, "{kind:?} {account:?}");
+        }
+    }
+    assert!(!loses_account("shop", &shared(None).spec, &shared(Some("shop")).spec));
+}
+
+#[test]
+fn a_revoked_login_is_named_even_if_its_user_is_stalled_already() {
+    let mut status = json!({"account": "shop", "conditions": [{
+        "type": "Stalled", "status": "True", "reason": "AuthFileUnavailable", "message": "",
+        "observedGeneration": 1, "lastTransitionTime": "2026-01-01T00:00:00Z",
+    }]});
+    assert!(rebound(Kind::User, &status, None).is_none());
+    status["entry"] = json!({"hash": "0", "revision": 1});
+    let text = report::text(&[rebound(Kind::User, &status, None).unwrap()], &[]);
+    assert!(text.starts_with("affected User: app\n") && text.contains("login shop__app is revoked"), "{text}");
+}
+
+#[test]
+fn a_kind_that_cannot_be_listed_gets_one_note() {
+    assert_eq!(unchecked(Kind::User, &[]), None);
+    let failures = ["bank", "shop"].map(|namespace| (namespace.to_owned(), "404 page not found\n".to_owned()));
+    assert_eq!(
+        unchecked(Kind::User, &failures).unwrap(),
+        "the Users in bank, shop cannot be listed, so more may be affected: 404 page not found"
+    );
 }
