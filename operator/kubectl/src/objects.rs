@@ -45,6 +45,13 @@ pub(crate) fn account(stream: &Stream) -> &str {
     stream.status.as_ref().and_then(|status| status.account.as_deref()).unwrap_or(stream.spec.account())
 }
 
+/// The note that objects of other namespaces are left out, if one of these clusters allows any.
+pub(crate) fn shared_note(clusters: &[StreamCluster], wide: Wide) -> Option<String> {
+    let cluster = clusters.iter().find(|it| !wide.all_namespaces && !it.spec.allowed_namespaces.is_empty())?;
+    let name = cluster.metadata.name.as_deref().unwrap_or_default();
+    Some(format!("note: other namespaces may use StreamCluster {name} too; -A includes them\n"))
+}
+
 /// The API server, and the selected namespace.
 #[derive(Clone)]
 pub(crate) struct Kubernetes {
@@ -94,14 +101,8 @@ impl Kubernetes {
             }
         };
         streams.extend(self.buckets(wide).await?);
-        if let Some(cluster) = clusters.iter().find(|it| !wide.all_namespaces && !it.spec.allowed_namespaces.is_empty())
-        {
-            let name = cluster.metadata.name.as_deref().unwrap_or_default();
-            SHARED.call_once(|| {
-                crate::print_stderr(&format!(
-                    "note: other namespaces may use StreamCluster {name} too; -A includes them\n"
-                ));
-            });
+        if let Some(note) = shared_note(&clusters, wide) {
+            SHARED.call_once(|| crate::print_stderr(&note));
         }
         let keys = streams.iter().map(|stream| ClusterKey::of(&stream.metadata, &stream.spec.cluster_ref));
         let elsewhere: BTreeSet<_> =

@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use clap::{ArgAction, Args};
-use headwater_crds::GoDuration;
+use headwater_crds::{GoDuration, StreamCluster};
+use kube_client::Api;
+use kube_client::api::ListParams;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::MissedTickBehavior;
 
@@ -21,7 +23,7 @@ use self::live::Live;
 use self::progress::Progress;
 use self::watched::{Name, Watched};
 use crate::cli::{Output, Wide};
-use crate::objects::Kubernetes;
+use crate::objects::{Kubernetes, shared_note};
 
 /// How often the objects are evaluated.
 const TICK: Duration = Duration::from_millis(250);
@@ -103,9 +105,23 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &StatusArgs) -> anyhow::R
     }
 }
 
+/// Says so if other namespaces may have Streams that are not followed. The clusters are listed without the selector,
+/// which can match those Streams and not their cluster. A user who may not list them has been warned already.
+async fn note_other_namespaces(kubernetes: &Kubernetes, args: &StatusArgs) {
+    if args.wide.all_namespaces || !args.names.is_empty() {
+        return;
+    }
+    let api: Api<StreamCluster> = Api::namespaced(kubernetes.client.clone(), &kubernetes.namespace);
+    let Ok(clusters) = api.list(&ListParams::default()).await else { return };
+    if let Some(note) = shared_note(&clusters.items, args.wide) {
+        crate::print_stderr(&note);
+    }
+}
+
 /// Returns when there is nothing more to wait for.
 async fn follow(kubernetes: &Kubernetes, args: &StatusArgs, reporter: &mut Reporter) -> anyhow::Result<()> {
     let mut watched = Box::pin(Watched::start(kubernetes, args)).await?;
+    Box::pin(note_other_namespaces(kubernetes, args)).await;
     let mut live = Live::new(kubernetes);
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

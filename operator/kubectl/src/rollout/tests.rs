@@ -8,7 +8,8 @@ use headwater_plan::wire::Durability;
 use super::live::Reports;
 use super::progress::Progress;
 use super::watched::{Name, Objects};
-use crate::objects::ClusterKey;
+use crate::cli::Wide;
+use crate::objects::{ClusterKey, shared_note};
 
 /// Conditions of this generation. Each of `abnormal` is a type, a reason and a message; the others are normal.
 fn conditions(generation: i64, abnormal: &[(&str, &str, &str)]) -> Value {
@@ -108,4 +109,19 @@ fn names_are_read_as_kubectl_writes_them() {
     assert_eq!(shown("KeyValue/sessions").unwrap(), "keyvalue/sessions");
     assert_eq!(shown("stc/hw").unwrap(), "streamcluster/hw");
     assert!(shown("consumer/billing").unwrap_err().starts_with("consumer is not"));
+}
+
+#[test]
+fn a_shared_cluster_gets_a_note_unless_all_namespaces_are_followed() {
+    let note = |spec: &Value, all_namespaces: bool| {
+        let cluster: StreamCluster = serde_json::from_value(json!({"metadata": {"name": "hw"}, "spec": spec})).unwrap();
+        shared_note(&[cluster], Wide { all_namespaces })
+    };
+    let shared = json!({"allowedNamespaces": [{"name": "shop", "account": "shop"}]});
+    assert_eq!(
+        note(&shared, false).unwrap(),
+        "note: other namespaces may use StreamCluster hw too; -A includes them\n"
+    );
+    assert_eq!(note(&shared, true), None);
+    assert_eq!(note(&json!({}), false), None);
 }
