@@ -1,5 +1,8 @@
 use std::sync::Arc;
 
+use kube_client::Error;
+use kube_client::core::Status;
+use kube_runtime::watcher;
 use serde_json::{Value, json};
 
 use headwater_crds::{Stream, StreamCluster, SyncMode};
@@ -7,7 +10,7 @@ use headwater_plan::wire::Durability;
 
 use super::live::Reports;
 use super::progress::Progress;
-use super::watched::{Name, Objects};
+use super::watched::{Name, Objects, ends_first_listing};
 use crate::cli::Wide;
 use crate::objects::{ClusterKey, shared_note};
 
@@ -124,4 +127,22 @@ fn a_shared_cluster_gets_a_note_unless_all_namespaces_are_followed() {
     );
     assert_eq!(note(&shared, true), None);
     assert_eq!(note(&json!({}), false), None);
+}
+
+fn failed_listing(code: u16) -> watcher::Error {
+    watcher::Error::InitialListFailed(Error::Api(Status::failure("no", "Failed").with_code(code).boxed()))
+}
+
+#[test]
+fn a_single_report_fails_with_any_failed_listing() {
+    for error in [failed_listing(404), failed_listing(500), watcher::Error::NoResourceVersion] {
+        assert!(ends_first_listing(&error, false), "{error}");
+    }
+}
+
+#[test]
+fn a_watch_retries_its_first_listing_unless_it_is_refused_or_the_kind_is_missing() {
+    for (code, ends) in [(401, true), (403, true), (404, true), (410, false), (500, false)] {
+        assert_eq!(ends_first_listing(&failed_listing(code), true), ends, "{code}");
+    }
 }

@@ -83,6 +83,8 @@ struct Watches {
 
 pub(super) struct Watched {
     watches: Watches,
+    /// False with `--watch=false`.
+    is_watching: bool,
     streams: Store<Stream>,
     key_values: Store<KeyValue>,
     object_stores: Store<ObjectStore>,
@@ -126,6 +128,14 @@ impl Watches {
     }
 }
 
+/// Whether a failure of a kind's first listing ends the command. A watch outlasts those that may pass.
+pub(super) fn ends_first_listing(error: &watcher::Error, is_watching: bool) -> bool {
+    match error {
+        watcher::Error::InitialListFailed(Error::Api(status)) if [401, 403, 404].contains(&status.code) => true,
+        _ => !is_watching,
+    }
+}
+
 impl Watched {
     pub(super) async fn start(kubernetes: &Kubernetes, args: &StatusArgs) -> anyhow::Result<Self> {
         let mut watches = Watches::default();
@@ -133,7 +143,7 @@ impl Watched {
         let key_values = watches.add(kubernetes, args).await?;
         let object_stores = watches.add(kubernetes, args).await?;
         let clusters = watches.add(kubernetes, args).await?;
-        Ok(Self { watches, streams, key_values, object_stores, clusters })
+        Ok(Self { watches, is_watching: args.watch, streams, key_values, object_stores, clusters })
     }
 
     /// Whether every kind has been listed, so that no object is overlooked.
@@ -141,12 +151,19 @@ impl Watched {
         self.watches.unlisted.is_empty()
     }
 
-    /// Takes in one event. A watch that fails is resumed, unless the user may not watch.
+    /// Takes in one event. A watch that fails is resumed, unless the user may not watch or [`ends_first_listing`].
     pub(super) async fn advance(&mut self) -> anyhow::Result<()> {
         let (kind, event) = self.watches.events.next().await.context("the watches have ended")?;
         match event {
             Ok(true) => drop(self.watches.unlisted.remove(&kind)),
             Ok(false) => {}
+            Err(error) if self.watches.unlisted.contains(&kind) && ends_first_listing(&error, self.is_watching) => {
+                let cause = match error {
+                    watcher::Error::InitialListFailed(cause) => anyhow::Error::from(cause),
+                    other => anyhow::Error::from(other),
+                };
+                return Err(cause.context(format!("{kind}s cannot be listed")));
+            }
             Err(
                 watcher::Error::InitialListFailed(Error::Api(status))
                 | watcher::Error::WatchStartFailed(Error::Api(status))
