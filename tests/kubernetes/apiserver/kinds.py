@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import http.client
+import itertools
 import json
 import re
 import subprocess
@@ -250,8 +251,8 @@ def check_admin_routes(world: World) -> None:
 
 
 @typed_case
-def idle_consumers_cost_no_requests_of_their_own(world: Any) -> None:
-    """settled consumers are read from a paged listing and not written; the admin API rejects stale changes"""
+def idle_objects_are_not_reconciled_until_they_drift(world: Any) -> None:
+    """idle objects cost only a paged listing, and their drift is corrected; the admin API rejects stale changes"""
     # Together these exceed one page.
     metadata = {f"key{n}": "x" * 4000 for n in range(25)}
     names = [f"bulky{n}" for n in range(4)]
@@ -264,16 +265,23 @@ def idle_consumers_cost_no_requests_of_their_own(world: Any) -> None:
     check_admin_routes(world)
     restart_operator(world)
 
-    def settled() -> int:
-        return counted(world, "reconciles_total", '"consumer"', "settled")
-
-    def cost_after(passes: int) -> tuple[int, int]:
-        wait_until(TIMEOUT, "passes", lambda: settled() >= passes)
-        return counted(world, "get_consumer"), counted(world, "status_writes_total", '"consumer"')
+    def cost_after_a_sweep() -> list[int]:
+        listings = counted(world, "list_consumers")
+        wait_until(TIMEOUT, "the next listing", lambda: counted(world, "list_consumers") > listings)
+        reconciles = [counted(world, "reconciles_total", f'"{kind}"') for kind in ("stream", "consumer")]
+        return [*reconciles, counted(world, "get_consumer"), counted(world, "status_writes_total", '"consumer"')]
 
     # A leadership transfer can spoil a round.
-    rounds = (cost_after(6) == cost_after(settled() + 6) for _ in range(5))
-    expect(any(rounds), f"every round over the six consumers had reads or writes: {cost_after(0)}")
+    costs = itertools.pairwise(cost_after_a_sweep() for _ in range(8))
+    expect(any(before == after for before, after in costs), "idle objects are still reconciled, read or written")
+
+    put_consumer(world, "bulky0", "update", metadata={"key0": "edited"})
+    config = {**stream_info(world, "units")["config"], "max_msgs": 7}
+    expect("error" not in js(world, "STREAM.UPDATE.units", config), "the stream was not updated")
+    kubectl("patch", "hcon/bulky1", "--subresource=status", "--type=merge", "-p", '{"status":{"name":"other"}}')
+    told("bulky0", "DriftCorrected")
+    told("units", "DriftCorrected")
+    wait_until(TIMEOUT, "the status is back", lambda: get(resource("Consumer"), "bulky1")["status"]["name"] == "bulky1")
 
 
 def apply_deletable() -> None:
