@@ -169,7 +169,11 @@ async fn poll_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<Fu
 /// The table, the recovery records and, if the table has a replica, its legend.
 fn render_text(seen: &[Seen], detailed: &[Seen<FullReport>]) -> String {
     let has_replicas = seen.iter().any(|node| node.report.as_ref().is_ok_and(|report| !report.groups.is_empty()));
-    format!("{}{}{}", render(seen, None), render_records(detailed), if has_replicas { LEGEND } else { "" })
+    let mut text = render(seen, None);
+    for (node, group) in check::unreported_voters(seen) {
+        text += &format!("{node}: {}: has not opened its replica yet\n", stream_name(group));
+    }
+    format!("{text}{}{}", render_records(detailed), if has_replicas { LEGEND } else { "" })
 }
 
 /// The lines on each replica's last recovery, on a running one, and on what a crash would replay.
@@ -363,6 +367,22 @@ mod tests {
         assert!(render_text(&all, &[]).contains("\nBEHIND: committed entries"));
         keep_only(&mut all, "OTHER");
         assert!(!render_text(&all, &[]).contains("BEHIND:"));
+    }
+
+    #[tokio::test]
+    async fn a_voter_whose_node_is_still_starting_fails_the_check() {
+        let snapshot = Snapshot { index: 5, r#async: false, missing: 0 };
+        let mut all = ["n1", "n2", "n3"].map(|name| seen(name, ReplicaRole::Follower, 7, snapshot));
+        assert!(check::unreported_voters(&all).is_empty());
+        all[0].report.iter_mut().for_each(|report| report.groups.clear());
+        assert!(check::unreported_voters(&all[1..]).is_empty(), "n1 was not asked");
+        assert_eq!(render_text(&all, &[]).matches("n1: ORDERS: has not opened its replica yet").count(), 1);
+
+        let client = AdminClient::new(None).unwrap();
+        for (asked, why) in [(&all[..], "n1 has not opened its replica of ORDERS"), (&all[..1], "no node has opened")] {
+            let error = check::check(&client, asked).await.unwrap_err().to_string();
+            assert!(error.starts_with(why), "{error}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The verdict of `headwater recovery --check`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -27,8 +27,26 @@ pub(super) async fn check(client: &AdminClient, seen: &[Seen]) -> anyhow::Result
             }
         }
     }
+    ensure!(groups(seen).next().is_some(), "no node has opened a replica yet; {NEXT_STEP}");
+    if let Some((node, group)) = unreported_voters(seen).first() {
+        bail!("{node} has not opened its replica of {} yet; {NEXT_STEP}", stream_name(group));
+    }
     let checks = streams.into_values().map(|(url, group)| check_voters(client, url, group));
     stream::iter(checks).buffered(REQUESTS_IN_FLIGHT).try_collect().await
+}
+
+/// Each replica in the reports, with its node.
+fn groups(seen: &[Seen]) -> impl Iterator<Item = (&str, &GroupReport)> {
+    let reports = seen.iter().filter_map(|node| node.report.as_ref().ok());
+    reports.flat_map(|report| report.groups.iter().map(|group| (report.node.as_str(), group)))
+}
+
+/// The voters whose node has answered without their replica, as a node does while it starts.
+pub(super) fn unreported_voters(seen: &[Seen]) -> Vec<(&str, &GroupReport)> {
+    let has_answered = |name: &str| seen.iter().any(|node| node.report.as_ref().is_ok_and(|it| it.node == name));
+    let mut listed: HashSet<_> = groups(seen).map(|(node, group)| (node, group.group)).collect();
+    let voters = groups(seen).flat_map(|(_, group)| group.voters.iter().map(move |voter| (voter.node.as_str(), group)));
+    voters.filter(|(node, group)| has_answered(node) && listed.insert((*node, group.group))).collect()
 }
 
 /// A replica that has not been created yet is in no report. Only the catalog knows that it is missing.
