@@ -174,6 +174,23 @@ impl<'a> Tenant<'a> {
     }
 }
 
+/// What an object is told if its own namespace lacks its StreamCluster. No other namespace is looked at, so it learns
+/// nothing of them.
+#[doc(hidden)]
+pub fn missing_cluster(cluster: &str, namespace: &str) -> String {
+    let local = missing_local_cluster(cluster, namespace);
+    format!("{local}, or with spec.clusterRef.namespace set if the cluster is in another namespace")
+}
+
+/// The same for a kind that must be in its cluster's namespace.
+#[doc(hidden)]
+pub fn missing_local_cluster(cluster: &str, namespace: &str) -> String {
+    format!(
+        "StreamCluster {cluster:?} does not exist in namespace {namespace:?}; create it there, or recreate this object \
+         with spec.clusterRef.name set to one that does"
+    )
+}
+
 fn not_allowed(why: String) -> Obstacle {
     Obstacle::new(AccessReason::NotAllowed, why)
 }
@@ -186,7 +203,13 @@ pub fn is_outsider(user: &User, cluster: Option<&StreamCluster>) -> bool {
 
 /// What a User is told of an obstacle that keeps all of its cluster's Users from being reconciled.
 pub fn obstacle_for(user: &User, cluster: Option<&StreamCluster>, obstacle: &Obstacle) -> Obstacle {
-    let Some(tenant) = user.tenant() else { return obstacle.clone() };
+    let Some(tenant) = user.tenant() else {
+        if obstacle.reason != AccessReason::ClusterNotFound {
+            return obstacle.clone();
+        }
+        let namespace = user.metadata.namespace.as_deref().unwrap_or_default();
+        return Obstacle::new(obstacle.reason, missing_cluster(&user.spec.cluster_ref.name, namespace));
+    };
     // A login that stays in the file must not be reported as revoked.
     if obstacle.reason == AccessReason::AuthFileUnavailable && !is_outsider(user, cluster) {
         // The cause can name the cluster's Secrets and logins.

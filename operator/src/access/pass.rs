@@ -49,7 +49,7 @@ pub(super) async fn reconcile(context: &Context, key: &ClusterKey, checks: &mut 
         return Box::pin(unwatched::report(context, &objects.all())).await;
     }
     let Some(cluster) = context.cached_cluster(&key.namespace, &key.name) else {
-        let why = format!("StreamCluster {} does not exist in namespace {}", key.name, key.namespace);
+        let why = tenancy::missing_local_cluster(&key.name, &key.namespace);
         return reject_all(context, &objects, None, &Obstacle::new(AccessReason::ClusterNotFound, why)).await;
     };
     if context.claims.of(&cluster).await != Claim::Ours {

@@ -111,7 +111,10 @@ fn wanted(
     let Some(mut cluster) = cluster else {
         return Err((
             RunReason::ClusterNotFound,
-            format!("StreamCluster {} does not exist in this namespace", task.cluster),
+            format!(
+                "StreamCluster {} does not exist in this namespace; create it here, or check spec.clusterRef.name",
+                task.cluster
+            ),
         ));
     };
     platform.add_defaults(&mut cluster.spec);

@@ -17,7 +17,7 @@ use headwater_crds::{
 use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
 use headwater_plan::preview::restart::{self, Running};
 use headwater_plan::preview::{self, Forecast};
-use headwater_plan::tenancy::{Member, hides_owner};
+use headwater_plan::tenancy::{Member, hides_owner, missing_cluster};
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Observed, StreamView, assemble, qualified_name, scale};
 
@@ -163,9 +163,7 @@ impl<'a> Predictor<'a> {
         if !cluster.is_known {
             entry.notes.push("the cluster's spec.streamPolicy and spec.allowedNamespaces are not checked".to_owned());
         } else if cluster.applied.is_none() && entry.forecast.stalled.is_none() {
-            let ClusterKey { namespace, name } = key;
-            let wait = format!("StreamCluster {name} does not exist in namespace {namespace}; check spec.clusterRef");
-            entry.forecast.waits.insert(0, wait);
+            entry.forecast.waits.insert(0, missing_cluster(&key.name, &key.namespace));
         }
         entry
     }

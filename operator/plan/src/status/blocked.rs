@@ -8,6 +8,7 @@ use crate::access::Obstacle;
 use crate::conditions::holding;
 use crate::desired::Problems;
 use crate::step::WaitingOn;
+use crate::tenancy::missing_cluster;
 use crate::time::Now;
 
 /// The status of an object whose spec cannot be used.
@@ -30,9 +31,7 @@ pub fn cluster_not_found(
     previous: Option<&StreamStatus>,
     now: Now,
 ) -> StreamStatus {
-    let text = format!(
-        "StreamCluster {cluster:?} does not exist in namespace {namespace:?}; create it there, or recreate this object with spec.clusterRef.name set to one that does"
-    );
+    let text = missing_cluster(cluster, namespace);
     blocked(generation, (ConditionStatus::False, Reason::ClusterNotFound.as_str(), &text), None, previous, now)
 }
 

@@ -4,7 +4,7 @@ use headwater_crds::conditions::AccessReason;
 use headwater_crds::{Consumer, KeyValue, Stream, StreamCluster, User};
 use headwater_plan::access::Obstacle;
 use headwater_plan::consumer::DesiredConsumer;
-use headwater_plan::tenancy::{Member, obstacle_for};
+use headwater_plan::tenancy::{Member, missing_local_cluster, obstacle_for};
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Now, ServerStream, StreamView, assemble, plan, render, status};
 use serde::de::DeserializeOwned;
@@ -118,4 +118,16 @@ fn a_cluster_warns_of_sharing_that_is_incomplete() {
     let warning = |spec: &str, status: &str| Some(status::sharing_warning(&cluster(spec, status), NOW)?.reason);
     assert_eq!((warning("", "operator: p/headwater-operator-local"), warning(SHARED, "")), (None, None));
     assert_eq!(warning(SHARED, "operator: p/headwater-operator-local").unwrap(), "NamespacesNotWatched");
+}
+
+#[test]
+fn a_missing_cluster_names_the_namespace_field_to_the_kinds_that_may_use_it() {
+    let local = Obstacle::new(AccessReason::ClusterNotFound, missing_local_cluster("headwater", "shop"));
+    assert!(local.why.contains("spec.clusterRef.name ") && !local.why.contains("clusterRef.namespace"), "{local:?}");
+    let stream = status::cluster_not_found(1, "headwater", "shop", None, NOW);
+    let message = &stream.conditions[0].message;
+    assert!(message.starts_with(&local.why) && message.contains("spec.clusterRef.namespace"), "{message}");
+    let mut user: User = object("", "");
+    user.spec.cluster_ref.namespace = None;
+    assert_eq!(obstacle_for(&user, None, &local), Obstacle::new(local.reason, message.as_str()));
 }
