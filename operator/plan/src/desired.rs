@@ -163,7 +163,12 @@ impl Desired {
     #[doc(hidden)]
     pub fn follow_policy(&mut self, cluster: &StreamCluster) {
         let mode = cluster.spec.stream_policy.as_ref().and_then(|policy| policy.min_sync_mode);
-        self.floor = mode.map(|mode| Floor { cluster: cluster.metadata.name.clone().unwrap_or_default(), mode });
+        let name = cluster.metadata.name.as_deref().unwrap_or_default();
+        let name = match cluster.metadata.namespace.as_deref() {
+            Some(namespace) if namespace != self.owner.namespace => format!("{namespace}/{name}"),
+            _ => name.to_owned(),
+        };
+        self.floor = mode.map(|mode| Floor { cluster: name, mode });
     }
 
     pub(crate) fn floor(&self) -> Option<&Floor> {

@@ -16,6 +16,7 @@ pub(crate) const BELOW_FLOOR: &str = "BelowMinSyncMode";
 /// The floor of one StreamCluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Floor {
+    /// Its name, as `NAMESPACE/NAME` for an object in another namespace.
     pub(crate) cluster: String,
     pub(crate) mode: SyncMode,
 }

@@ -12,7 +12,7 @@ use headwater_crds::{
     StreamCluster, UpdatePolicy, User,
 };
 
-use crate::access::Obstacle;
+use crate::access::{Obstacle, settings};
 use crate::desired::Desired;
 use crate::wire::Owner;
 
@@ -217,5 +217,7 @@ pub fn obstacle_for(user: &User, cluster: Option<&StreamCluster>, obstacle: &Obs
         let why = format!("the auth file of StreamCluster {cluster} cannot be written; ask its administrator");
         return Obstacle::new(obstacle.reason, why);
     }
-    tenant.admit(cluster).err().unwrap_or_else(|| obstacle.clone())
+    // A cluster that accepts no Users is named with its namespace.
+    let closed = || settings(&tenant.cluster_name(), &cluster?.spec).err().filter(|it| it.reason == obstacle.reason);
+    tenant.admit(cluster).err().or_else(closed).unwrap_or_else(|| obstacle.clone())
 }

@@ -97,3 +97,16 @@ fn a_change_that_was_accepted_is_completed_while_a_later_one_is_withheld() {
     assert_eq!(script.world.observe().promise().unwrap().to_string(), "always+async");
     assert!(outcome(&script.world, &script.desired_state).starts_with("- False/BelowMinSyncMode True/BelowMin"));
 }
+
+#[test]
+fn the_floor_of_a_cluster_in_another_namespace_is_named_with_that_namespace() {
+    let cluster = "metadata: {name: hw, namespace: platform}\nspec: {streamPolicy: {minSyncMode: always}}";
+    let cluster: StreamCluster = serde_yaml::from_str(cluster).unwrap();
+    for (namespace, expected) in [("shop", "StreamCluster platform/hw is"), ("platform", "StreamCluster hw is")] {
+        let mut desired = desired_state(NO_WAIT);
+        namespace.clone_into(&mut desired.owner.namespace);
+        desired.follow_policy(&cluster);
+        let message = stall(&World::empty(3), &desired);
+        assert!(message.contains(expected), "{message}");
+    }
+}

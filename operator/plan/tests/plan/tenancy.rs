@@ -2,7 +2,7 @@
 
 use headwater_crds::conditions::AccessReason;
 use headwater_crds::{Consumer, KeyValue, Stream, StreamCluster, User};
-use headwater_plan::access::Obstacle;
+use headwater_plan::access::{Obstacle, settings};
 use headwater_plan::consumer::DesiredConsumer;
 use headwater_plan::tenancy::{Member, missing_local_cluster, obstacle_for};
 use headwater_plan::wire::Owner;
@@ -130,4 +130,15 @@ fn a_missing_cluster_names_the_namespace_field_to_the_kinds_that_may_use_it() {
     let mut user: User = object("", "");
     user.spec.cluster_ref.namespace = None;
     assert_eq!(obstacle_for(&user, None, &local), Obstacle::new(local.reason, message.as_str()));
+}
+
+#[test]
+fn a_cluster_that_accepts_no_users_is_named_with_its_namespace_only_to_those_it_allows() {
+    let user: User = object("", "");
+    let told = |cluster: &StreamCluster| {
+        obstacle_for(&user, Some(cluster), &settings("headwater", &cluster.spec).unwrap_err()).why
+    };
+    let (allowed, outsider) = (told(&cluster(SHARED, "")), told(&cluster("", "")));
+    assert!(allowed.starts_with("StreamCluster platform/headwater does not accept"), "{allowed}");
+    assert!(outsider.contains("does not exist or does not allow"), "{outsider}");
 }
