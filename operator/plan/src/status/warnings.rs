@@ -33,7 +33,9 @@ pub fn copy_warning(status: &StreamStatus, previous: &[Condition], now: Now) -> 
     let (origin, error) = failing.next()?;
     let place = origin.remote.as_ref().map(|remote| format!(" at remote {remote}")).unwrap_or_default();
     let others = if failing.next().is_some() { "; see status.sources for more" } else { "" };
-    let message = format!("cannot copy from {}{place}: {error}{others}", origin.name);
+    let is_mirror = status.mirror.as_ref().is_some_and(|mirror| mirror.error.is_some());
+    let field = if is_mirror { "spec.mirror" } else { "spec.sources" };
+    let message = format!("cannot copy from {}{place}: {error}; check {field} and that origin{others}", origin.name);
     Some(raised(Warning::CopyFailing, "OriginError", message, status.observed_generation.unwrap_or(0), previous, now))
 }
 

@@ -173,5 +173,15 @@ fn an_error_is_reported_at_once_and_lag_at_intervals() {
     assert!(status::write_due(&behind, &reported(0, None), 60_000));
     assert_eq!(status::copy_warning(&behind, &[], Now::default()), None);
     let warning = status::copy_warning(&failing, &[], Now::default()).unwrap();
-    assert_eq!(warning.message, "cannot copy from A: stream not found");
+    assert_eq!(warning.message, "cannot copy from A: stream not found; check spec.mirror and that origin");
+}
+
+#[test]
+fn a_failing_source_names_the_field_to_check() {
+    let failing = |name: &str| json!({"name": name, "error": "stream not found"});
+    let status: StreamStatus = serde_json::from_value(json!({"sources": [failing("A"), failing("B")]})).unwrap();
+    assert_eq!(
+        status::copy_warning(&status, &[], Now::default()).unwrap().message,
+        "cannot copy from A: stream not found; check spec.sources and that origin; see status.sources for more"
+    );
 }
