@@ -127,15 +127,19 @@ pub fn anticipate(observed: &mut Observed) {
     group.promise = if current.tightens_to(target) { current } else { target };
 }
 
+/// The end of the message that [`announce`] writes. The command that it names leaves it out.
+#[doc(hidden)]
+pub const FOLLOW_HINT: &str = "; follow them with: kubectl headwater rollout status";
+
 /// Replaces the next step in the status of a stream that joins a wave, because it would soon be outdated.
 pub fn announce(status: &mut StreamStatus) {
     status.operation = None;
     for condition in &mut status.conditions {
         if condition.r#type == ConditionType::Reconciling.as_str() {
             condition.reason = Reason::Rolling.as_str().to_owned();
-            condition.message = "many streams are changing durability, and switch together on one node after another; \
-                                 follow them with: kubectl headwater rollout status"
-                .to_owned();
+            condition.message = format!(
+                "many streams are changing durability, and switch together on one node after another{FOLLOW_HINT}"
+            );
         }
     }
 }

@@ -11,6 +11,7 @@ use headwater_crds::conditions::find;
 use headwater_crds::{Condition, ConditionStatus, ConditionType, DurabilityStatus, Reason, Stream, StreamCluster};
 use headwater_plan::failure::RECONCILE_FAILED;
 use headwater_plan::preview::stream::durability_of;
+use headwater_plan::wave::FOLLOW_HINT;
 use headwater_plan::wire::Durability;
 use headwater_plan::wording::wording;
 
@@ -91,7 +92,9 @@ impl<'a> Current<'a> {
 
     /// The state of an object that is done once it is not reconciling and all `goals` hold.
     fn state(&self, metadata: &ObjectMeta, goals: &[ConditionType]) -> State {
-        let waiting = |condition: &Condition| State::Waiting(condition.reason.clone(), condition.message.clone());
+        let waiting = |condition: &Condition| {
+            State::Waiting(condition.reason.clone(), condition.message.trim_end_matches(FOLLOW_HINT).to_owned())
+        };
         if let Some(stalled) = self.holding(ConditionType::Stalled) {
             return State::Stalled(stalled.reason.clone(), stalled.message.clone());
         }

@@ -146,3 +146,12 @@ fn a_watch_retries_its_first_listing_unless_it_is_refused_or_the_kind_is_missing
         assert_eq!(ends_first_listing(&failed_listing(code), true), ends, "{code}");
     }
 }
+
+#[test]
+fn a_wave_is_reported_without_the_advice_to_run_this_command() {
+    let mut rolling = Arc::unwrap_or_clone(stream("s", &conditions(2, &[("Reconciling", "Draining", "")])));
+    headwater_plan::wave::announce(rolling.status.as_mut().unwrap());
+    let objects = Objects { streams: vec![Arc::new(rolling)], ..Objects::default() };
+    let text = Progress::of(&objects, &Reports::new(), false).text();
+    assert!(text.ends_with("on one node after another\n"), "{text}");
+}
