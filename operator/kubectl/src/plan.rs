@@ -12,6 +12,7 @@ mod predict;
 mod report;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -10,10 +10,8 @@ use headwater_plan::preview::loss::{FAULTS, Guarantee};
 
 use super::fields::Change;
 use super::input::{Id, Kind, Other};
+use super::values::{change_lines, shown};
 use crate::show::some_of;
-
-/// The longest value that is shown as text (characters).
-const VALUE_CHARS_MAX: usize = 80;
 
 /// What applying does to the Kubernetes object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,16 +52,6 @@ pub(super) struct Entry {
     pub(super) notes: Vec<String>,
 }
 
-fn shown(value: &Value) -> String {
-    let text = match value {
-        Value::Null => "unset".to_owned(),
-        Value::String(text) if !text.is_empty() && !text.contains('\n') => text.clone(),
-        other => other.to_string(),
-    };
-    let head: String = text.chars().take(VALUE_CHARS_MAX).collect();
-    if head.len() < text.len() { format!("{head}…") } else { head }
-}
-
 impl Entry {
     pub(super) fn new(id: Id, action: Action) -> Self {
         let (changes, kept, restarts, notes) = Default::default();
@@ -88,7 +76,7 @@ impl Entry {
     fn lines(&self) -> Vec<String> {
         let Forecast { steps, waits, stalled, before, after, .. } = &self.forecast;
         let mut lines: Vec<String> = Vec::new();
-        lines.extend(self.changes.iter().map(|it| format!("{}: {} → {}", it.field, shown(&it.from), shown(&it.to))));
+        lines.extend(self.changes.iter().flat_map(change_lines));
         lines.extend(self.kept.iter().map(|it| {
             format!("{} stays {}: the manifest lacks it, but something else has set it", it.field, shown(&it.to))
         }));

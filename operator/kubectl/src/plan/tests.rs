@@ -4,9 +4,10 @@ use headwater_crds::StreamCluster;
 use headwater_manifest::File;
 
 use super::affected::{cut_off, loses_account, unchecked};
-use super::fields::{LAST_APPLIED, changes, client_side_patch, kept};
+use super::fields::{Change, LAST_APPLIED, changes, client_side_patch, kept};
 use super::input::{self, Id, Input, Kind};
 use super::report::{self, Action, Entry};
+use super::values::change_lines;
 
 const STREAM: &str = "apiVersion: headwater.dev/v1alpha1\nkind: Stream\n";
 
@@ -131,4 +132,35 @@ fn a_kind_that_cannot_be_listed_gets_one_note() {
         unchecked(Kind::User, &failures).unwrap(),
         "the Users in bank, shop cannot be listed, so more may be affected: 404 page not found"
     );
+}
+
+fn change(from: &Value, to: &Value) -> Change {
+    Change { field: "f".to_owned(), from: from.clone(), to: to.clone() }
+}
+
+#[test]
+fn a_long_list_shows_the_entries_that_are_removed_and_added() {
+    let teams = |numbers: &[u8]| -> Value { numbers.iter().map(|n| json!({"name": format!("team-{n}")})).collect() };
+    let old = teams(&[1, 2, 3, 4, 5, 6]);
+    assert_eq!(
+        change_lines(&change(&old, &teams(&[1, 2, 3, 4, 5, 7]))),
+        ["f: 1 removed, 1 added", r#"  - {"name":"team-6"}"#, r#"  + {"name":"team-7"}"#]
+    );
+    assert_eq!(change_lines(&change(&old, &teams(&[1, 2, 3, 4, 6, 5]))), ["f: only the order changes"]);
+    assert_eq!(change_lines(&change(&old, &teams(&[1, 2, 3, 4, 5, 6, 6])))[0], "f: 0 removed, 1 added");
+    assert_eq!(change_lines(&change(&old, &Value::Null))[0], "f: 6 removed, 0 added");
+    assert_eq!(change_lines(&change(&json!([1]), &json!([2]))), ["f: [1] → [2]"]);
+}
+
+#[test]
+fn a_long_value_is_cut_around_its_first_difference_except_in_json() {
+    let (long, near, rest) = ("é".repeat(100), "é".repeat(20), "é".repeat(59));
+    let (old, new) = (json!(format!("{long}a{long}")), json!(format!("{long}b")));
+    assert_eq!(change_lines(&change(&old, &new)), [format!("f: …{near}a{rest}… → …{near}b")]);
+    let with_newline = change(&json!(long), &json!(format!("{long}\n")));
+    assert_eq!(change_lines(&with_newline), [format!("f: …{near}\" → …{near}\\n\"")]);
+
+    let id = Id { kind: Kind::Stream, namespace: "shop".to_owned(), name: "s".to_owned() };
+    let entry = Entry { changes: vec![change(&old, &new)], ..Entry::new(id, Action::Update) };
+    assert_eq!(report::json(&[entry], &[])["items"][0]["changes"], json!([{"field": "f", "from": old, "to": new}]));
 }
