@@ -70,6 +70,8 @@ pub(super) struct Manifest {
 pub(super) struct Other {
     pub(super) api_version: String,
     pub(super) kind: String,
+    /// `None` if the manifest names none, and its kind may have none.
+    pub(super) namespace: Option<String>,
     pub(super) name: String,
 }
 
@@ -106,7 +108,9 @@ pub(super) fn read(files: &[File], namespace: &str, is_explicit: bool) -> Result
         let Some(kind) = Kind::PLANNED.into_iter().find(|kind| kind.name() == object.kind && object.group() == GROUP)
         else {
             let name = object.metadata("name").unwrap_or_default().to_owned();
-            input.others.push(Other { api_version: object.api_version, kind: object.kind, name });
+            let written = object.metadata("namespace").filter(|written| !written.is_empty());
+            let namespace = written.or((object.group() == GROUP).then_some(namespace)).map(str::to_owned);
+            input.others.push(Other { api_version: object.api_version, kind: object.kind, namespace, name });
             continue;
         };
         match manifest(kind, &object, namespace, is_explicit) {

@@ -150,13 +150,7 @@ pub(super) fn text(entries: &[Entry], others: &[Other]) -> String {
         lines.iter().for_each(|line| text.push_str(&format!("  {line}\n")));
         text.push('\n');
     }
-    let mut unplanned: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
-    for other in others {
-        unplanned.entry((&other.kind, &other.api_version)).or_default().push(other.name.clone());
-    }
-    for ((kind, api_version), names) in &unplanned {
-        text.push_str(&format!("not planned: {kind} ({api_version}) {}\n", some_of(names)));
-    }
+    text.push_str(&not_planned(entries, others));
     let stalled = entries.iter().filter(|entry| entry.forecast.stalled.is_some()).count();
     let counts = counts.iter().map(|(action, count)| (action.as_str(), *count));
     let counts = counts.chain([("stalled", stalled), ("not planned", others.len())]).filter(|(_, count)| *count > 0);
@@ -164,8 +158,29 @@ pub(super) fn text(entries: &[Entry], others: &[Other]) -> String {
     format!("{text}plan: {}; nothing was applied\n", counts.join(", "))
 }
 
+/// A line for each kind. Names have their namespaces where those differ.
+fn not_planned(entries: &[Entry], others: &[Other]) -> String {
+    let mut namespaces: BTreeSet<&String> = entries.iter().map(|entry| &entry.id.namespace).collect();
+    namespaces.extend(others.iter().filter_map(|other| other.namespace.as_ref()));
+    let mut kinds: BTreeMap<(&str, &str), Vec<&Other>> = BTreeMap::new();
+    for other in others {
+        kinds.entry((&other.kind, &other.api_version)).or_default().push(other);
+    }
+    let mut text = String::new();
+    for ((kind, api_version), objects) in &kinds {
+        let has_namespaces = namespaces.len() > 1 || objects.iter().any(|other| other.namespace.is_none());
+        let names = objects.iter().map(|other| match &other.namespace {
+            Some(namespace) if has_namespaces => format!("{namespace}/{}", other.name),
+            _ => other.name.clone(),
+        });
+        text.push_str(&format!("not planned: {kind} ({api_version}) {}\n", some_of(&names.collect::<Vec<_>>())));
+    }
+    text
+}
+
 pub(super) fn json(entries: &[Entry], others: &[Other]) -> Value {
-    let other = |it: &Other| json!({"apiVersion": it.api_version, "kind": it.kind, "name": it.name});
+    let other =
+        |it: &Other| json!({"apiVersion": it.api_version, "kind": it.kind, "namespace": it.namespace, "name": it.name});
     json!({
         "items": entries.iter().map(Entry::json).collect::<Value>(),
         "notPlanned": others.iter().map(other).collect::<Value>(),

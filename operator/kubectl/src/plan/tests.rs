@@ -164,3 +164,16 @@ fn a_long_value_is_cut_around_its_first_difference_except_in_json() {
     let entry = Entry { changes: vec![change(&old, &new)], ..Entry::new(id, Action::Update) };
     assert_eq!(report::json(&[entry], &[])["items"][0]["changes"], json!([{"field": "f", "from": old, "to": new}]));
 }
+
+#[test]
+fn objects_that_are_not_planned_have_their_namespaces_where_those_differ() {
+    let text = |namespace: &str| {
+        let user = "apiVersion: headwater.dev/v1alpha1\nkind: User\nmetadata:\n  name: app\n";
+        let unscoped = "apiVersion: v1\nkind: Namespace\nmetadata: {name: bank}";
+        let input = read(&format!("{user}---\n{user}  namespace: {namespace}\n---\n{unscoped}")).unwrap();
+        report::text(&[], &input.others)
+    };
+    let (same, different) = (text("shop"), text("bank"));
+    assert!(same.contains(") app, app\n"), "{same}");
+    assert!(different.contains(") shop/app, bank/app\n") && different.contains("(v1) bank\n"), "{different}");
+}
