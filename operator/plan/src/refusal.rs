@@ -170,6 +170,11 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
                        or remove maxReplayBytes";
             (refused, Outlook::Rejected, why.to_owned())
         }
+        // A manifest has no field for no-ack.
+        "10052" if message.ends_with("no-ack to be true") => {
+            let why = said("a manifest cannot set that, so narrow spec.subjects to leave out $JS, $JSC, $NRG and $SYS");
+            (refused, Outlook::Rejected, why)
+        }
         "10039" => (NO_JETSTREAM, at_once, said("set jetstream: true in the Account")),
         "no_leader" | "not_leader" | "10008" => {
             (Reason::NoLeader.as_str(), Outlook::Passes, said(&format!("the operator keeps retrying; {CHECK_NODES}")))

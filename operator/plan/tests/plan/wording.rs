@@ -299,3 +299,15 @@ fn a_durability_change_is_told_without_generations() {
         ]
     );
 }
+
+#[test]
+fn subjects_that_capture_the_servers_own_are_refused_with_their_field() {
+    for said in [
+        "capturing all subjects requires no-ack to be true",
+        "subjects that overlap with jetstream api require no-ack to be true",
+        "subjects that overlap with system api require no-ack to be true",
+    ] {
+        let found = refusal(Kind::Stream, Class::Terminal, "10052", said, &[]);
+        assert!(found.is_rejection() && found.message.contains("narrow spec.subjects"), "{found:?}");
+    }
+}
