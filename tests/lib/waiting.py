@@ -4,10 +4,13 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from contextvars import ContextVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 Errors = tuple[type[Exception], ...]
+# What a probe may keep between its calls in one `wait_until`. None outside of a wait.
+wait_memory: ContextVar[dict[str, Any] | None] = ContextVar("wait_memory", default=None)
 
 
 class Failed(Exception):
@@ -49,11 +52,14 @@ def eventually(check: Callable[[], T], seconds: float = 30) -> T:
 def wait_until(seconds: float, what: str, probe: Callable[[], T], interval: float = 0.1, retry: Errors = ()) -> T:
     """Repeats `probe` until it returns something true, or raises `Failed`. The probe may raise it to explain itself."""
     errors: Errors = (Failed, *retry)
+    outer = wait_memory.set({})
     try:
         value = poll(probe, seconds, interval=interval, retry=errors)
     except errors as error:
         last = str(error) if isinstance(error, Failed) else f"{type(error).__name__}: {error}"
         raise Failed(f"not within {seconds} s: {what}; {last}") from error
+    finally:
+        wait_memory.reset(outer)
     expect(value, f"not within {seconds} s: {what}; last seen: {value!r}")
     return value
 

@@ -45,8 +45,7 @@ def a_restore_never_overwrites(world: World) -> None:
     converged("Stream", "unrelated")
     apply_all(manifest("Backup", "held", storage=VOLUME, schedule="0 0 31 2 *"))
     reaches("Backup", "held", "Ready", "False", "AwaitingRestore")
-    suspended = ("get", "cronjob", "held-backup", "-o", "jsonpath={.spec.suspend}")
-    expect(kubectl(*suspended)[0] == "true", "the schedule runs during the restore")
+    expect(get("cronjob", "held-backup")["spec"]["suspend"], "the schedule runs during the restore")
     kubectl("delete", "job", "back-restore")
     expect(succeeds(world, "Restore", "back")["messages"] == 5, "the status has another count")
     poke("Stream", "saved")
@@ -63,7 +62,7 @@ def a_restore_never_overwrites(world: World) -> None:
     expect(succeeds(world, "Restore", "rest")["streams"] == 1, "not only the missing stream was restored")
     reaches("Restore", "rest", "Ready", "True", "Succeeded", "data was not restored", "spec.skipExisting skipped")
     told("rest", "RunSucceeded", "Normal", ["data was not restored", "spec.skipExisting skipped"])
-    wait_until(TIMEOUT, "the schedule resumes", lambda: kubectl(*suspended)[0] == "false")
+    wait_until(TIMEOUT, "the schedule resumes", lambda: get("cronjob", "held-backup")["spec"]["suspend"] is False)
     expect(not get("job", "once-backup"), "the finished Backup ran again")
 
 

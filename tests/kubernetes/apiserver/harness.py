@@ -14,7 +14,7 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-from lib.kube import TIMEOUT, kubectl
+from lib.kube import TIMEOUT, get, kubectl
 from lib.ports import free_port
 from lib.processes import Process, node_command
 from lib.programs import ROOT, tools_path
@@ -131,7 +131,7 @@ class World:
         chart = ROOT / "charts/headwater-operator"
         rendered = helm_template(chart, "default", "serviceaccount.yaml", "rbac-cluster.yaml", "lease-role.yaml")
         kubectl("apply", "-n", "default", "-f", "-", stdin=rendered)
-        accounts = [line.split()[0] for line in kubectl("get", "serviceaccounts", "-n", "default", "--no-headers")[0].splitlines()]
+        accounts = [each["metadata"]["name"] for each in get("serviceaccount", "")["items"]]
         account = next(name for name in accounts if "headwater-operator" in name)
         token = kubectl("create", "token", account, "-n", "default", "--duration=2h")[0].strip()
         config = json.loads(kubectl("config", "view", "--raw", "-o", "json")[0])
