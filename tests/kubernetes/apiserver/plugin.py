@@ -292,7 +292,7 @@ def a_pause_takes_no_field_from_helm(world: World) -> None:
         expect(current()["pausedBy"] == "spec.rollout.paused", current())
 
 
-shard("plugin")
+shard("nodes")
 case(a_plan_says_what_then_happens)
 case(rollout_status_follows_many_streams)
 case(the_floor_stalls_what_asks_for_less)

@@ -264,11 +264,11 @@ def a_changed_binding_revokes_and_keeps_the_data(world: World) -> None:
     expect(messages(cluster, shop) == 1 and is_at("Stream", "fresh", "NotAllowed", space=SHOP), "it is not as it was")
     kubectl("delete", "-n", SHOP, resource("Stream"), "ledger", f"--timeout={TIMEOUT}s")
     cluster.until("an allowed object deletes its stream", lambda: not exists(cluster, "shop", "ledger"))
-    cluster.until("the namespace is gone", lambda: not kubectl("get", "namespace", BANK, "--ignore-not-found")[0])
+    cluster.until("the namespace is gone", lambda: not get("namespace", BANK))
     expect(exists(cluster, "bank", "ledger"), "a namespace that is not allowed deleted a stream")
 
 
-shard("teams")
+shard("recovery")
 case(teams_share_a_cluster)
 case(the_api_server_keeps_the_boundary)
 case(no_object_reaches_another_namespace)

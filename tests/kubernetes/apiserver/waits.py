@@ -12,7 +12,7 @@ from lib.waiting import expect, wait_until
 
 PLACEMENT = "PlacementUnsatisfiable"
 
-shard("waits")
+shard("fleet")
 
 
 def tag(world: Any, tags: list[str], count: int) -> None:
