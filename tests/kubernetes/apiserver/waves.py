@@ -1,12 +1,13 @@
 """Durability changes of many Streams move pod by pod."""
 
-from cases import case, shard
+from cases import IS_LONG, case, shard
 from fleet import STREAMS, Fleet, Publisher
 from harness import World
 from lib.kube import TIMEOUT, kubectl
 from lib.waiting import expect, wait_until
 
-COUNT = 30
+# A wave needs ten streams that change at once.
+COUNT = 30 if IS_LONG else 20
 
 
 def waves_so_far(world: World) -> int:
@@ -14,7 +15,7 @@ def waves_so_far(world: World) -> int:
 
 
 def many_streams_change_together_through_a_pause_and_a_failover(world: World) -> None:
-    """30 Streams change durability in waves without a publish error, around a paused one and through a failover"""
+    """many Streams change durability in waves without a publish error, around a paused one and through a failover"""
     fleet = Fleet(world, COUNT, 3 * TIMEOUT)
     fleet.apply()
     fleet.finish()
