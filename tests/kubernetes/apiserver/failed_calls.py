@@ -35,8 +35,6 @@ class Rig:
     world: World
     api: FaultyApi
     history: History
-    # The faults whose call was not made, because that depends on timing.
-    missed: list[str] = field(default_factory=list)
 
     def versions(self, space: str, kind: str, name: str) -> list[Any]:
         return list(self.history.versions[space, kind, name])
@@ -88,6 +86,17 @@ class Change:
     def declare(self, space: str, name: str, spec: dict[str, Any]) -> None:
         declare(self.kind, name, space=space, **json.loads(json.dumps(spec).replace("SPACE", space)))
 
+    def causes(self, call: Call) -> bool:
+        """False for a call that only happens to be made in the same namespace, or only in some runs."""
+        if call in (REPORT, Call("patch", "events")):  # An event is patched when it repeats.
+            return False
+        if self.kind in ("Account", "User"):
+            secrets = ("headwater-auth-file", "headwater-password-key", "it-nats")
+            return call.plural == f"{self.kind.lower()}s" or (call.plural == "secrets" and call.name in secrets)
+        # The cluster's own reconciles and its observer run at any time.
+        of_cluster = (Call("get", "secrets", "headwater-admin"), Call("patch", "streamclusters", "headwater", "status"))
+        return self.kind == "StreamCluster" or call not in of_cluster
+
 
 def changes(world: World) -> list[Change]:
     """Every kind but Account and User, which need a cluster of pods."""
@@ -120,6 +129,8 @@ def attempt(rig: Rig, change: Change, space: str, name: str, faults: dict[Call, 
     of_cluster = len(rig.versions(space, "StreamCluster", "headwater"))
 
     def is_shown(call: Call, fault: Fault) -> bool:
+        # The call may follow the status that reaches the goal, or belong to the next reconcile.
+        expect(api.hits[space], f"the call was not made; these were: {sorted(set(api.calls[space]))}")
         messages = rig.failures(*it, start)
         is_own = call == change.call
         if not is_own:
@@ -127,8 +138,8 @@ def attempt(rig: Rig, change: Change, space: str, name: str, faults: dict[Call, 
             messages += rig.failures(space, "StreamCluster", "headwater", of_cluster)
         if any(call.is_named_in(text) and ("timed out" if fault == "hang" else INJECTED) in text for text in messages):
             return True
-        # Some calls depend on timing, and a deleted object has no status for its last event.
-        is_moot = not is_own and (not api.hits[space] or (not change.goal and call.plural == "events"))
+        # A deleted object has no status for its last event.
+        is_moot = not change.goal and call.plural == "events"
         expect(is_moot, f"after {len(api.hits[space])} faults the status said {messages}")
         return len(rig.versions(*it)) > start and rig.is_at(*it, change.goal)
 
@@ -142,10 +153,9 @@ def attempt(rig: Rig, change: Change, space: str, name: str, faults: dict[Call, 
             wait_until(TIMEOUT, "the failure shows", partial(is_shown, call, fault))
     finally:
         api.faults[space] = {}
-    rig.missed += [f"{change.kind}: {call.verb} {call.plural}" for call in faults if not api.hits[space]]
     wait_until(TIMEOUT, "the change is seen", lambda: len(rig.versions(*it)) > start)
     rig.reaches(*it, change.goal)
-    return set(api.calls[space]) - {REPORT}
+    return set(filter(change.causes, api.calls[space]))
 
 
 def volume(space: str) -> Any:
@@ -214,9 +224,7 @@ def fail_access_calls(rig: Rig, kind: str) -> tuple[int, list[str]]:
     with single_pod(rig.world, space):
         trials: list[dict[Call, Fault]] = [{own: "hang" if kind == "User" else 500}]
         if IS_LONG:
-            # The rest are the cluster's own calls.
-            calls = [call for call in sorted(run({})) if call.plural in ("secrets", f"{kind.lower()}s")]
-            trials = [{call: fault} for call in calls for fault in FAULTS]
+            trials = [{call: fault} for call in sorted(run({})) for fault in FAULTS]
         return len(trials), [text for faults in trials for text in problem(change, faults, partial(run, faults))]
 
 
@@ -278,4 +286,4 @@ def a_failed_call_shows_and_is_retried(world: World) -> Any:
         problems = [text for _, texts in results for text in texts]
         expect(not problems, "\n  ".join(problems))
         steady.result()
-    return f"{sum(count for count, _ in results)} faults; not reached: {sorted(rig.missed)}"
+    return f"{sum(count for count, _ in results)} faults"
