@@ -16,7 +16,9 @@ TIMEOUT = 45
 
 def kubectl(*args: object, stdin: str | None = None, ok: bool = True, timeout: float = 60) -> tuple[str, str]:
     """Runs kubectl. With `ok` it must succeed; returns (stdout, stderr)."""
-    run = subprocess.run(["kubectl", *map(str, args)], input=stdin, capture_output=True, text=True, timeout=timeout)
+    command = ["kubectl", *map(str, args)]
+    with kube_api.changing():
+        run = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=timeout)
     if ok and run.returncode:
         raise Failed(f"kubectl {' '.join(map(str, args))}: {run.stderr.strip() or run.stdout.strip()}")
     if not ok and not run.returncode:

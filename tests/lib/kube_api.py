@@ -1,4 +1,4 @@
-"""Reaches the Kubernetes API through one long-lived `kubectl proxy`.
+"""Reads Kubernetes objects through one long-lived `kubectl proxy`.
 
 The cases poll ten times a second, and starting kubectl for each poll would keep a core busy.
 Even a request for each poll is much work for the API server, so a watch tells when one is worth repeating.
@@ -25,7 +25,7 @@ from .waiting import wait_memory
 
 # A watch can stall without ending.
 REUSE_SECONDS = 2
-PATHS = {
+_PATHS = {
     "configmap": "/api/v1/namespaces/{}/configmaps",
     "crd": "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
     "cronjob": "/apis/batch/v1/namespaces/{}/cronjobs",
@@ -74,26 +74,20 @@ def _proxy_socket() -> str:
 
 
 @contextlib.contextmanager
-def _response(
-    method: str, path: str, body: str | None = None, timeout: float | None = 60, **headers: str
-) -> Iterator[http.client.HTTPResponse]:
+def _response(path: str, timeout: float | None = 60) -> Iterator[http.client.HTTPResponse]:
     with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
         connection.sock = socket.socket(socket.AF_UNIX)
         connection.sock.settimeout(timeout)
         with _starting:
             address = _proxy_socket()
         connection.sock.connect(address)
-        connection.request(method, path, body, headers)
+        connection.request("GET", path)
         yield connection.getresponse()
 
 
-def request(
-    method: str, path: str, body: str | None = None, content_type: str = "application/json"
-) -> tuple[int, list[str], str]:
-    """The status, the server's warnings and the body."""
-    with _response(method, path, body, 60, **{"Content-Type": content_type}) as response:
-        warnings = [json.loads(header.split(" ", 2)[2]) for header in response.headers.get_all("Warning", [])]
-        return response.status, warnings, response.read().decode()
+def _request(path: str) -> tuple[int, str]:
+    with _response(path) as response:
+        return response.status, response.read().decode()
 
 
 class _Changes:
@@ -105,7 +99,7 @@ class _Changes:
 
     def _follow(self, collection: str) -> None:
         path = f"{collection}?watch=true&resourceVersion=0"
-        with contextlib.suppress(OSError, http.client.HTTPException), _response("GET", path, timeout=None) as response:
+        with contextlib.suppress(OSError, http.client.HTTPException), _response(path, timeout=None) as response:
             while response.status == 200 and response.read1(1 << 16):
                 self.count += 1
         self.is_watching = False
@@ -130,8 +124,7 @@ def _get(path: str) -> tuple[int, str]:
     """Within one wait, an answer is used again until its collection changes, for at most `REUSE_SECONDS`."""
     memory = wait_memory.get()
     if memory is None:
-        status, _, body = request("GET", path)
-        return status, body
+        return _request(path)
     found = _COLLECTION.match(path)
     assert found, path
     changes = _changes.get(found[0])
@@ -140,23 +133,18 @@ def _get(path: str) -> tuple[int, str]:
     version, now = (changes, changes.count), time.monotonic()
     seen, expiry, status, body = memory.get(path, (None, 0, 0, ""))
     if seen != version or now > expiry:
-        status, _, body = request("GET", path)
+        status, body = _request(path)
         memory[path] = version, now + REUSE_SECONDS, status, body
     return status, body
 
 
-def read_path(path: str) -> Any:
-    """What the path names; None if it does not exist. Raises OSError on other failures."""
-    status, body = _get(path)
+def read(kind: str, name: str, namespace: str, **query: str) -> Any:
+    """The object, or the list if `name` is empty; None if it does not exist. Raises OSError on other failures."""
+    path = f"{_PATHS[kind].format(namespace)}/{name}".rstrip("/")
+    status, body = _get(f"{path}?{urlencode(query)}")
     if status == 200:
         return json.loads(body)
     # An unknown kind is a 404 too, but in plain text.
     if status == 404 and '"NotFound"' in body:
         return None
     raise ConnectionError(f"GET {path}: {status} {body.strip()}")
-
-
-def read(kind: str, name: str, namespace: str, **query: str) -> Any:
-    """The object, or the list if `name` is empty."""
-    path = f"{PATHS[kind].format(namespace)}/{name}".rstrip("/")
-    return read_path(f"{path}?{urlencode(query)}")
