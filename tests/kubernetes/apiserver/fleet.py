@@ -60,6 +60,12 @@ class Fleet:
         used = [group["effective"] for each in reports for group in each["groups"] if group["stream"] in self.names]
         return Counter((each["sync_mode"], each["allow_async_flush"]) for each in used)
 
+    def reconciling(self) -> int:
+        """How many Streams the operator counts as `Reconciling`."""
+        text = self.world.http(self.world.operators[-1].port, "/metrics")
+        labels = r'kind="stream",condition="Reconciling",status="True".*'
+        return sum(map(int, re.findall(rf"(?m)^headwater_operator_conditions\{{{labels}\}} (\d+)", text)))
+
     def status_writes(self) -> int:
         text = self.world.http(self.world.operators[-1].port, "/metrics")
         return sum(map(int, re.findall(r'(?m)^headwater_operator_status_writes_total\{kind="stream"\} (\d+)', text)))

@@ -15,7 +15,7 @@ from fleet import Fleet, Publisher
 from harness import World
 from lib.tier import main_guard, say
 from lib.timings import cpu_seconds
-from lib.waiting import Failed, expect
+from lib.waiting import Failed, expect, wait_until
 
 CHANGES: dict[str, dict[str, Any]] = {
     "always to interval": {"syncMode": "interval", "syncInterval": "1s"},
@@ -39,6 +39,8 @@ def measure(world: World, count: int) -> None:
             begun, writes, cpu = time.monotonic(), fleet.status_writes(), cpu_by_program(world)
             fleet.apply(**spec)
             applied = time.monotonic() - begun
+            # Listing a thousand Streams again and again would take CPU from the change.
+            wait_until(fleet.seconds, "no Stream is reconciling", lambda: not fleet.reconciling())
             fleet.finish()
             took, writes = time.monotonic() - begun, fleet.status_writes() - writes
             used = ", ".join(f"{program} {now - cpu[program]:.0f}" for program, now in cpu_by_program(world).items())
