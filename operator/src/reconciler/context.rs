@@ -192,6 +192,8 @@ pub(crate) struct Note {
     pub(crate) other_operator: Option<String>,
     /// The last reconcile found nothing to do or wait for, so the next may use cached observations.
     pub(crate) is_settled: bool,
+    /// The fingerprint that the last such reconcile saw.
+    pub(super) fingerprint: Option<u64>,
     /// Present while the sweep checks the object in place of its reconciles.
     pub(super) idle: Option<Arc<Idle>>,
     /// The object has changed since its last reconcile began.
@@ -234,6 +236,7 @@ impl Notes {
             test_writes: Vec::new(),
             other_operator: None,
             is_settled: false,
+            fingerprint: None,
             idle: None,
             is_edited: false,
             deletion_seen: None,

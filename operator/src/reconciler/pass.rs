@@ -5,10 +5,10 @@ mod deletion;
 mod execute;
 mod joining;
 mod recoveries;
+mod settled;
 mod tenancy;
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kube_client::{Api, ResourceExt as _};
@@ -26,12 +26,11 @@ use crate::kubernetes::writes::write_status;
 use crate::observer::{ClusterKey, Freshness, Observation};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
-use crate::reconciler::finalizer::{self, ClusterObject, FinalizerAction};
+use crate::reconciler::finalizer::{self, ClusterObject};
 use crate::reconciler::hold::restores;
 use crate::reconciler::kind::{Object, Status, Target};
 use crate::reconciler::owner;
 use crate::reconciler::requeue::Next;
-use crate::reconciler::sweep::{IDLE_RECONCILE, Idle};
 use crate::telemetry::metrics::{Kind, Outcome};
 
 /// The pause after a step, before its effect is observed.
@@ -78,39 +77,6 @@ struct Pass<'a, K> {
 }
 
 impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
-    /// Checks cached observations to see whether the object is still settled. `None` calls for a full pass.
-    async fn check_cached(&self) -> kube_client::Result<Option<Next>> {
-        let is_unchanged = self.shared().and_then(|status| status.observed_generation) == Some(self.generation());
-        if !is_unchanged || finalizer::decide(self.object, ClusterObject::Present) != FinalizerAction::Keep {
-            return Ok(None);
-        }
-        let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
-        let Ok(mut target) = self.object.validate() else { return Ok(None) };
-        target.follow_policy(&cluster);
-        let observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
-        observation.check()?;
-        let address = target.address();
-        let fingerprint = self.context.observer.fingerprint(&observation, &address).await;
-        let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
-        let planned = self.plan(&target, &observed);
-        let computed = self.report(&target, &observation, &observed, &planned);
-        if planned.step.is_some() || self.pace(&planned, &computed).outcome != Outcome::Settled {
-            return Ok(None);
-        }
-        let is_shown = self.published().is_some_and(|published| !published.write_due(&computed, i64::MAX))
-            && self.context.note(&self.uid, |note| note.unreported_recoveries.is_empty());
-        // A listing of consumers may have been refreshed in between.
-        if is_shown
-            && let Some(fingerprint) = fingerprint
-            && self.context.observer.fingerprint(&observation, &address).await == Some(fingerprint)
-        {
-            let idle = Arc::new(Idle::new(self.object.meta(), &cluster, address, fingerprint));
-            self.context.note(&self.uid, |note| (note.is_settled, note.idle) = (true, Some(idle)));
-            return Ok(Some(Next::new(Outcome::Settled, IDLE_RECONCILE.max(self.context.resync))));
-        }
-        self.publish_without_step(&planned, computed).await.map(Some)
-    }
-
     async fn run(&self) -> kube_client::Result<Next> {
         if let Some(next) = Box::pin(self.skip_unwatched()).await? {
             return Ok(next);

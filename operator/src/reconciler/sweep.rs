@@ -1,6 +1,6 @@
 //! Checks idle objects for drift without reconciling them (ADR 61).
 //!
-//! A reconcile that finds nothing to do and nothing to write leaves an [`Idle`] record. Once per resync period, the sweep
+//! A reconcile that finds nothing to do and nothing new leaves an [`Idle`] record. Once per resync period, the sweep
 //! compares each record with the present, and asks for a reconcile of the objects that differ.
 
 use std::collections::HashMap;
@@ -21,8 +21,6 @@ use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::reconciler::kind::{Object, name_of};
 
-/// The pause between the reconciles of an idle object, in case it depends on something that its record lacks.
-pub(super) const IDLE_RECONCILE: Duration = Duration::from_secs(1800);
 /// The longest check of one cluster's objects. Those that it has not reached are reconciled, which reports the cause.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Clusters checked at a time.
