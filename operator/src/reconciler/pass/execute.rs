@@ -40,6 +40,10 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             // Another process may lead by now; the lease task is about to end this one.
             return Ok(Next::new(Outcome::Blocked, ACTIVE_POLL));
         }
+        if self.context.note(&self.uid, |note| note.is_edited) {
+            // The object was edited or paused while this reconcile waited for a poll.
+            return Ok(Next::new(Outcome::Progressing, AFTER_STEP));
+        }
         let fence = match self.context.observer.fence(observation).await {
             Ok(fence) => fence,
             Err(error) => return self.not_taken(step, target, observed, observation, &error).await,
