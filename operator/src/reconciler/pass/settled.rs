@@ -44,6 +44,8 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         // Busy objects keep their own timers, so that a sweep does not start all their reconciles at once.
         let last = self.context.note(&self.uid, |note| std::mem::replace(&mut note.fingerprint, fingerprint));
         let is_idle = (is_shown || (last == fingerprint && !is_due(0)))
+            // Drift that is only reported can end with time alone, as a consumer's `pauseUntil` does.
+            && planned.waiting.is_empty()
             && self.context.note(&self.uid, |note| note.unreported_recoveries.is_empty())
             // A listing of consumers may have been refreshed in between.
             && observer.fingerprint(&observation, &address).await == fingerprint;
