@@ -61,7 +61,9 @@ class Rig:
 def rigged(world: World) -> Iterator[Rig]:
     api = FaultyApi(api_port(world))
     token = json.loads(Path(str(world.operator_kubeconfig)).read_text())["users"][0]["user"]["token"]
-    flags = ("--http=127.0.0.1:0", "--lease-namespace=default", "--reconcile-timeout-seconds=4")
+    # The timeout ends the calls that hang. It must also fit a StreamCluster's dozen calls on a busy machine, or that
+    # reconcile never finishes.
+    flags = ("--http=127.0.0.1:0", "--lease-namespace=default", "--reconcile-timeout-seconds=12")
     with (
         serving(api.handle) as port,
         other_operator(world, kubeconfig(world, server=f"http://127.0.0.1:{port}"), *flags),
