@@ -34,6 +34,7 @@ impl Append {
     pub(super) fn new(member: &Member, request: AppendEntriesRequest<TypeConfig>) -> Result<Self, NotServed> {
         let ids = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         member.check_history(&request.vote, ids)?;
+        member.shared.record_leader_request();
         Ok(Self::submit(member, request))
     }
 

@@ -4,21 +4,16 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures::future::join_all;
-use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::wal::Wal;
-use headwater_transport::Kind;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use super::codec;
 use super::doubt::{inquiry, last_of, synced};
 use super::member::Member;
 use super::types::*;
 
 const POLL: Duration = Duration::from_millis(200);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Ends the doubt once the member's own log has reached its floor. Returns early if the member stops.
 ///
@@ -63,10 +58,6 @@ pub(super) async fn resolve(member: Member, wal: Wal, group: GroupId) {
 
 /// Where the log of `voter` ends, or its id if it does not answer or returns an error.
 async fn ask(member: &Member, group: GroupId, voter: RaftNodeId) -> Result<LogPos, RaftNodeId> {
-    let node = member.net.node_of(group, voter).ok_or(voter)?;
-    let mut request = BytesMut::from(&[group.get(), voter.get()].map(u64::to_le_bytes).concat()[..]);
-    codec::put_vote_request(&mut request, &inquiry());
-    let answer = member.net.transport.request(node, Kind::PreVote, &[request.freeze()], ANSWER_TIMEOUT).await;
-    let response = codec::read_vote_response(&mut SharedReader::new(answer.map_err(|_| voter)?)).map_err(|_| voter)?;
+    let response = member.ask_pre_vote(group, voter, &inquiry()).await.ok_or(voter)?;
     Ok(response.last_log_id.as_ref().map(from_log_id).unwrap_or_default())
 }

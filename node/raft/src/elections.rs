@@ -1,9 +1,12 @@
-//! Slows elections down on a slow disk.
+//! Keeps elections from overtaking each other.
 //!
 //! An election takes three fsyncs in a row: the candidate's vote, a voter's, and the winner's, which openraft saves
 //! again once a quorum has granted it. If they outlast the election timeout, each election is overtaken by the next and
 //! none ever finishes. A member whose vote was slow to sync therefore gives that election time to end. For two to four
 //! times as long as the fsync took, or until it hears a leader, it neither starts another nor grants a pre-vote.
+//!
+//! The followers of a failed node all start a `takeover` at the same moment, and would split the vote. Each therefore
+//! *backs* only the best candidate that it knows of, which may be itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +14,39 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::types::LogId;
+
 /// An fsync counts as slow from this duration on. Three faster ones fit into the shortest election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(200);
 /// Caps the measured duration, so that a disk that has hung once does not delay elections for long.
 const SLOW_SYNC_MAX: Duration = Duration::from_secs(5);
+
+/// How long a member backs a candidate: time for a slow round trip, in which the vote request arrives.
+const BACKING: Duration = Duration::from_millis(500);
+
+/// The end of a candidate's log, and a number that breaks ties. The greater claim is the better one.
+pub(super) type Claim = (Option<LogId>, u64);
+
+/// The candidate that a member backs, and since when.
+#[derive(Default)]
+pub(super) struct Backing(Mutex<Option<(Claim, Instant)>>);
+
+impl Backing {
+    /// Backs `claim`, unless a better one is backed already.
+    pub(super) fn offer(&self, claim: Claim) -> bool {
+        let mut backed = self.0.lock();
+        let is_best = backed.is_none_or(|(rival, since)| claim >= rival || since.elapsed() >= BACKING);
+        if is_best {
+            *backed = Some((claim, Instant::now()));
+        }
+        is_best
+    }
+
+    /// Stops backing `claim`. Returns false if a better one has replaced it.
+    pub(super) fn release(&self, claim: Claim) -> bool {
+        self.0.lock().take_if(|(backed, _)| *backed == claim).is_some()
+    }
+}
 
 /// How long a member's last vote took to sync.
 #[derive(Clone, Default)]
@@ -26,6 +58,7 @@ enum VoteSync {
     Fast,
     Running {
         since: Instant,
+        term: u64,
     },
     Slow {
         ended: Instant,
@@ -37,10 +70,19 @@ enum VoteSync {
 pub(super) struct Syncing(VoteSyncs, Instant);
 
 impl VoteSyncs {
-    pub(super) fn begin(&self) -> Syncing {
+    pub(super) fn begin(&self, term: u64) -> Syncing {
         let since = Instant::now();
-        *self.0.lock() = VoteSync::Running { since };
+        *self.0.lock() = VoteSync::Running { since, term };
         Syncing(self.clone(), since)
+    }
+
+    /// The term of a vote that is waiting for a slow disk. Until it is synced, openraft handles no message and reports
+    /// the state from before that vote.
+    pub(super) fn stuck_term(&self) -> Option<u64> {
+        match *self.0.lock() {
+            VoteSync::Running { since, term } if since.elapsed() >= SLOW_SYNC => Some(term),
+            _ => None,
+        }
     }
 
     /// Whether the election of the last vote may still be waiting for a disk.
@@ -48,7 +90,7 @@ impl VoteSyncs {
         let sync = *self.0.lock();
         match sync {
             VoteSync::Fast => false,
-            VoteSync::Running { since } => since.elapsed() >= SLOW_SYNC,
+            VoteSync::Running { since, .. } => since.elapsed() >= SLOW_SYNC,
             VoteSync::Slow { ended, pause } => ended.elapsed() < pause && !heard_leader_within(ended.elapsed()),
         }
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use headwater_core::cluster::liveness::{follower_promise_ms, quorum_promise_ms};
 use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::Wal;
@@ -44,6 +45,9 @@ const CAMPAIGN_ROUNDS: u32 = 3;
 /// The pause before the proposal that follows a rejected one. A leader that has no quorum or is transferring leadership
 /// rejects at once, and the proposer's retries would otherwise occupy the data thread.
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
+
+/// How often a leadership transfer checks whether this member's vote waits for a hung disk.
+const STUCK_POLL: Duration = Duration::from_millis(50);
 
 /// The capacity of a group's request channel, so large that it never fills. Each sender has its own limit. A request
 /// that had to wait for capacity could be overtaken by the next one, and openraft would mistake that for a truncated
@@ -208,6 +212,7 @@ fn drop_conflicting_log(wal: &Wal, group: GroupId, at: LogPos) -> std::io::Resul
 pub struct RaftGroup {
     raft: Raft,
     receiver: Receiver,
+    net: Arc<RaftNet>,
     kind: GroupKind,
     group: GroupId,
     raft_id: RaftNodeId,
@@ -232,7 +237,7 @@ impl RaftGroup {
 
     async fn open(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
-        let shared = Arc::<MemberState>::default();
+        let shared = Arc::new(MemberState::new(receiver.liveness()));
         // Does nothing unless a corrupt WAL tail may have cost this member acknowledged entries or votes.
         let raised = shared.floor.raise(&wal, kind, group, raft_id).await;
         raised.map_err(|error| StartError::Raft { group, why: error.to_string() })?;
@@ -260,7 +265,7 @@ impl RaftGroup {
             let members = (*m.membership_config.log_id(), *m.committed_membership_config.log_id());
             (m.vote, m.state, m.current_leader, members)
         });
-        let incoming = Incoming::new(staging, own_files);
+        let (incoming, net) = (Incoming::new(staging, own_files), Arc::new(net));
         receiver.add(
             group,
             Member {
@@ -270,14 +275,14 @@ impl RaftGroup {
                 replica: member,
                 shared: Arc::clone(&shared),
                 incoming: Arc::clone(&incoming),
-                net: Arc::new(net),
+                net: Arc::clone(&net),
             },
         );
         if let Some((member, wal)) = receiver.member(group, raft_id).zip(wal_in_doubt) {
             spawn(super::doubt_poll::resolve(member, wal, group));
         }
         let was_rejected = Arc::default();
-        Ok(Self { raft, receiver, kind, group, raft_id, shared, incoming, closed, was_rejected, containment })
+        Ok(Self { raft, receiver, net, kind, group, raft_id, shared, incoming, closed, was_rejected, containment })
     }
 
     pub fn group(&self) -> GroupId {
@@ -308,6 +313,24 @@ impl RaftGroup {
     #[doc(hidden)]
     pub fn has_given_up_lease(&self, term: Term) -> bool {
         self.shared.transferred_term.load(Ordering::Acquire) >= term.get()
+    }
+
+    /// The member's state, and for how many milliseconds from the start of this call no other leader can be elected.
+    /// The caller must also check [`has_given_up_lease`](Self::has_given_up_lease).
+    #[doc(hidden)]
+    pub fn state_and_lease_ms(&self) -> (GroupState, u64) {
+        let (now, state) = (tokio::time::Instant::now(), self.state());
+        let promise_ms = |voter| {
+            let acked = state.heard_ms.iter().find(|(id, _)| *id == voter);
+            match acked.zip(self.net.node_of(self.group, voter)) {
+                _ if voter == self.raft_id => u64::MAX,
+                Some(((_, ms), node)) => follower_promise_ms(*ms, self.shared.liveness.support(node, now)),
+                None => 0,
+            }
+        };
+        let by_raft = state.quorum_contact().lease_left_ms(Timing::of(self.kind).lease);
+        let lease_ms = by_raft.min(quorum_promise_ms(&state.members.configs, promise_ms));
+        (state, lease_ms)
     }
 
     /// Makes this leader tell its followers of commits at once, for as long as they may serve reads.
@@ -429,6 +452,11 @@ impl RaftGroup {
     }
 
     fn role_state_in(&self, m: &openraft::RaftMetrics<TypeConfig>) -> RoleState {
+        // A member with a hung disk has left its term, although openraft cannot report that.
+        if let Some(term) = self.shared.vote_syncs.stuck_term().filter(|term| *term > m.current_term) {
+            let role = if m.state == ServerState::Learner { Role::Learner } else { Role::Follower };
+            return RoleState { role, leader: None, term: Term::new(term), quorum_ack_ms: None };
+        }
         RoleState {
             role: match m.state {
                 ServerState::Leader => Role::Leader,
@@ -564,20 +592,24 @@ impl RaftGroup {
     }
 
     /// Asks `to` to take over. Returns whether this member has learned of another leader, not necessarily `to`, within
-    /// `wait`.
+    /// `wait`. If its disk hangs, it cannot learn of one, and a later term is enough.
     pub async fn transfer_leader(&self, to: RaftNodeId, wait: Duration) -> Result<bool, GroupError> {
         let deadline = tokio::time::Instant::now() + wait;
         if tokio::time::timeout(wait, self.wake_leader()).await.is_err() {
             return Ok(false);
         }
         self.raft.trigger().transfer_leader(to.get()).await.map_err(|e| GroupError::Stopped(e.into()))?;
-        let id = self.raft_id.get();
-        let moved = self
-            .raft
-            .wait(Some(deadline.saturating_duration_since(tokio::time::Instant::now())))
-            .metrics(move |m| m.current_leader.is_some_and(|l| l != id), "leader moved")
-            .await;
-        Ok(moved.is_ok())
+        let (id, term) = (self.raft_id.get(), self.raft.metrics().borrow_watched().current_term);
+        let wait = self.raft.wait(Some(deadline.saturating_duration_since(tokio::time::Instant::now())));
+        let stuck = async {
+            while self.shared.vote_syncs.stuck_term() <= Some(term) || !self.shared.liveness.own().is_unfit {
+                tokio::time::sleep(STUCK_POLL).await;
+            }
+        };
+        tokio::select! {
+            moved = wait.metrics(move |m| m.current_leader.is_some_and(|l| l != id), "leader moved") => Ok(moved.is_ok()),
+            () = stuck => Ok(true),
+        }
     }
 
     /// Removes the remains of an incomplete snapshot transfer, in the background. Call once the member needs no

@@ -10,7 +10,8 @@
 //! |---|---|
 //! | `poll`, `registration`, `mpsc`, `watch`, `containment`, `runtime` | The tasks and channels that openraft runs on |
 //! | `types`, `codec` | The types of this crate, and the encoding of Raft messages |
-//! | [`timing`], `elections` | Timeouts and leases, and elections on a slow disk |
+//! | [`timing`], `elections` | Timeouts and leases, and elections that must not overtake each other |
+//! | `liveness` | Probes between nodes, and the promises that answer them |
 //! | [`transfer`] | Sending and staging snapshots |
 //! | `log_store`, `machine` | openraft's log and state machine, on top of the WAL and the replica |
 //! | [`force_recovery`], `refound` | Restarting a group from one member's log, without a quorum |
@@ -19,6 +20,7 @@
 //! | `window`, `notices`, `heartbeats`, `network` | Sending: flow control, commit notices and batched heartbeats |
 //! | `member`, `append`, `doubt_poll` | A running member: checks of requests, appends, and the end of a doubt |
 //! | `sleep` | Keepalives in place of the heartbeats of idle groups |
+//! | `takeover` | Elections ahead of the timeouts, when a leader's node has failed |
 //! | `receiver` | Finding the member that a message is for |
 //! | [`pace`] | One timer for all groups of the node |
 //! | `group` | Starting a member, proposing entries, changing the membership and reporting the state |
@@ -26,8 +28,8 @@
 //!
 //! The comments use the watermarks that `docs/ARCHITECTURE.md` defines. The main one is `persisted`: the last entry
 //! that is in the replica's fsynced files and covered by a checkpoint. A leader's *lease* is the time in which no other
-//! leader can be elected, because a follower that hears its leader promises not to vote for an election timeout. I-n
-//! names an invariant on the same page.
+//! leader can be elected, because a follower that hears its leader promises not to vote for an election timeout, or until
+//! the leader's node stops probing. I-n names an invariant on the same page.
 
 mod append;
 mod codec;
@@ -39,6 +41,7 @@ mod elections;
 pub mod force_recovery;
 mod group;
 mod heartbeats;
+mod liveness;
 mod log_store;
 mod machine;
 mod member;
@@ -55,6 +58,7 @@ mod sleep;
 mod sleep_state;
 #[cfg(test)]
 mod suite;
+mod takeover;
 #[cfg(test)]
 #[path = "../../transport/src/test_support.rs"]
 mod test_support;
@@ -73,6 +77,8 @@ pub const LOG_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 pub use containment::{is_in_group_task, panic_message};
 pub use decode_any::decode_any;
 pub use group::{GroupParams, Proposed, RaftGroup, StartError, WriteError};
+#[doc(hidden)]
+pub use liveness::Liveness;
 pub use log_store::EffectiveSync;
 pub use machine::{Committed, Replica};
 pub use network::{Directory, RaftNet};

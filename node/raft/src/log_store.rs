@@ -269,7 +269,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (tx, rx) = oneshot::channel::<Result<(), WalFailure>>();
-        let _syncing = self.vote_syncs.begin();
+        let _syncing = self.vote_syncs.begin(vote.leader_id().term);
         self.shared.lock().vote = Some(*vote);
         let done = Box::new(move |result| {
             // The receiver is gone only if this group is being dropped.

@@ -4,12 +4,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, RaftNodeId};
 use headwater_storage::disk::Disk;
 use headwater_transport::Kind;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::VoteRequest;
+use openraft::raft::{VoteRequest, VoteResponse};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +21,8 @@ use super::network::RaftNet;
 use super::timing::Timing;
 use super::types::*;
 use super::{codec, transfer};
+
+const PRE_VOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a Raft request was not served.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +68,20 @@ impl Member {
     pub(super) fn read_vote_request(&self, r: &mut SharedReader) -> Result<VoteRequest<TypeConfig>, codec::BadMessage> {
         let own = self.raft.metrics().borrow_watched().vote;
         Ok(self.shared.floor.screen(codec::read_vote_request(r, &own)?))
+    }
+
+    /// Sends a pre-vote request outside openraft's own elections. `None` if `voter` does not answer.
+    pub(super) async fn ask_pre_vote(
+        &self,
+        group: GroupId,
+        voter: RaftNodeId,
+        request: &VoteRequest<TypeConfig>,
+    ) -> Option<VoteResponse<TypeConfig>> {
+        let node = self.net.node_of(group, voter)?;
+        let mut out = BytesMut::from(&[group.get(), voter.get()].map(u64::to_le_bytes).concat()[..]);
+        codec::put_vote_request(&mut out, request);
+        let answer = self.net.transport.request(node, Kind::PreVote, &[out.freeze()], PRE_VOTE_TIMEOUT).await;
+        codec::read_vote_response(&mut SharedReader::new(answer.ok()?)).ok()
     }
 
     /// Rejects a candidate while keepalives give this leader a lease that openraft knows nothing of. The leader's own

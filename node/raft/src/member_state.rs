@@ -7,10 +7,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::doubt::Floor;
-use super::elections::VoteSyncs;
+use super::elections::{Backing, VoteSyncs};
+use super::liveness::Liveness;
 use super::machine::Raft;
 use super::sleep_state::Sleep;
-use super::timing::ELECTION_TIMER_AFTER;
+use super::timing::{ELECTION_TIMER_AFTER, UNFIT_ELECTION_TIMER_AFTER};
 use super::types::GroupKind;
 
 /// The state that a member keeps outside openraft, shared by its handle, its senders and the receiver. It is not
@@ -21,6 +22,12 @@ pub(super) struct MemberState {
     leader_commit: AtomicU64,
     /// When an append from a leader was last accepted.
     leader_heard: Mutex<Option<Instant>>,
+    /// When a leader's request last arrived. openraft may acknowledge it much later.
+    leader_request: Mutex<Option<Instant>>,
+    pub(super) liveness: Liveness,
+    pub(super) backing: Backing,
+    /// The last term in which this member has campaigned in a `takeover`.
+    pub(super) takeover_term: AtomicU64,
     pub(super) sleep: Sleep,
     /// Keeps the election timer off: see `RaftGroup::stand_for_election`. The lock is held while the timer is switched.
     is_election_disabled: Mutex<bool>,
@@ -34,6 +41,21 @@ pub(super) struct MemberState {
 }
 
 impl MemberState {
+    pub(super) fn new(liveness: &Liveness) -> Self {
+        Self { liveness: liveness.clone(), ..Self::default() }
+    }
+
+    /// Must be called before openraft gets a request whose answer can renew a leader's lease.
+    pub(super) fn record_leader_request(&self) {
+        *self.leader_request.lock() = Some(Instant::now());
+    }
+
+    /// When such a request or a keepalive last arrived.
+    pub(super) fn last_leader_request(&self) -> Option<Instant> {
+        let request = *self.leader_request.lock();
+        request.max(self.sleep.contact().leader_heard)
+    }
+
     /// Records that an append from a leader was accepted. `commit` is the commit index that it proves.
     pub(super) fn record_leader_contact(&self, commit: u64) {
         self.leader_commit.fetch_max(commit, Ordering::Release);
@@ -69,6 +91,11 @@ impl MemberState {
         self.vote_syncs.is_election_slow(|time| self.heard_leader_within(time))
     }
 
+    pub(super) fn may_take_over(&self) -> bool {
+        let is_disabled = *self.is_election_disabled.lock();
+        !is_disabled && !self.awaits_slow_election() && !self.liveness.own().is_unfit
+    }
+
     pub(super) fn allow_elections(&self, raft: &Raft, kind: GroupKind, is_allowed: bool) {
         *self.is_election_disabled.lock() = !is_allowed;
         self.set_election_timer(raft, kind);
@@ -82,7 +109,9 @@ impl MemberState {
         let is_disabled = self.is_election_disabled.lock();
         let is_needed =
             kind == GroupKind::Meta || (self.sleep.is_awake() && !self.heard_leader_within(ELECTION_TIMER_AFTER));
-        let is_on = is_needed && !*is_disabled && !self.awaits_slow_election();
+        let leaves_it_to_others =
+            || self.liveness.own().is_unfit && self.heard_leader_within(UNFIT_ELECTION_TIMER_AFTER);
+        let is_on = is_needed && !*is_disabled && !self.awaits_slow_election() && !leaves_it_to_others();
         // Setting it wakes the group's task.
         if raft.runtime_config().is_elect_enabled() != is_on {
             raft.runtime_config().elect(is_on);

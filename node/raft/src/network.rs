@@ -272,9 +272,12 @@ impl RaftNetworkV2<TypeConfig> for Client {
 
     async fn vote(
         &mut self,
-        rpc: VoteRequest<TypeConfig>,
+        mut rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if rpc.vote.leader_id().term == self.shared.takeover_term.load(Ordering::Acquire) {
+            rpc.leadership_transfer_from = None;
+        }
         let out = self.vote_request(&rpc)?;
         // A new group's first candidate can ask before the others have opened. Giving up costs an election timeout.
         let retries = if rpc.vote.leader_id().term == 1 { FIRST_VOTE_RETRIES } else { 0 };

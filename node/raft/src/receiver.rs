@@ -30,10 +30,12 @@ use tokio_util::sync::CancellationToken;
 use super::append::Append;
 use super::codec;
 use super::heartbeats;
+use super::liveness::Liveness;
 use super::member::{Incoming, Member, NotServed};
 use super::member_state::MemberState;
 use super::mpsc::{self, Mpsc};
 use super::sleep::Sleepers;
+use super::takeover;
 use super::timing::HEARTBEAT_ANSWER_MAX;
 use super::transfer;
 use super::types::*;
@@ -50,6 +52,7 @@ const STREAM_WINDOW: usize = 256;
 async fn log_contains(member: &Member, vote: Vote, at: LogPos) -> io::Result<bool> {
     let at = Some(to_log_id(at));
     member.check_history(&vote, at).map_err(io::Error::other)?;
+    member.shared.record_leader_request();
     let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
     Ok(matches!(member.raft.append_entries(request).await, Ok(Ok(_))))
 }
@@ -75,6 +78,7 @@ pub struct Receiver {
     members: Arc<Mutex<HashMap<GroupId, Member>>>,
     streams: Arc<Mutex<Streams>>,
     pub(super) sleepers: Sleepers,
+    liveness: Liveness,
     removals: Arc<Semaphore>,
 }
 
@@ -91,7 +95,32 @@ impl Receiver {
     /// A receiver that stages incoming snapshots on `disk`.
     pub fn staging_on(disk: Arc<dyn Disk>) -> Self {
         let removals = Arc::new(Semaphore::new(REMOVALS_AT_ONCE));
-        Self { disk, members: Arc::default(), streams: Arc::default(), sleepers: Sleepers::default(), removals }
+        let (sleepers, liveness) = Default::default();
+        Self { disk, members: Arc::default(), streams: Arc::default(), sleepers, liveness, removals }
+    }
+
+    #[doc(hidden)]
+    pub fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+
+    /// Answers a peer's probes until their connection ends, and takes over its groups whenever they stop. Must run on
+    /// the thread that handles the peers' requests.
+    #[doc(hidden)]
+    pub async fn on_probes(&self, from: NodeId, header: Bytes, socket: Socket) {
+        let error = self.liveness.answer(from, &header, socket, || self.take_over_from(from)).await;
+        tracing::debug!(%from, %error, "a peer's connection for probes has ended");
+    }
+
+    fn take_over_from(&self, node: NodeId) {
+        let mut members: Vec<_> = self.members.lock().iter().map(|(group, member)| (*group, member.clone())).collect();
+        members.retain(|(group, member)| takeover::followed(*group, member).is_some_and(|(_, at)| at == node));
+        if !members.is_empty() {
+            tracing::info!(node_id = node.get(), groups = members.len(), "a peer that leads has stopped probing");
+        }
+        for (group, member) in members {
+            spawn(takeover::run(self.sleepers.clone(), group, member));
+        }
     }
 
     /// How many groups have a member on this node.
@@ -242,16 +271,16 @@ impl Receiver {
         Ok(heartbeats::encode_answers(&answers.await))
     }
 
-    fn wake_recipient(&self, r: &mut SharedReader) -> Result<Member, NotServed> {
+    fn wake_recipient(&self, r: &mut SharedReader) -> Result<(GroupId, Member), NotServed> {
         let (group, target) = codec::read_address(r)?;
         let member = self.member(group, target).ok_or(NotServed::NoMember { group, target })?;
         self.sleepers.wake(group, &member);
-        Ok(member)
+        Ok((group, member))
     }
 
     /// Separate from [`answer`](Self::answer), whose future is too large to keep one for each heartbeat of a frame.
     async fn answer_append(&self, mut r: SharedReader) -> Result<Bytes, NotServed> {
-        let member = self.wake_recipient(&mut r)?;
+        let (_, member) = self.wake_recipient(&mut r)?;
         let result = Append::new(&member, codec::read_append_request(&mut r)?)?.result(Some(&member.shared)).await?;
         let mut out = BytesMut::with_capacity(64);
         codec::put_append_result(&mut out, &result);
@@ -259,19 +288,19 @@ impl Receiver {
     }
 
     async fn answer(&self, kind: Kind, mut r: SharedReader) -> Result<Bytes, NotServed> {
-        let member = self.wake_recipient(&mut r)?;
+        let (group, member) = self.wake_recipient(&mut r)?;
         let (raft, mut out) = (&member.raft, BytesMut::with_capacity(64));
         match kind {
             Kind::Vote => {
                 let request = member.read_vote_request(&mut r)?;
                 member.check_lease(&request)?;
-                codec::put_vote_response(&mut out, &raft.vote(request).await.map_err(GroupError::from)?);
+                codec::put_vote_response(&mut out, &takeover::answer_vote(group, &member, request).await?);
             }
             Kind::PreVote if member.shared.awaits_slow_election() => return Err(NotServed::SlowElection),
             Kind::PreVote => {
                 let request = member.read_vote_request(&mut r)?;
                 member.check_lease(&request)?;
-                codec::put_vote_response(&mut out, &raft.pre_vote(request).await.map_err(GroupError::from)?);
+                codec::put_vote_response(&mut out, &takeover::answer_pre_vote(group, &member, request).await?);
             }
             Kind::TransferLeader => {
                 let from = codec::read_vote(&mut r)?;

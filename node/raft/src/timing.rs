@@ -1,11 +1,14 @@
 //! Raft's timeouts and leases, which follow from `--max-round-trip`.
 //!
 //! A follower that hears its leader promises not to vote for `election_max`. The leader relies on that promise for a
-//! shorter time, its *lease*, during which it may act as the only leader without asking a quorum.
+//! shorter time, its *lease*, during which it may act as the only leader without asking a quorum. The followers can
+//! end both sooner if the leader's node fails: see `liveness`.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use headwater_core::cluster::liveness::PROMISE_MS_MIN;
 
 use super::types::GroupKind;
 
@@ -20,6 +23,10 @@ pub(super) const TURN_MS: u64 = 100;
 /// default heartbeat intervals, so the timer is running well before an election may begin.
 pub(super) const ELECTION_TIMER_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
 
+/// A member on a node that is unfit to lead campaigns only after this long without a leader. It may have the only log
+/// that can win.
+pub(super) const UNFIT_ELECTION_TIMER_AFTER: Duration = Duration::from_secs(5);
+
 /// How long one group may take to answer a heartbeat that shares its frame with others.
 pub(super) const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(100);
 
@@ -29,6 +36,11 @@ static EXTRA_MS: AtomicU64 = AtomicU64::new(0);
 /// Must be called before the first group starts.
 pub fn set_max_round_trip(ms: u64) {
     EXTRA_MS.store(ms.saturating_sub(*ROUND_TRIP_MS.start()), Ordering::Relaxed);
+}
+
+/// The shortest promise that a probe asks for. See `liveness`.
+pub(super) fn promise_ms_min() -> u64 {
+    PROMISE_MS_MIN + 3 * EXTRA_MS.load(Ordering::Relaxed)
 }
 
 /// The timeouts of one kind of group, all in milliseconds.
@@ -45,8 +57,8 @@ pub struct Timing {
     /// The followers of a sleeping (idle) group wake when they have heard no keepalive for this long. See `sleep`.
     pub(super) keepalive_silence_max: u64,
     /// The leader's lease, counted from the sending of a request that a quorum answered. No other leader is elected
-    /// within it, unless this one transfers leadership. It is below the default `election_max`, so it holds whatever
-    /// `--max-round-trip` the other nodes use.
+    /// within it, unless this one transfers leadership or its node stops probing. It is below the default
+    /// `election_max`, so it holds whatever `--max-round-trip` the other nodes use.
     pub lease: u64,
 }
 

@@ -8,6 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, RaftNodeId, Term};
 pub use headwater_core::rejoin::QUORUM_SILENT_MS;
+use headwater_core::replica::leader_lease::QuorumContact;
 use openraft::errors::RaftError;
 use openraft::impls::leader_id_std;
 use openraft::raft::responder::Responder;
@@ -127,6 +128,11 @@ impl Members {
         !self.is_joint() && self.voters().contains(&id)
     }
 
+    /// Whether `ids` include a majority of every set of voters.
+    pub(crate) fn is_quorum(&self, ids: &BTreeSet<RaftNodeId>) -> bool {
+        self.configs.iter().all(|voters| 2 * voters.intersection(ids).count() > voters.len())
+    }
+
     pub fn is_joint(&self) -> bool {
         self.configs.len() > 1
     }
@@ -213,6 +219,15 @@ pub struct GroupState {
 }
 
 impl GroupState {
+    #[doc(hidden)]
+    pub fn quorum_contact(&self) -> QuorumContact {
+        QuorumContact {
+            is_leader: self.role == Role::Leader,
+            voters: self.members.voters().len(),
+            acked_ms_ago: self.quorum_ack_ms,
+        }
+    }
+
     /// Whether this member leads and a majority answers it. A leader without one does not step down by itself.
     pub fn leads_a_majority(&self) -> bool {
         let is_heard = self.quorum_ack_ms.is_some_and(|ms| ms < QUORUM_SILENT_MS);

@@ -368,6 +368,15 @@ impl Wal {
         self.shared.state.lock().queued_bytes
     }
 
+    /// How many records are written while another waits for the writer, and how many are synced while a caller waits
+    /// for an fsync. A number that stays the same shows that the disk makes no progress.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outstanding(&self) -> [Option<u64>; 2] {
+        let state = self.shared.state.lock();
+        [(state.enqueued > state.written).then_some(state.written.0), state.is_sync_awaited().then_some(state.synced.0)]
+    }
+
     /// Whether the queue is below its bound. Apply backpressure to publishers while it is not.
     #[must_use]
     pub fn has_room(&self) -> bool {

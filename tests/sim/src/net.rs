@@ -35,6 +35,8 @@ struct State {
     refused: BTreeSet<(usize, usize)>,
     /// Both directions of each connection, by the link on which it was opened.
     dialed: BTreeMap<(usize, usize), Vec<Weak<Mutex<Pipe>>>>,
+    /// The least time that data takes to arrive.
+    delay_ms: u64,
     has_delay_spikes: bool,
     lost_per_mille: u64,
     repeatable: Option<Repeatable>,
@@ -67,6 +69,19 @@ impl Net {
         for pipe in self.0.lock().dialed.remove(&(from, to)).into_iter().flatten().filter_map(|pipe| pipe.upgrade()) {
             pipe.lock().push(0, Segment::Reset);
         }
+    }
+
+    /// Breaks only the newest of the open connections that one host has opened to another.
+    pub fn reset_newest(&self, from: usize, to: usize) {
+        let state = self.0.lock();
+        for pipe in state.dialed.get(&(from, to)).into_iter().flatten().filter_map(Weak::upgrade).rev().take(2) {
+            pipe.lock().push(0, Segment::Reset);
+        }
+    }
+
+    /// Delays all data by this much in each direction. Zero restores the usual few milliseconds.
+    pub fn set_delay_ms(&self, delay_ms: u64) {
+        self.0.lock().delay_ms = delay_ms;
     }
 
     /// Stops traffic in one direction.
@@ -180,7 +195,7 @@ impl AsyncWrite for Writer {
         let delay_ms = match random::below(400) {
             0 if net.has_delay_spikes => 200 + random::below(800),
             1..20 if net.has_delay_spikes => random::below(100),
-            _ => random::below(8),
+            _ => random::below(8).max(net.delay_ms),
         };
         if net.repeatable.is_some_and(|repeatable| repeatable(&bytes))
             && let Some(earlier) = std::mem::replace(&mut this.duplicate, random::one_in(10).then(|| bytes.clone()))

@@ -6,7 +6,6 @@ use std::time::Duration;
 use headwater_core::catalog::StreamEntry;
 use headwater_core::durability::{Durability, SyncMode};
 use headwater_core::ids::{LogIndex, LogPosition, Term};
-use headwater_core::replica::leader_lease::QuorumContact;
 use headwater_core::replica::overload::is_wal_stalled;
 use headwater_core::space::takes_messages;
 use headwater_raft::timing::Timing;
@@ -57,14 +56,6 @@ impl LogDriver {
     }
 }
 
-fn contact(state: &GroupState) -> QuorumContact {
-    QuorumContact {
-        is_leader: state.role == Role::Leader,
-        voters: state.members.voters().len(),
-        acked_ms_ago: state.quorum_ack_ms,
-    }
-}
-
 fn lease_ms() -> u64 {
     Timing::of(GroupKind::Stream).lease
 }
@@ -86,12 +77,10 @@ impl Driver {
         let now = u64::try_from(self.env.node.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let (mut term, mut until) = *member.lease.lock();
         if now >= until {
-            let Some(state) = self.log.state() else { return false };
-            let lease = lease_ms();
-            let left = contact(&state).lease_left_ms(lease);
+            let Some((state, left)) = self.log.group().map(|group| group.state_and_lease_ms()) else { return false };
             // The result is trusted until it expires, whatever happens to the role meanwhile.
             assert!(left == 0 || state.role == Role::Leader, "only a leader has a lease");
-            assert!(left <= lease, "a lease ends before the followers accept another candidate");
+            assert!(left <= lease_ms(), "a lease ends before the followers accept another candidate");
             (term, until) = (state.term, now.saturating_add(left));
             *member.lease.lock() = (term, until);
         }
@@ -100,7 +89,8 @@ impl Driver {
 
     /// Whether to hold proposals back for a quorum that has only just fallen silent. Raft would reject them.
     pub(super) fn delays_proposals(&self) -> bool {
-        !self.has_leader_lease() && self.log.state().is_some_and(|state| contact(&state).delays_proposals(lease_ms()))
+        !self.has_leader_lease()
+            && self.log.state().is_some_and(|state| state.quorum_contact().delays_proposals(lease_ms()))
     }
 
     pub(super) fn set_log_mode(&self, mode: Durability) {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::memory::Pressure;
 use headwater_host::descriptors::DescriptorBudget;
 use headwater_storage::resources::Resources;
@@ -100,6 +101,9 @@ async fn run_node(
         pressure,
         &threads,
     );
+    if config.format_level >= FormatLevel::FOUR {
+        machine.start_thread("liveness", node.probes).context("no thread for the probes between nodes")?;
+    }
     let http = spawn(node.http);
     let clients = spawn(node.clients);
     match node.joiner.start(&shutdown.requested).await {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use headwater_core::space::Room;
 use headwater_host::shard_threads::ShardThreads;
 use headwater_platform::platform;
@@ -72,5 +73,11 @@ impl Machine for Os {
         // From here on this thread serves, and must not wait for the disk.
         NonBlocking::for_this_thread();
         Ok(threads)
+    }
+
+    fn start_thread(&self, name: &str, task: BoxFuture<'static, ()>) -> io::Result<()> {
+        // Dropping a runtime in a task panics, which would happen if the thread could not start.
+        let runtime = std::mem::ManuallyDrop::new(tokio::runtime::Builder::new_current_thread().enable_all().build()?);
+        std::thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(task)).map(drop)
     }
 }

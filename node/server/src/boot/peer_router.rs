@@ -9,7 +9,7 @@ use headwater_core::ban::Ban;
 use headwater_core::catalog::{Catalog, CatalogRefusal};
 use headwater_core::ids::{NodeId, StreamId, UntypedNodeId};
 use headwater_core::memory::MemoryBudget;
-use headwater_raft::Receiver;
+use headwater_raft::{Liveness, Receiver};
 use headwater_replica::ports::PeerRequest;
 use headwater_transport::{
     BulkStream, ClusterSecret, Kind, LocalHello, PeerHandler, PeerHello, PeerTls, Refusal, Rejection, Respond,
@@ -137,9 +137,10 @@ impl PeerHandler for PeerRouter {
         }
     }
 
-    fn on_called(&self, _peer: &PeerHello) {
-        // The caller may be new or have a new address, so the dial targets are recomputed.
+    fn on_called(&self, peer: &PeerHello) {
         if let Some(to) = self.recipients.get() {
+            to.receiver.liveness().on_called(peer.node(), peer.boot_epoch);
+            // The caller may be new or have a new address, so the dial targets are recomputed.
             to.meta.replica().notify_changed();
         }
     }
@@ -232,6 +233,8 @@ impl PeerHandler for PeerRouter {
         spawn(async move {
             if bulk.header.starts_with(crate::store::repair::REQUEST) {
                 to.repairs.serve(from, bulk).await;
+            } else if Liveness::is_header(&bulk.header) {
+                to.receiver.on_probes(from, bulk.header, bulk.stream).await;
             } else if let Err(error) = to.receiver.on_bulk(bulk.header, bulk.stream).await {
                 tracing::warn!(from = from.get(), %error, "snapshot transfer failed; the leader sends it again");
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use headwater_core::catalog::NodeName;
 use headwater_core::ids::Account;
@@ -40,6 +41,7 @@ use crate::cluster::balance::Balancer;
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::balance::mover::Mover;
 use crate::cluster::clock_watch::ClockWatch;
+use crate::cluster::fitness_watch::FitnessWatch;
 use crate::cluster::follow::{CatalogFollower, dial_targets};
 use crate::cluster::join::Joiner;
 use crate::cluster::level_raiser::LevelRaiser;
@@ -97,6 +99,8 @@ use crate::store::space::Space;
 
 /// The parts of an assembled node that the caller still has to start, in this order.
 pub(super) struct Assembled {
+    /// The probes of the peers, for a thread of their own.
+    pub(super) probes: BoxFuture<'static, ()>,
     pub(super) http: BoxFuture<'static, ()>,
     pub(super) clients: BoxFuture<'static, ()>,
     pub(super) joiner: Arc<Joiner>,
@@ -126,17 +130,17 @@ pub(super) fn assemble(
         Transport::start_on_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
     let transport = NodeTransport::new(transport);
     let broker = start_broker(&config, node_id);
+    let receiver = Receiver::staging_on(Arc::clone(store.disk()));
 
     // meta
     let meta = Arc::new(Meta::new(meta_replica, transport.clone()));
-    let nodes = Nodes::new(&config, store.identity(), &meta, &transport, &shutdown);
+    let nodes = Nodes::new(&config, store.identity(), &meta, &transport, receiver.liveness(), &shutdown);
     let formats = Formats::new(&config, &store, &transport, &meta);
     let accounts = Accounts::new(&config, &meta);
     let placer = Placer::new(&space, &memory, &meta, &nodes);
 
     // shard
     let net = RaftNet::new(Transport::clone(&transport), Arc::<Nodes>::clone(&nodes));
-    let receiver = Receiver::staging_on(Arc::clone(store.disk()));
     let threads = Threads::new(shard_threads, &config.budget);
     let routes = Routes::new(node_id);
     let held = Arc::new(Held::new(&config.budget));
@@ -295,6 +299,8 @@ pub(super) fn assemble(
         Box::pin(watch_quorums(Arc::clone(&streams), advisories, shutdown.clone())),
         Box::pin(Arc::clone(&repairs).delete_when_due(shutdown.clone())),
         Box::pin(Arc::clone(&space_watch).run(shutdown.clone())),
+        Box::pin(FitnessWatch::new(&wal, &meta, &nodes, &streams).run(shutdown.clone())),
+        Box::pin(Arc::clone(&probes).shed_clients_when_cut_off(broker.clone(), shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
         Box::pin(Arc::clone(&joiner.discovery).run(shutdown.clone())),
@@ -304,7 +310,9 @@ pub(super) fn assemble(
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
     spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&probes)));
+    let probing = receiver.liveness().clone().probe_peers(transport.clone(), store.identity().boot_epoch());
     let assembled = Assembled {
+        probes: Box::pin(shutdown.stopped.clone().run_until_cancelled_owned(probing).map(drop)),
         http: Box::pin(admin::http::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
         clients: Box::pin(serve_clients(
             listeners.clients,

@@ -5,6 +5,7 @@ pub(crate) mod admission;
 pub(crate) mod balance;
 pub(crate) mod clock_watch;
 pub(crate) mod discovery;
+pub(crate) mod fitness_watch;
 pub(crate) mod follow;
 pub(crate) mod in_sync;
 pub(crate) mod join;

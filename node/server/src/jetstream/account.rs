@@ -91,7 +91,7 @@ impl AccountApi {
         let mut slice = TimeSlice::start();
         for replica in self.streams.replicas().all() {
             slice.yield_if_spent().await;
-            if replica.spec().account == account.as_str() && replica.leads() && replica.has_leader_lease() {
+            if replica.spec().account == account.as_str() && self.streams.confirms_lease(&replica).await {
                 replica.read(|view @ View { state, .. }| {
                     usage.add(
                         state.settings().storage == StorageKind::Memory,

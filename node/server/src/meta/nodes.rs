@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use headwater_core::catalog::{NodeName, StreamEntry};
+use headwater_core::cluster::fitness::Fault;
 use headwater_core::ids::{GroupId, NodeId, RaftNodeId, UntypedNodeId};
+use headwater_raft::Liveness;
 use headwater_storage::identity::Identity;
 use headwater_transport::NodeTransport;
 use parking_lot::{Mutex, RwLock};
@@ -31,6 +33,9 @@ pub(crate) struct Nodes {
     identity: Arc<Identity>,
     meta: Arc<Meta>,
     transport: NodeTransport,
+    liveness: Liveness,
+    /// Why this node is unfit to lead.
+    fault: Mutex<Option<Fault>>,
     /// The node of each stream replica that has *rejoined*: it got its Raft id after the stream was created, so that id
     /// may differ from its node's. Any other member's Raft id is its node's incarnation.
     rejoined: RwLock<HashMap<RaftNodeId, NodeId>>,
@@ -45,6 +50,7 @@ impl Nodes {
         identity: &Arc<Identity>,
         meta: &Arc<Meta>,
         transport: &NodeTransport,
+        liveness: &Liveness,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -57,6 +63,8 @@ impl Nodes {
             identity: Arc::clone(identity),
             meta: Arc::clone(meta),
             transport: transport.clone(),
+            liveness: liveness.clone(),
+            fault: Mutex::default(),
             rejoined: RwLock::default(),
             leaving: Mutex::default(),
             stop_requested: shutdown.requested.clone(),
@@ -106,6 +114,43 @@ impl Nodes {
     /// Whether `node` is another node, and the link to it is up.
     pub(crate) fn is_linked(&self, node: NodeId) -> bool {
         self.transport.is_up(node)
+    }
+
+    /// Whether the link to `node` is up, and has not just fallen silent. A message to a silent node may be lost, and
+    /// its link takes seconds to time out.
+    pub(crate) fn answers(&self, node: NodeId) -> bool {
+        self.is_linked(node) && !self.liveness.is_silent(node)
+    }
+
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.liveness
+    }
+
+    /// Whether a node, which may be this one, has found that a peer's disk or links are much better than its own.
+    pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
+        let condition = if node == self.own_id { Some(self.liveness.own()) } else { self.liveness.condition_of(node) };
+        condition.is_some_and(|condition| condition.is_unfit)
+    }
+
+    pub(crate) fn set_fault(&self, fault: Option<Fault>) {
+        *self.fault.lock() = fault;
+    }
+
+    /// Why this node is unfit to lead, if it is.
+    pub(crate) fn why_unfit(&self) -> Option<String> {
+        let fault = (*self.fault.lock())?;
+        Some(match fault {
+            Fault::SlowDisk => "the disk hangs, or is much slower than a peer's".to_owned(),
+            Fault::MissingLinks => {
+                let is_missing = |node: &NodeId| *node != self.own_id && !self.liveness.is_two_way(*node);
+                let missing = self.meta.current_nodes().into_iter().filter(is_missing);
+                let names: Vec<_> = missing.map(|node| self.node_label(node)).collect();
+                match names.is_empty() {
+                    true => "the links to other nodes have only just returned".to_owned(),
+                    false => format!("no working link to or from {}, although a peer has more", names.join(", ")),
+                }
+            }
+        })
     }
 
     /// Whether `node` is a current member, according to the catalog or to the membership of the catalog's Raft group.

@@ -12,8 +12,7 @@ use headwater_core::catalog::{
     UnreadableConfig,
 };
 use headwater_core::ids::{Account, NodeId, StreamId};
-use headwater_raft::timing::Timing;
-use headwater_raft::{GroupKind, GroupState, RaftGroup, Role, WriteError};
+use headwater_raft::{GroupState, RaftGroup, Role, WriteError};
 use headwater_transport::{NodeTransport, Rejection};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -87,13 +86,11 @@ impl Meta {
     /// sure that a stream does not exist.
     pub(crate) fn has_leader_lease(&self) -> bool {
         self.raft().is_some_and(|raft| {
-            let state = raft.state();
-            let has_quorum = state.members.voters().len() == 1
-                || state.quorum_ack_ms.is_some_and(|ms| ms < Timing::of(GroupKind::Meta).lease);
+            let (state, lease_ms) = raft.state_and_lease_ms();
             // An entry of the leader's own term follows everything that earlier leaders committed.
             let has_applied = self.replica.applied().is_some_and(|at| at.term == state.term);
             let leads = state.role == Role::Leader && !raft.has_given_up_lease(state.term);
-            leads && state.commit_known && has_quorum && has_applied
+            leads && state.commit_known && lease_ms > 0 && has_applied
         })
     }
 

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use headwater_core::space::Room;
 use headwater_host::shard_threads::ShardThreads;
 use headwater_replica::ports::Env;
@@ -38,6 +39,11 @@ pub trait Machine: Send + Sync {
     fn start_read_pool(&self) -> io::Result<ReadPool>;
     /// Starts the data threads, of which the calling one is the first. They are watched for stalls until `stopped`.
     fn start_data_threads(&self, count: usize, stopped: &CancellationToken) -> io::Result<ShardThreads>;
+    /// Runs a task on a thread of its own.
+    fn start_thread(&self, _name: &str, task: BoxFuture<'static, ()>) -> io::Result<()> {
+        tokio::spawn(task);
+        Ok(())
+    }
 
     /// Sees what the replicas are about to run on, and may wrap its ports.
     fn observe(&self, env: Env) -> Env {

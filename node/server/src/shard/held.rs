@@ -1,6 +1,6 @@
-//! Holds requests while their stream opens, transfers leadership, renews its read lease or applies backpressure. The
-//! request's [`Request::attempt`] decides that. A publish that finds no leader after a leader's crash, for example, is
-//! rejected and not held.
+//! Holds requests while their stream opens, elects a leader, transfers leadership, renews its read lease or applies
+//! backpressure. The request's [`Request::attempt`] decides that. A publish to a stream that has lost most of its nodes,
+//! for example, is rejected and not held.
 //!
 //! Held requests are retried in order until they are served or expire, so such a gap shows as a delay and not as an
 //! error. A request is held only if nothing was done for it, so a retry cannot cause a duplicate.

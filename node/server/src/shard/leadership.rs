@@ -43,6 +43,8 @@ const CONCURRENT_TRANSFERS: usize = 32;
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for all steps between the start of the pause and the transfer. Held publishes expire after 4 s.
 const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The same on a node that is unfit to lead, where those steps may be waiting for the faulty disk or link.
+const UNFIT_QUIESCE_TIMEOUT: Duration = Duration::from_millis(300);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Announces and transfers the leadership of groups.
@@ -203,10 +205,17 @@ impl Leadership {
         self.nodes.is_linked(node) && !self.nodes.is_leaving(node)
     }
 
+    /// A node that is unfit would hand the leadership back, so it is chosen only if this node cannot keep it either.
     fn choose(&self, raft: &RaftGroup, wanted: impl Fn(NodeId) -> bool) -> Result<RaftNodeId, TransferError> {
-        let state = raft.state();
-        let fits = |id| id != raft.raft_id() && wanted(self.nodes.node_of(id)) && self.can_lead(id);
-        headwater_core::cluster::membership::successor(&state.members.voters(), &state.matched, fits)
+        let (state, nodes) = (raft.state(), &self.nodes);
+        let best_of = |is_eligible: &dyn Fn(NodeId) -> bool| {
+            let is_chosen = |node| wanted(node) && is_eligible(node);
+            let fits = |id| id != raft.raft_id() && is_chosen(nodes.node_of(id)) && self.can_lead(id);
+            headwater_core::cluster::membership::successor(&state.members.voters(), &state.matched, fits)
+        };
+        let must_leave = nodes.is_stopping() || nodes.is_unfit(nodes.own_id());
+        best_of(&|node| nodes.answers(node) && !nodes.is_unfit(node))
+            .or_else(|| best_of(&|node| must_leave || !nodes.is_unfit(node)))
             .ok_or(TransferError::NoSuccessor)
     }
 
@@ -282,8 +291,9 @@ impl Leadership {
     /// Pauses the stream on every node, and answers the requests in flight. Must run on the stream's home thread.
     async fn quiesce(&self, replica: &Replica) -> Pause<'_> {
         let pause = self.pauses.begin(replica.spec().stream);
-        let deadline = tokio::time::Instant::now() + QUIESCE_TIMEOUT;
-        let paused = until(|| pause.is_acknowledged()).await;
+        let limit = if self.nodes.is_unfit(self.nodes.own_id()) { UNFIT_QUIESCE_TIMEOUT } else { QUIESCE_TIMEOUT };
+        let deadline = tokio::time::Instant::now() + limit;
+        let paused = tokio::time::timeout_at(deadline, until(|| pause.is_acknowledged())).await.unwrap_or(false);
         let answered = tokio::time::timeout_at(deadline, replica.answer_in_flight()).await.unwrap_or(false);
         if !paused || !answered {
             tracing::warn!(

@@ -22,9 +22,11 @@ pub(crate) mod threads;
 
 use std::sync::Arc;
 
-use headwater_core::catalog::NodeName;
+use headwater_core::catalog::{NodeName, StreamEntry};
 use headwater_core::ids::{Account, StreamId};
 use headwater_core::stream::StorageKind;
+use headwater_raft::timing::Timing;
+use headwater_raft::{GroupKind, RaftGroup};
 use headwater_replica::{Replica, Replicas};
 
 use self::copies::Copies;
@@ -133,9 +135,34 @@ impl LocalStreams {
         };
         match leader {
             LeaderLocation::Here(replica) if !replica.is_configured() => LeaderLocation::Unavailable,
-            LeaderLocation::Node(node) if !self.nodes.is_linked(node) => LeaderLocation::Unavailable,
+            LeaderLocation::Node(node) if !self.nodes.answers(node) => LeaderLocation::Unavailable,
             leader => leader,
         }
+    }
+
+    /// Whether a stream without a reachable leader may soon have one, because a majority of its replicas' nodes is up.
+    pub(crate) fn may_regain_leader(&self, entry: &StreamEntry) -> bool {
+        match &entry.replicas[..] {
+            [only] => self.nodes.liveness().is_silent(self.nodes.node_of(only.raft_id)),
+            all => 2 * all.iter().filter(|it| self.nodes.is_up(self.nodes.node_of(it.raft_id))).count() > all.len(),
+        }
+    }
+
+    /// Whether the replica leads and has its lease. Waits out a gap between its followers' promises, which only lasts
+    /// until their next answer.
+    pub(crate) async fn confirms_lease(&self, replica: &Replica) -> bool {
+        while replica.leads() && !replica.has_leader_lease() {
+            let lease_ms = Timing::of(GroupKind::Stream).lease;
+            let is_answered = |raft: RaftGroup| {
+                let state = raft.role_state();
+                state.quorum_ack_ms.is_some_and(|ms| ms < lease_ms) && !raft.has_given_up_lease(state.term)
+            };
+            if !replica.raft().is_some_and(is_answered) {
+                return false;
+            }
+            self.routes.progress(Some(replica.spec().stream)).await;
+        }
+        replica.leads()
     }
 
     pub(crate) fn replica_named(&self, account: &Account, name: &str) -> Option<Replica> {

@@ -72,9 +72,11 @@ impl Pauses {
     }
 
     /// Whether clients must wait for the stream's next leader. A pause does not count while the link to the leader that
-    /// began it is down.
+    /// began it is down or silent.
     pub(crate) fn is_paused(&self, stream: StreamId) -> bool {
-        self.has(stream, |record| !record.resumed && self.nodes.is_up(record.leader))
+        self.has(stream, |record| {
+            !record.resumed && (record.leader == self.nodes.own_id() || self.nodes.answers(record.leader))
+        })
     }
 
     /// Whether the stream is paused, or was resumed within [`TIMEOUT`].

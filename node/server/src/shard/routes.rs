@@ -71,7 +71,11 @@ impl Routes {
             Some(replica) if replica.leads() => return LeaderLocation::Here(replica.clone()),
             // Prefer the leader that Raft knows. Otherwise use the announcement, which can arrive before the new
             // leader's first entry, closely followed by a client that has just learned of the stream.
-            Some(replica) if replica.knows_its_leader() => replica.followed_leader().map(NodeId::from_untyped),
+            Some(replica) if replica.knows_its_leader() => match replica.followed_leader() {
+                Some(node) => Some(NodeId::from_untyped(node)),
+                // A replica whose disk hangs follows no leader, but its node can still forward.
+                None => route.announcement.filter(|announced| is_in_term(replica, *announced)).map(|it| it.node),
+            },
             _ => route.r1_node.or(route.announcement.map(|announcement| announcement.node)),
         };
         leader.filter(|node| *node != self.own).map_or(LeaderLocation::Unavailable, LeaderLocation::Node)
@@ -189,6 +193,11 @@ impl Routes {
         }
         Some(route.account)
     }
+}
+
+/// Whether the replica knows of no election after the announced one.
+fn is_in_term(replica: &Replica, announcement: LeaderAnnouncement) -> bool {
+    replica.raft().is_some_and(|raft| raft.role_state().term <= announcement.term)
 }
 
 #[cfg(test)]

@@ -199,6 +199,10 @@ impl State {
         }
     }
 
+    pub(crate) fn is_sync_awaited(&self) -> bool {
+        !self.on_synced.is_empty()
+    }
+
     pub(crate) fn attach(&mut self, resources: &Arc<Resources>) {
         self.queue_charge = resources.budget.charge(Pool::WalQueue);
         self.cache_charge = resources.budget.charge(Pool::LogCache);

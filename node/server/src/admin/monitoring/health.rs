@@ -1,6 +1,7 @@
 //! `/livez`, `/healthz` and `/readyz`.
 
 mod reach;
+mod shed;
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -66,8 +67,8 @@ pub(crate) struct HealthzQuery {
     stream: String,
 }
 
-/// Whether the node has joined and serves clients, none of its replicas has failed, and their groups have leaders. A
-/// replica that is still recovering counts as healthy.
+/// Whether the node has joined and serves clients, is fit to lead, none of its replicas has failed, and their groups
+/// have leaders. A replica that is still recovering counts as healthy.
 pub(crate) async fn healthz(
     State(space): State<Arc<Space>>,
     State(accounts): State<Arc<Accounts>>,
@@ -180,7 +181,8 @@ impl Probes {
                 add(&replica.spec().account, &replica.spec().name, &why);
             }
         }
-        failed.extend(self.joining().map(|why| (String::new(), String::new(), why)));
+        let of_node = self.joining().into_iter().chain(self.nodes.why_unfit());
+        failed.extend(of_node.map(|why| (String::new(), String::new(), why)));
         failed
     }
 
@@ -202,15 +204,19 @@ impl Probes {
 }
 
 /// Whether the node accepts clients and can serve them: its catalog works, and the catalog or a stream has a leader. A
-/// failed stream replica does not make the node unready, because the other replicas serve that stream.
+/// failed stream replica does not make the node unready, because the other replicas serve that stream. A hung disk or
+/// lost links do only while a peer is better off, so that a fault of all nodes leaves them in service.
 pub(crate) async fn readyz(State(meta): State<Arc<Meta>>, State(probes): State<Arc<Probes>>) -> Health {
     let health = probes.serving();
     if health.0 != StatusCode::OK {
         return health;
     }
-
-    let has_leader = meta.state().is_some_and(|state| state.has_leader()) || probes.serves_a_stream().await;
-    ready(meta.replica().failure(), has_leader, probes.joining())
+    if let Some(why) = probes.nodes.why_unfit()
+        && (probes.nodes.liveness().own().has_hung_disk() || probes.is_cut_off())
+    {
+        return unavailable(&why);
+    }
+    ready(meta.replica().failure(), probes.reaches_a_leader().await, probes.joining())
 }
 
 /// A failure is checked first, because a failed catalog replica may still remember a leader.

@@ -68,10 +68,13 @@ pub(crate) async fn list(
     let after = cursor.after.as_deref().unwrap_or(".").split_once('.');
     let after = after.ok_or_else(|| Refusal::bad("bad_query", "after must be STREAM.CONSUMER"))?;
     let mut replicas = streams.replicas().all();
-    replicas.retain(|replica| *cursor_of(replica) >= *after.0 && replica.leads() && replica.has_leader_lease());
+    replicas.retain(|replica| *cursor_of(replica) >= *after.0 && replica.leads());
     replicas.sort_by_cached_key(cursor_of);
     let (mut page, mut bytes, mut slice) = (ConsumerPage::default(), 0, TimeSlice::start());
     for replica in replicas {
+        if !streams.confirms_lease(&replica).await {
+            continue;
+        }
         let limits = limits(&replica);
         for name in names_after(&replica, after) {
             slice.yield_if_spent().await;

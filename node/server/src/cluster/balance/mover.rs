@@ -108,7 +108,8 @@ impl Mover {
     }
 
     fn mode(&self) -> Mode {
-        let is_held = self.holds.is_paused() || self.nodes.is_stopping() || self.space.is_low();
+        let is_unfit = self.space.is_low() || self.nodes.is_unfit(self.nodes.own_id());
+        let is_held = self.holds.is_paused() || self.nodes.is_stopping() || is_unfit;
         match self.configured {
             _ if is_held => Mode::Off,
             // The memory that another replica would need is unknown, so only leaders move.

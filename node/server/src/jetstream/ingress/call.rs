@@ -54,7 +54,7 @@ impl Ingress {
     /// The mirror that answers a direct get for a stream that has lost its leader or is in another cluster.
     fn stand_in(&self, account: &Account, name: &str, local: Option<StreamId>) -> Option<StreamId> {
         let has_leader = |stream: &StreamId| !matches!(self.streams.leader(*stream), LeaderLocation::Unavailable);
-        if local.is_some_and(|stream| has_leader(&stream) || self.without_leader(stream) == Attempt::Later) {
+        if local.is_some_and(|stream| has_leader(&stream) || self.is_gap_planned(stream)) {
             return None;
         }
         self.streams.copies().stand_ins(account, name, local.is_some()).find(has_leader)

@@ -52,9 +52,15 @@ impl Ingress {
         })
     }
 
+    /// Holds a request during an election, and rejects it at once if none can succeed.
     fn without_leader(&self, stream: StreamId) -> Attempt {
-        let is_expected = self.streams.replicas().is_starting(stream) || self.streams.pauses().is_recent(stream);
-        if is_expected { Attempt::Later } else { Attempt::Rejected }
+        let may_elect = || self.meta.read(|c| c.stream(stream).is_some_and(|it| self.streams.may_regain_leader(it)));
+        if self.is_gap_planned(stream) || may_elect() { Attempt::Later } else { Attempt::Rejected }
+    }
+
+    /// Whether the stream lacks a leader because it is opening, or transferring leadership.
+    fn is_gap_planned(&self, stream: StreamId) -> bool {
+        self.streams.replicas().is_starting(stream) || self.streams.pauses().is_recent(stream)
     }
 
     /// Makes the sender wait if too many requests of this kind are held.

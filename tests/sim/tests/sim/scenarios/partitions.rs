@@ -5,39 +5,27 @@ use anyhow::ensure;
 use super::*;
 use crate::stream::ALWAYS;
 
-/// Nodes with a quorum keep serving. A leader that hears no follower acknowledges nothing and loses its lease.
+/// A leader that hears no follower acknowledges nothing and loses its lease. `gray_failures` has the partitions that
+/// leave it a quorum.
 #[test]
-fn a_majority_serves_in_every_shape_of_partition() {
-    // Directed cuts, with hosts counted from the leader, and whether they depose it.
-    let shapes: [(&[(usize, usize)], bool); 6] = [
-        (&[(0, 1), (1, 0), (0, 2), (2, 0)], true),
-        (&[(0, 1), (1, 0)], false),
-        (&[(0, 1)], false),
-        (&[(1, 0)], false),
-        (&[(1, 0), (2, 0)], true),
-        (&[(0, 1), (0, 2)], true),
-    ];
-    each(3, shapes, async |world, (cuts, deposes)| {
+fn a_majority_serves_without_its_leader_in_every_shape_of_partition() {
+    // Directed cuts, with hosts counted from the leader.
+    let shapes: [&[(usize, usize)]; 3] = [&[(0, 1), (1, 0), (0, 2), (2, 0)], &[(1, 0), (2, 0)], &[(0, 1), (0, 2)]];
+    each(3, shapes, async |world, cuts| {
         let stream = loaded(world, ALWAYS, 3).await?;
         let leader = stream.leader()?;
         cuts.iter().for_each(|(from, to)| world.net.cut((leader + from) % 3, (leader + to) % 3));
         world.run_for(100).await?;
         let before = stream.acknowledged.lock().clone();
-        // Followers that still hear their leader notice only when its links time out.
-        let limit_ms = if deposes && !cuts.contains(&(0, 1)) { 15_000 } else { RESUMED_MS };
-        world
-            .until(limit_ms, "the majority has a leader", || {
-                stream.leader().is_ok_and(|now| (now != leader) == deposes)
-            })
-            .await?;
+        world.until(RESUMED_MS, "the majority has a leader", || stream.leader().is_ok_and(|now| now != leader)).await?;
         for _ in 0..2 {
             // Clients also try the deposed leader, and wait there until they time out.
-            (0..if deposes { 12 } else { 0 }).for_each(|_| stream.start_publisher(400));
+            (0..12).for_each(|_| stream.start_publisher(400));
             stream.until_progress(RESUMED_MS).await?;
             world.run_for(3000).await?;
         }
-        ensure!((stream.acknowledged.lock()[leader] == before[leader]) == deposes);
-        ensure!(stream.replica(leader).is_some_and(|replica| replica.has_leader_lease() != deposes));
+        ensure!(stream.acknowledged.lock()[leader] == before[leader]);
+        ensure!(stream.replica(leader).is_some_and(|replica| !replica.has_leader_lease()));
         world.heal();
         stream.until_progress(RECOVERED_MS).await
     });

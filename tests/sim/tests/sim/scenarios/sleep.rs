@@ -12,7 +12,7 @@ async fn until_asleep(stream: &Stream) -> Result<()> {
 }
 
 /// A stream that has slept for longer than any of openraft's leases and timeouts.
-async fn sleeping(world: &Arc<World>) -> Result<Arc<Stream>> {
+pub(super) async fn sleeping(world: &Arc<World>) -> Result<Arc<Stream>> {
     let stream = loaded(world, ALWAYS, world.hosts().count()).await?;
     stream.stop_load();
     until_asleep(&stream).await?;
@@ -22,7 +22,7 @@ async fn sleeping(world: &Arc<World>) -> Result<Arc<Stream>> {
 
 /// Fails if a leader holds its lease while another leader, or a majority, is in a later term. A candidate may be: its
 /// pre-vote can succeed just before the leader reaches a quorum again.
-async fn watch_leases(stream: &Stream, ms: u64) -> Result<()> {
+pub(super) async fn watch_leases(stream: &Stream, ms: u64) -> Result<()> {
     for _ in 0..ms / 10 {
         let states: Vec<_> = stream.replicas().filter_map(|(host, r)| Some((host, r.raft_state()?.term, r))).collect();
         for (host, term, replica) in &states {
@@ -84,7 +84,7 @@ fn a_sleeping_group_replaces_a_leader_that_is_killed_paused_or_stopped_serving()
 }
 
 #[test]
-fn no_partition_of_a_sleeping_group_leaves_two_leases_or_deposes_a_leader_with_a_quorum() {
+fn no_partition_of_a_sleeping_group_leaves_two_leases_or_a_quorum_without_one() {
     // Each bit cuts one direction between two hosts, counted from the leader.
     const LINKS: [(usize, usize); 6] = [(0, 1), (1, 0), (0, 2), (2, 0), (1, 2), (2, 1)];
     each(3, (1..64_usize).filter(|cuts| cuts & 3 >= cuts >> 2 & 3), async |world, cuts| {
@@ -94,8 +94,9 @@ fn no_partition_of_a_sleeping_group_leaves_two_leases_or_deposes_a_leader_with_a
             world.net.cut((leader + from) % 3, (leader + to) % 3);
         }
         watch_leases(&stream, 8000).await?;
-        let has_quorum = cuts & 12 == 0;
-        ensure!(stream.replica(leader).is_some_and(|replica| replica.has_leader_lease()) == has_quorum);
+        // Any two hosts with both directions between them are a quorum.
+        let has_quorum = [3, 12, 48].iter().any(|both_ways| cuts & both_ways == 0);
+        ensure!(stream.replicas().any(|(_, replica)| replica.has_leader_lease()) == has_quorum);
         world.heal();
         watch_leases(&stream, 3000).await?;
         until_asleep(&stream).await

@@ -23,12 +23,21 @@ impl Probes {
         self.transport.peers().into_iter().find(|peer| is_awaited(peer.node())).map(|peer| peer.node_name)
     }
 
+    /// Whether this node reaches no majority of the cluster, although a peer does better.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.nodes.liveness().own().is_cut_off(self.meta.current_nodes().len())
+    }
+
+    pub(super) async fn reaches_a_leader(&self) -> bool {
+        self.meta.state().is_some_and(|state| state.has_leader()) || self.serves_a_stream().await
+    }
+
     /// Whether this node can reach the leader of some stream. If so, it is useful even while the catalog has no leader.
-    pub(super) async fn serves_a_stream(&self) -> bool {
+    async fn serves_a_stream(&self) -> bool {
         let had_leader = self.meta.leads() || self.meta.raft().is_some_and(|raft| raft.leader_heard().is_some());
         let is_served = |stream: StreamId| match self.streams.routes().leader(stream) {
             LeaderLocation::Here(replica) => replica.raft_state().is_none_or(|state| state.has_leader()),
-            LeaderLocation::Node(node) => self.nodes.is_linked(node),
+            LeaderLocation::Node(node) => self.nodes.answers(node),
             LeaderLocation::Unavailable => false,
         };
         if !had_leader && self.nodes.uptime() < STARTUP {

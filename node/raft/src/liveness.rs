@@ -1,0 +1,106 @@
+//! Liveness between nodes, which lets all groups of a failed node elect new leaders at once (ADR 62).
+//!
+//! A node *probes* each peer over a connection of its own, so that no probe waits behind data. The answer is a
+//! *promise* not to help replace the node's leaders ahead of Raft's timeouts. When the probes stop, the peer waits for
+//! its promise to expire and *withdraws* it, which starts a `takeover`. A closed connection only shortens the wait for
+//! another probe, and never the promise.
+//!
+//! Each probe and answer also carries its sender's [`Condition`].
+//!
+//! ```text
+//! header:     "headwater-liveness 1 " | boot epoch u64
+//! probe:      promise in ms u64 | condition
+//! answer:     epoch u64 | condition           The epoch changes with each withdrawal.
+//! condition:  disk delay in ms u16 | links u16 | is unfit u8
+//! ```
+
+mod probes;
+mod promises;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, BufMut as _};
+use headwater_core::cluster::fitness::Condition;
+use headwater_core::ids::NodeId;
+use headwater_transport::Socket;
+use parking_lot::Mutex;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::Instant;
+
+const HEADER: &[u8] = b"headwater-liveness 1 ";
+const MESSAGE_BYTES: usize = 13;
+/// A connection that has been silent for this long beyond a promise is closed.
+const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// A peer's condition counts for this long.
+const CONDITION_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// What a node knows of its peers' liveness, and has promised them. Clones share it.
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct Liveness(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    own: Condition,
+    conditions: BTreeMap<NodeId, (Condition, Instant)>,
+    probed: BTreeMap<NodeId, probes::Probed>,
+    promised: BTreeMap<NodeId, promises::Promised>,
+}
+
+impl Liveness {
+    /// Whether a bulk connection with this header carries probes.
+    pub fn is_header(header: &[u8]) -> bool {
+        header.starts_with(HEADER)
+    }
+
+    /// What this node reports of itself.
+    pub fn own(&self) -> Condition {
+        self.0.lock().own
+    }
+
+    /// An unfit node also leaves elections to others at first.
+    pub fn set_own(&self, condition: Condition) {
+        self.0.lock().own = condition;
+    }
+
+    /// What `node` has recently reported of itself.
+    pub fn condition_of(&self, node: NodeId) -> Option<Condition> {
+        let (condition, at) = *self.0.lock().conditions.get(&node)?;
+        (at.elapsed() < CONDITION_AGE_MAX).then_some(condition)
+    }
+
+    /// Whether `node` answers this node's probes, and its own arrive here.
+    pub fn is_two_way(&self, node: NodeId) -> bool {
+        let state = self.0.lock();
+        state.probed.get(&node).is_some_and(probes::Probed::answers)
+            && state.promised.get(&node).is_some_and(promises::Promised::is_heard)
+    }
+
+    async fn send(&self, socket: &mut Socket, number: u64) -> io::Result<()> {
+        let (own, mut message) = (self.own(), [0; MESSAGE_BYTES]);
+        let mut out = &mut message[..];
+        out.put_u64_le(number);
+        out.put_u16_le(own.disk_delay_ms);
+        out.put_u16_le(own.links);
+        out.put_u8(own.is_unfit.into());
+        socket.write_last(&message).await
+    }
+
+    /// Returns the number that the next message begins with. Fails if `silence` ends before it arrives.
+    async fn receive(&self, socket: &mut Socket, from: NodeId, silence: impl Future<Output = ()>) -> io::Result<u64> {
+        let mut message = [0; MESSAGE_BYTES];
+        tokio::select! {
+            biased;
+            read = socket.read_exact(&mut message) => read?,
+            () = silence => return Err(io::ErrorKind::TimedOut.into()),
+        };
+        let mut r = &message[..];
+        let number = r.get_u64_le();
+        let condition = Condition { disk_delay_ms: r.get_u16_le(), links: r.get_u16_le(), is_unfit: r.get_u8() != 0 };
+        self.0.lock().conditions.insert(from, (condition, Instant::now()));
+        Ok(number)
+    }
+}

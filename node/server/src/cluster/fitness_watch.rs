@@ -1,0 +1,88 @@
+//! Measures this node's disk and links, and hands its leaders over while a peer is much better off.
+//! [`headwater_core::cluster::fitness`] decides that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::cluster::fitness::{Condition, DiskDelay, Fault, POLL_MS, Verdict};
+use headwater_core::ids::NodeId;
+use headwater_replica::Replica;
+use headwater_storage::wal::Wal;
+
+use crate::meta::Meta;
+use crate::meta::nodes::Nodes;
+use crate::runtime::{Shutdown, join_sliced};
+use crate::shard::LocalStreams;
+
+const POLL: Duration = Duration::from_millis(POLL_MS as u64);
+/// The pause before the groups that are still led here are tried again.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(1);
+
+/// Keeps this node's [`Condition`] current, and acts on it.
+pub(crate) struct FitnessWatch {
+    wal: Wal,
+    meta: Arc<Meta>,
+    nodes: Arc<Nodes>,
+    streams: Arc<LocalStreams>,
+    became_unfit: tokio::sync::Notify,
+}
+
+impl FitnessWatch {
+    pub(crate) fn new(wal: &Wal, meta: &Arc<Meta>, nodes: &Arc<Nodes>, streams: &Arc<LocalStreams>) -> Self {
+        let (meta, nodes, streams) = (Arc::clone(meta), Arc::clone(nodes), Arc::clone(streams));
+        Self { wal: wal.clone(), meta, nodes, streams, became_unfit: tokio::sync::Notify::new() }
+    }
+
+    /// Runs until shutdown is requested.
+    pub(crate) async fn run(self, shutdown: Shutdown) {
+        shutdown.requested.run_until_cancelled(async { tokio::join!(self.measure(), self.hand_over()) }).await;
+    }
+
+    async fn measure(&self) {
+        let (liveness, mut delay, mut verdict) = (self.nodes.liveness(), DiskDelay::default(), Verdict::default());
+        loop {
+            tokio::time::sleep(POLL).await;
+            let members = self.meta.current_nodes();
+            let links = members.iter().filter(|node| liveness.is_two_way(**node)).count();
+            let own = Condition {
+                disk_delay_ms: delay.poll(self.wal.outstanding()),
+                links: u16::try_from(links).unwrap_or(u16::MAX),
+                ..liveness.own()
+            };
+            let fault = verdict.poll(own, members.iter().filter_map(|node| liveness.condition_of(*node)));
+            liveness.set_own(Condition { is_unfit: fault.is_some(), ..own });
+            self.nodes.set_fault(fault);
+            match (own.is_unfit, self.nodes.why_unfit()) {
+                (false, Some(why)) => {
+                    tracing::warn!(why, "this node hands its leaders over until it is well");
+                    self.became_unfit.notify_one();
+                }
+                (true, None) => tracing::info!("this node may lead again"),
+                (false, None) | (true, Some(_)) => {}
+            }
+        }
+    }
+
+    /// A group whose other voters are no better off keeps its leader.
+    async fn hand_over(&self) {
+        let (liveness, leadership) = (self.nodes.liveness(), self.streams.leadership());
+        let fault_beside =
+            |node: NodeId| -> Option<Fault> { liveness.own().fault_beside(liveness.condition_of(node)?) };
+        let is_better = |node| fault_beside(node).is_some();
+        loop {
+            if !liveness.own().is_unfit {
+                self.became_unfit.notified().await;
+                continue;
+            }
+            let mut leaders = self.streams.leaders();
+            leaders.retain(Replica::is_replicated);
+            let streams = join_sliced(leaders.iter().map(|it| leadership.transfer_where(it, is_better)).collect());
+            let meta = async { Some(leadership.transfer_meta(&self.meta.raft_if_leader()?, is_better).await) };
+            let (streams, meta) = tokio::join!(streams, meta);
+            if let Some(why) = streams.into_iter().chain(meta).find_map(Result::err) {
+                tracing::debug!(%why, "a group stays on a node that is unfit to lead");
+            }
+            tokio::time::sleep(HANDOVER_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! How long clients of the other nodes wait when a leader's node fails, and that a slow network is no failure.
+
+use anyhow::ensure;
+use headwater_core::ids::Term;
+
+use super::sleep::{sleeping, watch_leases};
+use super::steady_load::SteadyLoad;
+use super::*;
+use crate::stream::ALWAYS;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    KillAndRestart,
+    Power,
+    Pause,
+    Isolation,
+    SendsNothing,
+    HearsNothing,
+}
+
+impl Fault {
+    fn inject(self, world: &Arc<World>, host: usize) {
+        for other in world.hosts().filter(|other| *other != host) {
+            if matches!(self, Self::Isolation | Self::SendsNothing) {
+                world.net.cut(host, other);
+            }
+            if matches!(self, Self::Isolation | Self::HearsNothing) {
+                world.net.cut(other, host);
+            }
+        }
+        match self {
+            Self::Kill | Self::KillAndRestart => world.crash(host, Crash::Kill),
+            Self::Power => world.crash(host, Crash::Power),
+            Self::Pause => world.node(host).expect("it runs").process.pause(),
+            Self::Isolation | Self::SendsNothing | Self::HearsNothing => {}
+        }
+        if matches!(self, Self::KillAndRestart) {
+            world.start(host);
+        }
+    }
+
+    fn limit_ms(self, is_idle: bool) -> u64 {
+        match self {
+            Self::Kill | Self::KillAndRestart => 700,
+            // Unlike TCP, the simulated network keeps delivering the heartbeats of a leader that hears nothing.
+            Self::HearsNothing if !is_idle => 2_200,
+            _ => 1_000,
+        }
+    }
+}
+
+fn terms(stream: &Stream) -> Vec<Option<Term>> {
+    stream.replicas().map(|(_, replica)| replica.raft_state().map(|state| state.term)).collect()
+}
+
+/// A stream with no other clients, on nodes whose first promises, which are longer, have ended.
+async fn settled(world: &Arc<World>) -> Result<Arc<Stream>> {
+    let stream = Stream::create(world, config(ALWAYS), world.hosts()).await?;
+    world.until_healthy(RECOVERED_MS).await?;
+    // New streams hold their requests for a while in any case.
+    world.run_for(5_500).await?;
+    Ok(stream)
+}
+
+#[test]
+fn a_failed_leader_is_replaced_within_a_second_and_never_overlaps_its_successor() {
+    use Fault::*;
+    let faults = [Kill, KillAndRestart, Power, Pause, Isolation, SendsNothing, HearsNothing];
+    for hosts in [3, 5] {
+        each(hosts, sample(hosts - 2, pairs(faults, [false, true])), async |world, (fault, is_idle)| {
+            let stream = if is_idle { sleeping(world).await? } else { settled(world).await? };
+            let leader = stream.leader()?;
+            let load = SteadyLoad::through(&stream, (leader + 1) % hosts).await?;
+            if !is_idle {
+                load.start();
+            }
+            world.run_for(500 + random::below(400)).await?;
+            fault.inject(world, leader);
+            load.start();
+            watch_leases(&stream, 2_500).await?;
+            let outcome = load.stop().await?;
+            ensure!(outcome.longest_gap_ms <= fault.limit_ms(is_idle), "{outcome:?}");
+            world.heal();
+            world.start_all();
+            watch_leases(&stream, 1_000).await
+        });
+    }
+}
+
+#[test]
+fn publishes_during_an_election_are_held_and_stored_in_order() {
+    // On the fourth host, the stream has no replica.
+    each(4, [1, 3], async |world, offset| {
+        let stream = Stream::create(world, config(ALWAYS), 0..3).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        world.run_for(5_500).await?;
+        let leader = stream.leader()?;
+        let load = SteadyLoad::through(&stream, if offset == 3 { 3 } else { (leader + offset) % 3 }).await?;
+        world.crash(leader, Crash::Kill);
+        world.run_for(30).await?;
+        load.start();
+        world.run_for(1_500).await?;
+        let outcome = load.stop().await?;
+        ensure!(outcome.longest_gap_ms > 100, "no publish met the election: {outcome:?}");
+        ensure!((outcome.errors, outcome.unanswered) == (0, 0), "{outcome:?}");
+        world.start(leader);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_publish_is_rejected_at_once_while_no_election_can_succeed() {
+    each(3, [()], async |world, ()| {
+        let stream = settled(world).await?;
+        let survivor = (stream.leader()? + 1) % 3;
+        let connection = stream.client.to(survivor).await.expect("it runs");
+        world.hosts().filter(|host| *host != survivor).for_each(|host| world.crash(host, Crash::Kill));
+        world.run_for(100).await?;
+        let answer = connection.request(&format!("{}.a.0", stream.name), &[], b"").await;
+        ensure!(answer.as_ref().and_then(crate::client::Message::status) == Some(503), "{answer:?}");
+        world.start_all();
+        Ok(())
+    });
+}
+
+#[test]
+fn all_streams_of_a_killed_node_fail_over_together() {
+    each(3, [30], async |world, count| {
+        let mut streams = Vec::new();
+        for _ in 0..count {
+            streams.push(Stream::create(world, config(ALWAYS), 0..3).await?);
+        }
+        world.until_healthy(RECOVERED_MS).await?;
+        world.run_for(5_000).await?;
+        ensure!(streams.iter().filter(|stream| stream.leader().is_ok_and(|host| host == 0)).count() > count / 2);
+        world.crash(0, Crash::Kill);
+        world.until(800, "every stream has a leader", || streams.iter().all(|stream| stream.leader().is_ok())).await?;
+        world.start(0);
+        Ok(())
+    });
+}
+
+#[test]
+fn round_trips_of_200_ms_cost_neither_the_leader_nor_its_lease_and_it_still_fails_over() {
+    each(3, [false, true], async |world, is_idle| {
+        let stream = if is_idle { sleeping(world).await? } else { loaded(world, ALWAYS, 3).await? };
+        let (leader, before) = (stream.leader()?, terms(&stream));
+        // The delay begins at once, before any node has measured it.
+        world.net.set_delay_ms(100);
+        world.run_for(1_500).await?;
+        for _ in 0..500 {
+            world.run_for(20).await?;
+            ensure!(stream.replica(leader).is_some_and(|replica| replica.has_leader_lease()), "reads wait");
+        }
+        ensure!(terms(&stream) == before);
+        world.crash(leader, Crash::Kill);
+        world.until(1_800, "another member leads", || stream.leader().is_ok()).await?;
+        world.net.set_delay_ms(0);
+        world.start(leader);
+        Ok(())
+    });
+}
+
+/// A closed connection is no proof of death. Afterwards no probe gets through, but the links still work.
+#[test]
+fn a_leader_whose_probes_alone_fail_stays_and_serves_reads() {
+    each(3, [false, true], async |world, is_idle| {
+        let stream = if is_idle { sleeping(world).await? } else { loaded(world, ALWAYS, 3).await? };
+        let leader = stream.leader()?;
+        for (from, to) in pairs(world.hosts(), world.hosts()).filter(|(from, to)| from != to) {
+            world.net.refuse(from, to);
+            world.net.reset_newest(from, to);
+        }
+        watch_leases(&stream, 4_000).await?;
+        ensure!(stream.leader()? == leader);
+        let has_lease = || stream.replica(leader).is_some_and(|replica| replica.has_leader_lease());
+        world.until(500, "the leader serves reads", has_lease).await?;
+        world.heal();
+        Ok(())
+    });
+}
+
+#[test]
+fn below_format_level_4_followers_wait_for_the_election_timeout() {
+    let settings =
+        || Settings { format_level: headwater_core::format_level::FormatLevel::new(3), ..Settings::quiet(3) };
+    each_with(settings, [()], async |world, ()| {
+        let stream = settled(world).await?;
+        let leader = stream.leader()?;
+        world.crash(leader, Crash::Kill);
+        world.run_for(1_500).await?;
+        ensure!(stream.leader().is_err(), "a leader of a former release would still have its lease");
+        world.until(RESUMED_MS, "another member leads", || stream.leader().is_ok()).await?;
+        world.start(leader);
+        Ok(())
+    });
+}
