@@ -317,8 +317,9 @@ pub enum Phase {
     CatchingUp,
     /// Checkpointing the entries that it caught up on.
     Persisting,
-    /// It has applied and persisted everything up to the first commit index that it learned in this boot. It also
-    /// [counts](Progress::counts) toward its group's quorum. A rolling restart waits for this phase.
+    /// It has applied and persisted everything up to the first commit index that it learned in this boot, or up to a
+    /// current one if it needed a snapshot. It also [counts](Progress::counts) toward its group's quorum. A rolling
+    /// restart waits for this phase.
     Recovered,
     /// Its files are damaged, and it needs its peers' data. A running replica continues in this phase until its group
     /// can do without it.
@@ -381,9 +382,13 @@ pub struct Progress {
     pub counts: bool,
 }
 
-/// A replica's phase, latched: new writes do not move a recovered replica back to catching up. Only damage, a failure
-/// or a quarantine ends `Recovered`. `Failed` gives way only to `Quarantined`, which is final. A replica that is
-/// reopened, or resumes from quarantine, gets a new latch.
+/// After a snapshot, a replica must apply a commit index within this many observations of hearing it. A node observes
+/// ten times a second.
+const TARGET_AGE_MAX: u32 = 10;
+
+/// A replica's phase, latched: new writes do not move a recovered replica back to catching up. Only a peer's snapshot,
+/// damage, a failure or a quarantine ends `Recovered`. `Failed` gives way only to `Quarantined`, which is final. A
+/// replica that is reopened, or resumes from quarantine, gets a new latch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PhaseLatch {
     phase: Phase,
@@ -393,6 +398,9 @@ pub struct PhaseLatch {
     target: Option<LogIndex>,
     /// Equals `target`, but is set only once that is applied, so that no checkpoint is requested too early.
     barrier: Option<LogIndex>,
+    /// While the replica catches up after a snapshot: the observations since `target` was set. That can take hours, and
+    /// a replica that has reached an old target may still be too far behind for the leader's log.
+    target_age: Option<u32>,
 }
 
 impl PhaseLatch {
@@ -405,7 +413,7 @@ impl PhaseLatch {
             RecoveryPlan::Refuse { why: why @ RefuseReason::RolledBack } => Phase::Quarantined { why: why.to_string() },
             RecoveryPlan::Refuse { why } => Phase::Failed { why: why.to_string() },
         };
-        Self { phase, log_last, target: None, barrier: None }
+        Self { phase, log_last, target: None, barrier: None, target_age: None }
     }
 
     /// The phase.
@@ -444,6 +452,17 @@ impl PhaseLatch {
         }
     }
 
+    /// The replica is receiving a peer's snapshot, or has just installed one. It catches up, even if it had recovered.
+    /// Returns whether the phase changed.
+    #[doc(hidden)]
+    pub fn needs_snapshot(&mut self) -> bool {
+        if matches!(self.phase, Phase::LoadingSnapshot) || self.phase.rank() == u8::MAX {
+            return false;
+        }
+        (self.target, self.barrier, self.target_age) = (None, None, Some(0));
+        std::mem::replace(&mut self.phase, Phase::CatchingUp) != Phase::CatchingUp
+    }
+
     /// Damage was found while running.
     pub fn repairing(&mut self) {
         if !matches!(self.phase, Phase::Quarantined { .. } | Phase::Failed { .. }) {
@@ -475,6 +494,12 @@ impl PhaseLatch {
         if matches!(self.phase, Phase::LoadingSnapshot) || self.phase.rank() == u8::MAX {
             return false;
         }
+        if let Some(age) = &mut self.target_age {
+            *age += 1;
+            if *age > TARGET_AGE_MAX {
+                (*age, self.target) = (0, None);
+            }
+        }
         if self.target.is_none() && now.leader_known {
             self.target = Some(now.committed);
         }
@@ -486,6 +511,7 @@ impl PhaseLatch {
             && now.applied >= target
         {
             let barrier = *self.barrier.get_or_insert(target);
+            self.target_age = None;
             self.advance(Phase::Persisting);
             if now.persisted >= barrier && now.counts {
                 self.advance(Phase::Recovered);

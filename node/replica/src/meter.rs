@@ -87,6 +87,11 @@ impl Meter {
         });
     }
 
+    /// Whether a snapshot is being received or installed.
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.transfer.is_some()
+    }
+
     /// A peer's snapshot was installed, and the catch-up continues from there.
     pub(crate) fn installed(&mut self, index: LogIndex, now: Instant) {
         (self.log_end, self.catch_up) = (None, Some((index, now)));

@@ -134,6 +134,27 @@ fn recovered_means_caught_up_and_persisted_and_stays() {
 }
 
 #[test]
+fn a_replica_that_needed_a_snapshot_recovers_only_close_to_its_leader() {
+    let mut latch = PhaseLatch::new(&RecoveryPlan::Replay { from: at(10) }, at(10));
+    latch.loaded();
+    latch.observe(progress(10, 10, 10, true));
+    assert!(latch.is_recovered() && latch.needs_snapshot());
+    // The snapshot is at 100. The replica gains 10 entries on the leader with each observation.
+    for step in 0..50 {
+        latch.observe(progress(100 + 20 * step, 100 + 20 * step, 1000 + 10 * step, true));
+        assert_eq!(latch.phase(), &Phase::CatchingUp, "at step {step}");
+    }
+    // After another snapshot it keeps up, and is never quite level.
+    assert!(!latch.needs_snapshot());
+    for applied in 2000..2020 {
+        latch.observe(progress(applied, applied, applied + 3, true));
+    }
+    assert!(latch.is_recovered());
+    latch.failed("no disk");
+    assert!(!latch.needs_snapshot() && latch.phase().as_str() == "Failed");
+}
+
+#[test]
 fn a_learner_that_awaits_promotion_is_not_recovered() {
     let mut latch = PhaseLatch::new(&RecoveryPlan::Replay { from: at(0) }, at(0));
     latch.loaded();

@@ -35,9 +35,14 @@ impl Driver {
         if group.as_ref().is_some_and(|group| group.leader.map(|id| env.node_of(id)) != self.status.leader()) {
             self.log_task.notify_one();
         }
+        let is_receiving = self.recovery.meter.lock().is_receiving();
         let (has_recovered, drained, has_losses) = self.turn(|machine, fx| {
-            let has_recovered =
-                machine.observe_recovery(group.as_ref()) && *machine.health().phase.phase() == Phase::Recovered;
+            if is_receiving {
+                machine.note_snapshot();
+            }
+            let has_recovered = !is_receiving
+                && machine.observe_recovery(group.as_ref())
+                && *machine.health().phase.phase() == Phase::Recovered;
             self.record_phase(machine, now);
             if machine.leader().is_some() {
                 machine.set_capacity(self.capacity(group.as_ref()));

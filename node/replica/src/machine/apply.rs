@@ -251,6 +251,7 @@ impl Machine {
         }
         (self.state, self.store, self.members) = (loaded.state, loaded.store, head.members.clone());
         self.flush.installed(head);
+        self.note_snapshot();
         if let Log::Raft(log) = &mut self.log {
             log.marks = Marks::default();
         }

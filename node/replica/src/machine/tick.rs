@@ -34,6 +34,13 @@ impl Machine {
         changed
     }
 
+    /// A peer's snapshot is arriving, or was just installed.
+    pub(crate) fn note_snapshot(&mut self) {
+        if self.health.phase.needs_snapshot() {
+            tracing::info!(stream = self.spec.name, phase = self.health.phase.phase().as_str(), "recovery");
+        }
+    }
+
     /// Tells a leader which formats it may write: those that every node of the cluster can read.
     pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
         if let Some(leader) = &mut self.leader {
