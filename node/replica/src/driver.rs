@@ -45,6 +45,7 @@ pub(crate) use self::loss_copies::pass_on_losses;
 use self::status::Status;
 use crate::histories::Histories;
 use crate::machine::{Effects, Machine};
+use crate::membership::RecentLogEnd;
 use crate::meter::Meter;
 use crate::no_sync_mutex::NoSyncMutex;
 use crate::ports::{Clients, Env};
@@ -79,6 +80,7 @@ pub(crate) struct Driver {
     pub(crate) consumers: Arc<ConsumerTask>,
     /// The check of all blocks that precedes the removal of other replicas.
     pub(crate) verification: Mutex<Verification>,
+    pub(crate) recent_log_end: Mutex<RecentLogEnd>,
     machine: NoSyncMutex<(Machine, Effects)>,
     clients: Arc<dyn Clients>,
     side_files: SideFiles,
@@ -117,6 +119,7 @@ impl Driver {
             recovery,
             consumers: Arc::default(),
             verification: Mutex::default(),
+            recent_log_end: Mutex::default(),
             machine: NoSyncMutex::new((machine, Effects::default())),
             clients,
             side_files: SideFiles::new(file),

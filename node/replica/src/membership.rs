@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use headwater_core::ids::{LogIndex, RaftNodeId};
 use headwater_raft::{GroupState, QUORUM_SILENT_MS, RaftGroup};
+use tokio::time::Instant;
 
 /// One membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +26,24 @@ pub enum Change {
 const CAUGHT_UP_ENTRIES: u64 = 16;
 /// A node changes its groups one after the other, so one without a quorum must not hold up the rest.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An older end of the log says nothing about how far a learner is behind now. A node checks its groups every second.
+const LOG_END_AGE_MAX: Duration = Duration::from_secs(2);
+
+/// Where a leader's log ended at the last check of its members.
+///
+/// A busy stream has more than [`CAUGHT_UP_ENTRIES`] in flight, so a learner that keeps up may never be that close. It
+/// is promoted once it has what the leader had a moment ago.
+#[derive(Default)]
+pub(crate) struct RecentLogEnd(Option<(Instant, LogIndex)>);
+
+impl RecentLogEnd {
+    /// Records the end `accepted`, and returns the one that a learner is compared with.
+    pub(crate) fn replace(&mut self, accepted: LogIndex, now: Instant) -> LogIndex {
+        let recent = self.0.replace((now, accepted)).filter(|(at, _)| now - *at <= LOG_END_AGE_MAX);
+        recent.map_or(accepted, |(_, end)| end)
+    }
+}
 
 /// The next change that takes a group led by this member towards exactly the `wanted` voters and the given `learners`.
 /// `None` if there is nothing to do, a member has yet to catch up, or a joint membership or the leader's first entry is
@@ -164,6 +183,14 @@ mod tests {
         let cleanup = next(&state(&[1, 2, 9], &[1, 2, 3, 9], &[]), &wanted);
         assert_eq!(cleanup, Some(Change::RemoveLearners(ids(&[3]))));
         assert_eq!(next(&state(&[1, 2, 9], &[1, 2, 9], &[]), &wanted), None);
+    }
+
+    #[test]
+    fn a_learner_is_compared_with_an_earlier_end_of_the_log_only_if_that_is_recent() {
+        let (mut end, start) = (RecentLogEnd::default(), Instant::now());
+        let checks = [(0, 100), (1, 200), (9, 300)];
+        let compared = checks.map(|(s, at)| end.replace(LogIndex::new(at), start + Duration::from_secs(s)).get());
+        assert_eq!(compared, [100, 100, 300]);
     }
 
     #[test]

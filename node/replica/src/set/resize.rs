@@ -15,6 +15,7 @@ use headwater_core::catalog::{self, CatalogCommand, CatalogRefusal, CatalogRespo
 use headwater_core::ids::{RaftNodeId, StreamId};
 use headwater_raft::{GroupState, RaftGroup};
 use headwater_storage::replica_file::ReplicaFile;
+use tokio::time::Instant;
 
 use super::shrink;
 use crate::machine::{Log, Machine};
@@ -46,7 +47,12 @@ impl Replicas {
             return;
         }
         let Some(group) = replica.raft() else { return };
-        let state = group.state();
+        let mut state = group.state();
+        let recent_end = replica.0.recent_log_end.lock().replace(state.accepted, Instant::now());
+        // Voters that stay when others leave are held to the current end, because no other copies will remain.
+        if wanted.len() >= state.members.voters().len() {
+            state.accepted = recent_end;
+        }
         let may_be_sole_voter =
             || state.members.voters().len() == 1 || replica.0.turn_and_flush(Machine::may_be_sole_voter);
         let is_fewer = |voters: &BTreeSet<_>| state.members.configs.first().is_some_and(|now| voters.len() < now.len());
