@@ -88,7 +88,7 @@ pub struct GroupReport {
     pub snapshot: Option<Snapshot>,
     /// Its recovery phase since the node started.
     pub phase: ReplicaPhase,
-    /// Why it is in that phase.
+    /// Why it is in that phase, or else a problem that it has, such as a failed snapshot transfer.
     #[serde(default)]
     pub phase_why: Option<String>,
     /// The acknowledged messages that the stream has lost, as far as this replica knows. A loss is listed until the

@@ -57,6 +57,13 @@ pub fn is_at_cap(stored: u64, cap: u64, was_full: bool) -> bool {
     stored >= if was_full { cap - cap / 100 } else { cap }
 }
 
+/// The size up to which the WAL may grow for replicas that catch up: a quarter of the store's `capacity`, and no more
+/// than is still `free` above the `floor`. So it takes at most half of what the messages leave.
+#[doc(hidden)]
+pub fn pinned_wal_bytes_max(capacity: u64, free: u64, floor: u64) -> u64 {
+    (capacity / 4).min(free.saturating_sub(floor))
+}
+
 /// Whether a stream accepts publishes: its leader and a majority of its voters must have free space. `low` of the
 /// `voters` are low on space, including the leader if `leader_is_low`.
 pub fn takes_messages(voters: usize, low: usize, leader_is_low: bool) -> bool {
@@ -92,6 +99,11 @@ mod tests {
         assert_eq!(guard.floor(400 * MIB), 100 * MIB);
         let mut none = SpaceGuard::new(Some(0));
         assert!(!none.observe(Room { free: 0, total: 1 }));
+    }
+
+    #[test]
+    fn a_catch_up_takes_a_share_of_the_volume_and_none_of_the_floor() {
+        assert_eq!([900, 300, 100, 0].map(|free| pinned_wal_bytes_max(1000, free, 100)), [250, 200, 0, 0]);
     }
 
     #[test]

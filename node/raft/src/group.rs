@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 
 use super::containment::{Containment, uncontained};
 use super::elections::VoteSyncs;
+use super::log_pins::LogPins;
 use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Raft, Replica, SnapshotBody};
 use super::member::{Incoming, Member};
@@ -141,6 +142,7 @@ pub(super) struct Storage {
     pub(super) closed: Arc<AtomicBool>,
     pub(super) log_entries_to_keep: u64,
     pub(super) vote_syncs: VoteSyncs,
+    pub(super) pins: LogPins,
 }
 
 /// Starts openraft on a member's storage and `net`.
@@ -149,7 +151,7 @@ where
     N: RaftNetworkFactory<TypeConfig>,
     N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotBody>,
 {
-    let Storage { kind, group, raft_id, wal, sync, replica, closed, log_entries_to_keep, vote_syncs } = storage;
+    let Storage { kind, group, raft_id, wal, sync, replica, closed, log_entries_to_keep, vote_syncs, pins } = storage;
     let fail = |why: String| StartError::Raft { group, why };
 
     // The log must not be purged past the store (I-4). Left to openraft, that is an error in one case, and a panic at
@@ -172,7 +174,8 @@ where
     let mut log = LogStore::open(wal, group, found.as_ref(), sync, persisted).map_err(|e| fail(e.to_string()))?;
     log.vote_syncs = vote_syncs;
     let config = config(kind, group, log_entries_to_keep).validate().map_err(|e| fail(e.to_string()))?;
-    let machine = Machine::new(replica, closed);
+    let mut machine = Machine::new(replica, closed);
+    machine.pins = Some((group, pins));
     Raft::new(raft_id.get(), Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
 }
 
@@ -216,6 +219,7 @@ pub struct RaftGroup {
     closed: Arc<AtomicBool>,
     was_rejected: Arc<AtomicBool>,
     containment: Containment,
+    pins: LogPins,
 }
 
 impl RaftGroup {
@@ -240,6 +244,7 @@ impl RaftGroup {
         let factory = Factory { net: net.clone(), group, kind, shared: Arc::clone(&shared) };
         let closed = Arc::<AtomicBool>::default();
         let member = Arc::clone(&replica);
+        let pins = net.transfers.pins.clone();
         let storage = Storage {
             kind,
             group,
@@ -250,6 +255,7 @@ impl RaftGroup {
             closed: Arc::clone(&closed),
             log_entries_to_keep: net.log_entries_to_keep,
             vote_syncs: shared.vote_syncs.clone(),
+            pins: pins.clone(),
         };
         let containment = Containment::default();
         let opened = containment.clone().run(open_raft(storage, factory)).await;
@@ -277,7 +283,7 @@ impl RaftGroup {
             spawn(super::doubt_poll::resolve(member, wal, group));
         }
         let was_rejected = Arc::default();
-        Ok(Self { raft, receiver, kind, group, raft_id, shared, incoming, closed, was_rejected, containment })
+        Ok(Self { raft, receiver, kind, group, raft_id, shared, incoming, closed, was_rejected, containment, pins })
     }
 
     pub fn group(&self) -> GroupId {
@@ -508,15 +514,27 @@ impl RaftGroup {
     }
 
     /// Call after a checkpoint is published. Purges the log up to it, except for the entries kept for lagging
-    /// followers.
+    /// followers. Does nothing while the log is pinned for a member that catches up by snapshot.
     pub async fn persisted_moved(&self) {
         // Fails only when the group has stopped, which its supervisor sees.
         let _stopped = self.raft.trigger().snapshot().await;
     }
 
     /// Purges the log up to `upto`, but not past `persisted`. This includes the entries kept for lagging followers,
-    /// which then need a snapshot.
+    /// which then need a snapshot, and those that are pinned. It can take a second call to get past a pin.
     pub async fn purge_log(&self, upto: LogIndex) {
+        // openraft purges no further than its snapshot, which stays behind the checkpoints that a pin has withheld.
+        let snapshot = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index());
+        if snapshot < Some(upto.get()) {
+            if self.pins.break_all(self.group) {
+                tracing::warn!(
+                    group = %self.group,
+                    "purging the Raft log that a member needs after its snapshot, to bound the WAL or to erase a \
+                     message; it may need another snapshot"
+                );
+            }
+            self.persisted_moved().await;
+        }
         // Fails only when the group has stopped, which its supervisor sees.
         let _stopped = self.raft.trigger().purge_log(upto.get()).await;
     }
@@ -578,6 +596,12 @@ impl RaftGroup {
             .metrics(move |m| m.current_leader.is_some_and(|l| l != id), "leader moved")
             .await;
         Ok(moved.is_ok())
+    }
+
+    /// Why snapshot transfers to or from this member have failed recently. `name` gives the name of a member's node.
+    #[doc(hidden)]
+    pub fn transfer_failure(&self, name: impl Fn(RaftNodeId) -> String) -> Option<String> {
+        self.shared.failed_transfers.describe(name)
     }
 
     /// Removes the remains of an incomplete snapshot transfer, in the background. Call once the member needs no

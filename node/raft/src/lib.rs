@@ -12,12 +12,15 @@
 //! | `types`, `codec` | The types of this crate, and the encoding of Raft messages |
 //! | [`timing`], `elections` | Timeouts and leases, and elections on a slow disk |
 //! | [`transfer`] | Sending and staging snapshots |
+//! | `log_pins`, `transfers` | Keeping the log during a catch-up, and what a node's snapshot transfers share |
 //! | `log_store`, `machine` | openraft's log and state machine, on top of the WAL and the replica |
 //! | [`force_recovery`], `refound` | Restarting a group from one member's log, without a quorum |
 //! | `doubt` | The limit on the votes of a member that may have lost acknowledged entries |
 //! | `sleep_state`, `member_state` | What a member knows beyond openraft's state, and its election timer |
+//! | `snapshot_sender` | A leader's attempts to send a snapshot |
 //! | `window`, `notices`, `heartbeats`, `network` | Sending: flow control, commit notices and batched heartbeats |
 //! | `member`, `append`, `doubt_poll` | A running member: checks of requests, appends, and the end of a doubt |
+//! | `snapshot_receiver` | Receiving and installing a snapshot |
 //! | `sleep` | Keepalives in place of the heartbeats of idle groups |
 //! | `receiver` | Finding the member that a message is for |
 //! | [`pace`] | One timer for all groups of the node |
@@ -39,6 +42,7 @@ mod elections;
 pub mod force_recovery;
 mod group;
 mod heartbeats;
+mod log_pins;
 mod log_store;
 mod machine;
 mod member;
@@ -53,6 +57,8 @@ mod registration;
 mod runtime;
 mod sleep;
 mod sleep_state;
+mod snapshot_receiver;
+mod snapshot_sender;
 #[cfg(test)]
 mod suite;
 #[cfg(test)]
@@ -60,6 +66,7 @@ mod suite;
 mod test_support;
 pub mod timing;
 pub mod transfer;
+mod transfers;
 mod types;
 mod watch;
 mod window;
@@ -77,6 +84,8 @@ pub use log_store::EffectiveSync;
 pub use machine::{Committed, Replica};
 pub use network::{Directory, RaftNet};
 pub use receiver::Receiver;
+#[doc(hidden)]
+pub use transfers::TransferStats;
 pub use types::{GroupError, GroupKind, GroupState, LogPos, Members, QUORUM_SILENT_MS, Role, RoleState, SnapshotHead};
 
 /// The released name of [`RoleState`].

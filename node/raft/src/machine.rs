@@ -11,11 +11,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt};
+use headwater_core::ids::GroupId;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 
 use super::containment::{uncontained, uncontained_future};
+use super::log_pins::LogPins;
 use super::types::*;
 
 /// Bytes of entries applied before other tasks run. A follower that catches up may have gigabytes.
@@ -79,7 +81,8 @@ pub trait Replica: Send + Sync + 'static {
     fn install(&self, head: SnapshotHead, staged: crate::transfer::Staged) -> BoxFuture<'_, io::Result<()>>;
     /// A snapshot transfer received this many bytes over the network.
     fn fetched(&self, _bytes: u64) {}
-    /// The bytes that a snapshot transfer has received, and those that it needs in all. `None` once it has ended.
+    /// The bytes that a snapshot transfer has received, and those that it needs in all, which are 0 until they are
+    /// known. `None` once the snapshot is installed or the transfer has failed.
     #[doc(hidden)]
     fn receiving(&self, _progress: Option<(u64, u64)>) {}
     /// An incoming snapshot cannot be written because of a transient error, such as a full disk.
@@ -102,12 +105,14 @@ pub(crate) struct Machine {
     /// The group was shut down. openraft's worker may still have work queued, but must not touch the replica, which may
     /// already belong to a new Raft task.
     closed: Arc<AtomicBool>,
+    /// The group and its node's pins.
+    pub(super) pins: Option<(GroupId, LogPins)>,
 }
 
 impl Machine {
     pub(super) fn new(replica: Arc<dyn Replica>, closed: Arc<AtomicBool>) -> Self {
         let last_snapshot = replica.snapshot().map(|s| s.at);
-        Self { replica, last_snapshot, closed }
+        Self { replica, last_snapshot, closed, pins: None }
     }
 
     /// Tells the replica that a run of entries is applied, and waits until it can take more.
@@ -184,7 +189,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self> {
         let now = self.replica.snapshot()?.at;
-        if !force && self.last_snapshot.is_some_and(|last| last >= now) {
+        // openraft would purge the log up to the new snapshot.
+        let is_pinned = || self.pins.as_ref().is_some_and(|(group, pins)| pins.withholds(*group, now.index));
+        if !force && (self.last_snapshot.is_some_and(|last| last >= now) || is_pinned()) {
             return None;
         }
         self.last_snapshot = Some(now);

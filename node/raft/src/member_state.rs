@@ -11,6 +11,7 @@ use super::elections::VoteSyncs;
 use super::machine::Raft;
 use super::sleep_state::Sleep;
 use super::timing::ELECTION_TIMER_AFTER;
+use super::transfer::Failures;
 use super::types::GroupKind;
 
 /// The state that a member keeps outside openraft, shared by its handle, its senders and the receiver. It is not
@@ -26,6 +27,7 @@ pub(super) struct MemberState {
     is_election_disabled: Mutex<bool>,
     pub(super) vote_syncs: VoteSyncs,
     pub(super) floor: Floor,
+    pub(super) failed_transfers: Failures,
     /// At a leader: until when its followers may be serving reads.
     pub(super) followers_read_until: Mutex<Option<Instant>>,
     /// The last term in which this member has sent a leadership transfer.

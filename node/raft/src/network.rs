@@ -4,7 +4,7 @@
 //! are answered in order. In this module "stream" means that, and not a JetStream stream. Heartbeats are batched with
 //! those of other groups, votes are single requests, and each snapshot gets a bulk connection of its own.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
@@ -26,8 +26,6 @@ use openraft::raft::{
     VoteResponse,
 };
 use parking_lot::Mutex;
-use tokio::io::AsyncReadExt;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::codec;
@@ -35,7 +33,8 @@ use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
 use super::member_state::MemberState;
 use super::notices::Notices;
-use super::transfer;
+use super::snapshot_sender::{Attempts, SnapshotSender};
+use super::transfers::{TransferStats, Transfers};
 use super::types::*;
 use super::window::{InFlight, Windows};
 use headwater_transport::{Asked, Kind, NodeTransport, Rejection, RequestError, Transport};
@@ -72,8 +71,7 @@ pub struct RaftNet {
     pub(super) log_entries_to_keep: u64,
     heartbeats: Heartbeats,
     windows: Arc<Windows>,
-    /// Permits for snapshot transfers, by receiving node.
-    transfers: Arc<Mutex<HashMap<NodeId, Arc<Semaphore>>>>,
+    pub(super) transfers: Arc<Transfers>,
     next_stream: Arc<AtomicU64>,
     /// For each group, the index up to which the log is no longer kept for slow members.
     releases: Arc<Mutex<HashMap<GroupId, LogIndex>>>,
@@ -105,6 +103,25 @@ impl RaftNet {
     #[must_use]
     pub fn keeping(self, log_entries_to_keep: u64) -> Self {
         Self { log_entries_to_keep, ..self }
+    }
+
+    /// Limits the bytes per second that the node sends in all snapshots of streams together. 0 means no limit. Call it
+    /// before the first clone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn throttling_snapshots(self, bytes_per_second: u64) -> Self {
+        Self { transfers: Arc::new(Transfers::throttled(bytes_per_second)), ..self }
+    }
+
+    /// The groups that keep their logs for a member that catches up by snapshot.
+    #[doc(hidden)]
+    pub fn pinned_logs(&self) -> BTreeSet<GroupId> {
+        self.transfers.pins.groups()
+    }
+
+    #[doc(hidden)]
+    pub fn transfer_stats(&self) -> TransferStats {
+        self.transfers.stats()
     }
 
     /// Lets these groups purge their logs up to the given indexes when the WAL has grown too long. Slow members that
@@ -142,6 +159,7 @@ impl Factory {
             shared: Arc::clone(&self.shared),
             target: RaftNodeId::new(target),
             heartbeat,
+            attempts: Attempts::default(),
         }
     }
 }
@@ -167,6 +185,8 @@ pub(super) struct Client {
     shared: Arc<MemberState>,
     /// Whether openraft uses this client only for heartbeats.
     heartbeat: bool,
+    /// openraft uses one client for all attempts to send a snapshot.
+    attempts: Attempts,
 }
 
 impl Client {
@@ -322,7 +342,6 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let node = self.node()?;
         let SnapshotBody::Pinned(body) = snapshot.snapshot else {
             return Err(unreachable("only a pinned snapshot can be sent").into());
         };
@@ -332,30 +351,24 @@ impl RaftNetworkV2<TypeConfig> for Client {
             .as_ref()
             .map(from_log_id)
             .ok_or_else(|| unreachable("the snapshot has no log position"))?;
-        let header = transfer::encode_header(&transfer::Header {
-            group: self.group,
-            target: self.target,
-            vote: (vote.leader_id().term, vote.leader_id().voted_for, vote.is_committed()),
-            head: (at, from_stored(&snapshot.meta.last_membership)),
-            files: body.files(),
-        });
-        let transport = self.net.transport.clone();
-        let permits = Arc::clone(
-            self.net.transfers.lock().entry(node).or_insert_with(|| Semaphore::new(transfer::PER_PEER_MAX).into()),
-        );
-        let transfer = async move {
-            let _permit = permits.acquire().await;
-            let mut socket = transport.open_bulk(node, header).await?;
-            transfer::send(&mut socket, Arc::new(body)).await?;
-            // The receiver's vote, encoded.
-            let mut answer = [0; 17];
-            transfer::with_timeout(transfer::INSTALL_TIMEOUT, socket.read_exact(&mut answer)).await?;
-            codec::read_vote(&mut SharedReader::new(Bytes::copy_from_slice(&answer))).map_err(io::Error::other)
+        let head = SnapshotHead { at, members: from_stored(&snapshot.meta.last_membership) };
+        let (net, group, target) = (&self.net, self.group, self.target);
+        let node = move || net.node_of(group, target);
+        let sender = SnapshotSender {
+            transport: &net.transport,
+            transfers: &net.transfers,
+            shared: &self.shared,
+            kind: self.kind,
+            group,
+            target,
+            node: &node,
         };
+        let sending = Box::pin(sender.send(&mut self.attempts, vote, head, body));
         tokio::select! {
-            sent = transfer => match sent {
-                Ok(vote) => Ok(SnapshotResponse::new(vote)),
-                Err(e) => Err(unreachable(e).into()),
+            // openraft repeats the call at once after this kind of error.
+            vote = sending => match vote {
+                Some(vote) => Ok(SnapshotResponse::new(vote)),
+                None => Err(NetworkError::<TypeConfig>::from_string("the transfer needs a new snapshot").into()),
             },
             closed = cancel => Err(closed.into()),
         }
@@ -539,7 +552,9 @@ where
         // This answer is still passed on, and the stream fails at the next poll. The entries to be purged may be
         // uncommitted, and then only this member's progress can free them.
         if let Ok(Ok(matched)) = &result {
-            this.is_too_slow = !this.net.keeps_log_for(this.group, matched.map(|id| LogIndex::new(id.index())));
+            let matched = matched.map(|id| LogIndex::new(id.index()));
+            this.is_too_slow = !this.net.keeps_log_for(this.group, matched);
+            this.net.transfers.pins.replicated(this.group, this.target, matched);
         }
         this.has_ended = !matches!(result, Ok(Ok(_)));
         Poll::Ready(Some(result))

@@ -19,21 +19,20 @@ use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, NodeId, RaftNodeId, UntypedNodeId};
-use headwater_storage::blocks::passes;
 use headwater_storage::disk::{Disk, RealDisk};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
+use openraft::raft::TransferLeaderRequest;
 use openraft::rt::mpsc::{Mpsc as _, MpscReceiver as _, SendError};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
 
 use super::append::Append;
 use super::codec;
 use super::heartbeats;
-use super::member::{Incoming, Member, NotServed};
+use super::member::{Member, NotServed};
 use super::member_state::MemberState;
 use super::mpsc::{self, Mpsc};
 use super::sleep::Sleepers;
+use super::snapshot_receiver;
 use super::timing::HEARTBEAT_ANSWER_MAX;
 use super::transfer;
 use super::types::*;
@@ -41,18 +40,6 @@ use headwater_transport::{Kind, Rejection, Respond, Socket};
 
 /// Requests of one replication stream that may wait for openraft. The sender keeps at most half as many in flight.
 const STREAM_WINDOW: usize = 256;
-
-/// Whether the member's log already contains the entry `at` which the leader's snapshot ends. If so, the member also
-/// learns that this entry is committed.
-///
-/// A leader that has lost answers does not know how far a follower is. Installing a snapshot that the follower has
-/// already passed would move openraft's record of its progress backwards.
-async fn log_contains(member: &Member, vote: Vote, at: LogPos) -> io::Result<bool> {
-    let at = Some(to_log_id(at));
-    member.check_history(&vote, at).map_err(io::Error::other)?;
-    let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
-    Ok(matches!(member.raft.append_entries(request).await, Ok(Ok(_))))
-}
 
 /// An append and its responder. Dropping it answers with an error, which ends the stream at the sender.
 type Request = (Append, Respond);
@@ -287,70 +274,13 @@ impl Receiver {
 
     /// Receives a snapshot over a *bulk* connection, one opened for this transfer alone, and installs it unless the
     /// member's log already covers it. `transfer` describes the protocol.
-    ///
-    /// A failure or crash before the install leaves the replica's files as they were, and the leader sends a snapshot
-    /// again.
-    pub async fn on_bulk(&self, header: Bytes, mut socket: Socket) -> io::Result<()> {
-        let header = transfer::read_header(&header)?;
+    pub async fn on_bulk(&self, header: Bytes, socket: Socket) -> io::Result<()> {
+        let header = transfer::Header::decode(&header)?;
         let member = self.member(header.group, header.target).ok_or_else(|| {
             io::Error::other(format!("member {} of group {} is not here", header.target, header.group))
         })?;
         self.sleepers.wake(header.group, &member);
-        let newest = CancellationToken::new();
-        std::mem::replace(&mut *member.incoming.newest.lock(), newest.clone()).cancel();
-        let (term, node, committed) = header.vote;
-        let vote = if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) };
-        let head = transfer::head_of(&header);
-        let answer = |vote: &Vote| {
-            let mut out = BytesMut::new();
-            codec::put_vote(&mut out, vote);
-            out
-        };
-        let Incoming { staging, own_files, turn, .. } = &*member.incoming;
-        let mut reuse = turn.lock().await;
-        if member.shared.is_removed() {
-            return Err(io::Error::other("the member has been closed"));
-        }
-        if log_contains(&member, vote, head.at).await? {
-            drop(reuse);
-            transfer::want_nothing(&mut socket).await?;
-            return socket.write_last(&answer(&vote)).await;
-        }
-        let staging = transfer::Staging { disk: Arc::clone(&self.disk), dir: staging.clone() };
-        let on_progress = |done: u64, total: u64| member.replica.receiving(Some((done, total)));
-        let (files, own) = (&header.files, own_files.clone());
-        let received =
-            transfer::receive(&mut socket, files, staging.clone(), own, &mut reuse, &newest, on_progress).await;
-        member.replica.receiving(None);
-        let (staged, moved) = match received {
-            Err(error) if passes(&error) => {
-                // The error is transient, such as a full disk, and the staged files may be the cause. Abandoning them
-                // lets the replica delete them when it is reopened. That call fails harmlessly if none has arrived.
-                let _nothing = staging.run(transfer::Staging::abandon).await;
-                member.replica.cannot_stage(&error);
-                return Err(error);
-            }
-            received => received?,
-        };
-        let transfer::Moved { received, reused } = moved;
-        member.replica.fetched(received);
-        tracing::info!(group = %header.group, received, reused, "snapshot received");
-        // Delayed appends may have arrived during the transfer.
-        if log_contains(&member, vote, head.at).await? {
-            drop(reuse);
-            return socket.write_last(&answer(&vote)).await;
-        }
-        let snapshot = openraft::storage::Snapshot {
-            meta: SnapshotMeta { last_log_id: Some(to_log_id(head.at)), last_membership: to_stored(&head.members) },
-            snapshot: super::machine::SnapshotBody::Staged(staged),
-        };
-        let installed = member.raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-        // openraft also returns `Ok` for a snapshot that it ignored, for example one from a deposed leader.
-        if member.replica.snapshot().is_some_and(|now| now.at == head.at) {
-            reuse.installed(&header.files);
-        }
-        drop(reuse);
-        socket.write_last(&answer(&installed.vote)).await
+        Box::pin(snapshot_receiver::receive(&member, Arc::clone(&self.disk), header, socket)).await
     }
 }
 

@@ -7,53 +7,49 @@
 //!
 //! ```text
 //! sender    header len u32 | header JSON
-//! receiver  len u32 | Wanted JSON
-//! sender    bytes of the wanted files, in the header's order
-//! receiver  one raft vote (17 bytes), once installed
+//! sender    for each page of the file list: len u32 | JSON
+//! receiver  keepalives | len u32 | Wanted JSON
+//! sender    bytes of the wanted files, in the list's order
+//! receiver  keepalives | one raft vote (17 bytes), once installed
 //! ```
+//!
+//! That is the *paged* protocol. With a peer below format level 4 the header holds the list, and there are no
+//! keepalives. `docs/formats/raft.md` specifies both.
 //!
 //! A stream's messages are in *block* files. A closed block never changes, and has an *identity*, a fingerprint of its
 //! content. The receiver does not ask for such a block if it already has it, either in the replica's own directory or
 //! from an interrupted transfer, even one from before a restart. The name, length and identity must match, and `reuse`
 //! verifies the content.
 
+mod connection;
+mod failures;
+mod header;
 mod reuse;
 mod staging;
+mod throttle;
 
 use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use headwater_core::ids::{GroupId, RaftNodeId, Term};
 use headwater_storage::blocks::index_received;
-use headwater_transport::Duplex;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::connection::Connection;
+use self::connection::with_length;
+pub(super) use self::failures::{Direction, Failures};
+pub(super) use self::header::Header;
 pub(super) use self::reuse::Reuse;
 pub(super) use self::staging::Staging;
-use super::types::{LogPos, Members, SnapshotHead};
+pub(super) use self::throttle::Throttle;
+use super::types::SnapshotHead;
 
-/// Concurrent transfers to one node. On both sides, each takes two file descriptors and a chunk of memory.
-pub(super) const PER_PEER_MAX: usize = 4;
 /// Bytes that are read or written at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 /// The largest snapshot file, well above the size of a block. It keeps a bad length from filling the disk.
 const FILE_BYTES_MAX: u64 = 1 << 32;
-
-/// A peer that neither accepts nor sends a chunk for this long is considered dead.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the sender waits for the receiver to install the snapshot. The receiver may have to read all of it.
-pub(super) const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Runs `work`, and fails if it takes longer than `limit`.
-pub(super) async fn with_timeout<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(limit, work).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
-}
 
 pub use headwater_storage::arrivals::FileEntry;
 
@@ -78,32 +74,24 @@ pub struct Staged {
     pub dir: PathBuf,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct Header {
-    pub(super) group: GroupId,
-    pub(super) target: RaftNodeId,
-    /// The sender's vote: its term, its id, and whether a quorum has granted it.
-    pub(super) vote: (u64, u64, bool),
-    pub(super) head: (LogPos, Members),
-    pub(super) files: Vec<FileEntry>,
-}
-
-/// The files that the receiver lacks, as indexes into the header's list.
+/// The files that the receiver lacks, as indexes into the snapshot's list.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Wanted {
     files: Vec<usize>,
 }
 
-/// Reads which files the receiver wants, then verifies and sends each of them.
-pub(super) async fn send(socket: &mut impl Duplex, body: Arc<Box<dyn Outgoing>>) -> io::Result<()> {
-    let files = body.files();
-    let len = with_timeout(CHUNK_TIMEOUT, socket.read_u32_le()).await? as usize;
+/// Reads which of the `files` of `body` the receiver wants, then verifies and sends each of them. `on_sent` gets the
+/// size of each chunk.
+pub(super) async fn send(
+    connection: &mut Connection,
+    files: &[FileEntry],
+    body: Arc<dyn Outgoing>,
+    throttle: &Throttle,
+    on_sent: impl Fn(u64) + Send + Sync,
+) -> io::Result<()> {
+    connection.skip_keepalives().await?;
     // Each wanted file takes a number and a comma.
-    if len > 64 + files.len() * 24 {
-        return Err(io::Error::other(format!("an answer of {len} bytes is too long for {} files", files.len())));
-    }
-    let mut wanted = vec![0; len];
-    with_timeout(CHUNK_TIMEOUT, socket.read_exact(&mut wanted)).await?;
+    let wanted = connection.read_message(64 + files.len() * 24).await?;
     let wanted: Wanted = serde_json::from_slice(&wanted)?;
     for index in wanted.files {
         let file =
@@ -120,28 +108,13 @@ pub(super) async fn send(socket: &mut impl Duplex, body: Arc<Box<dyn Outgoing>>)
             })
             .await
             .map_err(io::Error::other)??;
-            with_timeout(CHUNK_TIMEOUT, socket.write_all(&chunk)).await?;
+            throttle.admit(n).await;
+            connection.write(&chunk).await?;
+            on_sent(n as u64);
             offset += n as u64;
         }
     }
     Ok(())
-}
-
-pub(super) fn encode_header(header: &Header) -> Bytes {
-    let json = serde_json::to_vec(header).expect("a header is plain data");
-    let mut out = BytesMut::with_capacity(json.len());
-    out.put_slice(&json);
-    out.freeze()
-}
-
-/// Reads what [`encode_header`] wrote.
-pub(super) fn read_header(bytes: &[u8]) -> io::Result<Header> {
-    let header: Header = serde_json::from_slice(bytes).map_err(io::Error::other)?;
-    // openraft increments terms and indexes, which must not overflow.
-    if !header.head.0.is_countable() || !Term::new(header.vote.0).is_countable() {
-        return Err(io::Error::other("the snapshot's term or index is out of range"));
-    }
-    Ok(header)
 }
 
 /// Decodes arbitrary bytes as a header, for fuzzing. See `headwater::decoders`.
@@ -149,12 +122,14 @@ pub(super) fn read_header(bytes: &[u8]) -> io::Result<Header> {
 /// # Panics
 /// If an accepted file name leads out of the staging directory, or the header does not survive being encoded again.
 pub(super) fn decode_any(bytes: &[u8]) {
-    let Ok(header) = read_header(bytes) else { return };
-    let (again, head) = (read_header(&encode_header(&header)), head_of(&header));
-    assert!(
-        again.is_ok_and(|again| head_of(&again).members == head.members && again.files.len() == header.files.len())
-    );
-    for file in &header.files {
+    let Ok(header) = Header::decode(bytes) else { return };
+    // Encoding adds the optional fields of each file, which can make a header too long.
+    if let Ok(encoded) = header.encode() {
+        assert!(
+            Header::decode(&encoded).is_ok_and(|again| again.head() == header.head() && again.files == header.files)
+        );
+    }
+    for file in header.files.iter().flatten() {
         if let Ok(path) = checked(&file.name) {
             let dir = Path::new("staging");
             let below = dir.join(path);
@@ -185,14 +160,13 @@ async fn unless_superseded<T>(
 }
 
 /// Tells the sender that nothing is missing.
-pub(super) async fn want_nothing(socket: &mut impl Duplex) -> io::Result<()> {
-    want(socket, &Wanted::default()).await
+pub(super) async fn want_nothing(connection: &mut Connection) -> io::Result<()> {
+    want(connection, &Wanted::default()).await
 }
 
-async fn want(socket: &mut impl Duplex, wanted: &Wanted) -> io::Result<()> {
-    let answer = serde_json::to_vec(wanted)?;
-    with_timeout(CHUNK_TIMEOUT, socket.write_u32_le(u32::try_from(answer.len()).map_err(io::Error::other)?)).await?;
-    with_timeout(CHUNK_TIMEOUT, socket.write_all(&answer)).await
+async fn want(connection: &mut Connection, wanted: &Wanted) -> io::Result<()> {
+    let answer = with_length(&serde_json::to_vec(wanted)?)?;
+    connection.answer(&answer).await
 }
 
 /// The byte counts of one transfer.
@@ -208,7 +182,7 @@ pub(super) struct Moved {
 /// their blocks. `own` is the directory of the replica that they will replace. Fails early if the transfer is
 /// superseded. `on_progress` gets the bytes that have arrived, and those of all missing files.
 pub(super) async fn receive(
-    socket: &mut impl Duplex,
+    connection: &mut Connection,
     files: &[FileEntry],
     staging: Staging,
     own: Option<PathBuf>,
@@ -223,13 +197,13 @@ pub(super) async fn receive(
         }
     }
     let entries = files.to_vec();
-    let kept = staging.run(move |staging| staging.prepare(own.as_deref(), &entries)).await?;
-    let mut kept = reuse.verify(&staging, kept, superseded).await?;
+    let kept = connection.keep_alive(staging.run(move |staging| staging.prepare(own.as_deref(), &entries))).await?;
+    let mut kept = connection.keep_alive(reuse.verify(&staging, kept, superseded)).await?;
     let present: HashSet<FileEntry> = kept.iter().cloned().collect();
     let missing = |(_, file): &(usize, &FileEntry)| !present.contains(*file);
     let wanted = Wanted { files: files.iter().enumerate().filter(missing).map(|(index, _)| index).collect() };
     let mut moved = Moved { received: 0, reused: kept.iter().map(|file| file.bytes).sum() };
-    unless_superseded(superseded, want(socket, &wanted)).await?;
+    unless_superseded(superseded, want(connection, &wanted)).await?;
     let missing_bytes: u64 = wanted.files.iter().map(|index| files[*index].bytes).sum();
     on_progress(0, missing_bytes);
     for index in wanted.files {
@@ -239,7 +213,7 @@ pub(super) async fn receive(
         for offset in (0..file.bytes).step_by(CHUNK_BYTES) {
             let n = usize::try_from((file.bytes - offset).min(CHUNK_BYTES as u64)).expect("at most a chunk");
             let mut buf = vec![0; n];
-            unless_superseded(superseded, with_timeout(CHUNK_TIMEOUT, socket.read_exact(&mut buf))).await?;
+            unless_superseded(superseded, connection.read(&mut buf)).await?;
             reuse.expire();
             let writer = Arc::clone(&writer);
             staging
@@ -265,12 +239,8 @@ pub(super) async fn receive(
         };
         staging.run(finish).await?;
     }
-    staging.run(Staging::finish).await?;
+    connection.keep_alive(staging.run(Staging::finish)).await?;
     Ok((Staged { dir: staging.dir }, moved))
-}
-
-pub(super) fn head_of(header: &Header) -> SnapshotHead {
-    SnapshotHead { at: header.head.0, members: header.head.1.clone() }
 }
 
 #[cfg(test)]
@@ -280,9 +250,7 @@ mod tests {
     use headwater_core::ids::StreamId;
     use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
     use headwater_storage::disk::{Disk as _, Fault, RealDisk, SimDisk, publish, read_file};
-    use tokio::net::TcpListener;
-
-    use tokio::net::TcpStream;
+    use tokio::task::JoinHandle;
 
     use super::*;
 
@@ -332,24 +300,31 @@ mod tests {
         vec![block(1), block(2), block(3), checkpoint]
     }
 
+    /// Also returns the receiver's end of the connection.
+    fn start_sender(
+        entries: Vec<FileEntry>,
+        breaks: Option<usize>,
+        is_paged: bool,
+    ) -> (JoinHandle<io::Result<()>>, Connection) {
+        let (mut near, far) = connection::pair(is_paged);
+        let body: Arc<dyn Outgoing> = Arc::new(Files { entries: entries.clone(), breaks });
+        (tokio::spawn(async move { send(&mut near, &entries, body, &Throttle::default(), |_| {}).await }), far)
+    }
+
     async fn transfer(
         entries: Vec<FileEntry>,
         breaks: Option<usize>,
         dir: &Path,
         own: Option<&Path>,
     ) -> io::Result<Moved> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let address = listener.local_addr()?;
-        let body: Arc<Box<dyn Outgoing>> = Arc::new(Box::new(Files { entries: entries.clone(), breaks }));
-        let sender = tokio::spawn(async move { send(&mut TcpStream::connect(address).await?, body).await });
-        let (mut socket, _) = listener.accept().await?;
+        let (sender, mut connection) = start_sender(entries.clone(), breaks, true);
         let staging = Staging { disk: Arc::new(RealDisk), dir: dir.to_owned() };
         let mut reuse = Reuse::checking(|disk, path| {
             let bytes = read_file(disk, path)?;
             if bytes.iter().all(|byte| *byte == bytes[0]) { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
         });
         let moved = receive(
-            &mut socket,
+            &mut connection,
             &entries,
             staging,
             own.map(Path::to_owned),
@@ -486,22 +461,17 @@ mod tests {
 
     #[tokio::test]
     async fn nonsense_from_the_receiver_ends_the_transfer() {
-        for answer in [&b"{\"files\":[9]}"[..], b"{}", b"nonsense"] {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = listener.local_addr().unwrap();
-            let body: Arc<Box<dyn Outgoing>> = Arc::new(Box::new(Files { entries: entries(), breaks: None }));
-            let sender = tokio::spawn(async move { send(&mut TcpStream::connect(address).await?, body).await });
-            let (mut socket, _) = listener.accept().await.unwrap();
-            socket.write_u32_le(answer.len() as u32).await.unwrap();
-            socket.write_all(answer).await.unwrap();
-            assert!(sender.await.unwrap().is_err());
+        let message = |json: &str| with_length(json.as_bytes()).unwrap();
+        for (answer, is_paged, why) in [
+            (message(r#"{"files":[9]}"#), true, "unknown file 9"),
+            (message("{}"), false, "missing field"),
+            (message("nonsense"), true, "expected"),
+            (u32::MAX.to_le_bytes().to_vec(), false, "above the limit"),
+        ] {
+            let (sender, mut connection) = start_sender(entries(), None, is_paged);
+            connection.answer(&answer).await.unwrap();
+            let error = sender.await.unwrap().unwrap_err().to_string();
+            assert!(error.contains(why), "{error}");
         }
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let body: Arc<Box<dyn Outgoing>> = Arc::new(Box::new(Files { entries: entries(), breaks: None }));
-        let sender = tokio::spawn(async move { send(&mut TcpStream::connect(address).await?, body).await });
-        let (mut socket, _) = listener.accept().await.unwrap();
-        socket.write_u32_le(u32::MAX).await.unwrap();
-        assert!(sender.await.unwrap().unwrap_err().to_string().contains("an answer of"));
     }
 }

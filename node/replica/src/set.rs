@@ -16,6 +16,7 @@ use std::sync::Arc;
 use headwater_admin::RecoveryCause;
 use headwater_core::catalog::{CatalogCommand, StreamEntry, Verdict};
 use headwater_core::ids::{GroupId, StreamId};
+use headwater_raft::TransferStats;
 use headwater_storage::wal::PinnedGroup;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -124,6 +125,12 @@ impl Replicas {
         for replica in self.begin_tick() {
             replica.tick();
         }
+    }
+
+    /// The node's snapshot transfers, including those of the catalog.
+    #[doc(hidden)]
+    pub fn transfer_stats(&self) -> TransferStats {
+        self.env.net.transfer_stats()
     }
 
     /// Checkpoints a group that keeps old WAL segments alive, and purges what it kept for lagging followers. Only

@@ -25,7 +25,7 @@
 //!
 //! Recovery after a crash starts in `wal/open.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -387,12 +387,23 @@ impl Wal {
     /// The groups that pin segments beyond the target count, or that delay an [erasure](Self::erase), largest first.
     #[must_use]
     pub fn pinned_groups(&self) -> Vec<PinnedGroup> {
+        self.pinned_groups_except(&BTreeSet::new())
+    }
+
+    /// As [`pinned_groups`](Self::pinned_groups), without the groups that may keep their entries. No group may during a
+    /// round of erasure, which has to copy every live entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinned_groups_except(&self, spared: &BTreeSet<GroupId>) -> Vec<PinnedGroup> {
         let state = self.shared.state.lock();
+        let spares = !spared.is_empty() && !state.erasure.is_in_round();
         let beyond = state.segments.len().saturating_sub(self.shared.options.segments_target);
         let mut pinned: BTreeMap<GroupId, PinnedGroup> =
             state.unpurged().map(|pinned| (pinned.group, pinned)).collect();
         for segment in state.segments.iter().take(beyond) {
-            for (&group, live) in &segment.live {
+            // Behind a spared group, an old segment stays for long. A checkpoint would not move the votes in it.
+            let is_listed = |group: &GroupId, bytes: u64| !spares || (bytes > 0 && !spared.contains(group));
+            for (&group, live) in segment.live.iter().filter(|(group, live)| is_listed(group, live.entry_bytes)) {
                 let first = PinnedGroup { group, bytes: 0, segment: segment.header.seq, release_index: None };
                 pinned.entry(group).or_insert(first).bytes += live.entry_bytes;
             }

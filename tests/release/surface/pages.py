@@ -52,6 +52,8 @@ HEADWATER_LOG=warn,headwater::admin=info,openraft=error headwater node --config 
 METRIC_SECTIONS = {
     "headwater_": "## Node",
     "headwater_wal_": "## Write-ahead log\n\nThe catalog and all replicated streams on a node share one WAL.",
+    "headwater_snapshot_": "## Snapshot transfers\n\nThese cover all replicas of a node that "
+    "[catch up](../recovery.md#catching-up), or that send to one.",
     "headwater_replica_": "## Replicas\n\nA node reports each replica that it hosts. The `stream` label is empty for "
     "the catalog. Indexes are Raft log\nindexes, not message sequences.",
     "headwater_stream_": "## Streams\n\nOnly a stream's leader reports these. They cover all of its consumers.",

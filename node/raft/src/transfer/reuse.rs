@@ -17,13 +17,13 @@ use tokio_util::sync::CancellationToken;
 use super::{Staging, unless_superseded};
 
 /// A transfer that follows another this closely belongs to the same catch-up, and trusts its verification. If each of
-/// them read the whole stream, a busy leader would have purged its log past the snapshot every time.
+/// them read the whole stream, a busy leader might be unable to keep its log for that long, every time.
 const FOLLOW_UP: Duration = Duration::from_secs(10);
 
 /// The blocks that one member's recent transfers have verified, which the next transfer need not read again.
 pub(crate) struct Reuse {
     check: fn(&dyn Disk, &Path) -> io::Result<()>,
-    /// Verifying can take longer than the sender waits. Its next attempt then continues from here.
+    /// Verifying can take longer than a sender below format level 4 waits. Its next attempt then continues from here.
     verified: HashSet<FileEntry>,
     /// When `verified` last grew.
     verified_at: Option<Instant>,

@@ -153,7 +153,8 @@ impl Replica {
             phase,
             phase_why: why
                 .or_else(|| health.integrity.corruption().map(str::to_owned))
-                .or_else(|| self.0.unreadable_config.lock().as_ref().map(ToString::to_string)),
+                .or_else(|| self.0.unreadable_config.lock().as_ref().map(ToString::to_string))
+                .or_else(|| self.raft()?.transfer_failure(name)),
             losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
             effective: report::durability(machine.promised_mode()),
             desired: report::durability(modes.desired()),

@@ -7,6 +7,7 @@ mod peer_router;
 mod process;
 mod stop;
 mod tick;
+mod wal_release;
 mod wiring;
 
 use std::process::ExitCode;

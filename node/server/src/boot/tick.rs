@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use headwater_core::cluster::admission::WalSynced;
-use headwater_raft::RaftNet;
 use headwater_replica::Replica;
 use headwater_transport::NodeTransport;
 
+use super::wal_release::WalRelease;
 use crate::cluster::members::MemberKeeper;
 use crate::meta::Meta;
-use crate::runtime::{Shutdown, TimeSlice, spawn};
+use crate::peer;
+use crate::runtime::{Shutdown, spawn};
 use crate::shard::LocalStreams;
 use crate::store::Store;
-use crate::{meta, peer};
 
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
@@ -23,7 +23,7 @@ const TICKS_PER_CHECKPOINT: u64 = 50;
 pub(crate) struct Ticker {
     store: Arc<Store>,
     transport: NodeTransport,
-    net: RaftNet,
+    wal_release: WalRelease,
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
     member_keeper: Arc<MemberKeeper>,
@@ -34,7 +34,7 @@ impl Ticker {
     pub(crate) fn new(
         store: &Arc<Store>,
         transport: &NodeTransport,
-        net: &RaftNet,
+        wal_release: WalRelease,
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,
         member_keeper: &Arc<MemberKeeper>,
@@ -43,7 +43,7 @@ impl Ticker {
         Arc::new(Self {
             store: Arc::clone(store),
             transport: transport.clone(),
-            net: net.clone(),
+            wal_release,
             meta: Arc::clone(meta),
             streams: Arc::clone(streams),
             member_keeper: Arc::clone(member_keeper),
@@ -80,32 +80,12 @@ impl Ticker {
                 self.store.wal().resources().tick();
                 self.store.wal().release_idle();
                 self.streams.forwards().tick();
-                self.release_wal().await;
+                self.wal_release.run_pass().await;
                 spawn(Arc::clone(&self.member_keeper).run_pass());
             }
             if count.is_multiple_of(TICKS_PER_CHECKPOINT) {
                 self.meta.replica().checkpoint();
             }
-        }
-    }
-
-    /// Purges the Raft logs that keep old WAL segments from being freed. All groups share the WAL, so an idle group
-    /// must drop the entries that it keeps for lagging followers. Entries that no checkpoint covers yet stay until a
-    /// later call.
-    async fn release_wal(&self) {
-        let pinned_groups = self.store.wal().pinned_groups();
-        self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));
-        let mut slice = TimeSlice::start();
-        for pinned in pinned_groups {
-            if pinned.group == meta::GROUP {
-                self.meta.replica().checkpoint();
-                if let (Some(raft), Some(upto)) = (self.meta.raft(), pinned.release_index) {
-                    raft.purge_log(upto).await;
-                }
-            } else {
-                self.streams.replicas().release_wal(&pinned).await;
-            }
-            slice.yield_if_spent().await;
         }
     }
 }

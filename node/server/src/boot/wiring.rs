@@ -17,6 +17,7 @@ use super::nats_process::announce;
 use super::peer_router::{PeerRouter, Recipients};
 use super::stop::Stopper;
 use super::tick::Ticker;
+use super::wal_release::WalRelease;
 use crate::admin;
 use crate::admin::cluster::fence::Fences;
 use crate::admin::cluster::nodes::NodeAdmin;
@@ -136,6 +137,7 @@ pub(super) fn assemble(
 
     // shard
     let net = RaftNet::new(Transport::clone(&transport), Arc::<Nodes>::clone(&nodes));
+    let net = net.throttling_snapshots(config.snapshot_rate);
     let receiver = Receiver::staging_on(Arc::clone(store.disk()));
     let threads = Threads::new(shard_threads, &config.budget);
     let routes = Routes::new(node_id);
@@ -278,6 +280,7 @@ pub(super) fn assemble(
         steps: Arc::clone(&steps),
     });
 
+    let wal_release = WalRelease::new(&store, &space, &config.budget, &net, &meta, &streams);
     let member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
             CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &streams, &quarantine)
@@ -286,7 +289,7 @@ pub(super) fn assemble(
         Box::pin(Registration::new(&config, &store, &meta, &quarantine, &shutdown).run()),
         Box::pin(Planner::new(&meta, &nodes, &streams, &fences, &reporter, &admin_relay, &steps).run(shutdown.clone())),
         Box::pin(Arc::clone(&balancer).run(shutdown.clone())),
-        Box::pin(Ticker::new(&store, &transport, &net, &meta, &streams, &member_keeper, &shutdown).run()),
+        Box::pin(Ticker::new(&store, &transport, wal_release, &meta, &streams, &member_keeper, &shutdown).run()),
         Box::pin({
             let (streams, receiver) = (Arc::clone(&streams), receiver.clone());
             async move { streams.threads().report_stalls(|is_stalled| receiver.set_stalled(is_stalled)).await }

@@ -126,6 +126,11 @@ pub struct NodeArgs {
     /// Interval between the starts of two scrub passes, such as 12h [default: 24h]
     #[arg(long, env = "HEADWATER_SCRUB_EVERY", value_name = "TIME", help_heading = "Storage")]
     pub(crate) scrub_every: Option<String>,
+    /// Bytes per second at which this node sends snapshots to replicas that catch up, in all transfers together; 0
+    /// disables the limit [default: no limit]
+    #[arg(long, env = "HEADWATER_SNAPSHOT_RATE", value_name = "BYTES", allow_negative_numbers = true)]
+    #[arg(help_heading = "Storage")]
+    pub(crate) snapshot_rate: Option<String>,
     /// Memory that the node may use, in bytes or like 512MiB; above 70 % of it the node rejects requests that need
     /// more. 0 disables the limit [default: the cgroup's limit, or the machine's memory]
     #[arg(long, env = "HEADWATER_MEMORY_LIMIT", value_name = "SIZE", allow_negative_numbers = true)]
@@ -176,7 +181,7 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 43] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 44] {
         let Self {
             config: _,
             name,
@@ -216,6 +221,7 @@ impl NodeArgs {
             max_connections,
             scrub_rate,
             scrub_every,
+            snapshot_rate,
             format_level,
             max_round_trip,
             topology_host,
@@ -261,6 +267,7 @@ impl NodeArgs {
             ("max-connections", max_connections),
             ("scrub-rate", scrub_rate),
             ("scrub-every", scrub_every),
+            ("snapshot-rate", snapshot_rate),
             ("format-level", format_level),
             ("topology-host", topology_host),
             ("topology-zone", topology_zone),
@@ -278,7 +285,7 @@ pub(super) const SWITCHES: [&str; 2] = ["admin-token-for-reads", "tls-handshake-
 pub(super) const LISTS: [&str; 2] = ["peers", "tags"];
 
 /// Keys that hold a number.
-pub(super) const NUMBERS: [&str; 12] = [
+pub(super) const NUMBERS: [&str; 13] = [
     "threads",
     "memory-limit",
     "max-streams",
@@ -290,5 +297,6 @@ pub(super) const NUMBERS: [&str; 12] = [
     "max-store-size",
     "min-free-space",
     "scrub-rate",
+    "snapshot-rate",
     "format-level",
 ];

@@ -79,6 +79,8 @@ pub struct NodeConfig {
     /// Bytes per second; 0 disables scrubbing.
     pub(crate) scrub_rate: u64,
     pub(crate) scrub_every: Duration,
+    /// Bytes per second; 0 means no limit.
+    pub(crate) snapshot_rate: u64,
     pub(crate) max_round_trip_ms: u64,
     pub(crate) threads: usize,
     pub(crate) format_level: FormatLevel,

@@ -14,6 +14,7 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         min_free_space: Some("1 lot".into()),
         scrub_rate: Some("-1".into()),
         scrub_every: Some("0s".into()),
+        snapshot_rate: Some("fast".into()),
         format_level: Some("0".into()),
         threads: Some("0".into()),
         ..NodeArgs::default()
@@ -29,6 +30,7 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         "--min-free-space",
         "--scrub-rate",
         "--scrub-every",
+        "--snapshot-rate",
         "--format-level",
         "--threads",
     ] {
@@ -60,12 +62,13 @@ fn a_node_that_is_not_in_peers_needs_an_address_to_advertise() {
 fn flags_win_over_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("n.toml");
-    std::fs::write(&path, "name = \"file\"\nlisten = \"127.0.0.1:5000\"\nstore-dir = \"/d\"\nmax-payload = 4096\nmin-free-space = 77\nscrub-rate = 0\nscrub-every = \"90m\"\nformat-level = 1\n")
+    std::fs::write(&path, "name = \"file\"\nlisten = \"127.0.0.1:5000\"\nstore-dir = \"/d\"\nmax-payload = 4096\nmin-free-space = 77\nscrub-rate = 0\nscrub-every = \"90m\"\nsnapshot-rate = 5000\nformat-level = 1\n")
             .unwrap();
     let config = load(NodeArgs { config: Some(path), name: Some("flag".into()), ..NodeArgs::default() }).unwrap();
     assert_eq!((config.name.as_str(), config.listen.port(), config.max_payload), ("flag", 5000, 4096));
     assert_eq!((config.min_free_space, config.format_level), (Some(77), FormatLevel::ONE));
     assert_eq!((config.scrub_rate, config.scrub_every), (0, Duration::from_secs(90 * 60)));
+    assert_eq!(config.snapshot_rate, 5000);
 }
 
 /// On Kubernetes, the operator generates a new token if its Secret is deleted.

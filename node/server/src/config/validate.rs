@@ -194,6 +194,12 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             SCRUB_EVERY
         })
     });
+    let snapshot_rate = args.snapshot_rate.map_or(0, |text| {
+        size::parse(&text).unwrap_or_else(|| {
+            problems.push(format!("--snapshot-rate {text:?}: use a number of bytes per second, or 0 for no limit"));
+            0
+        })
+    });
     let max_round_trip_ms = args.max_round_trip.map_or(*ROUND_TRIP_MS.start(), |text| {
         let ms = humantime::parse_duration(&text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
         ms.filter(|ms| ROUND_TRIP_MS.contains(ms)).unwrap_or_else(|| {
@@ -240,6 +246,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             max_store_size: super::StoreLimit::new(max_store_size),
             scrub_rate,
             scrub_every,
+            snapshot_rate,
             threads,
             format_level,
             spread,

@@ -99,6 +99,10 @@ impl Erasure {
         self.record.pending || !self.waiting.is_empty()
     }
 
+    pub(super) fn is_in_round(&self) -> bool {
+        self.phase != Phase::Idle
+    }
+
     pub(super) fn is_replacing(&self) -> bool {
         matches!(self.phase, Phase::Replacing(_))
     }

@@ -10,6 +10,7 @@ mod origins;
 mod replay;
 mod shards;
 pub(crate) mod store;
+mod transfers;
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -84,6 +85,7 @@ pub(crate) async fn get(
         streams.replicas().all().iter().filter(|replica| replica.read(|view| view.store.is_erasing())).count();
     gauge(&mut registry, "erasing_replicas", "Replicas whose blocks still hold an erased message", erasing);
     store_metrics.resources(&mut registry);
+    transfers::register(streams.replicas().transfer_stats(), &mut registry);
     let groups = reporter.report().await.groups;
     let (details, replays) = reporter.details().await;
     let lag = lag::collect(&nodes, &streams).await;

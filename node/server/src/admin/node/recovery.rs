@@ -209,6 +209,7 @@ impl Reporter {
             r.members.nodes.iter().filter(|id| !voters.contains(id)).map(|id| name(*id)).collect()
         });
         let (phase, phase_why) = report::phase(&phase);
+        let phase_why = phase_why.or_else(|| self.meta.raft()?.transfer_failure(name));
         GroupReport {
             group: meta::GROUP.get(),
             stream: String::new(),

@@ -57,6 +57,25 @@ fn erased_entries_leave_live_and_recycled_files() {
 }
 
 #[test]
+fn no_group_is_spared_during_a_round() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    for raw in 1..=400 {
+        append(&wal, 2, vec![entry(2, raw, 1, 700)], Need::Synced);
+        wal.drive();
+    }
+    append_secret(&wal, 1);
+    let is_listed = |spared| {
+        let listed = wal.pinned_groups_except(&[group(spared)].into());
+        listed.iter().any(|pinned| pinned.group == group(2))
+    };
+    assert!(is_listed(3) && !is_listed(2));
+    wal.erase(group(1), index(1));
+    run_ticks(&wal, 2);
+    assert!(is_listed(2));
+}
+
+#[test]
 fn frequent_erasures_share_a_round() {
     let disk = SimDisk::new();
     let (wal, _) = open(&disk);

@@ -1,0 +1,81 @@
+//! Purges the Raft logs that keep old WAL segments from being freed.
+//!
+//! All groups share the WAL, so an idle group must drop the entries that it keeps for lagging followers. A group whose
+//! log is pinned for a member that catches up by snapshot is spared, for as long as the node can afford a longer WAL.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use headwater_core::ids::GroupId;
+use headwater_core::memory::{MemoryBudget, Pressure};
+use headwater_core::space::pinned_wal_bytes_max;
+use headwater_raft::RaftNet;
+
+use crate::meta::{self, Meta};
+use crate::runtime::TimeSlice;
+use crate::shard::LocalStreams;
+use crate::store::Store;
+use crate::store::space::Space;
+
+pub(crate) struct WalRelease {
+    store: Arc<Store>,
+    space: Arc<Space>,
+    budget: Arc<MemoryBudget>,
+    net: RaftNet,
+    meta: Arc<Meta>,
+    streams: Arc<LocalStreams>,
+}
+
+impl WalRelease {
+    pub(crate) fn new(
+        store: &Arc<Store>,
+        space: &Arc<Space>,
+        budget: &Arc<MemoryBudget>,
+        net: &RaftNet,
+        meta: &Arc<Meta>,
+        streams: &Arc<LocalStreams>,
+    ) -> Self {
+        Self {
+            store: Arc::clone(store),
+            space: Arc::clone(space),
+            budget: Arc::clone(budget),
+            net: net.clone(),
+            meta: Arc::clone(meta),
+            streams: Arc::clone(streams),
+        }
+    }
+
+    /// Call it every second. Entries that no checkpoint covers yet stay until a later call.
+    pub(super) async fn run_pass(&self) {
+        let pinned_groups = self.store.wal().pinned_groups_except(&self.spared());
+        self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));
+        let mut slice = TimeSlice::start();
+        for pinned in pinned_groups {
+            if pinned.group == meta::GROUP {
+                self.meta.replica().checkpoint();
+                if let (Some(raft), Some(upto)) = (self.meta.raft(), pinned.release_index) {
+                    raft.purge_log(upto).await;
+                }
+            } else {
+                self.streams.replicas().release_wal(&pinned).await;
+            }
+            slice.yield_if_spent().await;
+        }
+    }
+
+    fn spared(&self) -> BTreeSet<GroupId> {
+        let groups = self.net.pinned_logs();
+        if groups.is_empty() || self.may_grow() { groups } else { BTreeSet::new() }
+    }
+
+    /// A pin must never be the reason that the node rejects a publish, or that its WAL fails.
+    fn may_grow(&self) -> bool {
+        let (Some(space), Some(capacity)) = (self.space.report(), self.space.capacity()) else { return false };
+        let (wal, limit) = (self.store.wal().stats(), self.budget.limit());
+        wal.segment_bytes <= pinned_wal_bytes_max(capacity, space.free_bytes, space.min_free_bytes)
+            // Each segment is an open file. The WAL may have as many as the blocks.
+            && wal.segment_count <= self.store.wal().resources().stats().open_files_max
+            // Each entry has an index in memory.
+            && self.budget.used() < Pressure::Elevated.threshold(limit).midpoint(Pressure::High.threshold(limit))
+    }
+}
