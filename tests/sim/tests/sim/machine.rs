@@ -14,6 +14,7 @@ use headwater_core::catalog::Catalog;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_core::space::Room;
 use headwater_host::shard_threads::ShardThreads;
+use headwater_raft::RaftNet;
 use headwater_replica::Replica;
 use headwater_replica::ports::{CatalogAccess, Env, Peers};
 use headwater_replica::recorder::Start;
@@ -59,6 +60,7 @@ pub(crate) struct Parts {
     pub(crate) id: RaftNodeId,
     pub(crate) catalog: Arc<dyn CatalogAccess>,
     pub(crate) peers: Arc<dyn Peers>,
+    pub(crate) net: RaftNet,
 }
 
 impl Node {
@@ -110,6 +112,7 @@ impl Node {
             format!("--scrub-rate={}", 1_u64 << 50),
             "--memory-limit=0".to_owned(),
         ];
+        let flags = flags.into_iter().chain(settings.flags.iter().copied().map(str::to_owned));
         let command = NodeArgs::augment_args(clap::Command::new("node")).mut_args(|arg| arg.env(None));
         let args = NodeArgs::from_arg_matches(&command.get_matches_from(flags));
         load(args.expect("the flags parse")).expect("the flags are valid")
@@ -223,7 +226,8 @@ impl Machine for Node {
     }
 
     fn observe(&self, env: Env) -> Env {
-        let parts = Parts { id: env.node.id, catalog: Arc::clone(&env.catalog), peers: Arc::clone(&env.peers) };
+        let (catalog, peers) = (Arc::clone(&env.catalog), Arc::clone(&env.peers));
+        let parts = Parts { id: env.node.id, catalog, peers, net: env.net.clone() };
         assert!(self.parts.set(parts).is_ok(), "a process assembles one node");
         taps::attach(&self.this.upgrade().expect("it is in use"), env)
     }
