@@ -38,6 +38,8 @@ pub use op::{
     ConsumerId, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, UpdateConsumer, decode_ops, encode_ops,
 };
 pub use position::CheckedPosition;
+#[doc(hidden)]
+pub use pump::CarriedPull;
 pub use pump::{
     Ack, AckVerb, ConsumerEvent, ConsumerInfo, ConsumerPump, Delivery, EndReason, GroupRequest, Listeners, Notice, Pin,
     PullRequest, PumpAction, PumpSet, StreamTraits, Token, Tracking, Turn,

@@ -1,6 +1,7 @@
 //! Whole-consumer tests: a small stream, the replicated set, a pump, and a log between them.
 
 mod acks;
+mod carried;
 mod delivery;
 mod filters;
 mod image;

@@ -9,6 +9,7 @@
 
 mod acks;
 mod assign;
+mod carried;
 mod cursor;
 mod dead_letters;
 mod flight;
@@ -30,6 +31,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use hashbrown::HashSet;
 
+pub use self::carried::CarriedPull;
 use self::cursor::Cursor;
 pub use self::notice::{Listeners, Notice};
 pub use self::priority::{GroupRequest, Pin};

@@ -20,8 +20,8 @@ pub(super) struct Waiting {
     pub(super) bytes_left: Option<u64>,
     pub(super) no_wait: bool,
     pub(super) expires: Option<Timestamp>,
-    heartbeat_ns: Option<u64>,
-    last_sent: Timestamp,
+    pub(super) heartbeat_ns: Option<u64>,
+    pub(super) last_sent: Timestamp,
     /// Assigned and not sent yet.
     pub(super) unsent: u32,
     pub(super) sent_any: bool,
@@ -42,6 +42,25 @@ pub(super) enum Ending {
 }
 
 impl Waiting {
+    /// A limit of zero counts as none.
+    pub(super) fn new(request: PullRequest, group: GroupRequest, now: Timestamp) -> Self {
+        Self {
+            reply: request.reply,
+            remaining: request.batch.max(1),
+            bytes_left: request.max_bytes.filter(|bytes| *bytes > 0),
+            no_wait: request.no_wait,
+            expires: request.expires_ns.filter(|ns| *ns > 0).map(|ns| now.plus_ns(ns)),
+            heartbeat_ns: request.heartbeat_ns.filter(|ns| *ns > 0),
+            last_sent: now,
+            unsent: 0,
+            sent_any: false,
+            ending: None,
+            group,
+            subscribed_at: None,
+            is_endless: false,
+        }
+    }
+
     /// Whether the inbox has a subscriber. Asks only if subscriptions have changed.
     pub(super) fn has_subscriber(&mut self, listeners: &dyn Listeners) -> bool {
         let generation = listeners.generation();
@@ -50,7 +69,7 @@ impl Waiting {
             || listeners.has_subscriber(&self.reply)
     }
 
-    fn unserved(&self) -> Unserved {
+    pub(super) fn unserved(&self) -> Unserved {
         Unserved { messages: self.remaining, bytes: self.bytes_left.unwrap_or(0) }
     }
 
@@ -129,26 +148,29 @@ impl Requests {
     }
 
     pub(super) fn add(&mut self, request: PullRequest, group: GroupRequest, now: Timestamp) -> u64 {
-        let waiting = Waiting {
-            reply: request.reply,
-            remaining: request.batch.max(1),
-            bytes_left: request.max_bytes.filter(|bytes| *bytes > 0),
-            no_wait: request.no_wait,
-            expires: request.expires_ns.filter(|ns| *ns > 0).map(|ns| now.plus_ns(ns)),
-            heartbeat_ns: request.heartbeat_ns.filter(|ns| *ns > 0),
-            last_sent: now,
-            unsent: 0,
-            sent_any: false,
-            ending: None,
-            group,
-            subscribed_at: None,
-            is_endless: false,
-        };
+        let id = self.insert(Waiting::new(request, group, now));
+        self.order.push_back(id);
+        id
+    }
+
+    /// Takes out the request whose turn it is. It must have no unsent messages.
+    pub(super) fn pop_front(&mut self) -> Option<Waiting> {
+        let waiting = self.open.remove(&self.order.pop_front()?)?;
+        debug_assert_eq!(waiting.unsent, 0, "a request that leaves its pump awaits no entry");
+        Some(waiting)
+    }
+
+    /// Opens a request that is served next.
+    pub(super) fn push_front(&mut self, waiting: Waiting) {
+        let id = self.insert(waiting);
+        self.order.push_front(id);
+    }
+
+    fn insert(&mut self, waiting: Waiting) -> u64 {
         self.note_deadline(waiting.deadline());
         let id = self.next_id;
         self.next_id += 1;
         self.open.insert(id, waiting);
-        self.order.push_back(id);
         id
     }
 
