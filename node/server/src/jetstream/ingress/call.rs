@@ -79,7 +79,12 @@ impl Ingress {
             // The peer expects a leader's answer, and leadership may have moved.
             self.streams.note_change(stream);
         }
-        let attempt = self.streams.held().in_order(stream, lane, || self.try_call(account, stream, lane, &origin, msg));
+        let first = || self.try_call(account, stream, lane, &origin, msg);
+        // A peer's pull or ack must not wait behind those that a pause holds: it could not follow them to the next
+        // leader, because it is forwarded only once.
+        let overtakes =
+            lane == Lane::Consumer && matches!(origin, Origin::Peer) && self.streams.pauses().is_paused(stream);
+        let attempt = if overtakes { first() } else { self.streams.held().in_order(stream, lane, first) };
         if attempt == Attempt::Later {
             self.streams.hold(
                 stream,
