@@ -1,6 +1,8 @@
 //! Feeds arbitrary bytes to this crate's decoders, for fuzzing. See `headwater::decoders`.
 
 use bytes::Bytes;
+use headwater_core::consumer::CarriedPull;
+use headwater_core::ids::Timestamp;
 
 use super::forward::{AckBuilder, BatchBuilder, read_acks, read_batch};
 use crate::files::snapshot;
@@ -19,6 +21,11 @@ pub fn decode_any(bytes: &[u8]) {
             for message in &messages {
                 let reply = message.fast_reply.as_deref().or(message.wants_ack.then_some(b"_"));
                 written.push(reply, &message.subject, &message.headers, &message.payload);
+                // A leadership transfer sends waiting pulls as a payload.
+                if let Ok(pulls) = CarriedPull::decode_all(&message.payload, Timestamp::ZERO) {
+                    let again = CarriedPull::encode_all(&pulls, Timestamp::ZERO);
+                    assert_eq!(CarriedPull::decode_all(&again, Timestamp::ZERO).map(|all| all.len()), Ok(pulls.len()));
+                }
             }
             let (again_stream, again_batch, again) =
                 read_batch(written.finish()).expect("what was written can be read");

@@ -1,5 +1,6 @@
 //! The handle of an open replica.
 
+mod carried_pulls;
 mod consumers;
 mod copies;
 mod export;
@@ -18,6 +19,7 @@ use headwater_core::replica::lifecycle::Failure;
 use headwater_raft::{GroupState, RaftGroup};
 use headwater_storage::FileError;
 
+pub use self::carried_pulls::CarriedPulls;
 pub use self::transfer::Parked;
 use crate::driver::Driver;
 use crate::machine::failure_of;

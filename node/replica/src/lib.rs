@@ -60,6 +60,8 @@ pub use decode_any::decode_any;
 pub use files::export::Export;
 pub use files::{folders, log_check};
 pub use forward::PublishOutcome;
+#[doc(hidden)]
+pub use handle::CarriedPulls;
 pub use handle::{Parked, Replica};
 pub use machine::{CommandError, Receipt, View};
 pub use set::{Replicas, ServeError};

@@ -4,6 +4,7 @@
 //! Replicated and R1 streams apply entries through the same handlers; [`Log`] holds what differs.
 
 mod apply;
+mod carried_pulls;
 mod cold_reads;
 mod consumers;
 mod copies;
@@ -39,6 +40,7 @@ use headwater_raft::{Members, SnapshotHead};
 use headwater_storage::blocks::StreamStore;
 use tokio::time::Instant;
 
+pub(crate) use self::carried_pulls::end_pulls;
 use self::cold_reads::ColdReads;
 pub(crate) use self::cold_reads::Publisher;
 pub(crate) use self::consumers::OpsBatch;

@@ -189,6 +189,8 @@ pub enum PeerRequest {
     /// `stream u64`, answered with `index u64 | seq u64` by a leader that holds its lease. Format level 3.
     ReadIndex,
     /// One result of [`Replica::export_batches`]. Format level 3.
+    ///
+    /// From format level 4, it also carries waiting pulls to a new leader.
     OpenBatches,
 }
 

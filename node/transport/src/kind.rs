@@ -101,6 +101,7 @@ kinds! {
     /// `step u64 | stream u64 | pause u64 | term u64 | leader u64` of a leadership transfer. Format level 3.
     TransferStep = 0x48,
     /// Unfinished batches for a new leader, laid out as a [`Kind::PublishBatch`]. Format level 3.
+    /// From format level 4, it also carries waiting pulls.
     OpenBatches = 0x49,
     /// Wraps a message or request of [another account](crate::in_account) than the global one.
     InAccount = 0x50,

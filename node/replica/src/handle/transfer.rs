@@ -11,16 +11,20 @@ use crate::Replica;
 use crate::forward::{BatchBuilder, Forwarded};
 use crate::machine::Machine;
 
-// Exported batches are laid out as a publish batch whose number says what it holds.
+// A request to the next leader is laid out as a publish batch whose number says what it holds.
 /// The messages of uncommitted atomic batches.
 const ATOMIC: u64 = 0;
 /// Name, reply stem and progress of each fast-ingest batch.
 const FAST: u64 = 1;
+/// One message, whose payload is the waiting pulls. Format level 4.
+pub(super) const PULLS_OFFERED: u64 = 2;
+/// No message: the offered pulls may be served. Format level 4.
+pub(super) const PULLS_RELEASED: u64 = 3;
 /// A request ends with the message that takes it past this size.
 const REQUEST_BYTES: usize = 4 << 20;
 
 /// After this long the transfer continues without the step: a leader with a stalled disk or peer must still step down.
-const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Delivery resumes when this is dropped, if the replica still leads.
@@ -89,8 +93,20 @@ impl Replica {
         requests.into_iter().map(|(_, builder)| builder.finish()).collect()
     }
 
+    /// Answers a request of the former leader. `None` if it is rejected.
+    pub(crate) fn import(&self, kind: u64, parts: &[Forwarded]) -> Option<Bytes> {
+        match (kind, parts) {
+            (PULLS_OFFERED, [offer]) => self.keep_offered_pulls(&offer.payload),
+            (PULLS_RELEASED, []) => {
+                self.0.turn(Machine::serve_offered_pulls);
+                Some(Bytes::new())
+            }
+            _ => self.import_batches(kind, parts).then(Bytes::new),
+        }
+    }
+
     /// False if this replica does not lead, or the parts are not what [`export_batches`](Self::export_batches) writes.
-    pub(crate) fn import_batches(&self, kind: u64, parts: &[Forwarded]) -> bool {
+    fn import_batches(&self, kind: u64, parts: &[Forwarded]) -> bool {
         parts.iter().all(|Forwarded { subject, headers, payload, .. }| match kind {
             ATOMIC => self.publish(subject, headers, payload, None),
             FAST => self.0.turn(|machine, _| machine.import_fast_batch([subject, headers, payload], self.0.now())),

@@ -5,15 +5,15 @@ use std::any::Any;
 use std::collections::BTreeMap;
 
 use headwater_core::consumer::{
-    ConsumerEffects, ConsumerId, ConsumerPump, ConsumerState, CreateOutcome, EndReason, Pending, PumpAction, PumpSet,
-    StreamTraits, Token, Tracking,
+    CarriedPull, ConsumerEffects, ConsumerId, ConsumerPump, ConsumerState, CreateOutcome, EndReason, Pending,
+    PumpAction, PumpSet, StreamTraits, Token, Tracking,
 };
 use headwater_core::frame::Frame;
 use headwater_core::ids::Timestamp;
 use headwater_core::memory::GroupBudget;
 use headwater_core::stream::{Applied, Retention, StreamEvent, StreamState};
 
-use super::{Advisory, Effect, Effects};
+use super::{Advisory, Effect, Effects, end_pulls};
 
 /// A new push consumer waits at most this long for its creation to be answered, since clients take the answer's
 /// `num_pending` for the number of messages to expect.
@@ -27,6 +27,8 @@ pub(crate) struct Pumps {
     /// A change away from limits retention is in flight. Consumer positions will then decide which messages are
     /// removed, so new consumers must log their position already.
     pub(super) leaves_limits: bool,
+    /// The pulls that a former leader has offered and not yet released. `None` until the term's first offer.
+    pub(super) offered: Option<Vec<CarriedPull>>,
 }
 
 impl Pumps {
@@ -37,7 +39,8 @@ impl Pumps {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Self {
-        let mut pumps = Self { set: PumpSet::default(), watches: BTreeMap::new(), has_peers, leaves_limits: false };
+        let mut pumps =
+            Self { set: PumpSet::default(), watches: BTreeMap::new(), has_peers, leaves_limits: false, offered: None };
         pumps.set.set_budget(budget.clone());
         for (id, consumer) in state.consumers().iter() {
             pumps.insert(state, ConsumerPump::start(id, pumps.tracking(state, consumer), consumer, now), fx);
@@ -47,6 +50,7 @@ impl Pumps {
     }
 
     pub(super) fn end(self, why: EndReason, fx: &mut Effects) {
+        end_pulls(self.offered.unwrap_or_default(), fx);
         for pump in self.set.into_pumps() {
             end_pump(pump, why, fx);
         }

@@ -61,7 +61,7 @@ impl Replicas {
             }
             PeerRequest::OpenBatches => {
                 let (_, kind, parts) = read_batch(body).map_err(|_| malformed())?;
-                leader()?.import_batches(kind, &parts).then(Bytes::new).ok_or_else(malformed)
+                leader()?.import(kind, &parts).ok_or_else(malformed)
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Planned leadership transfers that publishers do not notice.
+//! Planned leadership transfers that publishers and ordered consumers do not notice.
 //!
 //! A plain Raft transfer would fail the publishes that are in flight. So the leader first pauses the stream:
 //!
 //! 1. Every node holds new requests for the stream (see [`super::pauses`]).
 //! 2. The leader answers the requests that are in flight.
 //! 3. Leadership moves, and the *open batches* (unfinished atomic and fast-ingest batch publishes) are sent to the new
-//!    leader.
+//!    leader. From format level 4, so are the waiting pulls of consumers without acks.
 //! 4. The pause ends, and the held requests go to the new leader.
 //!
 //! No publish is sent twice, so a step that times out cannot cause a duplicate. The transfer is safe without the pause,
@@ -256,6 +256,7 @@ impl Leadership {
         let _parked = replica.park_consumers();
         let pause = self.quiesce(replica).await;
         let batches = replica.export_batches();
+        let mut pulls = self.formats.allows(FormatLevel::FOUR).then(|| replica.take_pulls());
         self.move_to(raft, to).await?;
         let elected = || self.routes.announcement(stream).filter(|announcement| announcement.term > term);
         until(|| !replica.leads() && elected().is_some()).await;
@@ -266,7 +267,14 @@ impl Leadership {
                     break;
                 }
             }
+            // They are older than the pulls that the pause holds, so they go first.
+            if let Some(pulls) = &mut pulls
+                && let Err(error) = pulls.send_to(node).await
+            {
+                tracing::warn!(stream = name, %error, "waiting pulls may not have reached the new leader");
+            }
         }
+        drop(pulls);
         drop(pause);
         if self.shutdown.requested.is_cancelled() {
             // Clients are disconnected next. The first round waits until their held publishes are forwarded, and the

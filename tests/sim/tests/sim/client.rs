@@ -11,7 +11,7 @@ use headwater_sim::{random, sleep_ms};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-pub(crate) use self::connection::{Connection, Message};
+pub(crate) use self::connection::{Connection, Inbox, Message};
 use crate::world::World;
 
 /// How long a client waits for an answer, unless it has a reason to wait longer.

@@ -2,6 +2,7 @@
 //!
 //! The invariants hold throughout each scenario, and every stream is audited at its end.
 
+mod carried_pulls;
 mod crashes;
 mod creation;
 mod damage;

@@ -1,4 +1,4 @@
-//! Publishers that never retry notice nothing of a planned leadership transfer.
+//! Publishers that never retry and ordered consumers notice nothing of a planned leadership transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -123,6 +123,30 @@ fn open_batches_move_with_the_leadership() {
         }
         let (began, ended) = (json_of(&next(&mut fast_acks).await?), json_of(&next(&mut fast_acks).await?));
         ensure!(began["type"] == "ack" && ended["count"] == 3 && ended["seq"] == 3, "{began} {ended}");
+        Ok(())
+    });
+}
+
+#[test]
+fn one_pull_of_an_ordered_consumer_outlasts_several_leaders() {
+    run(async |cluster| {
+        let client = cluster.client(0).await?;
+        call(&client, "STREAM.CREATE.S", json!({ "name": "S", "num_replicas": 3 })).await?;
+        cluster.wait_all_recovered(RECOVERED).await?;
+        let config = json!({ "name": "C", "deliver_policy": "all", "ack_policy": "none", "mem_storage": true,
+            "num_replicas": 1, "inactive_threshold": 300_000_000_000_u64 });
+        call(&client, "CONSUMER.CREATE.S.C", json!({ "stream_name": "S", "config": config })).await?;
+        // The SDK's own ordered consumer would hide a status 409 by pulling again.
+        let inbox = client.new_inbox();
+        let mut deliveries = client.subscribe(inbox.clone()).await?;
+        client.publish_with_reply("$JS.API.CONSUMER.MSG.NEXT.S.C", inbox, "10".into()).await?;
+        for seq in 1..=4_usize {
+            client.request("S", "x".into()).await?;
+            let message = next(&mut deliveries).await?;
+            let expected = format!("$JS.ACK.S.C.1.{seq}.{seq}.");
+            ensure!(message.reply.as_ref().is_some_and(|reply| reply.starts_with(&expected)), "{seq}: {message:?}");
+            cluster.lead("S", seq % 3).await?;
+        }
         Ok(())
     });
 }
