@@ -288,7 +288,20 @@ impl RaftGroup {
             spawn(super::doubt_poll::resolve(member, wal, group));
         }
         let was_rejected = Arc::default();
-        Ok(Self { raft, receiver, net, kind, group, raft_id, shared, incoming, closed, was_rejected, containment, pins })
+        Ok(Self {
+            raft,
+            receiver,
+            net,
+            kind,
+            group,
+            raft_id,
+            shared,
+            incoming,
+            closed,
+            was_rejected,
+            containment,
+            pins,
+        })
     }
 
     pub fn group(&self) -> GroupId {

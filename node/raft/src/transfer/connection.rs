@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use headwater_transport::Socket;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 /// A peer that neither accepts nor sends a chunk for this long is considered dead.
