@@ -238,13 +238,17 @@ fn publishes_are_answered_when_no_replica_can_write() {
         for node in 0..3 {
             cluster.set_faults(node, "write streams/ fail ENOSPC")?;
         }
-        for node in 0..3 {
+        let publish_at = async |node: usize| {
             let client = cluster.client(node).await?;
             for subject in ["ONE.x", "THREE.x"] {
                 let answer = ask(&client, subject, "x").await?;
                 ensure!(is_unavailable(&answer), "{subject}: {answer:?}");
             }
-        }
+            anyhow::Ok(())
+        };
+        // These make the replicas fail. Later publishes may be held for seconds, because the nodes are up.
+        publish_at(0).await?;
+        tokio::try_join!(publish_at(1), publish_at(2))?;
         Ok(())
     });
 }
