@@ -56,6 +56,45 @@ fn a_forwarded_publish_is_stored_without_a_link_for_its_ack() {
 }
 
 #[test]
+fn publishes_during_an_election_are_held_and_stored_in_order() {
+    const COUNT: u64 = 100;
+    run(async |cluster| {
+        cluster.create_stream(Cluster::stream_config("S", 3)).await?;
+        cluster.wait_replicas("S").await?;
+        let leader = cluster.leader_of("S").await?;
+        let (entry, voter) = ((leader + 1) % 3, (leader + 2) % 3);
+        let client = cluster.client(entry).await?;
+        let inbox = client.new_inbox();
+        let mut acks = client.subscribe(format!("{inbox}.*")).await?;
+        // No election ends before this node resumes. Its link stays up, so the stream still has a majority.
+        cluster.pause(voter)?;
+        cluster.kill9(leader)?;
+        // An earlier publish could be forwarded to the dead leader, and is then never repeated.
+        let routez = format!("{}/routez", cluster.nodes()[entry].http());
+        let has_noticed = async |_: &mut Cluster| {
+            let routes: Value = reqwest::get(&routez).await?.json().await?;
+            ensure!(routes["num_routes"] == 1, "{routes}");
+            Ok(())
+        };
+        cluster.until(RECOVERED, "the link to the leader is down", has_noticed).await?;
+        for seq in 1..=COUNT {
+            client.publish_with_reply("S.key", format!("{inbox}.{seq}"), "x".into()).await?;
+        }
+        // This answer shows that the node has read them all.
+        ensure!(is_unavailable(&ask(&client, "nobody", "").await?));
+        cluster.cont(voter)?;
+        for seq in 1..=COUNT {
+            let ack = next(&mut acks).await.with_context(|| format!("publish {seq}"))?;
+            let is_in_order = ack.subject.as_str() == format!("{inbox}.{seq}") && json_of(&ack)["seq"] == seq;
+            ensure!(is_in_order, "publish {seq}: {ack:?}");
+        }
+        let state = call(&client, "STREAM.INFO.S", Value::Null).await?["state"].take();
+        ensure!(state["messages"] == COUNT, "{state}");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_delete_or_purge_with_an_unknown_outcome_is_not_repeated() {
     run(async |cluster| {
         cluster.create_stream(Cluster::stream_config("S", 3)).await?;
