@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use headwater_cluster_tests::Cluster;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,6 +19,36 @@ pub(crate) async fn status_is(cluster: &Cluster, node: usize, path: &str, wanted
     let (status, body) = (answer.status(), answer.text().await?);
     ensure!(status == wanted, "{path}: {status} {body}");
     Ok(())
+}
+
+/// Waits until a node fails a probe for this reason.
+pub(crate) async fn wait_until_failing(
+    cluster: &mut Cluster,
+    node: usize,
+    path: &str,
+    reason: &str,
+) -> anyhow::Result<()> {
+    let url = format!("{}{path}", cluster.nodes()[node].http());
+    let fails = async |_: &mut Cluster| {
+        let answer = reqwest::get(&url).await?;
+        let (status, body) = (answer.status(), answer.text().await?);
+        ensure!(status == 503 && body.contains(reason), "{status} {body}");
+        Ok(())
+    };
+    cluster.until(RECOVERED * 2, &format!("n{} fails {path} with {reason:?}", node + 1), fails).await
+}
+
+/// Waits until every node passes `/healthz` and `/readyz`.
+pub(crate) async fn wait_until_healthy(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let pass = async |cluster: &mut Cluster| {
+        for node in 0..cluster.nodes().len() {
+            for path in ["/healthz", "/readyz"] {
+                status_is(cluster, node, path, 200).await.with_context(|| format!("n{}", node + 1))?;
+            }
+        }
+        Ok(())
+    };
+    cluster.until(RECOVERED * 2, "all nodes are healthy", pass).await
 }
 
 async fn copy_delayed(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {

@@ -1,13 +1,15 @@
 //! Partitions between nodes that clients still reach, and nodes whose address changes. The simulator tries more shapes
 //! of partition.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use headwater_audit::{Ledger, Outcome};
-use headwater_cluster_tests::{Cluster, Load, LoadOptions, Stopwatch, api};
+use headwater_audit::{Ledger, Outcome, Verifier};
+use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Stopwatch, api};
 use serde_json::json;
 
+use super::links::{status_is, wait_until_failing, wait_until_healthy};
 use crate::{RECOVERED, is_long, resumed, run_on, sleep};
 
 const STREAM: &str = "CUT";
@@ -41,22 +43,14 @@ async fn wait_for_progress(
         .await
 }
 
-/// Cuts the directed links `cuts` for a while. Clients of the nodes `served` must make progress within `limit`, and
-/// keep doing so. After the partition heals, all clients must.
-async fn cut(
-    cluster: &mut Cluster,
-    ledger: &Ledger,
-    cuts: &[(usize, usize)],
-    served: &[usize],
-    limit: Duration,
-) -> anyhow::Result<()> {
-    for (from, to) in cuts {
-        cluster.cut(*from, *to)?;
-    }
-    wait_for_progress(cluster, ledger, served, limit).await?;
-    sleep(3000).await;
-    wait_for_progress(cluster, ledger, served, resumed(cluster)).await.context("some seconds later")?;
-    heal(cluster, ledger).await
+/// Creates the stream, and starts one publisher on each node.
+async fn start_load(cluster: &mut Cluster, ledger: &Ledger) -> anyhow::Result<Load> {
+    cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
+    let mut options = LoadOptions::on(STREAM).publishers(3).rate(150.0);
+    options.each_with_one_node = true;
+    let load = Load::start(cluster, STREAM, ledger, options).await?;
+    wait_for_progress(cluster, ledger, &[0, 1, 2], RECOVERED).await?;
+    Ok(load)
 }
 
 async fn heal(cluster: &mut Cluster, ledger: &Ledger) -> anyhow::Result<()> {
@@ -70,20 +64,17 @@ fn both_ways(one: usize, other: usize) -> [(usize, usize); 2] {
     [(one, other), (other, one)]
 }
 
-/// In each partition, the nodes with a quorum keep serving, and an isolated leader acknowledges and answers nothing. In
-/// the end, every node has every acknowledged message exactly once.
+/// The nodes with a quorum keep serving. The isolated leader acknowledges and answers nothing, is not ready, and
+/// disconnects its clients. In the end, every node has every acknowledged message exactly once.
 #[test]
 fn a_majority_serves_through_a_partition_and_an_isolated_leader_does_not() {
     run_on(Cluster::on_networks(), async |cluster| {
-        cluster.create_stream(Cluster::stream_config(STREAM, 3)).await?;
         let ledger = Ledger::new();
-        let mut options = LoadOptions::on(STREAM).publishers(3).rate(150.0);
-        options.each_with_one_node = true;
-        let load = Load::start(cluster, STREAM, &ledger, options).await?;
-        wait_for_progress(cluster, &ledger, &[0, 1, 2], RECOVERED).await?;
+        let load = start_load(cluster, &ledger).await?;
 
         let leader = cluster.leader_of(STREAM).await?;
         let others = [(leader + 1) % 3, (leader + 2) % 3];
+        let stranded = cluster.client(leader).await?;
         for (from, to) in others.into_iter().flat_map(|other| both_ways(leader, other)) {
             cluster.cut(from, to)?;
         }
@@ -94,21 +85,67 @@ fn a_majority_serves_through_a_partition_and_an_isolated_leader_does_not() {
         let answer = api(&cluster.client(leader).await?, &format!("STREAM.MSG.GET.{STREAM}"), &get).await;
         ensure!(answer.as_ref().is_err() || answer.as_ref().is_ok_and(|a| !a["error"].is_null()), "{answer:?}");
         sleep(2000).await;
+        if cluster.is_headwater() {
+            // It hears no peer to compare itself with, so it does not count as unfit.
+            wait_until_failing(cluster, leader, "/readyz", "no leader with a quorum").await?;
+            for other in others {
+                status_is(cluster, other, "/readyz", 200).await?;
+            }
+            let was_disconnected = async |_: &mut Cluster| {
+                ensure!(stranded.statistics().connects.load(Ordering::Relaxed) > 1, "it has its first connection");
+                Ok(())
+            };
+            cluster.until(RECOVERED * 2, "a client of the isolated node reconnects", was_disconnected).await?;
+        }
         let since = acknowledged_by(&ledger, leader) - alone;
         ensure!(since == 0, "an isolated leader acknowledged {since}");
         heal(cluster, &ledger).await?;
 
-        if is_long() {
-            let leader = cluster.leader_of(STREAM).await?;
-            let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
-            let limit = resumed(cluster);
-            let around = cut(cluster, &ledger, &both_ways(leader, one), &[leader, other], limit).await;
-            around.context("the leader and one follower do not hear each other")?;
-        }
-
         load.finish().await?;
         cluster.wait_replicas(STREAM).await?;
         cluster.audit(STREAM, &ledger).await?;
+        Ok(())
+    });
+}
+
+/// The leader and one follower do not hear each other. Both report that in `/healthz`, but stay ready.
+#[test]
+fn with_one_link_cut_the_third_node_leads_and_all_clients_are_served() {
+    run_on(Cluster::on_networks(), async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        let ledger = Ledger::new();
+        let load = start_load(cluster, &ledger).await?;
+        let leader = cluster.leader_of(STREAM).await?;
+        let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        for (from, to) in both_ways(leader, follower) {
+            cluster.cut(from, to)?;
+        }
+        let leads = async |cluster: &mut Cluster| {
+            let recovery = cluster.recovery(third).await?;
+            let role = &recovery.stream(STREAM).context("no replica")?.role;
+            ensure!(role == "Leader", "it is a {role}");
+            Ok(())
+        };
+        cluster.until(RECOVERED * 2, "the third node leads", &leads).await?;
+        for node in [leader, follower] {
+            wait_until_failing(cluster, node, "/healthz", "no working link").await?;
+        }
+        // The long form outlasts the time after which a node that is cut off disconnects its clients.
+        for _ in 0..if is_long() { 15 } else { 2 } {
+            wait_for_progress(cluster, &ledger, &[0, 1, 2], RECOVERED).await?;
+            for node in 0..3 {
+                status_is(cluster, node, "/readyz", 200).await.with_context(|| format!("n{}", node + 1))?;
+            }
+        }
+        leads(cluster).await.context("the third node has not kept the leadership")?;
+        heal(cluster, &ledger).await?;
+        wait_until_healthy(cluster).await?;
+
+        load.finish().await?;
+        cluster.wait_replicas(STREAM).await?;
+        cluster.audit_with(Verifier::new().ways(&DIRECT_VIEWS), STREAM, &ledger).await?;
         Ok(())
     });
 }
@@ -121,7 +158,7 @@ fn a_moved_node_serves_while_dns_still_has_its_old_address() {
         cluster.stop(2)?;
         cluster.move_away(2)?;
         cluster.restart(2)?;
-        let is_ready = async |c: &mut Cluster| super::links::status_is(c, 2, "/readyz", 200).await;
+        let is_ready = async |c: &mut Cluster| status_is(c, 2, "/readyz", 200).await;
         cluster.until(RECOVERED, "it is ready", is_ready).await?;
         let ack = cluster.client(2).await?.request(format!("{STREAM}.key"), "x".into()).await?;
         ensure!(super::answers::json_of(&ack)["seq"] == 1, "{ack:?}");
