@@ -10,6 +10,7 @@ use headwater_cluster_tests::{Cluster, api};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
+use crate::replication::links::{status_is, wait_until_failing, wait_until_healthy};
 use crate::{RECOVERED, run, run_on, sleep};
 
 /// Longer than an election timeout.
@@ -155,6 +156,42 @@ fn hung_writes_on_every_node_stop_neither_pings_nor_heartbeats() {
         let ack = ack.await?;
         ensure!(ack.contains(r#""seq":1"#), "{ack}");
         Ok(())
+    });
+}
+
+#[test]
+fn a_leader_with_a_hung_disk_hands_over_and_still_forwards() {
+    run(async |cluster| {
+        cluster.create_stream(Cluster::stream_config("HUNG", 3)).await?;
+        cluster.wait_replicas("HUNG").await?;
+        let hung = cluster.leader_of("HUNG").await?;
+        let (client, others) = (cluster.client(hung).await?, [(hung + 1) % 3, (hung + 2) % 3]);
+        cluster.set_faults(hung, "any / hang")?;
+        // A node notices the hang only when a write waits.
+        client.publish("HUNG.a", "stuck".into()).await?;
+        let has_moved = async |cluster: &mut Cluster| {
+            let mut roles = Vec::new();
+            for node in others {
+                roles.push(cluster.recovery(node).await?.stream("HUNG").context("no replica")?.role.clone());
+            }
+            ensure!(roles.iter().any(|role| role == "Leader"), "they are {roles:?}");
+            Ok(())
+        };
+        cluster.until(TIMEOUT, "another node leads", has_moved).await?;
+        for path in ["/healthz", "/readyz"] {
+            wait_until_failing(cluster, hung, path, "the disk hangs").await?;
+        }
+        ensure!(metric(cluster, hung, "headwater_unfit_to_lead").await? == 1.0);
+        expect(&client, "HUNG.b", "forwarded", r#""seq":"#).await?;
+        for node in others {
+            status_is(cluster, node, "/readyz", 200).await?;
+        }
+
+        cluster.no_faults(hung)?;
+        wait_until_healthy(cluster).await?;
+        ensure!(metric(cluster, hung, "headwater_unfit_to_lead").await? == 0.0);
+        cluster.wait_replicas("HUNG").await?;
+        expect(&client, "$JS.API.DIRECT.GET.HUNG.HUNG.b", "", "forwarded").await
     });
 }
 

@@ -3,7 +3,7 @@
 pub(crate) mod answers;
 mod catch_up;
 mod clocks;
-mod links;
+pub(crate) mod links;
 mod membership;
 mod partitions;
 mod rejoin;
