@@ -339,15 +339,16 @@ impl RaftGroup {
     #[doc(hidden)]
     pub fn state_and_lease_ms(&self) -> (GroupState, u64) {
         let (now, state) = (tokio::time::Instant::now(), self.state());
+        let lease = Timing::of(self.kind).lease;
         let promise_ms = |voter| {
             let acked = state.heard_ms.iter().find(|(id, _)| *id == voter);
             match acked.zip(self.net.node_of(self.group, voter)) {
                 _ if voter == self.raft_id => u64::MAX,
-                Some(((_, ms), node)) => follower_promise_ms(*ms, self.shared.liveness.support(node, now)),
+                Some(((_, ms), node)) => follower_promise_ms(*ms, self.shared.liveness.support(node, now), lease),
                 None => 0,
             }
         };
-        let by_raft = state.quorum_contact().lease_left_ms(Timing::of(self.kind).lease);
+        let by_raft = state.quorum_contact().lease_left_ms(lease);
         let lease_ms = by_raft.min(quorum_promise_ms(&state.members.configs, promise_ms));
         (state, lease_ms)
     }

@@ -15,7 +15,7 @@ pub const PROMISE_MS_MIN: u64 = 400;
 /// No promise is longer, because Raft's own promise ends then.
 pub const PROMISE_MS_MAX: u64 = 1_500;
 /// Whatever its node has withdrawn, a member helps no election for this long after a request from its leader. That
-/// keeps a group available while only the probes fail.
+/// keeps a busy or sleeping group's leader while only the probes fail. A group that sends only heartbeats has gaps.
 pub const CONTACT_PROMISE_MS: u64 = 300;
 
 /// The part of a promise that its receiver counts on. The rest allows for clocks that run at different rates.
@@ -53,11 +53,13 @@ pub struct Support {
 }
 
 /// How much longer a follower helps no election, given the age of the newest request that it has acknowledged.
-/// `support` is `None` if its node was never probed, and so follows Raft's own timeouts.
-pub fn follower_promise_ms(acked_ms_ago: u64, support: Option<Support>) -> u64 {
-    let Some(support) = support else { return u64::MAX };
+/// `support` is `None` if its node was never probed. No promise stops Raft's own timeouts, which allow `lease_ms`.
+pub fn follower_promise_ms(acked_ms_ago: u64, support: Option<Support>, lease_ms: u64) -> u64 {
+    let by_raft = lease_ms.saturating_sub(acked_ms_ago);
+    let Some(support) = support else { return by_raft };
     let by_contact = reliable_ms(CONTACT_PROMISE_MS).saturating_sub(acked_ms_ago);
-    if acked_ms_ago < support.age_ms { by_contact.max(support.left_ms) } else { by_contact }
+    let by_probes = if acked_ms_ago < support.age_ms { support.left_ms } else { 0 };
+    by_raft.min(by_contact.max(by_probes))
 }
 
 /// How long a majority of every set of voters keeps its promise.
@@ -77,11 +79,17 @@ mod tests {
     #[test]
     fn a_promise_extends_only_acknowledgements_since_it_began() {
         let support = |age_ms, left_ms| Some(Support { age_ms, left_ms });
-        assert_eq!(follower_promise_ms(500, support(501, 200)), 200);
-        assert_eq!(follower_promise_ms(500, support(500, 200)), 0, "the follower may have voted in between");
-        assert_eq!(follower_promise_ms(500, support(9000, 0)), 0);
-        assert_eq!(follower_promise_ms(100, support(0, 0)), 182, "a recent request is promise enough");
-        assert_eq!(follower_promise_ms(500, None), u64::MAX);
+        assert_eq!(follower_promise_ms(500, support(501, 200), 900), 200);
+        assert_eq!(follower_promise_ms(500, support(500, 200), 900), 0, "the follower may have voted in between");
+        assert_eq!(follower_promise_ms(500, support(9000, 0), 900), 0);
+        assert_eq!(follower_promise_ms(100, support(0, 0), 900), 182, "a recent request is promise enough");
+    }
+
+    #[test]
+    fn no_promise_outlasts_the_raft_lease_of_the_same_follower() {
+        for support in [None, Some(Support { age_ms: 9_000, left_ms: 375 })] {
+            assert_eq!([800, 2_000].map(|acked_ms_ago| follower_promise_ms(acked_ms_ago, support, 900)), [100, 0]);
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use clap::{Args as _, FromArgMatches as _};
 use headwater_core::catalog::Catalog;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
 use headwater_core::space::Room;
 use headwater_host::shard_threads::ShardThreads;
@@ -96,6 +97,8 @@ impl Node {
     fn config(&self) -> NodeConfig {
         let (addr, settings) = (|port| Net::addr(self.host, port), &self.world.settings);
         let peers = self.world.hosts().map(|host| format!("{}={}", name_of(host), Net::addr(host, CLUSTER_PORT)));
+        let format_level =
+            if self.host < settings.unpinned_hosts { FormatLevel::NEWEST } else { settings.format_level };
         let flags = [
             "node".to_owned(),
             format!("--name={}", name_of(self.host)),
@@ -106,7 +109,7 @@ impl Node {
             format!("--store-dir={}", store_path("").display()),
             format!("--threads={}", self.world.host(self.host).threads),
             format!("--balance={}", if settings.balances { "all" } else { "none" }),
-            format!("--format-level={}", settings.format_level),
+            format!("--format-level={format_level}"),
             format!("--scrub-every={}s", settings.scrub_every_s),
             // The scrubber throttles itself by sleeping on the real clock.
             format!("--scrub-rate={}", 1_u64 << 50),

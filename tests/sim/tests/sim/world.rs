@@ -49,6 +49,8 @@ pub(crate) struct Settings {
     pub(crate) balances: bool,
     pub(crate) disturbs_bootstrap: bool,
     pub(crate) format_level: FormatLevel,
+    /// The first so many hosts are not pinned to `format_level`.
+    pub(crate) unpinned_hosts: usize,
     pub(crate) scrub_every_s: u64,
     /// The clocks of a majority are ahead of the true time by at most this.
     pub(crate) skew_ms: u64,
@@ -67,6 +69,7 @@ impl Settings {
             balances: false,
             disturbs_bootstrap: false,
             format_level: FormatLevel::NEWEST,
+            unpinned_hosts: 0,
             scrub_every_s: 86_400,
             skew_ms: 0,
             log_entries_to_keep: random::pick(&[1, 8, 64, 256]),

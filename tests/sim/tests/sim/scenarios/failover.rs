@@ -1,6 +1,7 @@
 //! How long clients of the other nodes wait when a leader's node fails, and that a slow network is no failure.
 
 use anyhow::ensure;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Term;
 
 use super::sleep::{sleeping, watch_leases};
@@ -183,8 +184,7 @@ fn a_leader_whose_probes_alone_fail_stays_and_serves_reads() {
 
 #[test]
 fn below_format_level_4_followers_wait_for_the_election_timeout() {
-    let settings =
-        || Settings { format_level: headwater_core::format_level::FormatLevel::new(3), ..Settings::quiet(3) };
+    let settings = || Settings { format_level: FormatLevel::new(3), ..Settings::quiet(3) };
     each_with(settings, [()], async |world, ()| {
         let stream = settled(world).await?;
         let leader = stream.leader()?;
@@ -194,5 +194,26 @@ fn below_format_level_4_followers_wait_for_the_election_timeout() {
         world.until(RESUMED_MS, "another member leads", || stream.leader().is_ok()).await?;
         world.start(leader);
         Ok(())
+    });
+}
+
+/// The pinned follower never withdraws a promise, but it has long been free to vote.
+#[test]
+fn a_follower_that_has_lost_its_leader_adds_nothing_to_the_lease() {
+    let settings = || Settings { format_level: FormatLevel::new(3), unpinned_hosts: 2, ..Settings::quiet(3) };
+    each_with(settings, [(); 3], async |world, ()| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        transfer(&stream, 0).await?;
+        let cut = |other| [(0, other), (other, 0)].into_iter().for_each(|(from, to)| world.net.cut(from, to));
+        let load = SteadyLoad::through(&stream, 0).await?;
+        load.start();
+        cut(2);
+        world.run_for(3_000).await?;
+        ensure!(stream.leader()? == 0);
+        cut(1);
+        watch_leases(&stream, 1_200).await?;
+        ensure!(stream.leader()? == 1, "the takeover has failed");
+        world.heal();
+        load.stop().await.map(drop)
     });
 }
