@@ -26,13 +26,15 @@ pub struct Condition {
     pub is_unfit: bool,
 }
 
-/// Why a node is unfit.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// Why a node is unfit. Of several faults, the last counts.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub enum Fault {
-    /// Its WAL hangs, or is much slower than a peer's.
-    SlowDisk,
     /// A peer reaches more nodes.
     MissingLinks,
+    /// Its WAL hangs, or is much slower than a peer's.
+    SlowDisk,
+    /// A peer reaches a majority of the cluster, and this node does not.
+    CutOff,
 }
 
 impl Condition {
@@ -52,9 +54,8 @@ impl Condition {
         self.is_unfit && self.disk_delay_ms >= HUNG_DISK_MS
     }
 
-    /// Whether this node is unfit and reaches no majority of a cluster of `members`.
-    pub fn is_cut_off(self, members: usize) -> bool {
-        self.is_unfit && 2 * (usize::from(self.links) + 1) <= members
+    fn reaches_a_majority_of(self, members: usize) -> bool {
+        2 * (usize::from(self.links) + 1) > members
     }
 }
 
@@ -89,15 +90,17 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Compares this node with the peers that it hears, and returns the fault that counts.
-    pub fn poll(&mut self, own: Condition, peers: impl IntoIterator<Item = Condition>) -> Option<Fault> {
-        let faults = peers.into_iter().filter_map(|peer| own.fault_beside(peer));
-        let found = faults.min_by_key(|fault| *fault != Fault::SlowDisk);
-        let needed_ms = match (self.fault, found) {
-            (None, Some(Fault::SlowDisk)) => 500,
-            (None, Some(Fault::MissingLinks)) => 1_500,
-            (Some(_), None) => 1_000,
-            (None, None) | (Some(_), Some(_)) => 0,
+    /// Compares this node with the peers that it hears in a cluster of `members`, and returns the fault that counts.
+    pub fn poll(&mut self, own: Condition, peers: &[Condition], members: usize) -> Option<Fault> {
+        let is_cut_off =
+            !own.reaches_a_majority_of(members) && peers.iter().any(|peer| peer.reaches_a_majority_of(members));
+        let faults = peers.iter().filter_map(|peer| own.fault_beside(*peer));
+        let found = faults.chain(is_cut_off.then_some(Fault::CutOff)).max();
+        let needed_ms = match found {
+            _ if found == self.fault => 0,
+            Some(Fault::SlowDisk) => 500,
+            Some(Fault::MissingLinks | Fault::CutOff) => 1_500,
+            None => 1_000,
         };
         self.contradicted_ms += POLL_MS;
         if self.contradicted_ms >= needed_ms {
@@ -120,7 +123,7 @@ mod tests {
         let (mut delay, mut verdict) = (DiskDelay::default(), Verdict::default());
         (0..60_000).step_by(POLL_MS as usize).find(|now_ms| {
             let outstanding = (*now_ms < lasting_ms).then(|| u64::from(now_ms / sync_ms));
-            verdict.poll(node(delay.poll([None, outstanding]), 2), [node(0, 2)]).is_some()
+            verdict.poll(node(delay.poll([None, outstanding]), 2), &[node(0, 2)], 3).is_some()
         })
     }
 
@@ -153,9 +156,20 @@ mod tests {
     #[test]
     fn a_link_that_a_peer_gains_a_moment_earlier_is_no_fault() {
         let mut verdict = Verdict::default();
-        let mut after = |polls, links| (0..polls).map(|_| verdict.poll(node(0, links), [node(0, 2)])).last().flatten();
+        let mut after =
+            |polls, links| (0..polls).map(|_| verdict.poll(node(0, links), &[node(0, 2)], 3)).last().flatten();
         assert_eq!([after(14, 1), after(1, 2), after(14, 1)], [None; 3]);
         assert_eq!([after(1, 1), after(9, 2)], [Some(Fault::MissingLinks); 2]);
         assert_eq!(after(1, 2), None);
+    }
+
+    #[test]
+    fn a_node_is_cut_off_only_beside_a_peer_with_a_majority_and_not_by_one_late_probe() {
+        let mut verdict = Verdict::default();
+        let mut after = |polls, own, peer| (0..polls).map(|_| verdict.poll(own, &[peer], 5)).last().flatten();
+        assert_eq!(after(50, node(2_000, 1), node(0, 1)), Some(Fault::SlowDisk), "three nodes are down");
+        assert_eq!(after(50, node(0, 2), node(0, 4)), Some(Fault::MissingLinks));
+        assert_eq!(after(14, node(0, 1), node(0, 4)), Some(Fault::MissingLinks));
+        assert_eq!(after(1, node(0, 1), node(0, 4)), Some(Fault::CutOff));
     }
 }

@@ -91,11 +91,10 @@ impl Liveness {
         self.0.lock().promised.entry(node).or_default().note_boot(boot_epoch);
     }
 
-    /// Whether some peer's probes have stopped without its connection being closed, as in a partition.
-    pub fn misses_a_peer(&self) -> bool {
+    /// Whether the probes of `node` have stopped without its connection being closed, as in a partition.
+    pub fn misses(&self, node: NodeId) -> bool {
         let state = self.0.lock();
-        let mut promises = state.promised.values().filter_map(|promised| promised.current.as_ref());
-        promises.any(|promise| promise.withdrawn == Some(Ending::Silence))
+        state.promised.get(&node).and_then(|promised| promised.current.as_ref()?.withdrawn) == Some(Ending::Silence)
     }
 
     /// Whether no promise protects a leader on `node` whose last request arrived at `contact`.

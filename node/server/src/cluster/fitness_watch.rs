@@ -1,4 +1,4 @@
-//! Measures this node's disk and links, and hands its leaders over while a peer is much better off.
+//! Measures this node's disk and links, and transfers its leaderships while a peer is much better off.
 //! [`headwater_core::cluster::fitness`] decides that.
 
 use std::sync::Arc;
@@ -49,12 +49,13 @@ impl FitnessWatch {
                 links: u16::try_from(links).unwrap_or(u16::MAX),
                 ..liveness.own()
             };
-            let fault = verdict.poll(own, members.iter().filter_map(|node| liveness.condition_of(*node)));
+            let peers: Vec<_> = members.iter().filter_map(|node| liveness.condition_of(*node)).collect();
+            let fault = verdict.poll(own, &peers, members.len());
             liveness.set_own(Condition { is_unfit: fault.is_some(), ..own });
             self.nodes.set_fault(fault);
             match (own.is_unfit, self.nodes.why_unfit()) {
                 (false, Some(why)) => {
-                    tracing::warn!(why, "this node hands its leaders over until it is well");
+                    tracing::warn!(why, "this node is unfit to lead, and transfers its leaderships");
                     self.became_unfit.notify_one();
                 }
                 (true, None) => tracing::info!("this node may lead again"),

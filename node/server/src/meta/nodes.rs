@@ -136,12 +136,17 @@ impl Nodes {
         *self.fault.lock() = fault;
     }
 
+    /// Whether this node reaches no majority of the cluster, although a peer does.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        *self.fault.lock() == Some(Fault::CutOff)
+    }
+
     /// Why this node is unfit to lead, if it is.
     pub(crate) fn why_unfit(&self) -> Option<String> {
         let fault = (*self.fault.lock())?;
         Some(match fault {
             Fault::SlowDisk => "the disk hangs, or is much slower than a peer's".to_owned(),
-            Fault::MissingLinks => {
+            Fault::MissingLinks | Fault::CutOff => {
                 let is_missing = |node: &NodeId| *node != self.own_id && !self.liveness.is_two_way(*node);
                 let missing = self.meta.current_nodes().into_iter().filter(is_missing);
                 let names: Vec<_> = missing.map(|node| self.node_label(node)).collect();

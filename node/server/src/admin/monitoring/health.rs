@@ -95,7 +95,8 @@ pub(crate) async fn healthz(
     failed.retain(|(account, stream, _)| {
         stream.is_empty() || (!meta_only && is_asked(&q.account, account) && is_asked(&q.stream, stream))
     });
-    failed.extend(space.why().filter(|_| !meta_only).map(|why| (String::new(), String::new(), why)));
+    let of_node = space.why().into_iter().chain(probes.nodes.why_unfit());
+    failed.extend(of_node.filter(|_| !meta_only).map(|why| (String::new(), String::new(), why)));
     if failed.is_empty() {
         let not_found = |error| (StatusCode::NOT_FOUND, Json(json!({"status": "unavailable", "error": error})));
         return Ok(probes.missing(&accounts, &q).map_or_else(ok, not_found));
@@ -181,8 +182,7 @@ impl Probes {
                 add(&replica.spec().account, &replica.spec().name, &why);
             }
         }
-        let of_node = self.joining().into_iter().chain(self.nodes.why_unfit());
-        failed.extend(of_node.map(|why| (String::new(), String::new(), why)));
+        failed.extend(self.joining().map(|why| (String::new(), String::new(), why)));
         failed
     }
 
@@ -212,7 +212,7 @@ pub(crate) async fn readyz(State(meta): State<Arc<Meta>>, State(probes): State<A
         return health;
     }
     if let Some(why) = probes.nodes.why_unfit()
-        && (probes.nodes.liveness().own().has_hung_disk() || probes.is_cut_off())
+        && (probes.nodes.liveness().own().has_hung_disk() || probes.nodes.is_cut_off())
     {
         return unavailable(&why);
     }

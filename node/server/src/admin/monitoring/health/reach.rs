@@ -23,11 +23,6 @@ impl Probes {
         self.transport.peers().into_iter().find(|peer| is_awaited(peer.node())).map(|peer| peer.node_name)
     }
 
-    /// Whether this node reaches no majority of the cluster, although a peer does better.
-    pub(super) fn is_cut_off(&self) -> bool {
-        self.nodes.liveness().own().is_cut_off(self.meta.current_nodes().len())
-    }
-
     pub(super) async fn reaches_a_leader(&self) -> bool {
         self.meta.state().is_some_and(|state| state.has_leader()) || self.serves_a_stream().await
     }

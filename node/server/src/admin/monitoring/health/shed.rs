@@ -19,8 +19,9 @@ impl Probes {
         let mut polls = 0_u32;
         while shutdown.requested.run_until_cancelled(tokio::time::sleep(POLL)).await.is_some() {
             // Peers that closed their connections have stopped, and clients would find nothing there.
-            let is_partitioned = self.nodes.liveness().misses_a_peer() && !self.reaches_a_leader().await;
-            polls = if is_partitioned || self.is_cut_off() { polls.saturating_add(1) } else { 0 };
+            let misses_a_peer = self.meta.current_nodes().into_iter().any(|node| self.nodes.liveness().misses(node));
+            let is_partitioned = misses_a_peer && !self.reaches_a_leader().await;
+            polls = if is_partitioned || self.nodes.is_cut_off() { polls.saturating_add(1) } else { 0 };
             if polls == CUT_OFF_POLLS {
                 tracing::warn!("this node is cut off from its cluster, and disconnects its clients");
                 broker.close_clients();

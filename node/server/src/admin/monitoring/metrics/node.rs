@@ -78,12 +78,7 @@ impl NodeMetrics {
         gauge(registry, "members", "Nodes that belong to the cluster, this one included", members);
         gauge(registry, "peers_up", "Peers this node is connected to", self.transport.peers().len());
         let is_unfit = i64::from(self.nodes.is_unfit(self.nodes.own_id()));
-        gauge(
-            registry,
-            "unfit_to_lead",
-            "1 while a slow disk or a lost link makes this node hand its leaders over",
-            is_unfit,
-        );
+        gauge(registry, "unfit_to_lead", "1 while a slow disk or a lost link makes this node unfit to lead", is_unfit);
         gauge(registry, "peers_corrupt", "Peers that are down with a corrupt store", self.repairs.corrupt_peers());
         let set_aside = self.repairs.set_aside_bytes();
         gauge(registry, "store_set_aside_bytes", "Size of the corrupt stores that were set aside", set_aside);
