@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use headwater_core::cluster::fitness::{Condition, DiskDelay, Fault, POLL_MS, Verdict};
 use headwater_core::ids::NodeId;
-use headwater_replica::Replica;
 use headwater_storage::wal::Wal;
 
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
-use crate::runtime::{Shutdown, join_sliced};
+use crate::runtime::Shutdown;
 use crate::shard::LocalStreams;
 
 const POLL: Duration = Duration::from_millis(POLL_MS as u64);
@@ -75,12 +74,10 @@ impl FitnessWatch {
                 self.became_unfit.notified().await;
                 continue;
             }
-            let mut leaders = self.streams.leaders();
-            leaders.retain(Replica::is_replicated);
-            let streams = join_sliced(leaders.iter().map(|it| leadership.transfer_where(it, is_better)).collect());
+            let streams = leadership.transfer_each(self.streams.leaders(), is_better);
             let meta = async { Some(leadership.transfer_meta(&self.meta.raft_if_leader()?, is_better).await) };
             let (streams, meta) = tokio::join!(streams, meta);
-            if let Some(why) = streams.into_iter().chain(meta).find_map(Result::err) {
+            if let Some(why) = streams.first().map(|(_, why)| why).or(meta.as_ref().and_then(|it| it.as_ref().err())) {
                 tracing::debug!(%why, "a group stays on a node that is unfit to lead");
             }
             tokio::time::sleep(HANDOVER_PAUSE).await;

@@ -38,6 +38,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
 /// How many transfers run at once when a node transfers all its streams.
 const CONCURRENT_TRANSFERS: usize = 32;
+/// The same on a node that is unfit to lead, whose transfers mostly wait and whose streams may not be served meanwhile.
+const UNFIT_CONCURRENT_TRANSFERS: usize = 128;
 /// The limit for one step. A step that times out before the pause fails the transfer. After the pause has begun, the
 /// transfer continues without the step, because a leader with a stalled disk or peer must still step down.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -133,8 +135,13 @@ impl Leadership {
 
     /// Transfers leadership to `preferred`, or else to the follower with the least lag.
     pub(crate) async fn transfer(&self, replica: &Replica, preferred: Option<&NodeName>) -> Result<(), TransferError> {
+        self.transfer_where(replica, self.only(preferred)).await
+    }
+
+    /// Accepts the node `preferred`, or any node if there is none.
+    pub(super) fn only(&self, preferred: Option<&NodeName>) -> impl Fn(NodeId) -> bool + Copy + use<> {
         let preferred = preferred.map(|name| self.nodes.id_of(name));
-        self.transfer_where(replica, |node| preferred.is_none_or(|preferred| preferred == Some(node))).await
+        move |node| preferred.is_none_or(|preferred| preferred == Some(node))
     }
 
     /// Transfers leadership to the follower with the least lag among those on `wanted` nodes.
@@ -178,18 +185,22 @@ impl Leadership {
         self.move_to(raft, self.choose(raft, wanted)?).await
     }
 
-    pub(super) async fn transfer_each(
+    /// As [`Leadership::transfer_where`], for many streams. Returns the transfers that failed.
+    pub(crate) async fn transfer_each(
         &self,
         leaders: Vec<Replica>,
-        preferred: Option<&NodeName>,
+        wanted: impl Fn(NodeId) -> bool + Copy,
     ) -> Vec<(Replica, TransferError)> {
         let (mut running, mut failures) = (futures::stream::FuturesUnordered::new(), Vec::new());
+        let is_unfit = self.nodes.is_unfit(self.nodes.own_id());
+        let at_once = if is_unfit { UNFIT_CONCURRENT_TRANSFERS } else { CONCURRENT_TRANSFERS };
         let mut slice = TimeSlice::start();
         for replica in leaders {
             if replica.is_replicated() {
-                running.push(async move { self.transfer(&replica, preferred).await.err().map(|why| (replica, why)) });
+                running
+                    .push(async move { self.transfer_where(&replica, wanted).await.err().map(|why| (replica, why)) });
             }
-            if running.len() >= CONCURRENT_TRANSFERS {
+            if running.len() >= at_once {
                 failures.extend(running.next().await.flatten());
             }
             slice.yield_if_spent().await;

@@ -226,7 +226,7 @@ impl LocalStreams {
 
     /// Transfers leadership of every replicated stream that is led here. Returns the transfers that failed.
     pub(crate) async fn transfer_all(&self, preferred: Option<&NodeName>) -> Vec<(Replica, TransferError)> {
-        self.leadership.transfer_each(self.leaders(), preferred).await
+        self.leadership.transfer_each(self.leaders(), self.leadership.only(preferred)).await
     }
 }
 
