@@ -157,7 +157,8 @@ fn a_leader_that_is_cut_off_is_replaced_fails_readiness_and_sheds_its_clients() 
             }
         }
         world.run_for(5_000).await?;
-        ensure!(passes("/readyz", leader).await? == [false, true, true]);
+        let ready = passes("/readyz", leader).await?;
+        ensure!(ready == [false, true, true], "{ready:?}");
         ensure!(!stranded.connection.is_closed(), "a load balancer may still send clients here");
         world.until(8_000, "its clients are disconnected", || stranded.connection.is_closed()).await?;
         let outcome = load.stop().await?;

@@ -12,14 +12,18 @@ use crate::shard::routes::LeaderLocation;
 const STARTUP: Duration = Duration::from_secs(60);
 
 impl Probes {
-    /// A running member that has not connected to this starting node yet, and so cannot answer its clients.
+    /// A running member that has not connected to this starting node yet, and so cannot answer its clients. One
+    /// that is unfit may never connect, and must not keep the sound nodes out of service.
     pub(super) fn awaited_peer(&self) -> Option<String> {
         if self.nodes.uptime() >= STARTUP {
             return None;
         }
         let callers = self.transport.callers();
-        let is_awaited =
-            |node: NodeId| self.nodes.is_member(node) && callers.iter().all(|caller| caller.node() != node);
+        let is_awaited = |node: NodeId| {
+            self.nodes.is_member(node)
+                && !self.nodes.is_unfit(node)
+                && callers.iter().all(|caller| caller.node() != node)
+        };
         self.transport.peers().into_iter().find(|peer| is_awaited(peer.node())).map(|peer| peer.node_name)
     }
 
