@@ -353,6 +353,15 @@ impl RaftGroup {
         (state, lease_ms)
     }
 
+    /// Whether this member would have its lease by Raft's timeouts alone. That proves nothing, but the lease is then
+    /// likely to return with the followers' next answers.
+    #[doc(hidden)]
+    pub fn has_raft_lease(&self) -> bool {
+        let RoleState { role, term, quorum_ack_ms, .. } = self.role_state();
+        let is_answered = quorum_ack_ms.is_some_and(|ms| ms < Timing::of(self.kind).lease);
+        role == Role::Leader && is_answered && !self.has_given_up_lease(term)
+    }
+
     /// Makes this leader tell its followers of commits at once, for as long as they may serve reads.
     pub fn expect_follower_reads(&self, time: Duration) {
         *self.shared.followers_read_until.lock() = Some(tokio::time::Instant::now() + time);

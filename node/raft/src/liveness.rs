@@ -32,8 +32,9 @@ use tokio::time::Instant;
 
 const HEADER: &[u8] = b"headwater-liveness 1 ";
 const MESSAGE_BYTES: usize = 13;
-/// A connection that has been silent for this long beyond a promise is closed.
-const SILENCE_MAX: Duration = Duration::from_secs(4);
+/// A connection that has been silent for this long beyond a promise is closed. By default, the link to a dead peer has
+/// timed out by then, so that the peer does not seem to answer again.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// A peer's condition counts for this long.
 const CONDITION_AGE_MAX: Duration = Duration::from_secs(1);
 

@@ -25,8 +25,6 @@ use std::sync::Arc;
 use headwater_core::catalog::{NodeName, StreamEntry};
 use headwater_core::ids::{Account, StreamId};
 use headwater_core::stream::StorageKind;
-use headwater_raft::timing::Timing;
-use headwater_raft::{GroupKind, RaftGroup};
 use headwater_replica::{Replica, Replicas};
 
 use self::copies::Copies;
@@ -50,6 +48,11 @@ pub(crate) struct LocalStreams {
     leadership: Arc<Leadership>,
     pauses: Arc<Pauses>,
     threads: Arc<Threads>,
+}
+
+/// Whether a leader has no lease only because its followers' promises have lapsed, as in a short stall of their nodes.
+pub(crate) fn awaits_promises(replica: &Replica) -> bool {
+    !replica.has_leader_lease() && replica.raft().is_some_and(|raft| raft.has_raft_lease())
 }
 
 impl LocalStreams {
@@ -148,21 +151,12 @@ impl LocalStreams {
         }
     }
 
-    /// Whether the replica leads and has its lease. Waits out a gap between its followers' promises, which only lasts
-    /// until their next answer.
+    /// Whether the replica leads and has its lease. Waits while it [`awaits_promises`].
     pub(crate) async fn confirms_lease(&self, replica: &Replica) -> bool {
-        while replica.leads() && !replica.has_leader_lease() {
-            let lease_ms = Timing::of(GroupKind::Stream).lease;
-            let is_answered = |raft: RaftGroup| {
-                let state = raft.role_state();
-                state.quorum_ack_ms.is_some_and(|ms| ms < lease_ms) && !raft.has_given_up_lease(state.term)
-            };
-            if !replica.raft().is_some_and(is_answered) {
-                return false;
-            }
+        while replica.leads() && awaits_promises(replica) {
             self.routes.progress(Some(replica.spec().stream)).await;
         }
-        replica.leads()
+        replica.leads() && replica.has_leader_lease()
     }
 
     pub(crate) fn replica_named(&self, account: &Account, name: &str) -> Option<Replica> {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use headwater_core::ids::{Account, LogIndex, NodeId, StreamId};
 use headwater_replica::Replica;
@@ -20,6 +20,8 @@ use crate::peer::messages::LeaderAnnouncement;
 const EARLY_ANNOUNCEMENTS_MAX: usize = 1 << 16;
 /// Waiters check again after this long, because some changes are not signaled, such as a link coming up.
 const RECHECK: Duration = Duration::from_millis(20);
+/// Requests that find no leader this far apart belong to different outages. A silent leader returns unannounced.
+const OUTAGE_GAP: Duration = Duration::from_secs(2);
 
 /// Where a stream's leader is.
 pub(crate) enum LeaderLocation {
@@ -56,6 +58,8 @@ struct Route {
     announcement: Option<LeaderAnnouncement>,
     /// The node of an R1 stream, unless that is this one.
     r1_node: Option<NodeId>,
+    /// When the first and the last request of the current outage found no leader.
+    unserved: Option<(Instant, Instant)>,
     progress: Arc<Notify>,
 }
 
@@ -112,7 +116,7 @@ impl Routes {
         let is_newer = |known: Option<LeaderAnnouncement>| known.is_none_or(|known| known.term <= announcement.term);
         if let Some(route) = table.by_id.get_mut(&stream) {
             if is_newer(route.announcement) {
-                route.announcement = Some(announcement);
+                (route.announcement, route.unserved) = (Some(announcement), None);
                 route.progress.notify_waiters();
             }
         } else if is_newer(table.early_announcements.get(&stream).copied()) {
@@ -122,6 +126,15 @@ impl Routes {
             }
             table.early_announcements.insert(stream, announcement);
         }
+    }
+
+    /// Records that a request has found no leader. Returns for how long that has been happening.
+    pub(crate) fn note_unserved(&self, stream: StreamId) -> Duration {
+        let (mut table, now) = (self.table.write(), Instant::now());
+        let Some(route) = table.by_id.get_mut(&stream) else { return Duration::ZERO };
+        let since = route.unserved.filter(|(_, last)| now - *last < OUTAGE_GAP).map_or(now, |(first, _)| first);
+        route.unserved = Some((since, now));
+        now - since
     }
 
     /// Resolves when the stream may have a new leader, configuration or read lease. `None` is a stream that is not
@@ -172,6 +185,7 @@ impl Routes {
             replica: None,
             announcement,
             r1_node: None,
+            unserved: None,
             progress: Arc::default(),
         });
         route.r1_node = r1_node.filter(|node| *node != self.own);

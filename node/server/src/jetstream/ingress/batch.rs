@@ -11,6 +11,7 @@ use headwater_replica::{AckTo, PublishOutcome};
 use headwater_transport::Kind;
 
 use super::{BACKPRESSURE_TIMEOUT, Ingress};
+use crate::shard::awaits_promises;
 use crate::shard::held::{Attempt, Lane, Request};
 use crate::shard::routes::LeaderLocation;
 
@@ -41,6 +42,10 @@ impl Batch {
 
     fn wants_acks(&self) -> bool {
         self.messages.iter().any(|m| m.wants_ack)
+    }
+
+    fn has_headers(&self) -> bool {
+        self.messages.iter().any(|m| !m.headers.is_empty())
     }
 
     /// Whether the batch may be held under backpressure. A sender that awaits acks stops when its window is full. Any
@@ -84,10 +89,11 @@ impl Request for Batch {
             LeaderLocation::Here(replica) if replica.is_full() && self.may_wait(stream, waited) => {
                 return Attempt::Later;
             }
+            LeaderLocation::Here(replica) if self.has_headers() && awaits_promises(&replica) => return Attempt::Later,
             LeaderLocation::Here(replica) => replica,
             LeaderLocation::Node(_) => return Attempt::Rejected,
             LeaderLocation::Unavailable if !streams.routes().has_reconciled(stream) => return Attempt::Later,
-            LeaderLocation::Unavailable => return self.ingress.without_leader(stream),
+            LeaderLocation::Unavailable => return self.ingress.forwarded_without_leader(stream),
         };
         if self.wants_acks() && replica.read(|view| view.state.settings().no_ack) {
             // Otherwise the other node would count the batch as in flight until it times out.

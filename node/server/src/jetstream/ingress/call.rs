@@ -80,10 +80,9 @@ impl Ingress {
             self.streams.note_change(stream);
         }
         let first = || self.try_call(account, stream, lane, &origin, msg);
-        // A peer's pull or ack must not wait behind those that a pause holds: it could not follow them to the next
+        // A peer's request must not wait behind those that a pause holds: it could not follow them to the next
         // leader, because it is forwarded only once.
-        let overtakes =
-            lane == Lane::Consumer && matches!(origin, Origin::Peer) && self.streams.pauses().is_paused(stream);
+        let overtakes = matches!(origin, Origin::Peer) && self.streams.pauses().is_paused(stream);
         let attempt = if overtakes { first() } else { self.streams.held().in_order(stream, lane, first) };
         if attempt == Attempt::Later {
             self.streams.hold(
@@ -131,7 +130,7 @@ impl Ingress {
             LeaderLocation::Here(replica) if replica.has_leader_lease() => return Attempt::Rejected,
             LeaderLocation::Here(_) => Attempt::Rejected,
             LeaderLocation::Node(node) => taken_if(self.forward(account, node, origin, msg)),
-            LeaderLocation::Unavailable => self.without_leader(stream),
+            LeaderLocation::Unavailable => self.call_without_leader(stream, origin),
         };
         // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets
         // none, and its message is redelivered.
@@ -155,7 +154,14 @@ impl Ingress {
             LeaderLocation::Here(_) => Attempt::Later,
             LeaderLocation::Node(node) if self.forward(account, node, origin, msg) => Attempt::Taken,
             _ if follower.is_some() => Attempt::Later,
-            LeaderLocation::Node(_) | LeaderLocation::Unavailable => self.without_leader(stream),
+            LeaderLocation::Node(_) | LeaderLocation::Unavailable => self.call_without_leader(stream, origin),
+        }
+    }
+
+    fn call_without_leader(&self, stream: StreamId, origin: &Origin) -> Attempt {
+        match origin {
+            Origin::Client(_) => self.without_leader(stream),
+            Origin::Peer => self.forwarded_without_leader(stream),
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use headwater_broker::{Bottleneck, Broker, ConnHandle, Inbound, Turn};
 use headwater_core::ids::StreamId;
+use headwater_raft::Role;
 use headwater_transport::NodeTransport;
 
 use self::handoff::Handoffs;
@@ -21,6 +22,8 @@ use crate::shard::no_responders::reject_publish;
 
 /// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Requests stop waiting for an election after this long. The replicas may have failed, although their nodes are up.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The entry point for messages to streams, from clients and from peers.
 pub(crate) struct Ingress {
@@ -55,7 +58,16 @@ impl Ingress {
     /// Holds a request during an election, and rejects it at once if none can succeed.
     fn without_leader(&self, stream: StreamId) -> Attempt {
         let may_elect = || self.meta.read(|c| c.stream(stream).is_some_and(|it| self.streams.may_regain_leader(it)));
-        if self.is_gap_planned(stream) || may_elect() { Attempt::Later } else { Attempt::Rejected }
+        let is_recent = || self.streams.routes().note_unserved(stream) < ELECTION_TIMEOUT;
+        if self.is_gap_planned(stream) || (may_elect() && is_recent()) { Attempt::Later } else { Attempt::Rejected }
+    }
+
+    /// As [`without_leader`](Self::without_leader), for a request that a peer has forwarded. It cannot be forwarded
+    /// again, and its sender continues at the next leader, so it waits only if that is this node.
+    fn forwarded_without_leader(&self, stream: StreamId) -> Attempt {
+        let raft = self.streams.routes().replica(stream).and_then(|replica| replica.raft());
+        let has_won = raft.is_some_and(|raft| raft.role_state().role == Role::Leader);
+        if self.is_gap_planned(stream) || has_won { Attempt::Later } else { Attempt::Rejected }
     }
 
     /// Whether the stream lacks a leader because it is opening, or transferring leadership.

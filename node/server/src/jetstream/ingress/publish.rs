@@ -10,6 +10,7 @@ use headwater_protocol::fast_ingest;
 use headwater_replica::AckTo;
 
 use super::{BACKPRESSURE_TIMEOUT, Ingress, block_on, taken_if};
+use crate::shard::awaits_promises;
 use crate::shard::held::{Attempt, Lane, OwnedMessage, Request};
 use crate::shard::routes::LeaderLocation;
 
@@ -91,6 +92,10 @@ impl Ingress {
         }
         let fast_reply = msg.reply.filter(|reply| fast_ingest::is_fast(reply));
         taken_if(match (leader, fast_reply) {
+            // Only a leader with its lease can report a duplicate or a failed expectation.
+            (LeaderLocation::Here(replica), _) if !msg.headers.is_empty() && awaits_promises(replica) => {
+                return Attempt::Later;
+            }
             (LeaderLocation::Here(replica), Some(reply)) => {
                 replica.publish_fast(msg.subject, msg.headers, msg.payload, reply)
             }

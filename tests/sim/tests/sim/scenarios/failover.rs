@@ -217,3 +217,49 @@ fn a_follower_that_has_lost_its_leader_adds_nothing_to_the_lease() {
         load.stop().await.map(drop)
     });
 }
+
+/// With one node down, the stall outlasts the other follower's promise but not Raft's lease.
+#[test]
+fn a_short_stall_of_the_only_follower_delays_a_duplicate_but_does_not_fail_it() {
+    each(3, [()], async |world, ()| {
+        let stream = settled(world).await?;
+        let leader = stream.leader()?;
+        world.crash((leader + 1) % 3, Crash::Kill);
+        let load = SteadyLoad::through(&stream, leader).await?;
+        let (subject, headers) = (format!("{}.a.0", stream.name), [("Nats-Msg-Id", "once")]);
+        let payload = format!("{}-", stream.next_message.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
+        let publish = async || load.connection.request(&subject, &headers, payload.as_bytes()).await?.acked_seq();
+        let first = publish().await;
+        let follower = world.node((leader + 2) % 3).expect("it runs");
+        follower.process.pause();
+        world.run_for(450).await?;
+        ensure!(stream.replica(leader).is_some_and(|replica| !replica.has_leader_lease()));
+        let (second, ()) = tokio::join!(publish(), async {
+            headwater_sim::sleep_ms(100).await;
+            follower.process.resume();
+        });
+        ensure!(first.is_some() && second == first, "{first:?} and {second:?}");
+        world.start_all();
+        Ok(())
+    });
+}
+
+#[test]
+fn publishes_stop_waiting_for_an_election_that_does_not_end() {
+    each(3, [()], async |world, ()| {
+        let stream = settled(world).await?;
+        let survivor = (stream.leader()? + 1) % 3;
+        let load = SteadyLoad::through(&stream, survivor).await?;
+        // No vote can be synced.
+        world.hosts().for_each(|host| world.node(host).expect("it runs").process.set_disk_hung(true));
+        world.crash(stream.leader()?, Crash::Kill);
+        world.run_for(30).await?;
+        load.start();
+        world.run_for(5_500).await?;
+        let outcome = load.stop().await?;
+        ensure!(outcome.errors > 0 && outcome.unanswered == 0, "{outcome:?}");
+        world.heal();
+        world.start_all();
+        Ok(())
+    });
+}
