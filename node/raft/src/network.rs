@@ -368,7 +368,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         };
         let sending = Box::pin(sender.send(&mut self.attempts, vote, head, body));
         tokio::select! {
-            // openraft repeats the call at once after this kind of error.
+            // openraft repeats the call at once after the first ten errors of this kind, and then after a backoff.
             vote = sending => match vote {
                 Some(vote) => Ok(SnapshotResponse::new(vote)),
                 None => Err(NetworkError::<TypeConfig>::from_string("the transfer needs a new snapshot").into()),
