@@ -11,7 +11,7 @@ use headwater_core::ids::GroupId;
 use headwater_storage::blocks::passes;
 use headwater_storage::disk::Disk;
 use headwater_transport::Socket;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio_util::sync::CancellationToken;
 
 use super::codec;
@@ -46,7 +46,7 @@ async fn serve(member: &Member, disk: Arc<dyn Disk>, mut header: Header, socket:
     if member.shared.is_removed() {
         return Err(io::Error::other("the member has been closed"));
     }
-    let vote = if offer.is_in_log().await? {
+    let vote = if let Some(vote) = offer.decline().await? {
         drop(reuse);
         transfer::want_nothing(&mut connection).await?;
         vote
@@ -76,17 +76,22 @@ struct Offer<'a> {
 }
 
 impl Offer<'_> {
-    /// Whether the member's log already contains the entry at which the snapshot ends. If so, the member also learns
-    /// that this entry is committed.
+    /// The vote to answer with, if the member does not want the snapshot. Either the sender is deposed, or the member's
+    /// log already contains the entry at which the snapshot ends. It then also learns that this entry is committed.
     ///
     /// A leader that has lost answers does not know how far a follower is. Installing a snapshot that the follower has
     /// already passed would move openraft's record of its progress backwards.
-    async fn is_in_log(&self) -> io::Result<bool> {
+    async fn decline(&self) -> io::Result<Option<Vote>> {
         let (vote, at) = (self.vote, Some(to_log_id(self.head.at)));
         self.member.check_history(&vote, at).map_err(io::Error::other)?;
         self.member.shared.record_leader_request();
         let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
-        Ok(matches!(self.member.raft.append_entries(request).await, Ok(Ok(_))))
+        Ok(match self.member.raft.append_entries(request).await {
+            Ok(Ok(_)) => Some(vote),
+            // The sender takes any vote that is not above its own as a completed install.
+            Ok(Err(AppendError::HigherVote(higher))) if higher > vote => Some(higher),
+            Ok(Err(_)) | Err(_) => None,
+        })
     }
 
     async fn stage(&self, connection: &mut Connection, disk: Arc<dyn Disk>, reuse: &mut Reuse) -> io::Result<Staged> {
@@ -113,8 +118,8 @@ impl Offer<'_> {
     /// Returns the member's vote.
     async fn install(&self, staged: Staged, reuse: &mut Reuse) -> io::Result<Vote> {
         // Delayed appends may have arrived during the transfer.
-        if self.is_in_log().await? {
-            return Ok(self.vote);
+        if let Some(vote) = self.decline().await? {
+            return Ok(vote);
         }
         let head = &self.head;
         let snapshot = openraft::storage::Snapshot {
