@@ -22,9 +22,16 @@ use super::types::*;
 
 /// Serves the transfer that `header` has opened, and records its outcome.
 pub(super) async fn receive(member: &Member, disk: Arc<dyn Disk>, header: Header, socket: Socket) -> io::Result<()> {
-    let received = serve(member, disk, header, socket).await;
+    let superseded = CancellationToken::new();
+    std::mem::replace(&mut *member.incoming.newest.lock(), superseded.clone()).cancel();
+    let received = serve(member, disk, header, socket, superseded.clone()).await;
     match &received {
         Ok(()) => member.shared.failed_transfers.clear(Direction::FromLeader),
+        // The newer transfer has an outcome of its own. Closing the member cancels a transfer too.
+        Err(error) if superseded.is_cancelled() && !member.shared.is_removed() => {
+            tracing::debug!(%error, "a snapshot transfer was superseded");
+            return Ok(());
+        }
         Err(error) => {
             member.shared.failed_transfers.record(Direction::FromLeader, error);
             member.net.transfers.counters.lock().receive_failures += 1;
@@ -33,9 +40,13 @@ pub(super) async fn receive(member: &Member, disk: Arc<dyn Disk>, header: Header
     received
 }
 
-async fn serve(member: &Member, disk: Arc<dyn Disk>, mut header: Header, socket: Socket) -> io::Result<()> {
-    let superseded = CancellationToken::new();
-    std::mem::replace(&mut *member.incoming.newest.lock(), superseded.clone()).cancel();
+async fn serve(
+    member: &Member,
+    disk: Arc<dyn Disk>,
+    mut header: Header,
+    socket: Socket,
+    superseded: CancellationToken,
+) -> io::Result<()> {
     let mut connection = Connection::new(socket, header.is_paged());
     let files = header.read_files(&mut connection).await?;
     let (term, node, committed) = header.vote;
