@@ -47,13 +47,14 @@ async fn serve(
     socket: Socket,
     superseded: CancellationToken,
 ) -> io::Result<()> {
-    let mut connection = Connection::new(socket, header.is_paged());
+    let mut connection = Connection::new(socket, header.is_paged()).watching_disk(&member.shared.liveness);
     let files = header.read_files(&mut connection).await?;
     let (term, node, committed) = header.vote;
     let vote = if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) };
     let offer = Offer { member, group: header.group, vote, head: header.head(), files, superseded };
-    // The last transfer may still be installing.
-    let mut reuse = connection.keep_alive(member.incoming.turn.lock()).await;
+    // The last transfer may still be installing. If it hangs, the leader's retries must not pile up behind it.
+    let turn = transfer::unless_superseded(&offer.superseded, async { Ok(member.incoming.turn.lock().await) });
+    let mut reuse = connection.keep_alive(turn).await?;
     if member.shared.is_removed() {
         return Err(io::Error::other("the member has been closed"));
     }

@@ -111,7 +111,7 @@ impl SnapshotSender<'_> {
         let throttle = if self.is_limited() { &self.transfers.throttle } else { &unlimited };
         let on_sent = |bytes: u64| self.transfers.counters.lock().sent_bytes += bytes;
         transfer::send(&mut connection, &files, Arc::from(body), throttle, on_sent).await?;
-        let vote = connection.read_vote().await?;
+        let vote = connection.read_vote(&files).await?;
         codec::read_vote(&mut SharedReader::new(Bytes::copy_from_slice(&vote))).map_err(io::Error::other)
     }
 

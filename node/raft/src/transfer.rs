@@ -89,7 +89,7 @@ pub(super) async fn send(
     throttle: &Throttle,
     on_sent: impl Fn(u64) + Send + Sync,
 ) -> io::Result<()> {
-    connection.skip_keepalives().await?;
+    connection.skip_keepalives(files).await?;
     // Each wanted file takes a number and a comma.
     let wanted = connection.read_message(64 + files.len() * 24).await?;
     let wanted: Wanted = serde_json::from_slice(&wanted)?;
@@ -146,9 +146,9 @@ fn checked(name: &str) -> io::Result<&Path> {
     if plain && !name.is_empty() { Ok(path) } else { Err(io::Error::other(format!("snapshot file name {name:?}"))) }
 }
 
-/// Runs `work` on the socket, unless a newer transfer cancels this one. Work on files must not be cancelled this way,
-/// because it would still be running when the newer transfer uses the same directory.
-async fn unless_superseded<T>(
+/// Runs `work`, unless a newer transfer cancels this one. Work on files must not be cancelled this way, because it
+/// would still be running when the newer transfer uses the same directory.
+pub(super) async fn unless_superseded<T>(
     superseded: &CancellationToken,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {

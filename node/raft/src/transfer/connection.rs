@@ -3,13 +3,19 @@
 //! The receiver answers twice: with the files that it wants, and with its vote. Each answer follows work that grows
 //! with the stream, which is verifying the blocks that it has, and installing the snapshot. No fixed timeout fits that,
 //! so in the *paged* protocol the receiver sends a keepalive byte every few seconds until the answer is ready.
+//!
+//! Keepalives come from a timer and prove no progress, while the sender keeps its turn and its pins. So they pause
+//! while the receiver's disk hangs, and the sender has a generous limit for a hang that the receiver does not notice.
 
 use std::io;
 use std::time::Duration;
 
 use headwater_transport::Socket;
 use tokio::io::AsyncReadExt as _;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+
+use super::FileEntry;
+use crate::liveness::Liveness;
 
 /// A peer that neither accepts nor sends a chunk for this long is considered dead.
 pub(super) const CHUNK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -18,6 +24,8 @@ const INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 /// How long the sender waits for a keepalive. Before the first, the receiver writes and fsyncs the last file.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long keepalives may delay an answer, plus a second for each file and for each MiB of the snapshot.
+const ANSWER_TIMEOUT_MIN: Duration = Duration::from_secs(1800);
 
 const KEEPALIVE: u8 = 0;
 const ANSWER_FOLLOWS: u8 = 1;
@@ -26,6 +34,12 @@ const ANSWER_FOLLOWS: u8 = 1;
 pub(crate) struct Connection {
     socket: Socket,
     is_paged: bool,
+    /// At the receiver: tells whether its disk hangs.
+    liveness: Option<Liveness>,
+}
+
+fn answer_timeout(files: &[FileEntry]) -> Duration {
+    ANSWER_TIMEOUT_MIN + Duration::from_secs(files.iter().map(|file| 1 + (file.bytes >> 20)).sum())
 }
 
 /// Runs `work` on the socket, and fails if it takes longer than `limit`. The errors name the peer, because a file can
@@ -43,7 +57,12 @@ async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -
 
 impl Connection {
     pub(crate) fn new(socket: Socket, is_paged: bool) -> Self {
-        Self { socket, is_paged }
+        Self { socket, is_paged, liveness: None }
+    }
+
+    /// At the receiver: sends no keepalives while `liveness` reports that this node's disk hangs.
+    pub(crate) fn watching_disk(self, liveness: &Liveness) -> Self {
+        Self { liveness: Some(liveness.clone()), ..self }
     }
 
     pub(super) async fn read(&mut self, buf: &mut [u8]) -> io::Result<()> {
@@ -76,6 +95,9 @@ impl Connection {
             if let Ok(done) = timeout(KEEPALIVE_EVERY, &mut work).await {
                 return done;
             }
+            if self.liveness.as_ref().is_some_and(|liveness| liveness.own().has_hung_disk()) {
+                continue;
+            }
             // Work on files must not be cancelled. The answer meets the same error.
             if self.write(&[KEEPALIVE]).await.is_err() {
                 return work.await;
@@ -89,23 +111,29 @@ impl Connection {
         self.write(&[marker, answer].concat()).await
     }
 
-    /// At the sender: waits for the start of the next answer, for as long as keepalives arrive.
-    pub(super) async fn skip_keepalives(&mut self) -> io::Result<()> {
+    /// At the sender: waits for the start of the next answer while keepalives arrive, up to a limit that grows with the
+    /// snapshot's `files`.
+    pub(super) async fn skip_keepalives(&mut self, files: &[FileEntry]) -> io::Result<()> {
         if !self.is_paged {
             return Ok(());
         }
+        let (began, limit) = (Instant::now(), answer_timeout(files));
         loop {
             match within(KEEPALIVE_TIMEOUT, self.socket.read_u8()).await? {
-                KEEPALIVE => {}
+                KEEPALIVE if began.elapsed() < limit => {}
+                KEEPALIVE => {
+                    let why = "the peer takes too long to verify or install the snapshot";
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, why));
+                }
                 ANSWER_FOLLOWS => return Ok(()),
                 other => return Err(io::Error::other(format!("the receiver sent the unknown marker {other}"))),
             }
         }
     }
 
-    /// At the sender: waits for the install, and returns the receiver's encoded vote.
-    pub(crate) async fn read_vote(&mut self) -> io::Result<[u8; 17]> {
-        self.skip_keepalives().await?;
+    /// At the sender: waits for the install of `files`, and returns the receiver's encoded vote.
+    pub(crate) async fn read_vote(&mut self, files: &[FileEntry]) -> io::Result<[u8; 17]> {
+        self.skip_keepalives(files).await?;
         let (mut vote, limit) = ([0; 17], if self.is_paged { CHUNK_TIMEOUT } else { INSTALL_TIMEOUT });
         within(limit, self.socket.read_exact(&mut vote)).await?;
         Ok(vote)
@@ -127,19 +155,20 @@ pub(super) fn pair(is_paged: bool) -> (Connection, Connection) {
 
 #[cfg(test)]
 mod tests {
+    use headwater_core::cluster::fitness::Condition;
     use tokio::time::sleep;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn keepalives_let_an_install_outlast_every_timeout() {
+    async fn keepalives_let_an_install_outlast_the_timeout_of_an_older_receiver() {
         for is_paged in [true, false] {
             let (mut sender, mut receiver) = pair(is_paged);
             let install = async {
                 receiver.keep_alive(sleep(2 * INSTALL_TIMEOUT)).await;
                 receiver.answer(&[7; 17]).await.unwrap();
             };
-            let (vote, ()) = futures::join!(sender.read_vote(), install);
+            let (vote, ()) = futures::join!(sender.read_vote(&[]), install);
             assert_eq!(vote.ok(), is_paged.then_some([7; 17]));
         }
     }
@@ -147,7 +176,41 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_sender_gives_up_on_a_silent_receiver() {
         let (mut sender, _receiver) = pair(true);
-        assert_eq!(sender.read_vote().await.unwrap_err().to_string(), "the peer stalled for 60 s");
+        assert_eq!(sender.read_vote(&[]).await.unwrap_err().to_string(), "the peer stalled for 60 s");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_sender_gives_up_on_a_receiver_whose_disk_hangs_for_long() {
+        for (hang, is_answered) in [(KEEPALIVE_TIMEOUT / 2, true), (2 * KEEPALIVE_TIMEOUT, false)] {
+            let ((mut sender, receiver), liveness) = (pair(true), Liveness::default());
+            let mut receiver = receiver.watching_disk(&liveness);
+            liveness.set_own(Condition { disk_delay_ms: u16::MAX, is_unfit: true, ..Condition::default() });
+            let work = async {
+                sleep(hang).await;
+                liveness.set_own(Condition::default());
+                sleep(INSTALL_TIMEOUT).await;
+            };
+            let install = async {
+                receiver.keep_alive(work).await;
+                receiver.answer(&[7; 17]).await.unwrap();
+            };
+            let (vote, ()) = futures::join!(sender.read_vote(&[]), install);
+            assert_eq!(vote.is_ok(), is_answered, "{hang:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keepalives_count_for_a_time_that_grows_with_the_snapshot() {
+        for (bytes, is_answered) in [(1_u64 << 20, false), (1 << 32, true)] {
+            let files = [FileEntry { name: "checkpoint".into(), bytes, identity: None }];
+            let (mut sender, mut receiver) = pair(true);
+            let install = async {
+                receiver.keep_alive(sleep(2 * ANSWER_TIMEOUT_MIN)).await;
+                receiver.answer(&[7; 17]).await.unwrap();
+            };
+            let (vote, ()) = futures::join!(sender.read_vote(&files), install);
+            assert_eq!(vote.is_ok(), is_answered, "{bytes}");
+        }
     }
 
     /// Releases before format level 4 expect the bare answer.
