@@ -113,6 +113,12 @@ impl RaftNet {
         Self { transfers: Arc::new(Transfers::throttled(bytes_per_second)), ..self }
     }
 
+    /// How many log entries a group keeps before `persisted`, even without a pin.
+    #[doc(hidden)]
+    pub fn log_entries_to_keep(&self) -> u64 {
+        self.log_entries_to_keep
+    }
+
     /// The groups that keep their logs for a member that catches up by snapshot.
     #[doc(hidden)]
     pub fn pinned_logs(&self) -> BTreeSet<GroupId> {

@@ -2,14 +2,16 @@
 //!
 //! All groups share the WAL, so an idle group must drop the entries that it keeps for lagging followers. A group whose
 //! log is pinned for a member that catches up by snapshot is spared, for as long as the node can afford a longer WAL.
+//! A node that is short of memory breaks pins even if its WAL is short.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use headwater_core::ids::GroupId;
+use headwater_core::ids::{GroupId, LogIndex};
 use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_core::space::pinned_wal_bytes_max;
 use headwater_raft::RaftNet;
+use headwater_storage::wal::PinnedGroup;
 
 use crate::meta::{self, Meta};
 use crate::runtime::TimeSlice;
@@ -47,8 +49,10 @@ impl WalRelease {
 
     /// Call it every second. Entries that no checkpoint covers yet stay until a later call.
     pub(super) async fn run_pass(&self) {
-        let pinned_groups = self.store.wal().pinned_groups_except(&self.spared());
+        let mut pinned_groups = self.store.wal().pinned_groups_except(&self.spared());
         self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));
+        // These are not passed to `release_log`, which would end replication to every follower that is a little behind.
+        pinned_groups.extend(self.pins_without_memory());
         let mut slice = TimeSlice::start();
         for pinned in pinned_groups {
             if pinned.group == meta::GROUP {
@@ -68,14 +72,38 @@ impl WalRelease {
         if groups.is_empty() || self.may_grow() { groups } else { BTreeSet::new() }
     }
 
+    /// While memory is short: the groups with a pin, each to be purged to the entries that it would keep without one.
+    /// A pin that holds no more than those stays.
+    fn pins_without_memory(&self) -> Vec<PinnedGroup> {
+        if self.has_memory() {
+            return Vec::new();
+        }
+        let wal = self.store.wal();
+        let release = |group: GroupId| {
+            let upto = wal.watermarks(group).accepted?.get().checked_sub(self.net.log_entries_to_keep())?;
+            Some(PinnedGroup {
+                group,
+                bytes: 0,
+                segment: wal.newest_segment(),
+                release_index: Some(LogIndex::new(upto)),
+            })
+        };
+        self.net.pinned_logs().into_iter().filter_map(release).collect()
+    }
+
+    /// Each pinned entry has an index in memory.
+    fn has_memory(&self) -> bool {
+        let limit = self.budget.limit();
+        self.budget.used() < Pressure::Elevated.threshold(limit).midpoint(Pressure::High.threshold(limit))
+    }
+
     /// A pin must never be the reason that the node rejects a publish, or that its WAL fails.
     fn may_grow(&self) -> bool {
         let (Some(space), Some(capacity)) = (self.space.report(), self.space.capacity()) else { return false };
-        let (wal, limit) = (self.store.wal().stats(), self.budget.limit());
+        let wal = self.store.wal().stats();
         wal.segment_bytes <= pinned_wal_bytes_max(capacity, space.free_bytes, space.min_free_bytes)
             // Each segment is an open file. The WAL may have as many as the blocks.
             && wal.segment_count <= self.store.wal().resources().stats().open_files_max
-            // Each entry has an index in memory.
-            && self.budget.used() < Pressure::Elevated.threshold(limit).midpoint(Pressure::High.threshold(limit))
+            && self.has_memory()
     }
 }

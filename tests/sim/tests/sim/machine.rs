@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use clap::{Args as _, FromArgMatches as _};
 use headwater_core::catalog::Catalog;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamId};
+use headwater_core::memory::MemoryBudget;
 use headwater_core::space::Room;
 use headwater_host::shard_threads::ShardThreads;
 use headwater_raft::RaftNet;
@@ -61,6 +62,7 @@ pub(crate) struct Parts {
     pub(crate) catalog: Arc<dyn CatalogAccess>,
     pub(crate) peers: Arc<dyn Peers>,
     pub(crate) net: RaftNet,
+    pub(crate) budget: Arc<MemoryBudget>,
 }
 
 impl Node {
@@ -227,7 +229,7 @@ impl Machine for Node {
 
     fn observe(&self, env: Env) -> Env {
         let (catalog, peers) = (Arc::clone(&env.catalog), Arc::clone(&env.peers));
-        let parts = Parts { id: env.node.id, catalog, peers, net: env.net.clone() };
+        let parts = Parts { id: env.node.id, catalog, peers, net: env.net.clone(), budget: Arc::clone(&env.budget) };
         assert!(self.parts.set(parts).is_ok(), "a process assembles one node");
         taps::attach(&self.this.upgrade().expect("it is in use"), env)
     }

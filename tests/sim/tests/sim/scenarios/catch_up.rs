@@ -146,6 +146,29 @@ fn a_pin_gives_way_to_the_limit_of_the_wal_and_a_second_snapshot_follows() {
     });
 }
 
+/// The pinned entries fit into the WAL's usual segments.
+#[test]
+fn a_pin_gives_way_to_the_memory_limit_although_the_wal_is_short() {
+    let throttled = || settings(&[THROTTLE]);
+    each_with(throttled, [Absence::Crash], async |world, absence| {
+        let behind = Behind::new(world, absence).await?;
+        behind.begin_transfer().await?;
+        let leader = behind.replica(behind.leader)?;
+        let pinned = leader.watermarks().accepted.next();
+        behind.publish(16).await?;
+        leader.persist_all().await;
+        ensure!(behind.stats(behind.leader).broken_pins == 0, "the pin broke with memory to spare");
+        let node = world.node(behind.leader).expect("it runs");
+        let budget = &node.parts().expect("it is open").budget;
+        budget.set_limit(1000 << 20);
+        budget.observe(650 << 20);
+        let is_released = || behind.stats(behind.leader).broken_pins > 0 && leader.watermarks().purged > pinned;
+        world.until(5_000, "the pinned log is purged", is_released).await?;
+        budget.observe(0);
+        behind.until_recovered().await
+    });
+}
+
 #[test]
 fn an_erasure_does_not_wait_for_a_transfer() {
     let slow = || settings(&["--snapshot-rate=4096"]);
