@@ -144,7 +144,15 @@ impl headwater_raft::Replica for StateMachine {
     }
 
     fn receiving(&self, progress: Option<(u64, u64)>) {
-        self.0.recovery.meter.lock().receiving(progress, Instant::now());
+        let mut meter = self.0.recovery.meter.lock();
+        let begins = progress.is_some() && !meter.is_receiving();
+        meter.receiving(progress, Instant::now());
+        // A turn may lock the meter.
+        drop(meter);
+        // The next tick would miss a transfer that fails at once.
+        if begins {
+            self.0.turn(|machine, _| machine.note_snapshot());
+        }
     }
 
     fn cannot_stage(&self, error: &io::Error) {

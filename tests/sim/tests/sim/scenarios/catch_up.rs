@@ -225,3 +225,23 @@ fn a_failing_transfer_shows_on_both_nodes_until_one_succeeds() {
         behind.until_recovered().await
     });
 }
+
+#[test]
+fn a_replica_whose_transfers_fail_at_once_is_not_recovered() {
+    let unthrottled = || settings(&[]);
+    each_with(unthrottled, [Absence::Partition], async |world, absence| {
+        let behind = Behind::new(world, absence).await?;
+        let staging: &'static str = format!("streams/{}.incoming", behind.stream.id).leak();
+        world.set_rule(behind.away, Some(Rule(Op::Write, staging, Effect::Fail(Fault::Eio))));
+        world.heal();
+        let why = || behind.stream.replica(behind.away).and_then(|replica| replica.report().phase_why);
+        let has_failed = || why().is_some_and(|why| why.starts_with("a snapshot transfer from the leader failed"));
+        world.until(REJOINED_MS, "a transfer fails", has_failed).await?;
+        for _ in 0..10 {
+            ensure!(!behind.replica(behind.away)?.is_recovered(), "it needs a snapshot, and reports Recovered");
+            world.run_for(200).await?;
+        }
+        world.set_rule(behind.away, None);
+        behind.until_recovered().await
+    });
+}
