@@ -21,6 +21,7 @@ mod reads;
 mod repair;
 mod resumed;
 mod slices;
+mod stall;
 mod state_machine;
 mod status;
 mod tick;
@@ -42,6 +43,7 @@ use self::consumers::ConsumerTask;
 use self::log::LogDriver;
 use self::loss_copies::LossCopies;
 pub(crate) use self::loss_copies::pass_on_losses;
+use self::stall::Stall;
 use self::status::Status;
 use crate::histories::Histories;
 use crate::machine::{Effects, Machine};
@@ -81,6 +83,7 @@ pub(crate) struct Driver {
     /// The check of all blocks that precedes the removal of other replicas.
     pub(crate) verification: Mutex<Verification>,
     pub(crate) recent_log_end: Mutex<RecentLogEnd>,
+    stall: Mutex<Stall>,
     machine: NoSyncMutex<(Machine, Effects)>,
     clients: Arc<dyn Clients>,
     side_files: SideFiles,
@@ -120,6 +123,7 @@ impl Driver {
             consumers: Arc::default(),
             verification: Mutex::default(),
             recent_log_end: Mutex::default(),
+            stall: Mutex::default(),
             machine: NoSyncMutex::new((machine, Effects::default())),
             clients,
             side_files: SideFiles::new(file),

@@ -36,8 +36,9 @@ impl Driver {
             self.log_task.notify_one();
         }
         let is_receiving = self.recovery.meter.lock().is_receiving();
+        let is_stalled = group.as_ref().is_some_and(|group| self.stall.lock().observe(group));
         let (has_recovered, drained, has_losses) = self.turn(|machine, fx| {
-            if is_receiving {
+            if is_receiving || (is_stalled && machine.health().phase.is_recovered()) {
                 machine.note_snapshot();
             }
             let has_recovered = !is_receiving

@@ -34,7 +34,7 @@ impl Machine {
         changed
     }
 
-    /// A peer's snapshot is arriving, or was just installed.
+    /// A peer's snapshot is arriving, was just installed, or seems to be needed.
     pub(crate) fn note_snapshot(&mut self) {
         if self.health.phase.needs_snapshot() {
             tracing::info!(stream = self.spec.name, phase = self.health.phase.phase().as_str(), "recovery");
