@@ -71,10 +71,12 @@ pub fn next_change(
     if voters != *wanted {
         // When the group shrinks, every voter that stays must have caught up, because no other copies will remain.
         let are_fewer = wanted.len() < voters.len();
+        // They need what is committed. Under load, the rest of the log is always in flight, and the joint membership
+        // follows it, so the new quorum has it before any voter is removed.
+        let end = if are_fewer { state.committed.min(state.accepted) } else { state.accepted };
         let caught_up = |id: &RaftNodeId| {
-            let is_close = |(member, at): &(RaftNodeId, LogIndex)| {
-                member == id && at.lag_behind(state.accepted) <= CAUGHT_UP_ENTRIES
-            };
+            let is_close =
+                |(member, at): &(RaftNodeId, LogIndex)| member == id && at.lag_behind(end) <= CAUGHT_UP_ENTRIES;
             let is_heard = |(member, ms): &(RaftNodeId, u64)| member == id && *ms < QUORUM_SILENT_MS;
             (voters.contains(id) && !are_fewer)
                 || state.leader == Some(*id)
@@ -209,6 +211,18 @@ mod tests {
         assert_eq!(fewer, Some(Change::SetVoters(wanted)));
         let alone = next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &ids(&[1]));
         assert_eq!(alone, Some(Change::SetVoters(ids(&[1]))), "the leader has everything");
+    }
+
+    #[test]
+    fn a_busy_group_shrinks_once_the_remaining_voters_have_what_is_committed() {
+        let busy = |voters: &[u64], matched: &[(u64, u64)]| GroupState {
+            accepted: LogIndex::new(1500),
+            ..state(voters, voters, matched)
+        };
+        let wanted = ids(&[1, 2]);
+        assert_eq!(next(&busy(&[1, 2, 3], &[(2, 1000), (3, 1000)]), &wanted), Some(Change::SetVoters(wanted.clone())));
+        assert_eq!(next(&busy(&[1, 2, 3], &[(2, 900), (3, 1000)]), &wanted), None, "2 lacks committed entries");
+        assert_eq!(next(&busy(&[1, 9], &[(9, 1000)]), &ids(&[9])), Some(Change::HandOver), "an R1 stream moves");
     }
 
     #[test]

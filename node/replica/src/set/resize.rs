@@ -49,7 +49,7 @@ impl Replicas {
         let Some(group) = replica.raft() else { return };
         let mut state = group.state();
         let recent_end = replica.0.recent_log_end.lock().replace(state.accepted, Instant::now());
-        // Voters that stay when others leave are held to the current end, because no other copies will remain.
+        // Voters that stay when others leave are held to the current commit index, because no other copies will remain.
         if wanted.len() >= state.members.voters().len() {
             state.accepted = recent_end;
         }
