@@ -94,6 +94,13 @@ groups:
         annotations:
           summary: A node of {{ $labels.namespace }}/{{ $labels.streamcluster }} is missing
           description: Up to {{ $value }} nodes cannot be reached by the others. One more may end a quorum.
+      - alert: HeadwaterNodeUnfit
+        expr: headwater_unfit_to_lead == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pod }} is unfit to lead"
+          description: A slow disk or a lost link makes {{ $labels.pod }} transfer its leaders to other nodes.
       - alert: HeadwaterMemoryPressure
         expr: headwater_memory_pressure >= 2
         for: 1m

@@ -47,6 +47,10 @@
   series:
     headwater_members: [3, 3]
     headwater_peers_up: [2, 1]
+- alert: HeadwaterNodeUnfit
+  within: 315
+  series:
+    headwater_unfit_to_lead: [0, 1]
 - alert: HeadwaterLogFailed
   within: 15
   series:
