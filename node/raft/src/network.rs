@@ -113,6 +113,12 @@ impl RaftNet {
         Self { transfers: Arc::new(Transfers::throttled(bytes_per_second)), ..self }
     }
 
+    /// How many log entries a group keeps before `persisted`, even without a pin.
+    #[doc(hidden)]
+    pub fn log_entries_to_keep(&self) -> u64 {
+        self.log_entries_to_keep
+    }
+
     /// The groups that keep their logs for a member that catches up by snapshot.
     #[doc(hidden)]
     pub fn pinned_logs(&self) -> BTreeSet<GroupId> {
@@ -368,7 +374,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         };
         let sending = Box::pin(sender.send(&mut self.attempts, vote, head, body));
         tokio::select! {
-            // openraft repeats the call at once after this kind of error.
+            // openraft repeats the call at once after the first ten errors of this kind, and then after a backoff.
             vote = sending => match vote {
                 Some(vote) => Ok(SnapshotResponse::new(vote)),
                 None => Err(NetworkError::<TypeConfig>::from_string("the transfer needs a new snapshot").into()),

@@ -11,7 +11,7 @@ use headwater_core::ids::GroupId;
 use headwater_storage::blocks::passes;
 use headwater_storage::disk::Disk;
 use headwater_transport::Socket;
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio_util::sync::CancellationToken;
 
 use super::codec;
@@ -22,9 +22,16 @@ use super::types::*;
 
 /// Serves the transfer that `header` has opened, and records its outcome.
 pub(super) async fn receive(member: &Member, disk: Arc<dyn Disk>, header: Header, socket: Socket) -> io::Result<()> {
-    let received = serve(member, disk, header, socket).await;
+    let superseded = CancellationToken::new();
+    std::mem::replace(&mut *member.incoming.newest.lock(), superseded.clone()).cancel();
+    let received = serve(member, disk, header, socket, superseded.clone()).await;
     match &received {
         Ok(()) => member.shared.failed_transfers.clear(Direction::FromLeader),
+        // The newer transfer has an outcome of its own. Closing the member cancels a transfer too.
+        Err(error) if superseded.is_cancelled() && !member.shared.is_removed() => {
+            tracing::debug!(%error, "a snapshot transfer was superseded");
+            return Ok(());
+        }
         Err(error) => {
             member.shared.failed_transfers.record(Direction::FromLeader, error);
             member.net.transfers.counters.lock().receive_failures += 1;
@@ -33,20 +40,25 @@ pub(super) async fn receive(member: &Member, disk: Arc<dyn Disk>, header: Header
     received
 }
 
-async fn serve(member: &Member, disk: Arc<dyn Disk>, mut header: Header, socket: Socket) -> io::Result<()> {
-    let superseded = CancellationToken::new();
-    std::mem::replace(&mut *member.incoming.newest.lock(), superseded.clone()).cancel();
-    let mut connection = Connection::new(socket, header.is_paged());
+async fn serve(
+    member: &Member,
+    disk: Arc<dyn Disk>,
+    mut header: Header,
+    socket: Socket,
+    superseded: CancellationToken,
+) -> io::Result<()> {
+    let mut connection = Connection::new(socket, header.is_paged()).watching_disk(&member.shared.liveness);
     let files = header.read_files(&mut connection).await?;
     let (term, node, committed) = header.vote;
     let vote = if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) };
     let offer = Offer { member, group: header.group, vote, head: header.head(), files, superseded };
-    // The last transfer may still be installing.
-    let mut reuse = connection.keep_alive(member.incoming.turn.lock()).await;
+    // The last transfer may still be installing. If it hangs, the leader's retries must not pile up behind it.
+    let turn = transfer::unless_superseded(&offer.superseded, async { Ok(member.incoming.turn.lock().await) });
+    let mut reuse = connection.keep_alive(turn).await?;
     if member.shared.is_removed() {
         return Err(io::Error::other("the member has been closed"));
     }
-    let vote = if offer.is_in_log().await? {
+    let vote = if let Some(vote) = offer.decline().await? {
         drop(reuse);
         transfer::want_nothing(&mut connection).await?;
         vote
@@ -76,17 +88,22 @@ struct Offer<'a> {
 }
 
 impl Offer<'_> {
-    /// Whether the member's log already contains the entry at which the snapshot ends. If so, the member also learns
-    /// that this entry is committed.
+    /// The vote to answer with, if the member does not want the snapshot. Either the sender is deposed, or the member's
+    /// log already contains the entry at which the snapshot ends. It then also learns that this entry is committed.
     ///
     /// A leader that has lost answers does not know how far a follower is. Installing a snapshot that the follower has
     /// already passed would move openraft's record of its progress backwards.
-    async fn is_in_log(&self) -> io::Result<bool> {
+    async fn decline(&self) -> io::Result<Option<Vote>> {
         let (vote, at) = (self.vote, Some(to_log_id(self.head.at)));
         self.member.check_history(&vote, at).map_err(io::Error::other)?;
         self.member.shared.record_leader_request();
         let request = AppendEntriesRequest { vote, prev_log_id: at, entries: Vec::new(), leader_commit: at };
-        Ok(matches!(self.member.raft.append_entries(request).await, Ok(Ok(_))))
+        Ok(match self.member.raft.append_entries(request).await {
+            Ok(Ok(_)) => Some(vote),
+            // The sender takes any vote that is not above its own as a completed install.
+            Ok(Err(AppendError::HigherVote(higher))) if higher > vote => Some(higher),
+            Ok(Err(_)) | Err(_) => None,
+        })
     }
 
     async fn stage(&self, connection: &mut Connection, disk: Arc<dyn Disk>, reuse: &mut Reuse) -> io::Result<Staged> {
@@ -113,8 +130,8 @@ impl Offer<'_> {
     /// Returns the member's vote.
     async fn install(&self, staged: Staged, reuse: &mut Reuse) -> io::Result<Vote> {
         // Delayed appends may have arrived during the transfer.
-        if self.is_in_log().await? {
-            return Ok(self.vote);
+        if let Some(vote) = self.decline().await? {
+            return Ok(vote);
         }
         let head = &self.head;
         let snapshot = openraft::storage::Snapshot {
