@@ -151,7 +151,7 @@ pub(super) fn assemble(
     let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &threads, &config.budget);
     let pauses = Pauses::new(&transport, &nodes, &routes, &held, &forwards);
     let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &threads, &shutdown);
-    let replicas = Replicas::new(store.machine().observe(Env {
+    let env = store.machine().observe(Env {
         node: this_boot(&config, &store),
         disk: Arc::clone(store.disk()),
         wal: wal.clone(),
@@ -165,7 +165,9 @@ pub(super) fn assemble(
         routing: RoutingPort::new(&routes, &advisories, &leadership),
         told_to_stop: shutdown.requested.clone(),
         stopping: shutdown.stopped.clone(),
-    }));
+    });
+    let streams_net = env.net.clone();
+    let replicas = Replicas::new(env);
     let streams = LocalStreams::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
     let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &streams);
     let scrubber = Scrubber::new(&config, &store, &streams, &shutdown);
@@ -284,7 +286,7 @@ pub(super) fn assemble(
         steps: Arc::clone(&steps),
     });
 
-    let wal_release = WalRelease::new(&store, &space, &config.budget, &net, &meta, &streams);
+    let wal_release = WalRelease::new(&store, &space, &config.budget, &streams_net, &meta, &streams);
     let member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
             CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &streams, &quarantine)
