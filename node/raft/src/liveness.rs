@@ -81,13 +81,7 @@ impl Liveness {
     }
 
     async fn send(&self, socket: &mut Socket, number: u64) -> io::Result<()> {
-        let (own, mut message) = (self.own(), [0; MESSAGE_BYTES]);
-        let mut out = &mut message[..];
-        out.put_u64_le(number);
-        out.put_u16_le(own.disk_delay_ms);
-        out.put_u16_le(own.links);
-        out.put_u8(own.is_unfit.into());
-        socket.write_last(&message).await
+        socket.write_last(&encode(number, self.own())).await
     }
 
     /// Returns the number that the next message begins with. Fails if `silence` ends before it arrives.
@@ -98,10 +92,36 @@ impl Liveness {
             read = socket.read_exact(&mut message) => read?,
             () = silence => return Err(io::ErrorKind::TimedOut.into()),
         };
-        let mut r = &message[..];
-        let number = r.get_u64_le();
-        let condition = Condition { disk_delay_ms: r.get_u16_le(), links: r.get_u16_le(), is_unfit: r.get_u8() != 0 };
+        let (number, condition) = decode(&message);
         self.0.lock().conditions.insert(from, (condition, Instant::now()));
         Ok(number)
+    }
+}
+
+fn encode(number: u64, condition: Condition) -> [u8; MESSAGE_BYTES] {
+    let mut message = [0; MESSAGE_BYTES];
+    let mut out = &mut message[..];
+    out.put_u64_le(number);
+    out.put_u16_le(condition.disk_delay_ms);
+    out.put_u16_le(condition.links);
+    out.put_u8(condition.is_unfit.into());
+    message
+}
+
+fn decode(message: &[u8; MESSAGE_BYTES]) -> (u64, Condition) {
+    let mut r = &message[..];
+    (r.get_u64_le(), Condition { disk_delay_ms: r.get_u16_le(), links: r.get_u16_le(), is_unfit: r.get_u8() != 0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_probe_matches_its_golden_bytes() {
+        let (condition, golden) =
+            (Condition { disk_delay_ms: 800, links: 2, is_unfit: true }, [0x90, 1, 0, 0, 0, 0, 0, 0, 0x20, 3, 2, 0, 1]);
+        assert_eq!((encode(400, condition), decode(&golden)), (golden, (400, condition)));
+        assert!(Liveness::is_header(b"headwater-liveness 1 \x07\0\0\0\0\0\0\0"));
     }
 }
