@@ -27,7 +27,7 @@ use crate::meta::nodes::Nodes;
 use crate::peer;
 use crate::peer::requests::{StreamUsage, UsageQuery};
 use crate::runtime::TimeSlice;
-use crate::shard::LocalStreams;
+use crate::shard::{LocalStreams, confirms_lease};
 
 /// A node that takes longer to report its usage is left out.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -91,7 +91,7 @@ impl AccountApi {
         let mut slice = TimeSlice::start();
         for replica in self.streams.replicas().all() {
             slice.yield_if_spent().await;
-            if replica.spec().account == account.as_str() && self.streams.confirms_lease(&replica).await {
+            if replica.spec().account == account.as_str() && confirms_lease(&replica).await {
                 replica.read(|view @ View { state, .. }| {
                     usage.add(
                         state.settings().storage == StorageKind::Memory,

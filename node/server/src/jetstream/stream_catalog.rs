@@ -167,7 +167,7 @@ impl StreamCatalog {
         let depends_on_others =
             self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits) || config.has_origins();
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
-        self.check_lease()?;
+        self.check_lease().await?;
         let as_asked = config.clone();
         if owner.is_none() {
             self.inherit_mirror_direct(account, &mut config, pedantic)?;
@@ -233,7 +233,7 @@ impl StreamCatalog {
         let mut entry = find()?;
         if config.num_replicas > self.meta.config_in(&entry)?.api.num_replicas {
             self.await_nodes(config.num_replicas).await;
-            self.check_lease()?;
+            self.check_lease().await?;
             // The stream may have changed during the wait.
             entry = find()?;
         }
@@ -380,8 +380,8 @@ impl StreamCatalog {
 
     /// Checks the leader lease again after a wait, during which another node may have been elected and changed the
     /// catalog.
-    fn check_lease(&self) -> Result<(), MetaError> {
-        if self.meta.has_leader_lease() { Ok(()) } else { Err(MetaError::NoLeader) }
+    async fn check_lease(&self) -> Result<(), MetaError> {
+        if self.meta.confirms_lease().await { Ok(()) } else { Err(MetaError::NoLeader) }
     }
 
     fn rules(&self, pedantic: bool) -> Rules {

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::replica::MetaReplica;
 use crate::peer;
 use crate::peer::requests::{CatalogWrite, CatalogWritten};
-use crate::runtime::TimeSlice;
+use crate::runtime::{TimeSlice, confirm_lease};
 
 /// How long a write waits for a leader, and for a remote leader's answer. A write that this node proposes as the leader
 /// has no timeout.
@@ -92,6 +92,11 @@ impl Meta {
             let leads = state.role == Role::Leader && !raft.has_given_up_lease(state.term);
             leads && state.commit_known && lease_ms > 0 && has_applied
         })
+    }
+
+    /// As [`Meta::has_leader_lease`], but waits out a short lapse of the followers' promises.
+    pub(crate) async fn confirms_lease(&self) -> bool {
+        confirm_lease(|| self.has_leader_lease(), || self.raft()).await
     }
 
     /// The leader's node.

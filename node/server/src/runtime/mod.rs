@@ -1,5 +1,6 @@
-//! Helpers for tasks on a data thread: yielding, blocking work, shutdown and stall detection.
+//! Helpers for tasks on a data thread: yielding, blocking work, waiting for a lease, shutdown and stall detection.
 
+mod lease;
 mod machine;
 mod shutdown;
 mod time_slice;
@@ -9,6 +10,7 @@ use futures::FutureExt as _;
 use headwater_core::ids::RaftNodeId;
 use tokio::task::JoinHandle;
 
+pub(crate) use self::lease::confirm_lease;
 pub use self::machine::Machine;
 pub(crate) use self::shutdown::Shutdown;
 pub(crate) use self::time_slice::{TimeSlice, join_sliced};

@@ -36,7 +36,7 @@ use self::pauses::Pauses;
 use self::routes::{LeaderLocation, Routes};
 use self::threads::Threads;
 use crate::meta::nodes::Nodes;
-use crate::runtime::TimeSlice;
+use crate::runtime::{TimeSlice, confirm_lease};
 
 /// This node's state for all streams, across all shards: its replicas, a route to every leader, and the request queues.
 pub(crate) struct LocalStreams {
@@ -53,6 +53,11 @@ pub(crate) struct LocalStreams {
 /// Whether a leader has no lease only because its followers' promises have lapsed, as in a short stall of their nodes.
 pub(crate) fn awaits_promises(replica: &Replica) -> bool {
     !replica.has_leader_lease() && replica.raft().is_some_and(|raft| raft.has_raft_lease())
+}
+
+/// Whether the replica leads and has its lease. Waits while it [`awaits_promises`].
+pub(crate) async fn confirms_lease(replica: &Replica) -> bool {
+    replica.leads() && confirm_lease(|| replica.has_leader_lease(), || replica.raft()).await && replica.leads()
 }
 
 impl LocalStreams {
@@ -149,14 +154,6 @@ impl LocalStreams {
             [only] => self.nodes.liveness().is_silent(self.nodes.node_of(only.raft_id)),
             all => 2 * all.iter().filter(|it| self.nodes.is_up(self.nodes.node_of(it.raft_id))).count() > all.len(),
         }
-    }
-
-    /// Whether the replica leads and has its lease. Waits while it [`awaits_promises`].
-    pub(crate) async fn confirms_lease(&self, replica: &Replica) -> bool {
-        while replica.leads() && awaits_promises(replica) {
-            self.routes.progress(Some(replica.spec().stream)).await;
-        }
-        replica.leads() && replica.has_leader_lease()
     }
 
     pub(crate) fn replica_named(&self, account: &Account, name: &str) -> Option<Replica> {

@@ -34,8 +34,8 @@ use crate::jetstream::stream_catalog::ChangeError;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
-use crate::shard::LocalStreams;
 use crate::shard::routes::LeaderLocation;
+use crate::shard::{LocalStreams, confirms_lease};
 
 /// A page ends once its configurations reach this size: about a thousand ordinary consumers.
 const PAGE_CONFIG_BYTES: usize = 256 << 10;
@@ -72,7 +72,7 @@ pub(crate) async fn list(
     replicas.sort_by_cached_key(cursor_of);
     let (mut page, mut bytes, mut slice) = (ConsumerPage::default(), 0, TimeSlice::start());
     for replica in replicas {
-        if !streams.confirms_lease(&replica).await {
+        if !confirms_lease(&replica).await {
             continue;
         }
         let limits = limits(&replica);

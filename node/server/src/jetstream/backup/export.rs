@@ -34,9 +34,6 @@ impl Backups {
         if !self.budget.admit(Growth::Reader) {
             return Err(unavailable("the stream's leader is near its memory limit"));
         }
-        if !self.streams.confirms_lease(&replica).await {
-            return Err(CLUSTER_NOT_AVAILABLE);
-        }
         let id = self.transfers.open(self.nodes.own_id(), caller)?;
         let export = self.streams.at_home(&replica, |replica| async move {
             if !replica.leads() || !replica.has_leader_lease() {

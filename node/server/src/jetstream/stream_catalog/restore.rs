@@ -31,7 +31,7 @@ impl StreamCatalog {
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), &config.name);
-        self.admit_restore(&key, &config)?;
+        self.admit_restore(&key, &config).await?;
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
         let replicas = self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags)?;
         let node =
@@ -47,7 +47,7 @@ impl StreamCatalog {
         if self.meta.read(|c| c.stream(id).is_some()) {
             return Ok(());
         }
-        self.admit_restore(&key, &config)?;
+        self.admit_restore(&key, &config).await?;
         self.check_account_limit(&size)?;
         let json = serde_json::to_value(&config).expect("a configuration is plain data");
         let commit = RestoreCommand::Commit { id, key, subjects: config.subjects, config: json, created };
@@ -73,8 +73,8 @@ impl StreamCatalog {
         }
     }
 
-    fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<(), ApiError> {
-        self.check_lease().map_err(ChangeError::from)?;
+    async fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<(), ApiError> {
+        self.check_lease().await.map_err(ChangeError::from)?;
         let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
         let limits = limits
             .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;
