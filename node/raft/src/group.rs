@@ -580,8 +580,8 @@ impl RaftGroup {
             if self.pins.break_all(self.group) {
                 tracing::warn!(
                     group = %self.group,
-                    "purging the Raft log that a member needs after its snapshot, to bound the WAL or to erase a \
-                     message; it may need another snapshot"
+                    "purging the Raft log that a member needs after its snapshot, to bound the WAL, to free memory \
+                     or to erase a message; it may need another snapshot"
                 );
             }
             self.persisted_moved().await;

@@ -10,7 +10,7 @@
 //! - the transfer fails or is cancelled, because the next one sends a newer snapshot;
 //! - the member has replicated the log up to the leader's newest checkpoint;
 //! - the member has stopped answering, which also covers its removal and a change of leader; or
-//! - the node needs the entries gone, to bound its WAL or to erase a message. That *breaks* the pin.
+//! - the node needs the entries gone, to bound its WAL, to free memory or to erase a message. That *breaks* the pin.
 //!
 //! Pins are not persisted, because a transfer does not outlive its leader's process.
 

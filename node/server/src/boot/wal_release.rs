@@ -19,6 +19,9 @@ use crate::shard::LocalStreams;
 use crate::store::Store;
 use crate::store::space::Space;
 
+/// Each entry takes about 100 bytes, so a pin may hold 1 % of the memory limit even while memory is short.
+const MEMORY_BYTES_PER_PINNED_ENTRY: u64 = 10_000;
+
 pub(crate) struct WalRelease {
     store: Arc<Store>,
     space: Arc<Space>,
@@ -72,20 +75,22 @@ impl WalRelease {
         if groups.is_empty() || self.may_grow() { groups } else { BTreeSet::new() }
     }
 
-    /// While memory is short: the groups with a pin, each to be purged to the entries that it would keep without one.
-    /// A pin that holds no more than those stays.
+    /// While memory is short: the groups whose pins hold enough entries to matter. The others stay, or a node that is
+    /// short of memory for another reason could never catch a replica up.
     fn pins_without_memory(&self) -> Vec<PinnedGroup> {
         if self.has_memory() {
             return Vec::new();
         }
         let wal = self.store.wal();
+        let entries_max = self.net.log_entries_to_keep().max(self.budget.limit() / MEMORY_BYTES_PER_PINNED_ENTRY);
         let release = |group: GroupId| {
-            let upto = wal.watermarks(group).accepted?.get().checked_sub(self.net.log_entries_to_keep())?;
-            Some(PinnedGroup {
+            let log = self.streams.replicas().in_group(group)?.watermarks();
+            let upto = LogIndex::new(log.accepted.get().saturating_sub(entries_max));
+            (log.purged < upto).then(|| PinnedGroup {
                 group,
                 bytes: 0,
                 segment: wal.newest_segment(),
-                release_index: Some(LogIndex::new(upto)),
+                release_index: Some(upto),
             })
         };
         self.net.pinned_logs().into_iter().filter_map(release).collect()

@@ -162,8 +162,13 @@ fn a_pin_gives_way_to_the_memory_limit_although_the_wal_is_short() {
         let budget = &node.parts().expect("it is open").budget;
         budget.set_limit(1000 << 20);
         budget.observe(650 << 20);
+        world.run_for(2_500).await?;
+        ensure!(behind.stats(behind.leader).broken_pins == 0, "the pin broke although it holds next to nothing");
+        budget.set_limit(100_000);
+        budget.observe(65_000);
         let is_released = || behind.stats(behind.leader).broken_pins > 0 && leader.watermarks().purged > pinned;
         world.until(5_000, "the pinned log is purged", is_released).await?;
+        budget.set_limit(u64::MAX);
         budget.observe(0);
         behind.until_recovered().await
     });

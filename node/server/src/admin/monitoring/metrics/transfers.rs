@@ -11,7 +11,11 @@ pub(super) fn register(stats: TransferStats, registry: &mut Registry) {
         ("snapshot_sent_bytes", "Bytes of snapshot files sent to other nodes", stats.sent_bytes),
         ("snapshot_send_failures", "Failed attempts to send a snapshot", stats.send_failures),
         ("snapshot_receive_failures", "Failed attempts to receive a snapshot", stats.receive_failures),
-        ("snapshot_broken_pins", "Catch-ups whose Raft log was purged to bound the WAL or to erase", stats.broken_pins),
+        (
+            "snapshot_broken_pins",
+            "Catch-ups whose Raft log was purged to free disk space or memory, or to erase",
+            stats.broken_pins,
+        ),
     ] {
         counter(registry, name, help, value);
     }
