@@ -16,6 +16,8 @@ from single_pod import SPEC, create_namespace, single_pod
 from users_cluster import declare, is_at, secret
 
 OWNED = "statefulsets,services,serviceaccounts,configmaps,poddisruptionbudgets,networkpolicies,secrets"
+# Seconds for which the operator puts off a status write that changes only a message.
+WORDING_PAUSE = 60
 
 shard("retry")
 
@@ -99,7 +101,7 @@ def a_missing_crd_is_reported_until_it_returns(world: Any) -> None:
     def reports(*missing: str) -> None:
         texts = (f"missing CRDs: {', '.join(missing)};", "helm upgrade")
         probe = is_condition(CLUSTERS, "headwater", "KindUnavailable", "True", "CRDMissing", space, texts)
-        wait_until(TIMEOUT, f"the cluster reports {missing}", probe)
+        wait_until(WORDING_PAUSE + TIMEOUT, f"the cluster reports {missing}", probe)
         for crd in missing:
             expect(counted(world, f'headwater_operator_crd_missing{{crd="{crd}"}}') == 1, f"no metric for {crd}")
 
