@@ -8,6 +8,7 @@ mod creation;
 pub mod details;
 mod group;
 mod limits;
+mod log_pins;
 mod peer;
 mod pressure;
 mod requests;
@@ -19,6 +20,8 @@ pub use budget::{Charge, MemoryBudget, Pool};
 pub use creation::NO_MEMORY_FOR_STREAM;
 pub use group::GroupBudget;
 pub use limits::{Limit, Limits};
+#[doc(hidden)]
+pub use log_pins::pinned_entries_max;
 pub use peer::{PeerMemory, Reading};
 pub use pressure::{Growth, Pressure};
 pub use requests::RequestBytes;

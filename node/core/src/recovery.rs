@@ -387,8 +387,8 @@ pub struct Progress {
 const TARGET_AGE_MAX: u32 = 10;
 
 /// A replica's phase, latched: new writes do not move a recovered replica back to catching up. Only a peer's snapshot,
-/// damage, a failure or a quarantine ends `Recovered`. `Failed` gives way only to `Quarantined`, which is final. A
-/// replica that is reopened, or resumes from quarantine, gets a new latch.
+/// stalled replication, damage, a failure or a quarantine ends `Recovered`. `Failed` gives way only to `Quarantined`,
+/// which is final. A replica that is reopened, or resumes from quarantine, gets a new latch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PhaseLatch {
     phase: Phase,
@@ -452,8 +452,8 @@ impl PhaseLatch {
         }
     }
 
-    /// The replica is receiving a peer's snapshot, or has just installed one. It catches up, even if it had recovered.
-    /// Returns whether the phase changed.
+    /// The replica is receiving a peer's snapshot, has just installed one, or seems to need one. It catches up, even if
+    /// it had recovered. Returns whether the phase changed.
     #[doc(hidden)]
     pub fn needs_snapshot(&mut self) -> bool {
         if matches!(self.phase, Phase::LoadingSnapshot) || self.phase.rank() == u8::MAX {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use headwater_core::ids::{GroupId, LogIndex};
-use headwater_core::memory::{MemoryBudget, Pressure};
+use headwater_core::memory::{MemoryBudget, pinned_entries_max};
 use headwater_core::space::pinned_wal_bytes_max;
 use headwater_raft::RaftNet;
 use headwater_storage::wal::PinnedGroup;
@@ -18,9 +18,6 @@ use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
 use crate::store::Store;
 use crate::store::space::Space;
-
-/// Each entry takes about 100 bytes, so a pin may hold 1 % of the memory limit even while memory is short.
-const MEMORY_BYTES_PER_PINNED_ENTRY: u64 = 10_000;
 
 pub(crate) struct WalRelease {
     store: Arc<Store>,
@@ -78,11 +75,8 @@ impl WalRelease {
     /// While memory is short: the groups whose pins hold enough entries to matter. The others stay, or a node that is
     /// short of memory for another reason could never catch a replica up.
     fn pins_without_memory(&self) -> Vec<PinnedGroup> {
-        if self.has_memory() {
-            return Vec::new();
-        }
+        let Some(entries_max) = self.entries_max() else { return Vec::new() };
         let wal = self.store.wal();
-        let entries_max = self.net.log_entries_to_keep().max(self.budget.limit() / MEMORY_BYTES_PER_PINNED_ENTRY);
         let release = |group: GroupId| {
             let log = self.streams.replicas().in_group(group)?.watermarks();
             let upto = LogIndex::new(log.accepted.get().saturating_sub(entries_max));
@@ -96,10 +90,9 @@ impl WalRelease {
         self.net.pinned_logs().into_iter().filter_map(release).collect()
     }
 
-    /// Each pinned entry has an index in memory.
-    fn has_memory(&self) -> bool {
-        let limit = self.budget.limit();
-        self.budget.used() < Pressure::Elevated.threshold(limit).midpoint(Pressure::High.threshold(limit))
+    /// `None` unless memory is short.
+    fn entries_max(&self) -> Option<u64> {
+        pinned_entries_max(self.budget.used(), self.budget.limit(), self.net.log_entries_to_keep())
     }
 
     /// A pin must never be the reason that the node rejects a publish, or that its WAL fails.
@@ -109,6 +102,6 @@ impl WalRelease {
         wal.segment_bytes <= pinned_wal_bytes_max(capacity, space.free_bytes, space.min_free_bytes)
             // Each segment is an open file. The WAL may have as many as the blocks.
             && wal.segment_count <= self.store.wal().resources().stats().open_files_max
-            && self.has_memory()
+            && self.entries_max().is_none()
     }
 }
