@@ -50,7 +50,14 @@ impl Backing {
 
 /// How long a member's last vote took to sync.
 #[derive(Clone, Default)]
-pub(super) struct VoteSyncs(Arc<Mutex<VoteSync>>);
+pub(super) struct VoteSyncs(Arc<Mutex<Syncs>>);
+
+#[derive(Default)]
+struct Syncs {
+    last: VoteSync,
+    /// The term of the last slow fsync that has ended.
+    slow_term: Option<u64>,
+}
 
 #[derive(Clone, Copy, Default)]
 enum VoteSync {
@@ -67,27 +74,33 @@ enum VoteSync {
 }
 
 /// The fsync of a vote, which ends when this is dropped.
-pub(super) struct Syncing(VoteSyncs, Instant);
+pub(super) struct Syncing {
+    syncs: VoteSyncs,
+    since: Instant,
+    term: u64,
+}
 
 impl VoteSyncs {
     pub(super) fn begin(&self, term: u64) -> Syncing {
         let since = Instant::now();
-        *self.0.lock() = VoteSync::Running { since, term };
-        Syncing(self.clone(), since)
+        self.0.lock().last = VoteSync::Running { since, term };
+        Syncing { syncs: self.clone(), since, term }
     }
 
-    /// The term of a vote that is waiting for a slow disk. Until it is synced, openraft handles no message and reports
-    /// the state from before that vote.
+    /// The latest term whose vote has had to wait for a slow disk. openraft handles no message meanwhile, and reports
+    /// the state from before that vote until some time after the fsync. So this never decreases, or a former leader
+    /// would seem to lead again.
     pub(super) fn stuck_term(&self) -> Option<u64> {
-        match *self.0.lock() {
+        let syncs = self.0.lock();
+        match syncs.last {
             VoteSync::Running { since, term } if since.elapsed() >= SLOW_SYNC => Some(term),
-            _ => None,
+            _ => syncs.slow_term,
         }
     }
 
     /// Whether the election of the last vote may still be waiting for a disk.
     pub(super) fn is_election_slow(&self, heard_leader_within: impl FnOnce(Duration) -> bool) -> bool {
-        let sync = *self.0.lock();
+        let sync = self.0.lock().last;
         match sync {
             VoteSync::Fast => false,
             VoteSync::Running { since, .. } => since.elapsed() >= SLOW_SYNC,
@@ -98,13 +111,35 @@ impl VoteSyncs {
 
 impl Drop for Syncing {
     fn drop(&mut self) {
-        let took = self.1.elapsed().min(SLOW_SYNC_MAX);
-        *self.0.0.lock() = if took < SLOW_SYNC {
+        let mut syncs = self.syncs.0.lock();
+        let took = self.since.elapsed().min(SLOW_SYNC_MAX);
+        syncs.last = if took < SLOW_SYNC {
             VoteSync::Fast
         } else {
+            syncs.slow_term = Some(self.term);
             // Random, so that the candidates of a split vote do not start the next election together.
             let percent = 200 + (tokio::random() % 200) as u32;
             VoteSync::Slow { ended: Instant::now(), pause: took * percent / 100 }
         };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_does_not_return_to_the_term_that_it_left_while_its_disk_hung() {
+        let syncs = VoteSyncs::default();
+        let vote = syncs.begin(2);
+        assert_eq!(syncs.stuck_term(), None);
+        tokio::time::sleep(SLOW_SYNC).await;
+        assert_eq!(syncs.stuck_term(), Some(2));
+        drop(vote);
+        assert_eq!(syncs.stuck_term(), Some(2));
+        let committed_vote = syncs.begin(2);
+        assert_eq!(syncs.stuck_term(), Some(2));
+        drop(committed_vote);
+        assert_eq!(syncs.stuck_term(), Some(2));
     }
 }

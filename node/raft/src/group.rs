@@ -482,7 +482,9 @@ impl RaftGroup {
 
     fn role_state_in(&self, m: &openraft::RaftMetrics<TypeConfig>) -> RoleState {
         // A member with a hung disk has left its term, although openraft cannot report that.
-        if let Some(term) = self.shared.vote_syncs.stuck_term().filter(|term| *term > m.current_term) {
+        if let Some(term) = self.shared.vote_syncs.stuck_term().filter(|term| *term > m.current_term)
+            && m.state != ServerState::Shutdown
+        {
             let role = if m.state == ServerState::Learner { Role::Learner } else { Role::Follower };
             return RoleState { role, leader: None, term: Term::new(term), quorum_ack_ms: None };
         }
