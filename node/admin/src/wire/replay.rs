@@ -127,9 +127,9 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// Whole seconds are precise enough for a long estimate.
+/// Rounds to whole seconds, unless the estimate is less than one.
 fn about(ms: u64) -> GoDuration {
-    GoDuration::from_millis(if ms < 10_000 { ms } else { ms / 1_000 * 1_000 })
+    GoDuration::from_millis(if ms < 1_000 { ms } else { ms.saturating_add(500) / 1_000 * 1_000 })
 }
 
 impl fmt::Display for Replay {
@@ -188,6 +188,7 @@ mod tests {
         let stage = RecoveryStage::SnapshotTransfer;
         let progress = RecoveryProgress { stage, done: 1 << 29, total: 1 << 31, remaining_ms: Some(12_345) };
         assert_eq!(progress.to_string(), "is receiving a snapshot: 512.0 MiB of 2.0 GiB, about 12s left");
+        assert_eq!([999, 2_950, 8_032].map(|ms| about(ms).to_string()), ["999ms", "3s", "8s"]);
     }
 
     #[test]

@@ -183,7 +183,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     });
     let scrub_rate = args.scrub_rate.map_or(SCRUB_RATE, |text| {
         size::parse(&text).unwrap_or_else(|| {
-            problems.push(format!("--scrub-rate {text:?}: use a number of bytes per second, or 0 to disable it"));
+            problems.push(format!("--scrub-rate {text:?}: use bytes per second, like 50MiB, or 0 to disable it"));
             0
         })
     });
@@ -196,7 +196,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     });
     let snapshot_rate = args.snapshot_rate.map_or(0, |text| {
         size::parse(&text).unwrap_or_else(|| {
-            problems.push(format!("--snapshot-rate {text:?}: use a number of bytes per second, or 0 for no limit"));
+            problems.push(format!("--snapshot-rate {text:?}: use bytes per second, like 50MiB, or 0 for no limit"));
             0
         })
     });
