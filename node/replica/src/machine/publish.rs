@@ -1,8 +1,10 @@
 //! Admits publishes at the leader.
 //!
 //! An answer must not reveal state that can still be lost (I-5). One that depends on a frame in flight waits for that
-//! frame. One that depends only on applied state needs the leader lease, and if it shows that state, waits until the
-//! store has made it durable enough.
+//! frame. One that shows applied state waits until the store has made that durable enough.
+//!
+//! A rejection by admission needs the leader lease, as does a duplicate of an applied message. Waiting for a frame does
+//! not replace the lease, because that frame may have been committed long before the publish arrived.
 
 use bytes::Bytes;
 use headwater_core::ids::Timestamp;
@@ -33,8 +35,8 @@ pub(crate) struct Capacity {
 pub(crate) struct PublishFacts<'a> {
     pub(crate) is_low_on_space: bool,
     pub(crate) may_compress: bool,
-    /// Whether no other leader can have been elected. Costs a clock read, so it is asked only for answers that bypass
-    /// the log.
+    /// Whether no other leader can have been elected. Costs a clock read, so it is asked only for rejections and
+    /// duplicates.
     pub(crate) has_lease: &'a dyn Fn() -> bool,
     /// See [`Host::account_room`](crate::ports::Host::account_room).
     pub(crate) account_space: &'a dyn Fn(StorageKind) -> Option<u64>,
@@ -91,16 +93,16 @@ impl Machine {
             Err(refused) => {
                 let Some(to) = to else { return true };
                 let ack = rejection(to, PublishOutcome::rejected(&refused.why));
+                if refused.after.is_some() {
+                    // Admission may just have opened that entry, to set the stream's time back.
+                    fx.push(Effect::WakeLog);
+                }
                 match refused.after {
-                    Some(ordinal) => {
-                        leader.waiters(ordinal).acks.push(ack);
-                        // Admission may just have opened that entry, to set the stream's time back.
-                        fx.push(Effect::WakeLog);
-                    }
                     // Without a lease, the state that the rejection rests on may be out of date.
-                    None if !(facts.has_lease)() => {
+                    _ if !(facts.has_lease)() => {
                         fx.push(Effect::Ack(PendingAck { outcome: PublishOutcome::not_ready(), ..ack }))
                     }
+                    Some(ordinal) => leader.waiters(ordinal).acks.push(ack),
                     None if Admission::reveals_state(&refused.why) => self.answer_when_settled(ack, fx),
                     None => fx.push(Effect::Ack(ack)),
                 }

@@ -63,15 +63,18 @@ impl Rig {
     }
 
     fn publish(&mut self) -> bool {
+        self.publish_with(b"", true)
+    }
+
+    fn publish_with(&mut self, headers: &[u8], has_lease: bool) -> bool {
         let to = Recipient::Publisher(AckTo::Reply { conn: None, reply: "inbox".into() });
-        let facts =
-            PublishFacts { is_low_on_space: false, may_compress: false, has_lease: &|| true, account_space: &|_| None };
-        self.machine.publish(
-            Publish { subject: b"a", headers: b"", payload: b"x", now: NOW },
-            Some(to),
-            facts,
-            &mut self.fx,
-        )
+        let facts = PublishFacts {
+            is_low_on_space: false,
+            may_compress: false,
+            has_lease: &|| has_lease,
+            account_space: &|_| None,
+        };
+        self.machine.publish(Publish { subject: b"a", headers, payload: b"x", now: NOW }, Some(to), facts, &mut self.fx)
     }
 
     /// Applies everything admitted, and returns the acks that are released without a flush.
@@ -316,6 +319,21 @@ fn a_fourth_job_waits_for_one_to_end() {
     running.pop();
     rig.commit();
     assert_eq!(rig.jobs.len(), 1);
+}
+
+#[test]
+fn a_conflict_with_a_message_in_flight_is_reported_only_with_the_lease() {
+    for has_lease in [true, false] {
+        let mut rig = Rig::in_group(0);
+        rig.replicate();
+        rig.publish();
+        let (term, _, frame) = rig.machine.seal_for_raft(&mut rig.fx).unwrap();
+        rig.publish_with(b"NATS/1.0\r\nNats-Expected-Last-Sequence: 2\r\n\r\n", has_lease);
+        rig.append(term, Committed::Command(&frame));
+        let acks = format!("{:?}", rig.acks());
+        assert_eq!(acks.contains("wrong last sequence: 1"), has_lease, "{acks}");
+        assert_eq!(acks.contains(&format!("{:?}", PublishOutcome::not_ready())), !has_lease, "{acks}");
+    }
 }
 
 #[test]
