@@ -84,7 +84,9 @@ pub fn next_change(
                 || (state.in_term.contains(id) && state.matched.iter().any(is_close) && state.heard_ms.iter().any(is_heard))
         };
         if !wanted.iter().all(caught_up) {
-            return None;
+            // The voter that is behind may be quarantined, and can rejoin only once the learners have their votes.
+            let are_learners_ready = !wanted.is_subset(&voters) && wanted.difference(&voters).all(caught_up);
+            return are_learners_ready.then(|| Change::SetVoters(&voters | wanted));
         }
         return Some(match state.leader.filter(|own| !wanted.contains(own)) {
             None => Change::SetVoters(wanted.clone()),
@@ -211,6 +213,15 @@ mod tests {
         assert_eq!(fewer, Some(Change::SetVoters(wanted)));
         let alone = next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &ids(&[1]));
         assert_eq!(alone, Some(Change::SetVoters(ids(&[1]))), "the leader has everything");
+    }
+
+    #[test]
+    fn a_voter_that_delays_a_shrink_does_not_delay_a_promotion() {
+        let (wanted, nodes) = (ids(&[2, 9]), [1, 2, 3, 9]);
+        assert_eq!(next(&state(&[1, 2, 3], &nodes, &[(2, 10), (9, 10)]), &wanted), None);
+        let promoted = next(&state(&[1, 2, 3], &nodes, &[(2, 10), (9, 1000)]), &wanted);
+        assert_eq!(promoted, Some(Change::SetVoters(ids(&nodes))));
+        assert_eq!(next(&state(&nodes, &nodes, &[(2, 10), (9, 1000)]), &wanted), None);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
-use headwater_core::catalog::CatalogCommand;
+use headwater_core::catalog::{CatalogCommand, Replica};
 use headwater_storage::disk::Fault;
 
 use super::*;
@@ -261,6 +261,27 @@ fn a_rejoining_member_stays_listed_while_its_predecessor_votes() {
         world.run_for(4000).await?;
         ensure!(stream.entry().leaving.iter().any(|member| member.raft_id == to), "the catalog has dropped it");
         world.start_all();
+        world.until_healthy(REJOINED_MS).await
+    });
+}
+
+/// The quarantined replica waits until the new learner votes, so that promotion must not wait for it in turn.
+#[test]
+fn a_quarantined_replica_rejoins_while_the_others_are_being_replaced() {
+    each(4, [1, 2], async |world, offset| {
+        let stream = loaded(world, NO_WAIT, 3).await?;
+        let (host, entry) = ((stream.leader()? + offset) % 3, stream.entry());
+        let staying = entry.replicas.iter().find(|replica| host_of(&replica.node) == host).expect("it has one").clone();
+        let added = Replica { node: name_of(3), raft_id: random_id() };
+        world.crash(host, Crash::Kill);
+        world.run_for(4000).await?;
+        // The leader would choose other replicas.
+        *world.is_proposal_lost.lock() = Some(|command| matches!(command, CatalogCommand::ResizeStream { .. }));
+        stream.resize(2).await?;
+        let replicas = vec![staying, added];
+        world.commit(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await?;
+        *world.is_proposal_lost.lock() = None;
+        world.start(host);
         world.until_healthy(REJOINED_MS).await
     });
 }
