@@ -73,7 +73,7 @@ impl Ledger {
                 FrameKind::Messages => self.store(&frame, state)?,
                 FrameKind::Purge => self.purge(index, serde_json::from_slice(body)?),
                 FrameKind::DeleteMessage => self.delete(index, serde_json::from_slice(body)?),
-                FrameKind::Config => self.enforce_limits(state),
+                FrameKind::Config => self.reconfigure(state, clock),
                 FrameKind::Consumers => self.check_consumers(state)?,
                 _ => {}
             }

@@ -51,6 +51,17 @@ impl Ledger {
         }
     }
 
+    /// One update can change the retention to interest and lower a limit. What the first removes does not count.
+    pub(super) fn reconfigure(&mut self, state: &StreamState, clock: Timestamp) {
+        const UNNEEDED: &str = "removed-without-interest";
+        let is_dropped = |seq: &u64| {
+            !state.is_live(StreamSeq::new(*seq)) && self.reason_to_remove(*seq, state, clock) == Some(UNNEEDED)
+        };
+        let dropped: Vec<u64> = self.live.iter().copied().filter(is_dropped).collect();
+        self.due.extend(dropped.into_iter().map(|seq| (seq, UNNEEDED)));
+        self.enforce_limits(state);
+    }
+
     pub(super) fn enforce_limits(&mut self, state: &StreamState) {
         let config = self.config(state);
         if config.max_msgs.max(config.max_bytes).max(config.max_msgs_per_subject) <= 0 {
