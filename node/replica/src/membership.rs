@@ -74,26 +74,28 @@ pub fn next_change(
         // They need what is committed. Under load, the rest of the log is always in flight, and the joint membership
         // follows it, so the new quorum has it before any voter is removed.
         let end = if are_fewer { state.committed.min(state.accepted) } else { state.accepted };
+        let is_heard =
+            |id: &RaftNodeId| state.heard_ms.iter().any(|(member, ms)| member == id && *ms < QUORUM_SILENT_MS);
         let caught_up = |id: &RaftNodeId| {
             let is_close =
                 |(member, at): &(RaftNodeId, LogIndex)| member == id && at.lag_behind(end) <= CAUGHT_UP_ENTRIES;
-            let is_heard = |(member, ms): &(RaftNodeId, u64)| member == id && *ms < QUORUM_SILENT_MS;
             (voters.contains(id) && !are_fewer)
                 || state.leader == Some(*id)
                 // A member that matches only earlier terms may hold entries that the voters have lost.
-                || (state.in_term.contains(id) && state.matched.iter().any(is_close) && state.heard_ms.iter().any(is_heard))
+                || (state.in_term.contains(id) && state.matched.iter().any(is_close) && is_heard(id))
         };
-        if !wanted.iter().all(caught_up) {
-            // The voter that is behind may be quarantined, and can rejoin only once the learners have their votes.
-            let are_learners_ready = !wanted.is_subset(&voters) && wanted.difference(&voters).all(caught_up);
-            return are_learners_ready.then(|| Change::SetVoters(&voters | wanted));
+        if wanted.iter().all(caught_up) {
+            if state.leader.is_none_or(|own| wanted.contains(&own)) {
+                return Some(Change::SetVoters(wanted.clone()));
+            }
+            if wanted.intersection(&voters).any(is_heard) {
+                return Some(Change::HandOver);
+            }
         }
-        return Some(match state.leader.filter(|own| !wanted.contains(own)) {
-            None => Change::SetVoters(wanted.clone()),
-            // Only a voter can take over, so the new members are promoted while this leader stays.
-            Some(own) if voters.is_disjoint(wanted) => Change::SetVoters(wanted.iter().copied().chain([own]).collect()),
-            Some(_) => Change::HandOver,
-        });
+        // The change waits for a voter to catch up or to take over. That voter may be quarantined, and can rejoin only
+        // once the learners have their votes. Or no voter stays, and only a voter can take over.
+        let are_learners_ready = !wanted.is_subset(&voters) && wanted.difference(&voters).all(caught_up);
+        return are_learners_ready.then(|| Change::SetVoters(&voters | wanted));
     }
     let is_stale = |id: &RaftNodeId| !wanted.contains(id) && !learners.contains(id);
     let stale: BTreeSet<RaftNodeId> = members.nodes.difference(&voters).copied().filter(is_stale).collect();
@@ -253,8 +255,17 @@ mod tests {
         assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3], &[]), &wanted), Some(Change::AddLearner(RaftNodeId::new(9))));
         assert_eq!(next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 10)]), &wanted), None);
         let votes = next(&state(&[1, 2, 3], &[1, 2, 3, 9], &[(9, 1000)]), &wanted);
-        assert_eq!(votes, Some(Change::SetVoters(ids(&[1, 9]))));
-        assert_eq!(next(&state(&[1, 9], &[1, 9], &[(9, 1000)]), &wanted), Some(Change::HandOver));
+        assert_eq!(votes, Some(Change::SetVoters(ids(&[1, 2, 3, 9]))));
+        assert_eq!(next(&state(&[1, 2, 3, 9], &[1, 2, 3, 9], &[(9, 1000)]), &wanted), Some(Change::HandOver));
+    }
+
+    #[test]
+    fn a_leaving_leader_promotes_the_learners_if_no_voter_that_stays_answers() {
+        let (wanted, nodes) = (ids(&[2, 8, 9]), [1, 2, 3, 8, 9]);
+        let change = |matched: &[(u64, u64)]| next(&state(&[1, 2, 3], &nodes, matched), &wanted);
+        assert_eq!(change(&[(2, 1000), (8, 1000), (9, 1000)]), Some(Change::HandOver));
+        assert_eq!(change(&[(3, 1000), (8, 1000), (9, 1000)]), Some(Change::SetVoters(ids(&nodes))));
+        assert_eq!(change(&[(3, 1000), (8, 1000), (9, 10)]), None);
     }
 
     #[test]

@@ -268,17 +268,20 @@ fn a_rejoining_member_stays_listed_while_its_predecessor_votes() {
 /// The quarantined replica waits until the new learner votes, so that promotion must not wait for it in turn.
 #[test]
 fn a_quarantined_replica_rejoins_while_the_others_are_being_replaced() {
-    each(4, [1, 2], async |world, offset| {
+    each(5, pairs([1, 2], [2, 3]), async |world, (offset, count)| {
         let stream = loaded(world, NO_WAIT, 3).await?;
-        let (host, entry) = ((stream.leader()? + offset) % 3, stream.entry());
-        let staying = entry.replicas.iter().find(|replica| host_of(&replica.node) == host).expect("it has one").clone();
-        let added = Replica { node: name_of(3), raft_id: random_id() };
+        let (leader, entry) = (stream.leader()?, stream.entry());
+        let staying = entry.replicas.iter().filter(|replica| host_of(&replica.node) != leader).nth(offset - 1);
+        let staying = staying.expect("it has two followers").clone();
+        let host = host_of(&staying.node);
+        let free = (0..5).map(name_of).filter(|node| entry.replica_on(node.as_str()).is_none());
+        let added = free.map(|node| Replica { node, raft_id: random_id() });
         world.crash(host, Crash::Kill);
         world.run_for(4000).await?;
         // The leader would choose other replicas.
         *world.is_proposal_lost.lock() = Some(|command| matches!(command, CatalogCommand::ResizeStream { .. }));
-        stream.resize(2).await?;
-        let replicas = vec![staying, added];
+        stream.resize(count).await?;
+        let replicas = std::iter::once(staying).chain(added).take(count).collect();
         world.commit(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await?;
         *world.is_proposal_lost.lock() = None;
         world.start(host);
