@@ -46,6 +46,8 @@ pub(super) struct StreamFacts {
     reported: BTreeMap<usize, BTreeSet<u64>>,
     /// Those whose disk was lost before any other replica reported them.
     pub(super) excused: BTreeSet<u64>,
+    /// The desired sync mode at each log index.
+    desired: BTreeMap<u64, SyncMode>,
 }
 
 pub(super) struct Member {
@@ -121,9 +123,13 @@ impl Witness {
     }
 
     pub(crate) fn on_applied(&self, host: usize, spec: &ReplicaSpec, state: &StreamState) {
-        let mut facts = self.facts();
+        let (mut facts, index) = (self.facts(), state.applied().index.get());
+        let desired = &mut facts.streams.entry(spec.stream).or_default().desired;
+        desired.insert(index, state.durability().desired().sync);
+        // The member may have reached the previous index by a snapshot, and adopted a mode that this entry ends.
+        let previous = desired.get(&index.saturating_sub(1)).copied().unwrap_or(SyncMode::Always);
         let member = facts.member(host, spec);
-        member.mode = member.mode.max(state.durability().effective(spec.raft_id).sync);
+        member.mode = member.mode.max(previous).max(state.durability().effective(spec.raft_id).sync);
     }
 
     pub(crate) fn on_opened(&self, world: &World, host: usize, replica: &Replica) {
@@ -161,7 +167,10 @@ impl Witness {
         let is_clean = world.has_stopped_cleanly(host) && (!had_started || node.is_some_and(Node::is_stopping));
         // A mode that arrives in a snapshot passes no entry.
         for replica in node.map(Node::replicas).unwrap_or_default() {
-            replica.read(|view| self.on_applied(host, replica.spec(), view.state));
+            let mode = replica.read(|view| view.state.durability().effective(replica.spec().raft_id).sync);
+            let mut facts = self.facts();
+            let member = facts.member(host, replica.spec());
+            member.mode = member.mode.max(mode);
         }
         let mut facts = self.facts();
         let known = facts.hosts.entry(host).or_default();
