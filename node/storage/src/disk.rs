@@ -17,7 +17,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 #[cfg(debug_assertions)]
-mod faulty;
+pub(crate) mod faulty;
 mod guard;
 mod real;
 #[cfg(any(test, feature = "sim"))]

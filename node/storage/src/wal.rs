@@ -46,6 +46,7 @@ mod open;
 mod options;
 mod read;
 pub(crate) mod record;
+mod roll;
 pub(crate) mod scan;
 pub(crate) mod segment;
 mod shared;
@@ -255,10 +256,11 @@ impl Wal {
         })
     }
 
-    /// Sets the longest time that the group's written records stay unsynced. `None` turns the timer off.
+    /// Sets the longest time that the group's written records stay unsynced. `None` turns the timer off. While any group
+    /// has one, all writes go through the page cache.
     pub fn set_interval(&self, group: GroupId, interval: Option<Duration>) {
         let mut state = self.shared.state.lock();
-        state.group(group).interval = interval;
+        state.set_interval(group, interval);
         if let Some(interval) = interval.filter(|_| state.written > state.synced) {
             let deadline = Instant::now() + interval;
             state.interval_deadline = Some(state.interval_deadline.map_or(deadline, |at| at.min(deadline)));
@@ -496,7 +498,7 @@ impl Wal {
             shared.state.lock().enqueue_committed();
         }
         while shared.write_step() {}
-        shared.sync_step(true);
+        shared.sync_written();
         // Write and sync one more record, whose header says that everything before it is synced.
         let needs_mark = {
             let mut state = shared.state.lock();
@@ -508,7 +510,7 @@ impl Wal {
         };
         if needs_mark {
             shared.write_step();
-            shared.sync_step(true);
+            shared.sync_written();
         }
         match self.failure() {
             None => Ok(()),
@@ -528,6 +530,6 @@ impl Wal {
 
     /// For an inline WAL: syncs what is written even if no caller waits for it, as an interval's timer would.
     pub fn drive_sync(&self) -> bool {
-        self.shared.sync_step(true)
+        self.shared.sync_written()
     }
 }

@@ -93,6 +93,7 @@ impl Formats {
         self.check_supported(level).inspect_err(|why| self.meta.replica().fail(why.to_string()))?;
         // Existing members recorded the level in their hard state before it rose, but a node that joined later did not.
         self.mark_store(level).await?;
+        self.store.wal().allow_formats(level);
         if self.level.fetch_max(level.get(), Ordering::AcqRel) < level.get() {
             tracing::info!(%level, "this node now writes newer formats: older builds can no longer open its store");
             // A restart then finds the level without waiting for a catalog leader.

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Operations are `write` (content and length of files), `sync` (of files), `name` (create, link, rename, remove),
-//! `syncdir`, `read` and `any`, which is all but `read`. A file under a `read` rule is never in the page cache.
+//! `syncdir`, `read` and `any`, which is all but `read`. A file under a `read` rule is never in the page cache. A write
+//! that may bypass the page cache also matches `direct`.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -26,6 +27,7 @@ use super::{Disk, DiskEntry, DiskFile, LockGuard};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Op {
     Write,
+    Direct,
     Sync,
     Name,
     SyncDir,
@@ -59,6 +61,7 @@ impl Rule {
         };
         let op = match op {
             "write" => Some(Op::Write),
+            "direct" => Some(Op::Direct),
             "sync" => Some(Op::Sync),
             "name" => Some(Op::Name),
             "syncdir" => Some(Op::SyncDir),
@@ -79,7 +82,7 @@ impl Rule {
     }
 
     fn applies_to(&self, op: Op, path: &str) -> bool {
-        self.op.map_or(op != Op::Read, |own| own == op) && path.contains(&self.part)
+        self.op.map_or(!matches!(op, Op::Read | Op::Direct), |own| own == op) && path.contains(&self.part)
     }
 }
 
@@ -140,7 +143,7 @@ impl Faults {
 }
 
 /// A disk that follows a file of fault rules.
-pub(super) struct FaultyDisk {
+pub(crate) struct FaultyDisk {
     disk: Arc<dyn Disk>,
     faults: Arc<Faults>,
 }
@@ -152,7 +155,7 @@ struct FaultyFile {
 }
 
 impl FaultyDisk {
-    pub(super) fn new(disk: Arc<dyn Disk>, file: PathBuf) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, file: PathBuf) -> Self {
         Self { disk, faults: Arc::new(Faults { file, rules: Mutex::default() }) }
     }
 
@@ -236,6 +239,7 @@ impl DiskFile for FaultyFile {
 
     fn write_uncached_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<bool> {
         self.faults.before(Op::Write, &self.path)?;
+        self.faults.before(Op::Direct, &self.path)?;
         self.file.write_uncached_at(offset, slices)
     }
 

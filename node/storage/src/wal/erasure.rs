@@ -21,7 +21,7 @@ use super::index::Lsn;
 use super::record::{Head, RecordType};
 use super::segment::SegmentSeq;
 use super::shared::Shared;
-use super::state::{Seal, State};
+use super::state::State;
 use super::{PinnedGroup, Wal};
 use crate::disk::{Disk, publish, read_file};
 use crate::envelope::FileError;
@@ -140,9 +140,10 @@ impl State {
     }
 
     /// Whether the next write *rolls*: ends the active segment, although it is not full, and starts the next. That one
-    /// must already be prepared, because a failed roll stops the WAL.
+    /// must already be prepared, because a failed roll stops the WAL, and the previous one synced, or the writer would
+    /// wait for that.
     pub(super) fn rolls_early(&self) -> bool {
-        self.deletes_active() && self.prepared.is_some()
+        self.deletes_active() && self.prepared.is_some() && self.unsynced_seal.is_none()
     }
 
     /// Whether all live records of the oldest segment are copied forward, however many they are.
@@ -152,7 +153,7 @@ impl State {
 
     /// Called once a second. Returns whether the keeper may have work.
     pub(super) fn tick_erasure(&mut self) -> bool {
-        if self.deletes_active() && self.seal == Seal::Open {
+        if self.deletes_active() {
             // Otherwise only a full segment would cause another attempt.
             self.prepare_error = None;
         }

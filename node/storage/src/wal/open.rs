@@ -3,7 +3,8 @@
 //! The newest segment is always *sealed*, which means that an `End` record is written after its last valid record, and
 //! writing continues in a fresh segment. Otherwise, stale records beyond a torn tail could line up with new ones and
 //! become valid again. That `End` record is also what truncates a torn tail, the invalid end that a crash can leave
-//! (`scan.rs`).
+//! (`scan.rs`). If the tail continues in a newer segment, that one is deleted first, or its records would be replayed
+//! after the gap.
 //!
 //! A crash during the open is harmless. If the tail may hold acknowledged records, the affected groups are saved
 //! (`doubts.rs`) before the seal hides the tail. A crash in between leaves the tail for the next scan to find again.
@@ -62,17 +63,23 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     let dir = &shared.dir;
     // A killed process may have left directory entries unsynced. Make them durable before anything depends on them.
     shared.disk.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
-    let unused = segments.split_off(newest.map_or(0, |newest| newest + 1));
-    if let Some(newest) = segments.last() {
-        seal(dir, newest)?;
-    }
-    let mut unused = unused.into_iter();
-    let active = unused.next();
-    for surplus in unused {
-        // This segment was prepared but never used, like all that follow it.
+    let last_kept = newest.map(|newest| segments[..newest].iter().position(|found| !found.sealed).unwrap_or(newest));
+    let mut later = segments.split_off(last_kept.map_or(0, |last| last + 1)).into_iter();
+    // The next segment is used only if it has never been written to.
+    let active = if last_kept == newest { later.next() } else { None };
+    // Newest first, so that a crash leaves no gap in the numbers.
+    for surplus in later.rev() {
         let path = segment::path(dir, surplus.header.seq);
         shared.disk.remove(&path).map_err(|error| WalError::io("remove", &path, error))?;
         shared.disk.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
+    }
+    if let [.., previous, last] = &segments[..]
+        && !last.proves_previous_synced()
+    {
+        seal(dir, previous)?;
+    }
+    if let Some(last) = segments.last() {
+        seal(dir, last)?;
     }
     let mut spares: Vec<Spare> = spares.into_iter().map(|seq| Spare { path: segment::spare_path(dir, seq) }).collect();
     while segments.len() + spares.len() > shared.options.files_max() {
@@ -116,18 +123,18 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     Ok(())
 }
 
-/// Seals the newest segment after its last valid record, and makes all of it durable.
+/// Seals a segment after its last valid record, and makes all of it durable.
 ///
 /// The previous process may have exited because a sync failed. The kernel then treats the unwritten pages as clean, and
 /// no later sync writes them. So everything that is not known to be synced is written again (I-6).
-fn seal(dir: &Path, newest: &FoundSegment) -> Result<(), WalError> {
-    let path = segment::path(dir, newest.header.seq);
-    let from = newest.synced.clamp(HEADER_PAGE, newest.end);
-    let mut unsynced = vec![0; usize::try_from(newest.end - from).unwrap_or(usize::MAX)];
-    read_exact_at(newest.file.as_ref(), from, &mut unsynced).map_err(|error| WalError::io("read", &path, error))?;
-    unsynced.extend(Head::plain(RecordType::End, GroupId::new(0)).encode(newest.header.salt, newest.synced, &[]));
-    newest.file.write_at(from, &unsynced).map_err(|error| WalError::io("write", &path, error))?;
-    newest.file.sync_data().map_err(|error| WalError::io("sync", &path, error))
+fn seal(dir: &Path, found: &FoundSegment) -> Result<(), WalError> {
+    let path = segment::path(dir, found.header.seq);
+    let from = found.synced.clamp(HEADER_PAGE, found.end);
+    let mut unsynced = vec![0; usize::try_from(found.end - from).unwrap_or(usize::MAX)];
+    read_exact_at(found.file.as_ref(), from, &mut unsynced).map_err(|error| WalError::io("read", &path, error))?;
+    unsynced.extend(Head::plain(RecordType::End, GroupId::new(0)).encode(found.header.salt, found.synced, &[]));
+    found.file.write_at(from, &unsynced).map_err(|error| WalError::io("write", &path, error))?;
+    found.file.sync_data().map_err(|error| WalError::io("sync", &path, error))
 }
 
 impl State {

@@ -20,7 +20,7 @@
 //! Segments are recycled, so stale records from the file's previous use follow the last record. They never parse,
 //! because each use has a random *salt*, which is in every header and is part of the CRC. `synced` distinguishes a torn
 //! tail from corruption: below the highest `synced` in any valid record, an invalid record is corruption. Above it,
-//! `scan.rs` decides.
+//! `scan.rs` decides. It is 0 while the previous segment is not known to be synced (`roll.rs`).
 
 pub(crate) use headwater_core::codec::{u32_at, u64_at};
 use headwater_core::crc::{crc32c, crc32c_append};

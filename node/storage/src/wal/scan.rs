@@ -16,8 +16,8 @@
 //!   prepared segment    (no record yet)          created in advance, for the writer to continue in
 //! ```
 //!
-//! A segment is fsynced before the next one gets a record, so only the newest may have a torn tail. Any other invalid
-//! record is corruption and is never skipped (I-8). Nothing here writes.
+//! A torn tail begins in the newest segment, or in the one before it if nothing proves that that one was fsynced
+//! (`roll.rs`). Any other invalid record is corruption and is never skipped (I-8). Nothing here writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,7 +45,7 @@ pub enum ScanEnd {
     /// In a record that was not known to be synced. That record and everything after it is truncated. If the record
     /// looks completely written, the WAL remembers which groups may have lost acknowledged entries.
     TornTail {
-        /// The newest segment.
+        /// The newest segment, or the one before it.
         segment: SegmentSeq,
         /// The offset of the first truncated byte.
         offset: u64,
@@ -167,6 +167,11 @@ impl FoundSegment {
         let stopped = self.stop.as_ref().is_some_and(Stop::has_trace);
         self.records > 0 || self.sealed || stopped
     }
+
+    /// Whether it was written to after the previous segment had been synced to its end.
+    pub(super) fn proves_previous_synced(&self) -> bool {
+        self.stop.as_ref().is_none_or(|stop| stop.synced > 0)
+    }
 }
 
 /// The result of a scan, with everything needed to open the WAL.
@@ -187,7 +192,9 @@ impl WalScan {
     /// Where the newest record ends; `None` for a WAL without records.
     #[must_use]
     pub fn end_of_records(&self) -> Option<LogEnd> {
-        let newest = self.segments.iter().rev().find(|found| found.sealed || found.records > 0)?;
+        let is_kept = |seq| !matches!(self.end, ScanEnd::TornTail { segment, .. } if segment < seq);
+        let newest =
+            self.segments.iter().rfind(|found| is_kept(found.segment) && (found.sealed || found.records > 0))?;
         let offset = if newest.sealed { u64::MAX } else { newest.end };
         Some(LogEnd { segment: newest.segment.get(), offset })
     }
@@ -398,7 +405,7 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
     };
     let mut damage: Option<Damage> = None;
     // The first segment without an `End` record. Replay ends there, because later records would follow a gap. Later
-    // segments are still read: a record in one of them makes the missing `End` corruption.
+    // segments are still read: their records belong to the torn tail, or make the missing `End` corruption.
     let mut open_ended: Option<usize> = None;
     for (nth, seq) in live.iter().enumerate() {
         let path = segment::path(dir, *seq);
@@ -464,6 +471,11 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
             let doubts = tail.doubts(walked.end, synced, last_stop).map_err(unreadable)?;
             stop.was_complete = doubts.is_some();
             log.doubts = doubts.unwrap_or_default();
+        } else if open_ended.and_then(|nth| log.segments[nth].stop.as_ref()).is_some_and(|stop| stop.was_complete)
+            && (records > 0 || stop.as_ref().is_some_and(Stop::has_trace))
+        {
+            let tail = Tail::new(&mut window, header.salt, &log.groups);
+            tail.add_doubts(HEADER_PAGE, &mut log.doubts).map_err(unreadable)?;
         }
         log.segments.push(FoundSegment {
             header,
@@ -492,17 +504,23 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
 /// The first offset without a valid record, in a segment without an `End` record, is corruption if a crash cannot
 /// explain it:
 ///
-/// * A newer segment was written to. The writer seals and fsyncs a segment before it starts the next one.
+/// * A newer segment was written to, and either proves that this one was fsynced or is not the next one.
 /// * A valid record's `synced` offset says that this offset was fsynced.
-/// * Valid records follow, and the page cache survived. A killed process leaves a prefix of its writes, whereas a power
-///   loss can leave any subset of the unsynced ones.
+/// * Valid records or a newer segment follow, and the page cache survived. A killed process leaves a prefix of its
+///   writes, whereas a power loss can leave any subset of the unsynced ones.
 ///
 /// Otherwise it is a torn tail, or the clean end if there is no sign of a record from there on.
 fn classify_end(dir: &Path, segments: &[FoundSegment], newest: usize, last_stop: LastStop) -> Option<ScanEnd> {
-    let (found, stop) = segments[..=newest].iter().find_map(|found| found.stop.as_ref().map(|stop| (found, stop)))?;
+    let (nth, stop) =
+        segments[..=newest].iter().enumerate().find_map(|(nth, found)| Some((nth, found.stop.as_ref()?)))?;
+    let (found, newer) = (&segments[nth], &segments[nth + 1..=newest]);
     let seq = found.header.seq;
-    let is_newest = seq == segments[newest].header.seq;
-    let corrupt = if !is_newest {
+    let may_be_torn = match newer {
+        [] => true,
+        [next] => last_stop == LastStop::PowerLost && !next.proves_previous_synced(),
+        _ => false,
+    };
+    let corrupt = if !may_be_torn {
         Some("a record or the end of the segment (a newer segment follows)".to_owned())
     } else if found.end < stop.synced {
         Some(format!("a record (synced up to {})", stop.synced))
@@ -518,5 +536,12 @@ fn classify_end(dir: &Path, segments: &[FoundSegment], newest: usize, last_stop:
         let path = segment::path(dir, seq);
         return Some(ScanEnd::Corrupt(Damage { segment: seq, path, offset: found.end, expected, found: what }));
     }
-    stop.has_trace().then_some(ScanEnd::TornTail { segment: seq, offset: found.end, later_records: stop.later_records })
+    let has_records =
+        |next: &FoundSegment| next.records > 0 || next.stop.as_ref().is_some_and(|stop| stop.later_records);
+    let later_records = stop.later_records || newer.iter().any(has_records);
+    (stop.has_trace() || !newer.is_empty()).then_some(ScanEnd::TornTail {
+        segment: seq,
+        offset: found.end,
+        later_records,
+    })
 }

@@ -3,8 +3,7 @@
 //! Each step has its own thread, but a caller may perform a small write itself (`write_here`). In an *inline* WAL,
 //! which has no threads, the steps run wherever `drive` is called, so that tests decide the order.
 //!
-//! The writer appends to the *active* segment. When that is full it *rolls*: it seals the segment with an `End` record,
-//! waits for the sync, and continues in the segment that the keeper thread has prepared.
+//! The writer appends to the *active* segment. When that is full it *rolls* to the next one (`roll.rs`).
 
 use std::io::{self, IoSlice};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -15,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use headwater_core::hash::mix64;
-use headwater_core::ids::GroupId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::direct::{self, Written};
@@ -23,9 +21,9 @@ use super::doubts::Doubts;
 use super::failure::{Damage, WalFailure};
 use super::index::Place;
 use super::options::WalOptions;
-use super::record::{HEADER_LEN, Head, Parsed, RecordType, parse};
-use super::segment::{self, END_RESERVE, HEADER_PAGE, Prepared, Segment, SegmentSeq, capacity_for};
-use super::state::{Queued, Ready, Seal, State};
+use super::record::{HEADER_LEN, Parsed, parse};
+use super::segment::{self, END_RESERVE, HEADER_PAGE, SegmentSeq};
+use super::state::{Queued, Ready, State};
 use crate::disk::{Disk, DiskFile, may_block};
 
 /// Payloads up to this many bytes are copied next to their header: a copy costs less than another slice.
@@ -89,13 +87,16 @@ impl Salts {
 }
 
 /// The segment being written, as the writer sees it.
-struct Active {
-    seq: SegmentSeq,
-    salt: u64,
-    file: Arc<dyn DiskFile>,
+pub(super) struct Active {
+    pub(super) seq: SegmentSeq,
+    pub(super) salt: u64,
+    pub(super) file: Arc<dyn DiskFile>,
     capacity: u64,
-    end: u64,
-    synced: u64,
+    pub(super) end: u64,
+    pub(super) synced: u64,
+    /// A write that bypasses the page cache waits for the device, and so does every record that is queued after it. No
+    /// write may while a group syncs on an interval, even an idle one.
+    may_bypass_cache: bool,
 }
 
 impl Shared {
@@ -185,7 +186,6 @@ impl Shared {
         bytes <= WRITE_HERE_BYTES_MAX
             // During a sync the file system may be committing its journal, and a write would wait for that.
             && !self.disk.is_syncing()
-            && state.seal == Seal::Open
             && !state.rolls_early()
             && state.active().is_some_and(|active| state.active_end + bytes as u64 + END_RESERVE <= active.capacity)
             && state.write_here_from.is_none_or(|from| from <= Instant::now())
@@ -231,7 +231,7 @@ impl Shared {
                 run.push(queued);
             }
             let result = if run.is_empty() {
-                self.roll(&active, next_len)
+                self.roll(next_len)
             } else {
                 self.write_run(&active, &run, scratch).map(|written| ready = written)
             };
@@ -243,7 +243,7 @@ impl Shared {
         Some(ready)
     }
 
-    fn active(&self) -> Option<Active> {
+    pub(super) fn active(&self) -> Option<Active> {
         let state = self.state.lock();
         let active = state.active()?;
         Some(Active {
@@ -253,6 +253,7 @@ impl Shared {
             capacity: active.capacity,
             end: state.active_end,
             synced: state.active_synced,
+            may_bypass_cache: !state.has_interval_groups(),
         })
     }
 
@@ -294,15 +295,17 @@ impl Shared {
         if from < scratch.len() {
             slices.push(IoSlice::new(&scratch[from..]));
         }
-        active
-            .file
-            .write_uncached_at(active.end, &slices)
-            .map_err(|error| WalFailure::io("write", &self.path(active.seq), &error))?;
+        let written = if active.may_bypass_cache {
+            active.file.write_uncached_at(active.end, &slices).map(drop)
+        } else {
+            active.file.write_vectored_at(active.end, &slices)
+        };
+        written.map_err(|error| WalFailure::io("write", &self.path(active.seq), &error))?;
 
         let mut state = self.state.lock();
         assert!(
-            state.is_active(active.seq) && state.active_end == active.end && state.seal == Seal::Open,
-            "one writer appends at the end of the open segment"
+            state.is_active(active.seq) && state.active_end == active.end,
+            "one writer appends at the end of the active segment"
         );
         // The watermark stands for all records up to it (I-3).
         assert!(
@@ -338,96 +341,33 @@ impl Shared {
         Ok(ready)
     }
 
-    /// Seals the active segment and switches to the prepared one. A crash in between leaves the next segment without
-    /// records, so the next open treats this one as the newest and seals it again.
-    fn roll(&self, active: &Active, next_len: u64) -> Result<(), WalFailure> {
-        let end = Head::plain(RecordType::End, GroupId::new(0)).encode(active.salt, active.synced, &[]);
-        active
-            .file
-            .write_at(active.end, &end)
-            .map_err(|error| WalFailure::io("write", &self.path(active.seq), &error))?;
-        {
-            let mut state = self.state.lock();
-            state.seal = Seal::Written;
-            state.active_end = active.end + end.len() as u64;
-            state.capacity_wanted = self.options.segment_bytes.max(capacity_for(next_len));
-        }
-        // Sync all of this segment before the next one gets a record, so that only the newest can have a torn tail
-        // (I-8).
-        self.wait(|state| state.seal == Seal::Synced)?;
-        let wanted = self.options.segment_bytes.max(capacity_for(next_len));
-        let mut retried = false;
-        self.wait(|state| {
-            if !retried && state.prepare_error.is_some() {
-                // Disk space may have been freed since, so retry once before failing.
-                retried = true;
-                state.prepare_error = None;
-            }
-            state.prepare_error.is_some() || state.prepared.as_ref().is_some_and(|next| next.capacity >= wanted)
-        })?;
-        let mut state = self.state.lock();
-        if let Some(error) = state.prepare_error.clone() {
-            return Err(error);
-        }
-        let Some(Prepared { header, file, capacity }) = state.prepared.take() else {
-            return Err(WalFailure::ShutDown);
-        };
-        assert!(
-            state.synced == state.written && state.active_synced == state.active_end,
-            "a segment is synced to its end before the next one is used"
-        );
-        assert_eq!(header.seq, active.seq.next(), "segment numbers are contiguous");
-        state.segments.push_back(Segment { header, file, capacity, live: hashbrown::HashMap::new(), obsoleted_by: 0 });
-        state.seal = Seal::Open;
-        state.active_end = HEADER_PAGE;
-        state.active_synced = HEADER_PAGE;
-        state.active_stated = HEADER_PAGE;
-        state.capacity_wanted = self.options.segment_bytes;
-        self.nudge_keeper(&mut state);
-        Ok(())
-    }
-
-    /// Waits until `ready` returns true. An inline WAL runs the sync and prepare steps itself meanwhile.
-    fn wait(&self, mut ready: impl FnMut(&mut State) -> bool) -> Result<(), WalFailure> {
-        loop {
-            {
-                let mut state = self.state.lock();
-                loop {
-                    if let Some(failure) = &state.failure {
-                        return Err(failure.clone());
-                    }
-                    if ready(&mut state) {
-                        return Ok(());
-                    }
-                    self.sync.notify_one();
-                    self.nudge_keeper(&mut state);
-                    if self.inline.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    self.progress.wait(&mut state);
-                }
-            }
-            self.sync_step(false);
-            self.prepare_step();
-        }
-    }
-
     // ---- sync ----
 
-    /// Syncs what is written, if a sync is due or `force` is set. Returns whether it did.
+    /// Syncs everything that is written. Returns whether there was anything.
+    pub(crate) fn sync_written(&self) -> bool {
+        let has_synced = self.sync_step(true);
+        while self.sync_step(true) {}
+        has_synced
+    }
+
+    /// Syncs the oldest segment that has unsynced records, if a sync is due or `force` is set. Returns whether it did.
     pub(crate) fn sync_step(&self, force: bool) -> bool {
-        let (seq, file, target, end, sealing) = {
+        let (seq, file, target, end, is_sealed) = {
             let mut state = self.state.lock();
             let forced = force && state.failure.is_none() && state.written > state.synced;
             if !forced && !state.wants_sync() {
                 return false;
             }
-            state.interval_deadline = None;
-            let Some((seq, file)) = state.active_file() else {
+            let sealed = state.unsynced_seal;
+            if sealed.is_none() {
+                state.interval_deadline = None;
+            }
+            let Some(segment) = state.segments.iter().nth_back(usize::from(sealed.is_some())) else {
                 return false;
             };
             // The sync is certain to cover only what is written before it starts, so note that now.
-            (seq, file, state.written, state.active_end, state.seal == Seal::Written)
+            let target = sealed.unwrap_or(state.written);
+            (segment.header.seq, Arc::clone(&segment.file), target, state.active_end, sealed.is_some())
         };
         let begun = Instant::now();
         if let Err(error) = file.sync_data() {
@@ -440,13 +380,14 @@ impl Shared {
         }
         state.counters.syncs += 1;
         state.counters.syncing += begun.elapsed();
-        assert!(state.is_active(seq), "the writer stays in a segment until its last sync is reported");
-        state.active_synced = state.active_synced.max(end);
-        if sealing {
-            state.seal = Seal::Synced;
+        if is_sealed {
+            (state.unsynced_seal, state.active_synced) = (None, HEADER_PAGE);
+        } else if state.is_active(seq) {
+            // Otherwise the writer has rolled meanwhile, and the next step syncs the rest of this segment.
+            state.active_synced = state.active_synced.max(end);
         }
         let ready = state.note_synced(target);
-        if state.oldest_is_dead() {
+        if state.oldest_is_dead() || state.rolls_early() {
             self.nudge_keeper(&mut state);
         }
         if state.writer_sleeps {

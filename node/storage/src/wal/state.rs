@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 use headwater_core::memory::{Charge, Pool};
 
@@ -29,7 +30,6 @@ use super::index::{GroupLog, Lsn, Place, Slot};
 use super::options::WalOptions;
 use super::record::{HEADER_LEN, Head, RecordType, padded};
 use super::segment::{LiveRefs, Prepared, Segment, SegmentSeq};
-use crate::disk::DiskFile;
 use crate::resources::{IDLE_TICKS, Resources};
 
 /// Called with the outcome of a write or sync.
@@ -37,8 +37,8 @@ pub type Done = Box<dyn FnOnce(Result<(), WalFailure>) + Send>;
 /// Called when the queue is below its bound again.
 pub(crate) type CapacityCallback = Box<dyn FnOnce() + Send>;
 
-/// Unsynced bytes that start an fsync although no caller asked for one. Every stream waits for the last fsync of a
-/// segment, so the threshold falls from the maximum to the minimum as the segment fills.
+/// Unsynced bytes that start an fsync although no caller asked for one. No record of the next segment is synced before
+/// the last fsync of this one, so the threshold falls from the maximum to the minimum as the segment fills.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 const UNSYNCED_BYTES_MIN: u64 = 128 << 10;
 
@@ -67,17 +67,6 @@ struct Cached {
     lsn: Lsn,
     /// The tick (second) of [`Resources`] at which it was written.
     tick: u64,
-}
-
-/// The progress of sealing the active segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seal {
-    /// It takes records.
-    Open,
-    /// Its end record is written; a sync is due.
-    Written,
-    /// All of it is synced.
-    Synced,
 }
 
 #[derive(Default)]
@@ -112,13 +101,15 @@ pub(crate) struct State {
     pub(crate) write_here_from: Option<Instant>,
     /// When the next sync is due for groups that sync on an interval.
     pub(crate) interval_deadline: Option<Instant>,
+    /// How many groups do.
+    interval_groups: usize,
     pub(crate) groups: HashMap<GroupId, GroupLog>,
     dirty_committed: Vec<GroupId>,
     /// Oldest first, with contiguous numbers. The last one is active. Never empty once the WAL is open.
     pub(crate) segments: VecDeque<Segment>,
     /// Bytes of the last segment handed to the kernel.
     pub(crate) active_end: u64,
-    /// Bytes of the last segment known to be synced.
+    /// Bytes of the last segment known to be synced; 0 while the one before it is not synced to its end.
     pub(crate) active_synced: u64,
     /// The highest `synced` offset in the header of a written record of the last segment. A scan after a crash can
     /// prove only this much to be synced, however far `active_synced` is.
@@ -141,8 +132,9 @@ pub(crate) struct State {
     cache: VecDeque<Cached>,
     cached_bytes: usize,
     cached_count: usize,
-    /// The active segment's end record must be synced before the next segment gets records.
-    pub(crate) seal: Seal,
+    /// The last record of the segment before the active one, until that segment is synced to its end.
+    pub(crate) unsynced_seal: Option<Lsn>,
+    pub(crate) format_level: FormatLevel,
     /// The keeper copies no more records forward until its last copies, which end here, are written.
     pub(crate) rewriting_until: Lsn,
     pub(crate) erasure: Erasure,
@@ -170,6 +162,7 @@ impl State {
             writer_sleeps: false,
             write_here_from: None,
             interval_deadline: None,
+            interval_groups: 0,
             groups: HashMap::new(),
             dirty_committed: Vec::new(),
             segments: VecDeque::new(),
@@ -189,7 +182,8 @@ impl State {
             cache: VecDeque::new(),
             cached_bytes: 0,
             cached_count: 0,
-            seal: Seal::Open,
+            unsynced_seal: None,
+            format_level: FormatLevel::ONE,
             rewriting_until: Lsn(0),
             erasure: Erasure::default(),
             options,
@@ -232,6 +226,15 @@ impl State {
 
     pub(crate) fn group(&mut self, group: GroupId) -> &mut GroupLog {
         self.groups.entry(group).or_default()
+    }
+
+    pub(crate) fn set_interval(&mut self, group: GroupId, interval: Option<Duration>) {
+        let before = std::mem::replace(&mut self.group(group).interval, interval);
+        self.interval_groups = self.interval_groups + usize::from(interval.is_some()) - usize::from(before.is_some());
+    }
+
+    pub(crate) fn has_interval_groups(&self) -> bool {
+        self.interval_groups > 0
     }
 
     /// Puts a record into the queue.
@@ -345,6 +348,7 @@ impl State {
         let lsn = self.enqueue(Head::plain(RecordType::GroupDrop, group), Bytes::new());
         self.erasure.group_dropped(group);
         if let Some(mut log) = self.groups.remove(&group) {
+            self.interval_groups -= usize::from(log.interval.is_some());
             let gone = log.truncate_after(None);
             self.release_slots(group, &gone, lsn);
             for segment in [log.vote_record.segment, log.purge_record.segment] {
@@ -515,7 +519,7 @@ impl State {
         if self.failure.is_some() {
             return false;
         }
-        if self.seal == Seal::Written {
+        if self.unsynced_seal.is_some() {
             return true;
         }
         if self.written <= self.synced {
@@ -559,9 +563,9 @@ impl State {
         Ready { ok: Vec::new(), err, unblocked, failure: Some(failure), report }
     }
 
-    /// Whether the oldest segment has no live records, and the records that made them obsolete are synced.
+    /// Whether the oldest segment has no live records, and both it and the records that made them obsolete are synced.
     pub(crate) fn oldest_is_dead(&self) -> bool {
-        self.segments.len() > 1
+        self.segments.len() > 1 + usize::from(self.unsynced_seal.is_some())
             && self
                 .segments
                 .front()
@@ -613,10 +617,6 @@ impl State {
 
     pub(crate) fn is_active(&self, seq: SegmentSeq) -> bool {
         self.active().is_some_and(|active| active.header.seq == seq)
-    }
-
-    pub(crate) fn active_file(&self) -> Option<(SegmentSeq, Arc<dyn DiskFile>)> {
-        self.active().map(|active| (active.header.seq, Arc::clone(&active.file)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Examines the invalid end of the newest segment: could any of it have been acknowledged, and by which groups?
+//! Examines the invalid end of the WAL: could any of it have been acknowledged, and by which groups?
 //!
 //! An fsync covers everything before it. So if the first invalid record was never written completely, nothing from
 //! there on was fsynced, and truncating it loses nothing that was acknowledged as durable. (Replicas that acknowledge
@@ -46,21 +46,28 @@ impl<'a, 'f> Tail<'a, 'f> {
     /// looks interrupted. `synced` is the highest synced offset in the preceding records.
     pub(super) fn doubts(
         mut self,
-        mut at: u64,
+        at: u64,
         synced: u64,
         last_stop: LastStop,
     ) -> io::Result<Option<BTreeMap<GroupId, Doubt>>> {
         if self.repaired(at)?.is_none() && self.is_torn(at, synced, last_stop)? {
             return Ok(None);
         }
-        let (mut doubts, mut is_all_known) = (BTreeMap::new(), true);
+        let mut doubts = BTreeMap::new();
+        self.add_doubts(at, &mut doubts)?;
+        Ok(Some(doubts))
+    }
+
+    /// Adds what each group loses with the segment's records from `at` on.
+    pub(super) fn add_doubts(mut self, mut at: u64, doubts: &mut BTreeMap<GroupId, Doubt>) -> io::Result<()> {
+        let mut is_all_known = true;
         loop {
             let known = match self.window.record(at, self.salt)? {
                 Parsed::Record(found) => Some((found.head, found.padded_len as u64)),
                 Parsed::Nothing | Parsed::Bad { .. } => self.identify(at)?,
             };
             if let Some((head, _)) = known {
-                self.note(&head, &mut doubts);
+                self.note(&head, doubts);
             }
             let end = at + known.map_or(HEADER_LEN as u64, |(_, len)| len);
             let next = self.window.next_candidate(end, self.salt)?;
@@ -71,9 +78,10 @@ impl<'a, 'f> Tail<'a, 'f> {
         }
         // An unidentified record can belong to any group.
         if !is_all_known {
+            doubts.values_mut().for_each(|doubt| *doubt = Doubt::Anything);
             doubts.extend(self.ends.keys().map(|group| (*group, Doubt::Anything)));
         }
-        Ok(Some(doubts))
+        Ok(())
     }
 
     /// Adds a record that the truncation will discard to its group's doubt. Only entries and votes count, and a vote

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 use parking_lot::Mutex;
 
@@ -18,6 +19,9 @@ mod erasure;
 mod model;
 mod non_blocking;
 mod panics;
+mod roll;
+#[cfg(debug_assertions)]
+mod slow_disk;
 mod tail;
 mod threads;
 
@@ -54,7 +58,9 @@ fn entry(group: u64, raw: u64, term: u64, len: usize) -> WalEntry {
 }
 
 fn open(disk: &SimDisk) -> (Wal, WalScan) {
-    Wal::open_inline(Arc::new(disk.clone()), &dir(), small()).unwrap()
+    let (wal, scan) = Wal::open_inline(Arc::new(disk.clone()), &dir(), small()).unwrap();
+    wal.allow_formats(FormatLevel::NEWEST);
+    (wal, scan)
 }
 
 fn append(wal: &Wal, id: u64, entries: Vec<WalEntry>, need: Need) -> Arc<Mutex<Option<Result<(), WalFailure>>>> {

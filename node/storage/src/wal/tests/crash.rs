@@ -18,6 +18,7 @@ struct History {
 
 struct Script {
     calls: Vec<Call>,
+    level: FormatLevel,
 }
 
 impl Script {
@@ -50,7 +51,7 @@ impl Script {
                 _ => Call::Drive,
             })
             .collect();
-        Self { calls }
+        Self { calls, level: FormatLevel::NEWEST }
     }
 
     /// Runs the script on a WAL that may stop at any point. Returns each group's history.
@@ -60,6 +61,7 @@ impl Script {
         let Ok((wal, _)) = Wal::open_inline(Arc::new(disk.clone()), &dir(), small()) else {
             return histories;
         };
+        wal.allow_formats(self.level);
         for call in &self.calls {
             if disk.stopped() || wal.failure().is_some() {
                 break;
@@ -160,6 +162,11 @@ fn crash_everywhere_in(script: &Script, seed: u64, crash_seeds: u64) {
 fn a_crash_at_every_operation_keeps_acknowledged_writes() {
     crash_everywhere(1, 60, 6);
     crash_everywhere(2, 60, 6);
+}
+
+#[test]
+fn a_crash_at_every_operation_keeps_acknowledged_writes_below_format_level_4() {
+    crash_everywhere_in(&Script { level: FormatLevel::STREAM_FEATURES, ..Script::new(1, 60) }, 1, 6);
 }
 
 #[test]
