@@ -136,11 +136,17 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     torn.push(RAW);
     put_part(&mut torn, &[7; 40]);
     record(&mut torn, 1, 0, 6, b"behind the tear");
+    // The tail continues in the next segment, whose record states a `synced` offset of 0.
+    let mut spanning = torn.clone();
+    spanning.extend_from_slice(&[NEXT_SEGMENT, 0, 0, RECORD, 1, 0, 1]);
+    [9, 1, 7].into_iter().for_each(|number| put_number(&mut spanning, number));
+    spanning.extend_from_slice(&[0, 0]);
+    put_part(&mut spanning, b"in the next segment");
     let mut last = vec![1, 0xff, 0];
     record(&mut last, 1, 1, u64::MAX, b"the end of numbers");
     record(&mut last, 4, 0, u64::MAX, b"");
     record(&mut last, 5, 0, u64::MAX - 1, b"");
-    vec![whole, two, torn, last, vec![0, 1], vec![]]
+    vec![whole, two, torn, spanning, last, vec![0, 1], vec![]]
 }
 
 pub(crate) fn run(data: &[u8]) {

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! * The writer thread writes everything that is queued in one call. The sync thread has at most one `fdatasync`
-//!   outstanding, which covers everything written so far. Neither delays a waiting caller to fill a batch: a batch is
-//!   whatever arrived during the previous one. Entries that are acknowledged from memory linger for up to 5 ms, and a
-//!   group that does not wait for syncs can have them on a timer ([`Wal::set_interval`]).
+//!   outstanding, which covers everything written to its file so far. Neither delays a waiting caller to fill a batch:
+//!   a batch is whatever arrived during the previous one. Entries that are acknowledged from memory linger for up to
+//!   5 ms, and a group that does not wait for syncs can have them on a timer ([`Wal::set_interval`]).
 //! * The records of one group reach the disk in the order of the calls. A vote is always synced, together with
 //!   everything that the group appended before it.
 //! * A failed write or sync is final, and so is a panic: see [`WalFailure`].
@@ -256,8 +256,8 @@ impl Wal {
         })
     }
 
-    /// Sets the longest time that the group's written records stay unsynced. `None` turns the timer off. While any group
-    /// has one, all writes go through the page cache.
+    /// Sets the longest time that the group's written records stay unsynced. `None` turns the timer off. While any
+    /// group has one, all writes go through the page cache.
     pub fn set_interval(&self, group: GroupId, interval: Option<Duration>) {
         let mut state = self.shared.state.lock();
         state.set_interval(group, interval);
@@ -450,13 +450,10 @@ impl Wal {
         self.shared.state.lock().segments.back().map_or(SegmentSeq::new(0), |segment| segment.header.seq)
     }
 
-    /// The position up to which the WAL is synced; `None` until a record of the active segment is synced.
+    /// The position up to which the WAL is synced; `None` until a record is synced after the open.
     #[must_use]
     pub fn synced_end(&self) -> Option<LogEnd> {
-        let state = self.shared.state.lock();
-        let segment = state.segments.back()?.header.seq.get();
-        let offset = state.active_synced;
-        (offset > segment::HEADER_PAGE).then_some(LogEnd { segment, offset })
+        self.shared.state.lock().synced_end
     }
 
     /// Numbers for metrics.

@@ -38,13 +38,13 @@ impl Shared {
         let Prepared { header, file, capacity } = state.prepared.take().ok_or(WalFailure::ShutDown)?;
         assert_eq!(header.seq, active.seq.next(), "segment numbers are contiguous");
         state.segments.push_back(Segment { header, file, capacity, live: hashbrown::HashMap::new(), obsoleted_by: 0 });
-        state.unsynced_seal = Some(state.written);
+        state.unsynced_seal = Some((state.written, active.end));
         (state.active_end, state.active_synced, state.active_stated) = (HEADER_PAGE, 0, 0);
         state.capacity_wanted = self.options.segment_bytes;
         self.sync.notify_one();
         self.nudge_keeper(&mut state);
         drop(state);
-        self.wait(|state| state.format_level >= FormatLevel::FOUR || state.unsynced_seal.is_none())
+        self.wait(|state| state.may_write_past_seal || state.unsynced_seal.is_none())
     }
 
     fn wait_for_prepared(&self, capacity: u64) -> Result<(), WalFailure> {
@@ -88,7 +88,6 @@ impl Wal {
     /// From now on the WAL may be written in the formats of `level`. The store's hard state must record it first.
     #[doc(hidden)]
     pub fn allow_formats(&self, level: FormatLevel) {
-        let mut state = self.shared.state.lock();
-        state.format_level = state.format_level.max(level);
+        self.shared.state.lock().may_write_past_seal |= level >= FormatLevel::FOUR;
     }
 }

@@ -471,11 +471,9 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
             let doubts = tail.doubts(walked.end, synced, last_stop).map_err(unreadable)?;
             stop.was_complete = doubts.is_some();
             log.doubts = doubts.unwrap_or_default();
-        } else if open_ended.and_then(|nth| log.segments[nth].stop.as_ref()).is_some_and(|stop| stop.was_complete)
-            && (records > 0 || stop.as_ref().is_some_and(Stop::has_trace))
-        {
+        } else if open_ended.and_then(|nth| log.segments[nth].stop.as_ref()).is_some_and(|stop| stop.was_complete) {
             let tail = Tail::new(&mut window, header.salt, &log.groups);
-            tail.add_doubts(HEADER_PAGE, &mut log.doubts).map_err(unreadable)?;
+            tail.add_segment(walked.end, synced, last_stop, &mut log.doubts).map_err(unreadable)?;
         }
         log.segments.push(FoundSegment {
             header,

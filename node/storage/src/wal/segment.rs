@@ -7,7 +7,7 @@
 //! | 12 | 4 | `codec` = 0 (reserved) |
 //! | 16 | 4 | `key_id` = 0 (reserved) |
 //! | 20 | 4 | `len`: the file's length when this header was written, and so its minimum; 0 if unknown |
-//! | 24 | 8 | `seq`: number of the segment, as in its file name, never reused |
+//! | 24 | 8 | `seq`: number of the segment, as in its file name |
 //! | 32 | 8 | `salt`: random, and different each time the file is recycled |
 //! | 40 | 4 | `crc`: CRC32C of bytes 0..40 |
 //! | 44 | … | zeros up to 4096, where the first record starts |

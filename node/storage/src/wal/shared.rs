@@ -22,6 +22,7 @@ use super::failure::{Damage, WalFailure};
 use super::index::Place;
 use super::options::WalOptions;
 use super::record::{HEADER_LEN, Parsed, parse};
+use super::scan::LogEnd;
 use super::segment::{self, END_RESERVE, HEADER_PAGE, SegmentSeq};
 use super::state::{Queued, Ready, State};
 use crate::disk::{Disk, DiskFile, may_block};
@@ -366,8 +367,8 @@ impl Shared {
                 return false;
             };
             // The sync is certain to cover only what is written before it starts, so note that now.
-            let target = sealed.unwrap_or(state.written);
-            (segment.header.seq, Arc::clone(&segment.file), target, state.active_end, sealed.is_some())
+            let (target, end) = sealed.unwrap_or((state.written, state.active_end));
+            (segment.header.seq, Arc::clone(&segment.file), target, end, sealed.is_some())
         };
         let begun = Instant::now();
         if let Err(error) = file.sync_data() {
@@ -380,7 +381,11 @@ impl Shared {
         }
         state.counters.syncs += 1;
         state.counters.syncing += begun.elapsed();
+        if end > HEADER_PAGE {
+            state.synced_end = Some(LogEnd { segment: seq.get(), offset: end });
+        }
         if is_sealed {
+            assert!(state.is_active(seq.next()), "the writer does not roll again before this sync is reported");
             (state.unsynced_seal, state.active_synced) = (None, HEADER_PAGE);
         } else if state.is_active(seq) {
             // Otherwise the writer has rolled meanwhile, and the next step syncs the rest of this segment.

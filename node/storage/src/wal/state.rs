@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hashbrown::HashMap;
-use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 use headwater_core::memory::{Charge, Pool};
 
@@ -29,6 +28,7 @@ use super::failure::{Damage, WalFailure};
 use super::index::{GroupLog, Lsn, Place, Slot};
 use super::options::WalOptions;
 use super::record::{HEADER_LEN, Head, RecordType, padded};
+use super::scan::LogEnd;
 use super::segment::{LiveRefs, Prepared, Segment, SegmentSeq};
 use crate::resources::{IDLE_TICKS, Resources};
 
@@ -132,9 +132,12 @@ pub(crate) struct State {
     cache: VecDeque<Cached>,
     cached_bytes: usize,
     cached_count: usize,
-    /// The last record of the segment before the active one, until that segment is synced to its end.
-    pub(crate) unsynced_seal: Option<Lsn>,
-    pub(crate) format_level: FormatLevel,
+    /// The segment before the active one, until it is synced to its end: its last record, and where that ends.
+    pub(crate) unsynced_seal: Option<(Lsn, u64)>,
+    /// Whether the format level allows records in the active segment meanwhile.
+    pub(crate) may_write_past_seal: bool,
+    /// Where the last sync ended.
+    pub(crate) synced_end: Option<LogEnd>,
     /// The keeper copies no more records forward until its last copies, which end here, are written.
     pub(crate) rewriting_until: Lsn,
     pub(crate) erasure: Erasure,
@@ -183,7 +186,8 @@ impl State {
             cached_bytes: 0,
             cached_count: 0,
             unsynced_seal: None,
-            format_level: FormatLevel::ONE,
+            may_write_past_seal: false,
+            synced_end: None,
             rewriting_until: Lsn(0),
             erasure: Erasure::default(),
             options,
@@ -531,6 +535,11 @@ impl State {
         }
         let waits = self.on_synced.keys().next().is_some_and(|(lsn, _)| *lsn <= self.written);
         waits || (self.sync_floor > self.synced && self.sync_floor <= self.written)
+    }
+
+    /// Whether an idle writer has a sync to state: of all records, or of the previous segment.
+    pub(crate) fn needs_mark(&self) -> bool {
+        self.active_synced > self.active_stated && (self.active_end == self.active_synced || self.active_stated == 0)
     }
 
     pub(crate) fn when_written(&mut self, lsn: Lsn, done: Done) {

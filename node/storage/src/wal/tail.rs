@@ -22,6 +22,7 @@ use super::doubts::Doubt;
 use super::options::LastStop;
 use super::record::{HEADER_LEN, Head, Parsed, RECORD_LEN_MAX, RecordType, padded, parse, u32_at, u64_at};
 use super::scan::FoundGroup;
+use super::segment::HEADER_PAGE;
 use super::shared::PAGE_BYTES;
 use super::window::Window;
 use crate::tear::{SECTOR_BYTES, changed_byte, has_gap, is_blank};
@@ -50,18 +51,34 @@ impl<'a, 'f> Tail<'a, 'f> {
         synced: u64,
         last_stop: LastStop,
     ) -> io::Result<Option<BTreeMap<GroupId, Doubt>>> {
-        if self.repaired(at)?.is_none() && self.is_torn(at, synced, last_stop)? {
+        if !self.was_complete(at, synced, last_stop)? {
             return Ok(None);
         }
         let mut doubts = BTreeMap::new();
-        self.add_doubts(at, &mut doubts)?;
+        self.add_doubts(at, None, &mut doubts)?;
         Ok(Some(doubts))
     }
 
-    /// Adds what each group loses with the segment's records from `at` on.
-    pub(super) fn add_doubts(mut self, mut at: u64, doubts: &mut BTreeMap<GroupId, Doubt>) -> io::Result<()> {
+    /// Adds what each group may lose if this whole segment is deleted, whose valid records end at `end`.
+    pub(super) fn add_segment(
+        mut self,
+        end: u64,
+        synced: u64,
+        last_stop: LastStop,
+        doubts: &mut BTreeMap<GroupId, Doubt>,
+    ) -> io::Result<()> {
+        let interrupted_at = (!self.was_complete(end, synced, last_stop)?).then_some(end);
+        self.add_doubts(HEADER_PAGE, interrupted_at, doubts)
+    }
+
+    fn was_complete(&mut self, at: u64, synced: u64, last_stop: LastStop) -> io::Result<bool> {
+        Ok(self.repaired(at)?.is_some() || !self.is_torn(at, synced, last_stop)?)
+    }
+
+    /// Adds the records from `at` on: all of them, or those before `until`, which must be valid.
+    fn add_doubts(mut self, mut at: u64, until: Option<u64>, doubts: &mut BTreeMap<GroupId, Doubt>) -> io::Result<()> {
         let mut is_all_known = true;
-        loop {
+        while until != Some(at) {
             let known = match self.window.record(at, self.salt)? {
                 Parsed::Record(found) => Some((found.head, found.padded_len as u64)),
                 Parsed::Nothing | Parsed::Bad { .. } => self.identify(at)?,
@@ -70,7 +87,7 @@ impl<'a, 'f> Tail<'a, 'f> {
                 self.note(&head, doubts);
             }
             let end = at + known.map_or(HEADER_LEN as u64, |(_, len)| len);
-            let next = self.window.next_candidate(end, self.salt)?;
+            let next = if until.is_some() { Some(end) } else { self.window.next_candidate(end, self.salt)? };
             // Anything but zeros after a record may be another record whose salt is corrupt.
             is_all_known &= known.is_some() && next.map_or(self.ends_in_zeros(end)?, |next| next == end);
             let Some(next) = next else { break };

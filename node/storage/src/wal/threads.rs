@@ -84,7 +84,7 @@ fn run_writer(shared: &Shared) {
                     shared.wake_all();
                     return;
                 }
-                let needs_mark = state.active_synced > state.active_stated && state.active_end == state.active_synced;
+                let needs_mark = state.needs_mark();
                 if !needs_mark && !wrote {
                     state.writer_sleeps = true;
                     shared.work.wait(&mut state);

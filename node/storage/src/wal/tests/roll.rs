@@ -35,10 +35,6 @@ fn keep_only_the_new_segment(disk: &SimDisk) {
     disk.crash(0);
 }
 
-fn scan_end(disk: &SimDisk, last_stop: LastStop) -> ScanEnd {
-    Wal::scan(disk, &dir(), last_stop).unwrap().end
-}
-
 /// A copy with a flipped bit in the last entry of `A`.
 fn with_flipped_bit(disk: &SimDisk) -> SimDisk {
     let end = Wal::scan(disk, &dir(), LastStop::PowerLost).unwrap().segments[0].end;
@@ -53,9 +49,11 @@ fn a_record_is_reported_as_synced_only_after_both_segments_are() {
     let synced = || wal.watermarks(group(1)).synced.map(LogIndex::get);
     let acked = append(&wal, 2, vec![entry(2, 2, 1, 40)], Need::Synced);
     wal.drive_write();
-    assert_eq!((synced(), wal.synced_end()), (Some(SYNCED), None));
+    assert_eq!(synced(), Some(SYNCED));
     wal.shared.sync_step(false);
-    assert_eq!((synced(), wal.synced_end(), acked.lock().clone()), (Some(4), None, None));
+    assert_eq!((synced(), acked.lock().clone()), (Some(4), None));
+    let offset = Wal::scan(&disk, &dir(), LastStop::PowerLost).unwrap().segments[0].end;
+    assert_eq!(wal.synced_end(), Some(LogEnd { segment: A.get(), offset }));
     wal.shared.sync_step(false);
     assert_eq!((synced(), acked.lock().clone()), (Some(WRITTEN), Some(Ok(()))));
     disk.crash(0);
@@ -165,11 +163,16 @@ fn a_power_loss_at_every_operation_of_an_open_after_a_kill_leaves_a_prefix() {
 #[test]
 fn an_invalid_record_in_the_sealed_segment_is_corruption_if_no_power_loss_explains_it() {
     let (disk, wal) = rolled(FormatLevel::FOUR);
-    let is_corrupt = |last_stop| matches!(scan_end(&with_flipped_bit(&disk), last_stop), ScanEnd::Corrupt(damage) if damage.segment == A);
+    let is_corrupt = |last_stop| {
+        let end = Wal::scan(&with_flipped_bit(&disk), &dir(), last_stop).unwrap().end;
+        matches!(end, ScanEnd::Corrupt(damage) if damage.segment == A)
+    };
     assert!(is_corrupt(LastStop::PageCacheKept));
     assert!(!is_corrupt(LastStop::PowerLost));
-    // The first record after the fsync proves it.
+    // The first record after the fsync proves it, and an idle writer adds one.
+    assert!(!wal.shared.state.lock().needs_mark());
     wal.drive();
+    assert!(wal.shared.state.lock().needs_mark());
     append(&wal, 2, vec![entry(2, 2, 1, 40)], Need::Written);
     wal.drive_write();
     assert!(is_corrupt(LastStop::PowerLost));
@@ -185,6 +188,18 @@ fn a_corrupt_record_in_the_sealed_segment_puts_the_groups_of_the_new_one_in_doub
     let (wal, _) = open(&flipped);
     assert_eq!(read_all(&wal, 1), entries(1..=3));
     assert_eq!([1, 2].map(|id| wal.doubt(group(id))), [at(WRITTEN, 1), at(1, 1)].map(|upto| Some(Doubt::Upto(upto))));
+}
+
+#[test]
+fn that_doubt_ends_where_a_write_to_the_new_segment_was_interrupted() {
+    let (disk, wal) = rolled(FormatLevel::FOUR);
+    wal.drive_sync();
+    let flipped = with_flipped_bit(&disk);
+    // One sector of entry 6.
+    flipped.open(&segment::path(&dir(), B)).unwrap().write_at(8192, &[0; 512]).unwrap();
+    flipped.crash(1);
+    let (wal, _) = open(&flipped);
+    assert_eq!([1, 2].map(|id| wal.doubt(group(id))), [Some(Doubt::Upto(at(5, 1))), None]);
 }
 
 #[test]

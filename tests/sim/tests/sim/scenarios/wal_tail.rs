@@ -1,12 +1,15 @@
-//! The last record of a WAL is corrupt or torn.
+//! The end of a WAL is corrupt or torn.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
+use headwater_core::format_level::FormatLevel;
 use headwater_storage::disk::{Disk as _, read_file};
-use headwater_storage::wal::{LastStop, Wal};
+use headwater_storage::wal::{LastStop, ScanEnd, Wal};
 
 use super::*;
 use crate::disk::store_path;
-use crate::stream::ALWAYS;
+use crate::stream::{ALWAYS, INTERVAL};
 
 #[derive(Clone, Copy, Debug)]
 enum Harm {
@@ -124,4 +127,36 @@ fn a_record_that_nobody_acknowledged_is_given_up() {
         world.start(third);
         healthy_without_loss(&stream).await
     });
+}
+
+/// The power fails just after a roll, when the kernel has written back only the new segment. Builds without format
+/// level 4 would take a tear in the previous one for corruption.
+#[test]
+fn a_torn_tail_spans_two_segments_only_from_format_level_4() {
+    for format_level in [FormatLevel::FOUR, FormatLevel::STREAM_FEATURES] {
+        let has_spanned = AtomicBool::new(false);
+        let settings = || Settings { format_level, ..Settings::quiet(3) };
+        each_with(settings, pairs([1, 3], 0..2), async |world, (cut_hosts, _)| {
+            let stream = Stream::create(world, config(INTERVAL), 0..3).await?;
+            world.until_healthy(RECOVERED_MS).await?;
+            let disk = world.host(0).disk.clone();
+            let scan = || Wal::scan(&disk, &store_path("wal"), LastStop::PowerLost);
+            let newest = || anyhow::Ok(scan()?.end_of_records().context("the WAL is empty")?.segment);
+            world.hosts().for_each(|host| world.host(host).sync_ms = 1500);
+            world.run_for(300).await?;
+            let sealed = newest()?;
+            while newest()? == sealed {
+                stream.publish_now("a.1", 4000).await?;
+            }
+            let new = newest()?;
+            disk.open(&store_path(&format!("wal/{new:010}.wal")))?.sync_data()?;
+            (0..cut_hosts).for_each(|host| world.crash(host, Crash::Power));
+            let spans = matches!(scan()?.end, ScanEnd::TornTail { segment, .. } if segment.get() < new);
+            has_spanned.fetch_or(spans, Ordering::Relaxed);
+            world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+            (0..cut_hosts).for_each(|host| world.start(host));
+            world.until_healthy(REJOINED_MS).await
+        });
+        assert_eq!(has_spanned.into_inner(), format_level == FormatLevel::FOUR);
+    }
 }
