@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use headwater_core::cluster::liveness::{follower_promise_ms, quorum_promise_ms};
+use headwater_core::cluster::liveness::{CONTACT_PROMISE_MS, follower_promise_ms, quorum_promise_ms, reliable_ms};
 use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::Wal;
@@ -349,7 +349,10 @@ impl RaftGroup {
             }
         };
         let by_raft = state.quorum_contact().lease_left_ms(lease);
-        let lease_ms = by_raft.min(quorum_promise_ms(&state.members.configs, promise_ms));
+        // The voters may change before the lease ends. All that binds a majority of the new ones is the request that
+        // brings them the change.
+        let by_future_voters = reliable_ms(CONTACT_PROMISE_MS);
+        let lease_ms = by_raft.min(by_future_voters).min(quorum_promise_ms(&state.members.configs, promise_ms));
         (state, lease_ms)
     }
 

@@ -1,12 +1,15 @@
-//! Reads from followers, and from a leader that transfers leadership.
+//! Reads from followers, and the end of a leader's lease.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use headwater_core::read_lease::ReadFrom;
 use headwater_core::stream::{Command, Purge};
+use headwater_raft::GroupKind;
+use headwater_raft::timing::Timing;
 
 use super::*;
+use crate::faults::partition;
 use crate::stream::ALWAYS;
 
 #[test]
@@ -74,6 +77,34 @@ fn a_leader_has_no_lease_once_it_has_sent_a_transfer() {
         node.process.resume();
         let has_lease = || stream.replicas().any(|(_, replica)| replica.leads() && replica.has_leader_lease());
         world.until(RESUMED_MS, "a later term has a lease", has_lease).await?;
+        Ok(())
+    });
+}
+
+/// The leader is cut off as soon as the learners know that they vote.
+#[test]
+fn the_lease_of_a_sole_voter_ends_before_new_voters_can_replace_it() {
+    each(3, 0..2, async |world, _| {
+        let stream = loaded(world, ALWAYS, 1).await?;
+        let (host, deadline) = (stream.leader()?, world.now_ms() + REJOINED_MS);
+        stream.resize(3).await?;
+        let configs = || stream.replicas().filter_map(|(_, replica)| Some(replica.raft()?.state().members.configs));
+        let (mut lease_end, mut last_alone) = (0, 0);
+        while configs().filter(|configs| matches!(&configs[..], [voters] if voters.len() == 3)).count() < 3 {
+            ensure!(world.now_ms() < deadline, "the learners do not vote");
+            if let Some((state, left)) = stream.replica(host).and_then(|it| Some(it.raft()?.state_and_lease_ms())) {
+                lease_end = lease_end.max(world.now_ms() + left);
+                last_alone = if state.members.voters().len() == 1 { world.now_ms() } else { last_alone };
+            }
+            world.run_for(5).await?;
+        }
+        partition(world, &[host], false);
+        let is_replaced = || stream.replicas().any(|(other, replica)| other != host && replica.leads());
+        world.until(RESUMED_MS, "a new voter leads", is_replaced).await?;
+        let now = world.now_ms();
+        ensure!(now < last_alone + Timing::of(GroupKind::Stream).lease, "so slow an election tests nothing");
+        ensure!(now >= lease_end, "it leads {} ms before the lease ends", lease_end - now);
+        world.heal();
         Ok(())
     });
 }
