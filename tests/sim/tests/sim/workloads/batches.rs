@@ -51,7 +51,7 @@ async fn start(world: Arc<World>) -> Result<Check> {
     let fields = json!({"subjects": [NAME], "allow_atomic": true, "allow_direct": true});
     let stream = durable::create(&world, NAME, fields).await?;
     let (publishers, load) = (Arc::new(Publishers { stream, sent: Mutex::default() }), CancellationToken::new());
-    publishers.cross_transfer(&Calm::begin(&publishers.stream).await?).await?;
+    publishers.cross_transfer(&Calm::before_faults(&publishers.stream).await?).await?;
     for _ in 0..2 {
         tokio::spawn(load.clone().run_until_cancelled_owned(Arc::clone(&publishers).run()));
     }

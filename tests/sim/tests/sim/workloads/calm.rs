@@ -19,7 +19,19 @@ pub(super) struct Calm {
 }
 
 impl Calm {
-    pub(super) async fn begin(stream: &Arc<Stream>) -> Result<Self> {
+    /// A node that lost power during the bootstrap can have left a peer waiting for its handshake.
+    pub(super) async fn before_faults(stream: &Arc<Stream>) -> Result<Self> {
+        let world = &stream.world;
+        let are_linked = || {
+            let nodes = Vec::from_iter(world.hosts().filter_map(|host| world.node(host)));
+            let parts = || nodes.iter().filter_map(|node| node.parts());
+            parts().all(|from| parts().all(|to| from.id == to.id || from.peers.is_up(to.id)))
+        };
+        world.until(HEAL_MS, "all nodes are linked", are_linked).await?;
+        Self::begin(stream).await
+    }
+
+    async fn begin(stream: &Arc<Stream>) -> Result<Self> {
         let world = &stream.world;
         world.until(HEAL_MS, "the stream is healthy", || stream.is_healthy()).await?;
         Ok(Self { stream: Arc::clone(stream), entry: stream.entry(), nodes_down: world.journal.count_of("down") })
