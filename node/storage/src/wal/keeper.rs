@@ -69,7 +69,7 @@ impl Shared {
     /// reads.
     pub(crate) fn prepare(&self, seq: SegmentSeq, spare: Option<Spare>, capacity: u64) -> io::Result<Prepared> {
         let len = u32::try_from(capacity).unwrap_or(u32::MAX);
-        let header = SegmentHeader { seq, salt: self.salts.draw(seq), len };
+        let header = SegmentHeader { seq, salt: self.salts.draw(seq), len, is_recycled: spare.is_some() };
         let path = self.path(seq);
         let (from, file) = match spare {
             Some(spare) => {

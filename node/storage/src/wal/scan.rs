@@ -467,12 +467,12 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         let mut stop = stop.transpose().map_err(unreadable)?;
         if let Some(stop) = stop.as_mut().filter(|_| is_applied) {
             open_ended = Some(nth);
-            let tail = Tail::new(&mut window, header.salt, &log.groups);
+            let tail = Tail::new(&mut window, header, &log.groups);
             let doubts = tail.doubts(walked.end, synced, last_stop).map_err(unreadable)?;
             stop.was_complete = doubts.is_some();
             log.doubts = doubts.unwrap_or_default();
         } else if open_ended.and_then(|nth| log.segments[nth].stop.as_ref()).is_some_and(|stop| stop.was_complete) {
-            let tail = Tail::new(&mut window, header.salt, &log.groups);
+            let tail = Tail::new(&mut window, header, &log.groups);
             tail.add_segment(walked.end, synced, last_stop, &mut log.doubts).map_err(unreadable)?;
         }
         log.segments.push(FoundSegment {

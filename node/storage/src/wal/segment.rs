@@ -10,7 +10,8 @@
 //! | 24 | 8 | `seq`: number of the segment, as in its file name |
 //! | 32 | 8 | `salt`: random, and different each time the file is recycled |
 //! | 40 | 4 | `crc`: CRC32C of bytes 0..40 |
-//! | 44 | … | zeros up to 4096, where the first record starts |
+//! | 44 | 1 | `recycled`: 1 if the file held another segment before; a hint, which the CRC does not cover |
+//! | 45 | … | zeros up to 4096, where the first record starts |
 //!
 //! Files are named `NNNNNNNNNN.wal`, or `NNNNNNNNNN.spare` while they wait to be reused. A file gets its `.wal` name
 //! only after its new header is synced; a `.spare` is never read.
@@ -36,6 +37,7 @@ pub(crate) const END_RESERVE: u64 = HEADER_LEN as u64;
 const MAGIC: &[u8; 8] = b"HWWALSEG";
 const VERSION: u32 = 1;
 const CRC_AT: usize = 40;
+const RECYCLED_AT: usize = 44;
 /// Bytes of the header that carry meaning.
 pub(crate) const HEADER_BYTES: usize = 44;
 
@@ -116,6 +118,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) salt: u64,
     /// Length of the file in bytes when it got this header.
     pub(crate) len: u32,
+    /// The file may hold stale bytes. Earlier releases never set this.
+    pub(crate) is_recycled: bool,
 }
 
 impl SegmentHeader {
@@ -128,6 +132,7 @@ impl SegmentHeader {
         page[32..40].copy_from_slice(&self.salt.to_le_bytes());
         let crc = crc32c(&page[..CRC_AT]);
         page[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+        page[RECYCLED_AT] = self.is_recycled.into();
         page
     }
 
@@ -158,7 +163,8 @@ impl SegmentHeader {
         if codec != 0 || key_id != 0 {
             return Err(BadHeader::Encoding { codec, key_id });
         }
-        Ok(Self { seq: SegmentSeq(u64_at(page, 24)), salt: u64_at(page, 32), len: u32_at(page, 20) })
+        let is_recycled = page.get(RECYCLED_AT) == Some(&1);
+        Ok(Self { seq: SegmentSeq(u64_at(page, 24)), salt: u64_at(page, 32), len: u32_at(page, 20), is_recycled })
     }
 }
 
@@ -248,7 +254,8 @@ mod tests {
 
     #[test]
     fn golden_header() {
-        let page = SegmentHeader { seq: SegmentSeq(7), salt: 0x0102_0304_0506_0708, len: 0 }.encode();
+        let page =
+            SegmentHeader { seq: SegmentSeq(7), salt: 0x0102_0304_0506_0708, len: 0, is_recycled: false }.encode();
         assert_eq!(page.len(), 4096);
         assert_eq!(
             &page[..40],
@@ -260,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_flipped_header_bit_is_reported() {
-        let good = SegmentHeader { seq: SegmentSeq(7), salt: 1, len: 65536 };
+        let good = SegmentHeader { seq: SegmentSeq(7), salt: 1, len: 65536, is_recycled: true };
         let mut page = good.encode();
         assert_eq!(SegmentHeader::decode(&page), Ok(good));
         for at in 0..HEADER_BYTES {

@@ -22,7 +22,7 @@ use super::doubts::Doubt;
 use super::options::LastStop;
 use super::record::{HEADER_LEN, Head, Parsed, RECORD_LEN_MAX, RecordType, padded, parse, u32_at, u64_at};
 use super::scan::FoundGroup;
-use super::segment::HEADER_PAGE;
+use super::segment::{HEADER_PAGE, SegmentHeader};
 use super::shared::PAGE_BYTES;
 use super::window::Window;
 use crate::tear::{SECTOR_BYTES, changed_byte, has_gap, is_blank};
@@ -34,13 +34,19 @@ const PIECE_BYTES: u64 = 64 << 10;
 pub(super) struct Tail<'a, 'f> {
     window: &'a mut Window<'f>,
     salt: u64,
+    is_known_recycled: bool,
     /// The last entry of each known group, as of the record that is being examined.
     ends: BTreeMap<GroupId, Option<LogPosition>>,
 }
 
 impl<'a, 'f> Tail<'a, 'f> {
-    pub(super) fn new(window: &'a mut Window<'f>, salt: u64, groups: &BTreeMap<GroupId, FoundGroup>) -> Self {
-        Self { window, salt, ends: groups.iter().map(|(group, found)| (*group, found.last())).collect() }
+    pub(super) fn new(
+        window: &'a mut Window<'f>,
+        header: SegmentHeader,
+        groups: &BTreeMap<GroupId, FoundGroup>,
+    ) -> Self {
+        let ends = groups.iter().map(|(group, found)| (*group, found.last())).collect();
+        Self { window, salt: header.salt, is_known_recycled: header.is_recycled, ends }
     }
 
     /// What each group may lose if the segment is truncated at `at`. `None` if there is no record there, or one that
@@ -78,7 +84,7 @@ impl<'a, 'f> Tail<'a, 'f> {
     /// Adds the records from `at` on: all of them, or those before `until`, which must be valid.
     fn add_doubts(mut self, mut at: u64, until: Option<u64>, doubts: &mut BTreeMap<GroupId, Doubt>) -> io::Result<()> {
         let mut is_all_known = true;
-        while until != Some(at) {
+        while until.is_none_or(|until| at < until) {
             let known = match self.window.record(at, self.salt)? {
                 Parsed::Record(found) => Some((found.head, found.padded_len as u64)),
                 Parsed::Nothing | Parsed::Bad { .. } => self.identify(at)?,
@@ -143,7 +149,11 @@ impl<'a, 'f> Tail<'a, 'f> {
             Parsed::Record(found) => Some((found.head, found.padded_len as u64)),
             Parsed::Nothing | Parsed::Bad { .. } => None,
         };
-        if let Some(len) = self.stated_len(at)? {
+        // Stale bytes in the padding show that the record's last sector was never written. If that sector holds one byte
+        // of the record, a changed byte explains the checksum too.
+        if let Some(len) = self.stated_len(at)?
+            && self.read(at + len as u64, padded(len) - len)?.is_none_or(is_blank)
+        {
             let bytes = self.window.take(at, len)?;
             if let Some(found) = repair(bytes, at, salt).and_then(|bytes| valid(&bytes)) {
                 return Ok(Some(found));
@@ -210,11 +220,11 @@ impl<'a, 'f> Tail<'a, 'f> {
             // bytes.
             LastStop::PowerLost => last_page >= synced.max(claimed.min(at)),
         };
-        Ok(may_hold_stale_bytes && self.is_recycled(end)?)
+        Ok(may_hold_stale_bytes && (self.is_known_recycled || self.has_stale_bytes(end)?))
     }
 
     /// Whether the file holds stale bytes after its current records, which continue at `at`.
-    fn is_recycled(&mut self, mut at: u64) -> io::Result<bool> {
+    fn has_stale_bytes(&mut self, mut at: u64) -> io::Result<bool> {
         while self.has_salt(at)?
             && let Some(len) = self.stated_len(at)?
         {

@@ -126,6 +126,42 @@ fn a_write_that_was_interrupted_leaves_no_doubt() {
     }
 }
 
+/// The file's previous segment ended early, so nothing stale is left after the interrupted write. Records of every
+/// length end at every distance from a sector's start.
+#[test]
+fn a_sector_that_kept_the_bytes_of_a_recycled_file_leaves_no_doubt() {
+    let recycled = SimDisk::new();
+    let (wal, _) = open(&recycled);
+    append(&wal, 1, vec![entry(1, 1, 1, 2000)], Need::Synced);
+    wal.purge(group(1), at(1, 1)).unwrap();
+    wal.shutdown().unwrap();
+    // Each start begins a segment, and the idle group's records move along until a file is used again.
+    let is_recycled = |wal: &Wal| {
+        let bytes = read_file(&recycled, &segment::path(&dir(), wal.newest_segment())).unwrap();
+        bytes[4096..].windows(6).any(|bytes| bytes == b"1/1/1:")
+    };
+    let starts = std::iter::repeat_with(|| open(&recycled).0).take(20);
+    let mut used = starts.filter(|wal| {
+        let is_recycled = is_recycled(wal);
+        if !is_recycled {
+            wal.vote(group(2), Bytes::from_static(b"vote"), Box::new(|_| {}));
+            wal.drive();
+        }
+        is_recycled
+    });
+    let path = segment::path(&dir(), used.next().expect("the first file is used again").newest_segment());
+    let stale = read_file(&recycled, &path).unwrap();
+    for len in (455..475).chain([1500]) {
+        let disk = recycled.fork();
+        let (wal, _) = open(&disk);
+        append(&wal, 1, vec![entry(1, 2, 1, len)], Need::Synced);
+        wal.drive_write();
+        disk.open(&path).unwrap().write_at(4608, &stale[4608..5120]).unwrap();
+        disk.crash(1);
+        assert_eq!(doubts(&disk, LastStop::PowerLost), [None; 2], "{len} bytes");
+    }
+}
+
 #[test]
 fn a_doubt_survives_every_crash_until_it_is_settled() {
     let killed = Killed::appending(false, 50);
