@@ -57,6 +57,7 @@ struct Syncs {
     last: VoteSync,
     /// The term of the last slow fsync that has ended.
     slow_term: Option<u64>,
+    term: u64,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -83,8 +84,14 @@ pub(super) struct Syncing {
 impl VoteSyncs {
     pub(super) fn begin(&self, term: u64) -> Syncing {
         let since = Instant::now();
-        self.0.lock().last = VoteSync::Running { since, term };
+        let syncs = &mut *self.0.lock();
+        (syncs.last, syncs.term) = (VoteSync::Running { since, term }, term);
         Syncing { syncs: self.clone(), since, term }
+    }
+
+    /// The term of the last vote that the member has begun to save since it started.
+    pub(super) fn term(&self) -> u64 {
+        self.0.lock().term
     }
 
     /// The latest term whose vote has had to wait for a slow disk. openraft handles no message meanwhile, and reports

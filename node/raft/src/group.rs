@@ -327,11 +327,11 @@ impl RaftGroup {
         self.shared.since_leader_heard()
     }
 
-    /// Whether this member has sent a leadership transfer in `term` or later. It then has no lease in that term, even
-    /// if the transfer fails, because the message may still arrive.
+    /// Whether this member's lease in `term` has ended early. It ends with a leadership transfer, even one that fails,
+    /// because the message may still arrive. It also ends with a later term, in which the member may vote for another.
     #[doc(hidden)]
     pub fn has_given_up_lease(&self, term: Term) -> bool {
-        self.shared.transferred_term.load(Ordering::Acquire) >= term.get()
+        self.shared.transferred_term.load(Ordering::Acquire) >= term.get() || self.shared.vote_syncs.term() > term.get()
     }
 
     /// The member's state, and for how many milliseconds from the start of this call no other leader can be elected.

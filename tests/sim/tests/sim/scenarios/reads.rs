@@ -108,3 +108,20 @@ fn the_lease_of_a_sole_voter_ends_before_new_voters_can_replace_it() {
         Ok(())
     });
 }
+
+/// A lease counts on the leader's own vote, which Raft frees as soon as the leader sees a later term.
+#[test]
+fn a_lease_ends_when_its_leader_sees_a_later_term() {
+    each(3, [()], async |world, ()| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        let host = stream.leader()?;
+        let raft = stream.replica(host).and_then(|replica| replica.raft()).context("it runs")?;
+        let term = raft.state().term;
+        partition(world, &[host], false);
+        let is_replaced = || stream.replicas().any(|(other, replica)| other != host && replica.leads());
+        world.until(RESUMED_MS, "another member leads", is_replaced).await?;
+        ensure!(!raft.has_given_up_lease(term));
+        world.heal();
+        world.until(RECOVERED_MS, "the lease is given up", || raft.has_given_up_lease(term)).await
+    });
+}
