@@ -18,16 +18,16 @@ def disk_of(directory: Path) -> str:
     return ((known.parent if (known / "partition").exists() else known) / "dev").read_text().strip()
 
 
-def limit(group: Path, disk: str) -> None:
+def limit(group: Path, disk: str, bytes_per_second: int) -> None:
     if (group / "io.max").exists():
-        (group / "io.max").write_text(f"{disk} wbps={BYTES_PER_SECOND} wiops={WRITES_PER_SECOND}")
+        (group / "io.max").write_text(f"{disk} wbps={bytes_per_second} wiops={WRITES_PER_SECOND}")
     else:
-        (group / "blkio.throttle.write_bps_device").write_text(f"{disk} {BYTES_PER_SECOND}")
+        (group / "blkio.throttle.write_bps_device").write_text(f"{disk} {bytes_per_second}")
         (group / "blkio.throttle.write_iops_device").write_text(f"{disk} {WRITES_PER_SECOND}")
 
 
 @contextmanager
-def throttled(pids: list[int], directory: Path) -> Iterator[None]:
+def throttled(pids: list[int], directory: Path, bytes_per_second: int = BYTES_PER_SECOND) -> Iterator[None]:
     """Limits what each of these processes writes to the disk that holds `directory`."""
     root = CGROUPS / "blkio" if (CGROUPS / "blkio").is_dir() else CGROUPS
     if root == CGROUPS:
@@ -36,7 +36,7 @@ def throttled(pids: list[int], directory: Path) -> Iterator[None]:
     try:
         for pid, group in groups.items():
             group.mkdir()
-            limit(group, disk_of(directory))
+            limit(group, disk_of(directory), bytes_per_second)
             (group / "cgroup.procs").write_text(str(pid))
         yield
     finally:
