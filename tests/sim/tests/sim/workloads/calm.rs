@@ -22,6 +22,7 @@ impl Calm {
     /// A node that lost power during the bootstrap can have left a peer waiting for its handshake.
     pub(super) async fn before_faults(stream: &Arc<Stream>) -> Result<Self> {
         let world = &stream.world;
+        #[expect(clippy::disallowed_methods, reason = "these are ids of nodes, and there is no `Env` here")]
         let are_linked = || {
             let nodes = Vec::from_iter(world.hosts().filter_map(|host| world.node(host)));
             let parts = || nodes.iter().filter_map(|node| node.parts());
