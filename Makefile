@@ -58,7 +58,7 @@ upgrade: ## roll a loaded cluster from each release (built once, cached; FROM=co
 	@$(BUILD_SHIPPED)
 	@$(CARGO) build --workspace --bins --test cluster --locked -q
 	@tests/tools/install all
-	@set -e; export HEADWATER_BIN=$(SHIPPED) HEADWATER_FORMER_BIN; for release in $(FROM); do \
+	@set -e; export PATH="$(TOOLS_PATH):$$PATH" HEADWATER_BIN=$(SHIPPED) HEADWATER_FORMER_BIN; for release in $(FROM); do \
 	  echo "upgrading processes from $$release"; \
 	  HEADWATER_FORMER_BIN=$$(tests/release/build $$release); \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads=1 releases::upgrade::; \
