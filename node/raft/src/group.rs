@@ -87,6 +87,10 @@ fn config(kind: GroupKind, group: GroupId, log_entries_to_keep: u64) -> openraft
     }
 }
 
+fn index(id: &Option<LogId>) -> u64 {
+    id.as_ref().map_or(0, openraft::LogId::index)
+}
+
 /// What a group member is started from.
 pub struct GroupParams {
     pub kind: GroupKind,
@@ -512,25 +516,44 @@ impl RaftGroup {
         }
     }
 
-    pub fn state(&self) -> GroupState {
-        let m = self.raft.metrics().borrow_watched().clone();
-        let RoleState { role, leader, term, quorum_ack_ms } = self.role_state_in(&m);
-        let index = |id: &Option<LogId>| id.as_ref().map_or(0, openraft::LogId::index);
-        let (leader_commit, keepalives) = (self.shared.leader_commit(), self.keepalives(&m));
-        let committed = index(&m.local_committed).max(index(&m.cluster_committed)).max(leader_commit);
+    /// How far the log reaches, and who leads and shares it. Much cheaper than [`RaftGroup::state`].
+    #[doc(hidden)]
+    pub fn log_state(&self) -> LogState {
+        let metrics = self.raft.metrics();
+        let m = metrics.borrow_watched();
+        self.log_state_in(&m, self.role_state_in(&m))
+    }
+
+    fn log_state_in(&self, m: &openraft::RaftMetrics<TypeConfig>, role_state: RoleState) -> LogState {
+        let (RoleState { role, leader, term, .. }, leader_commit) = (role_state, self.shared.leader_commit());
         let of_term = m.cluster_committed.as_ref().is_some_and(|id| id.committed_leader_id().term == term.get());
-        GroupState {
-            role,
+        LogState {
             leader,
             term,
             accepted: LogIndex::new(m.last_log_index.unwrap_or(0)),
-            committed: LogIndex::new(committed),
+            committed: LogIndex::new(index(&m.local_committed).max(index(&m.cluster_committed)).max(leader_commit)),
             commit_known: match role {
                 Role::Leader => of_term,
                 _ => m.current_leader.is_some() && leader_commit > 0,
             },
+            members: self.shared.members(&m.membership_config),
+        }
+    }
+
+    pub fn state(&self) -> GroupState {
+        let m = self.raft.metrics().borrow_watched().clone();
+        let (role_state, keepalives) = (self.role_state_in(&m), self.keepalives(&m));
+        let RoleState { role, quorum_ack_ms, .. } = role_state;
+        let LogState { leader, term, accepted, committed, commit_known, members } = self.log_state_in(&m, role_state);
+        GroupState {
+            role,
+            leader,
+            term,
+            accepted,
+            committed,
+            commit_known,
             applied: LogIndex::new(index(&m.last_applied)),
-            members: from_stored(&m.membership_config),
+            members: Members::clone(&members),
             matched: m
                 .replication
                 .iter()

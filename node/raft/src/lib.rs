@@ -92,6 +92,8 @@ pub use network::{Directory, RaftNet};
 pub use receiver::Receiver;
 #[doc(hidden)]
 pub use transfers::TransferStats;
+#[doc(hidden)]
+pub use types::LogState;
 pub use types::{GroupError, GroupKind, GroupState, LogPos, Members, QUORUM_SILENT_MS, Role, RoleState, SnapshotHead};
 
 /// The released name of [`RoleState`].

@@ -1,5 +1,6 @@
 //! What a member knows beyond openraft's state, and when its election timer runs.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::machine::Raft;
 use super::sleep_state::Sleep;
 use super::timing::{ELECTION_TIMER_AFTER, UNFIT_ELECTION_TIMER_AFTER};
 use super::transfer::Failures;
-use super::types::GroupKind;
+use super::types::{GroupKind, Members, StoredMembership, from_stored};
 
 /// The state that a member keeps outside openraft, shared by its handle, its senders and the receiver. It is not
 /// persisted.
@@ -40,6 +41,8 @@ pub(super) struct MemberState {
     /// The last term in which this member has sent a leadership transfer.
     pub(super) transferred_term: AtomicU64,
     is_removed: AtomicBool,
+    /// openraft's membership as last seen, and its conversion.
+    members: Mutex<Option<(Arc<StoredMembership>, Arc<Members>)>>,
 }
 
 impl MemberState {
@@ -73,6 +76,13 @@ impl MemberState {
     pub(super) fn since_leader_heard(&self) -> Option<Duration> {
         let heard = *self.leader_heard.lock();
         heard.max(self.sleep.contact().leader_heard).map(|at| at.elapsed())
+    }
+
+    /// Converts the membership only if it is another one than last time.
+    pub(super) fn members(&self, stored: &Arc<StoredMembership>) -> Arc<Members> {
+        let mut known = self.members.lock();
+        known.take_if(|(seen, _)| !Arc::ptr_eq(seen, stored));
+        Arc::clone(&known.get_or_insert_with(|| (Arc::clone(stored), Arc::new(from_stored(stored)))).1)
     }
 
     pub(super) fn set_removed(&self) {

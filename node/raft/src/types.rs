@@ -125,7 +125,7 @@ impl Members {
     /// Whether `id` is a voter and the membership is not joint. While it is joint, a promotion still depends on a
     /// quorum of the former voters.
     pub fn counts(&self, id: RaftNodeId) -> bool {
-        !self.is_joint() && self.voters().contains(&id)
+        matches!(&self.configs[..], [voters] if voters.contains(&id))
     }
 
     /// Whether `ids` include a majority of every set of voters.
@@ -191,6 +191,18 @@ pub struct RoleState {
     pub term: Term,
     /// At the leader: milliseconds since it sent the last request that a quorum answered.
     pub quorum_ack_ms: Option<u64>,
+}
+
+/// The part of [`GroupState`] that is cheap enough to read for every group on every tick: it allocates nothing.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct LogState {
+    pub leader: Option<RaftNodeId>,
+    pub term: Term,
+    pub accepted: LogIndex,
+    pub committed: LogIndex,
+    pub commit_known: bool,
+    pub members: std::sync::Arc<Members>,
 }
 
 /// One reading of a group's Raft state.

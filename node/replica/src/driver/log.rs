@@ -9,7 +9,7 @@ use headwater_core::ids::{LogIndex, LogPosition, Term};
 use headwater_core::replica::overload::is_wal_stalled;
 use headwater_core::space::takes_messages;
 use headwater_raft::timing::Timing;
-use headwater_raft::{EffectiveSync, GroupKind, GroupState, RaftGroup, Role};
+use headwater_raft::{EffectiveSync, GroupKind, GroupState, LogState, RaftGroup, Role};
 use parking_lot::Mutex;
 
 use super::Driver;
@@ -53,6 +53,11 @@ impl LogDriver {
 
     pub(crate) fn state(&self) -> Option<GroupState> {
         self.group().map(|group| group.state())
+    }
+
+    pub(crate) fn log_state(&self) -> Option<LogState> {
+        let Self::Raft(member) = self else { return None };
+        member.group.lock().as_ref().map(RaftGroup::log_state)
     }
 }
 
@@ -122,7 +127,7 @@ impl Driver {
         self.env.is_low_on_space(self.env.own_id())
     }
 
-    pub(crate) fn capacity(&self, group: Option<&GroupState>) -> Capacity {
+    pub(crate) fn capacity(&self, group: Option<&LogState>) -> Capacity {
         let env = &self.env;
         let voters = group.map_or_else(|| [self.spec.raft_id].into(), |group| group.members.voters());
         let low = voters.iter().filter(|voter| env.is_low_on_space(env.node_of(**voter))).count();
@@ -140,7 +145,7 @@ impl Driver {
         let started = self.turn(|machine, fx| {
             let term = machine.observe_role(leads_in, fx).then_some(leads_in)??;
             // The last leader may have stepped down for lack of space, so capacity counts from the first message.
-            machine.start_leading(term, self.capacity(self.log.state().as_ref()), self.now(), fx);
+            machine.start_leading(term, self.capacity(self.log.log_state().as_ref()), self.now(), fx);
             machine.set_format_level(self.env.catalog.format_level());
             Some(term)
         });

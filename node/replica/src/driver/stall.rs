@@ -2,7 +2,7 @@
 //! streams. Heartbeats still reach it, and they carry the leader's commit index.
 
 use headwater_core::ids::{LogIndex, Term};
-use headwater_raft::GroupState;
+use headwater_raft::LogState;
 
 /// At least 20 s, twice the time after which a leader replaces a silent replication stream. It is counted in ticks, so
 /// that a paused or starved process does not mistake its own delay for a stall.
@@ -20,7 +20,7 @@ pub(super) struct Stall {
 
 impl Stall {
     /// Call it on each tick. True once the member has lacked committed entries for long, without receiving any.
-    pub(super) fn observe(&mut self, group: &GroupState) -> bool {
+    pub(super) fn observe(&mut self, group: &LogState) -> bool {
         if group.committed > self.committed {
             (self.committed, self.committed_in) = (group.committed, group.term);
         }
@@ -33,31 +33,22 @@ impl Stall {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use headwater_core::ids::RaftNodeId;
-    use headwater_raft::{Members, Role};
 
     use super::*;
 
-    fn follower(term: u64, accepted: u32, committed: u32) -> GroupState {
-        GroupState {
-            role: Role::Follower,
+    fn follower(term: u64, accepted: u32, committed: u32) -> LogState {
+        LogState {
             leader: Some(RaftNodeId::new(1)),
             term: Term::new(term),
             accepted: LogIndex::new(accepted.into()),
             committed: LogIndex::new(committed.into()),
             commit_known: true,
-            applied: LogIndex::new(accepted.into()),
-            members: Members::default(),
-            matched: Vec::new(),
-            in_term: BTreeSet::new(),
-            heard_ms: Vec::new(),
-            quorum_ack_ms: None,
+            members: std::sync::Arc::default(),
         }
     }
 
-    fn stalls_at(state_at: impl Fn(u32) -> GroupState) -> Option<u32> {
+    fn stalls_at(state_at: impl Fn(u32) -> LogState) -> Option<u32> {
         let mut stall = Stall::default();
         (0..10 * STALLED_TICKS).find(|tick| stall.observe(&state_at(*tick)))
     }
@@ -72,7 +63,7 @@ mod tests {
     fn a_slow_idle_or_leaderless_follower_is_not_stalled() {
         assert_eq!(stalls_at(|tick| follower(3, tick / (STALLED_TICKS / 2), 900 + tick)), None);
         assert_eq!(stalls_at(|_| follower(3, 900, 900)), None);
-        assert_eq!(stalls_at(|_| GroupState { leader: None, ..follower(3, 10, 900) }), None);
+        assert_eq!(stalls_at(|_| LogState { leader: None, ..follower(3, 10, 900) }), None);
     }
 
     #[test]

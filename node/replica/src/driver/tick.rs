@@ -30,7 +30,7 @@ impl Driver {
     pub(crate) fn tick(self: &Arc<Self>) {
         self.is_idle.store(false, Relaxed);
         let is_asleep = self.log.is_asleep();
-        let (env, group, now) = (&self.env, self.log.state(), self.now());
+        let (env, group, now) = (&self.env, self.log.log_state(), self.now());
         // Raft signals a new leader, but not that a known one has fallen silent or is back.
         if group.as_ref().is_some_and(|group| group.leader.map(|id| env.node_of(id)) != self.status.leader()) {
             self.log_task.notify_one();

@@ -47,7 +47,7 @@ impl Replica {
 
     /// Samples the voters' free space and the WAL's queue ahead of the next tick.
     pub fn refresh_capacity(&self) {
-        let capacity = self.0.capacity(self.raft_state().as_ref());
+        let capacity = self.0.capacity(self.0.log.log_state().as_ref());
         self.0.turn(|machine, _| machine.set_capacity(capacity));
     }
 

@@ -6,13 +6,13 @@ use headwater_core::ids::Timestamp;
 use headwater_core::recovery::Progress;
 use headwater_core::replica::lifecycle::Integrity;
 use headwater_core::stream::TimerRound;
-use headwater_raft::GroupState;
+use headwater_raft::LogState;
 
 use super::{Advisory, Capacity, Effect, Effects, Log, Machine};
 
 impl Machine {
     /// Advances the recovery phase, and requests the checkpoint that completes a recovery. True if the phase changed.
-    pub(crate) fn observe_recovery(&mut self, group: Option<&GroupState>) -> bool {
+    pub(crate) fn observe_recovery(&mut self, group: Option<&LogState>) -> bool {
         let applied = self.applied();
         let Self { health, flush, log, spec, .. } = self;
         let changed = health.phase.observe(Progress {
