@@ -47,6 +47,7 @@ WORKLOADS = {
     "filter-rate": Workload(is_scheduled=True),
     "push-rate": Workload(is_scheduled=True),
     "watch-rate": Workload(is_scheduled=True),
+    "slow-rate": Workload(is_scheduled=True),
     "sustained": Workload(runs_once=True),
 }
 

@@ -121,13 +121,13 @@ def _image(directory: Path) -> Path:
 
 
 @contextmanager
-def loop_file_system(directory: Path) -> Iterator[None]:
+def loop_file_system(directory: Path, size: int = DISK_BYTES) -> Iterator[None]:
     """Mounts a new ext4 image on `directory`. The kernel releases the loop device when it is unmounted."""
     directory.mkdir(parents=True)
     image = _image(directory)
     try:
         with image.open("xb") as file:
-            file.truncate(DISK_BYTES)
+            file.truncate(size)
         # Lazy initialization would write in the background during the measurement.
         run(["mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0", image])
         # The cluster tests hold this lock while they detach a loop device and take it again.

@@ -13,7 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import bench
@@ -126,6 +126,7 @@ def scenario_servers(
     binary: str,
     uses_tls: bool = False,
     flags: Sequence[str] = (),
+    prepare: Callable[[Cluster], AbstractContextManager[object]] = nullcontext,
 ) -> Iterator[tuple[Cluster, list[str]]]:
     """Starts fresh servers. Yields them and the client's command line, which lacks only the scenario."""
     # nats-server stores this metadata without acting on it.
@@ -137,6 +138,7 @@ def scenario_servers(
     with tempfile.TemporaryDirectory(dir=client.parent) as directory, ExitStack() as running:
         cluster = cluster_type(server, binary, nodes, directory, sync_always=args.mode == "always")
         cluster.flags = [list(flags)] * nodes
+        running.enter_context(prepare(cluster))
         running.enter_context(cluster).wait_ready()
         if nodes > 1:
             time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.

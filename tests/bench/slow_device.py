@@ -61,6 +61,7 @@ class Row(NamedTuple):
     # Large messages per second, and in all.
     rate: int
     messages: int
+    allows_async_flush: bool = True
 
 
 ROWS = {
@@ -68,14 +69,18 @@ ROWS = {
     "writes": Row("Writes 64 KiB/s", slow_writes, 3, 1, 1),
     "fsync": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 25, 750),
     "fsync-busy": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 100, 2000),
-    "fsync-r1": Row("Each fsync takes 1.5 s", slow_fsyncs, 1, 25, 500),
+    "fsync-sync-flush": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 25, 750, allows_async_flush=False),
+    "fsync-r1": Row("Each fsync takes 1.5 s", slow_fsyncs, 1, 25, 750),
+    "fsync-r1-busy": Row("Each fsync takes 1.5 s", slow_fsyncs, 1, 100, 2000),
+    "fsync-flood": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 250, 3000),
 }
 
 
-def create(cluster: Cluster, name: str, replicas: int) -> None:
+def create(cluster: Cluster, name: str, row: Row) -> None:
     # nats-server stores this metadata without acting on it.
     metadata = {"headwater.sync_mode": "interval", "headwater.sync_interval": "2m"}
-    config = {"name": name, "subjects": [name], "num_replicas": replicas, "metadata": metadata}
+    metadata["headwater.allow_async_flush"] = str(row.allows_async_flush).lower()
+    config = {"name": name, "subjects": [name], "num_replicas": row.replicas, "metadata": metadata}
 
     def is_created() -> bool:
         reply = js_api(cluster.client_ports[0], f"STREAM.CREATE.{name}", config)
@@ -108,7 +113,7 @@ def measure(row: Row, server: str, binary: str) -> tuple[list[float], list[float
     ):
         cluster.wait_ready()
         for name in ("LARGE", "SMALL"):
-            create(cluster, name, row.replicas)
+            create(cluster, name, row)
         time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
         port = cluster.client_ports[0]
         with row.fault(cluster), Publisher(port, ["SMALL"]) as small:
@@ -132,14 +137,15 @@ def main() -> int:
     parser.add_argument("--only", choices=ROWS, action="extend", nargs="+", help="only these rows")
     parser.add_argument("--server", choices=bench.FAMILIES, help="only this server")
     args = parser.parse_args()
-    print("| Device | Replicas | Large messages | Server | Longest wait, large, ms | Longest wait, small, ms |")
-    print("|---|--:|---|---|--:|--:|")
+    print("| Device | Streams | Large messages | Server | Longest wait, large, ms | Longest wait, small, ms |")
+    print("|---|---|---|---|--:|--:|")
     for row in (ROWS[name] for name in args.only or ROWS):
         for server in [args.server] if args.server else bench.FAMILIES:
             binary = find_headwater(("lto",)) if server == "headwater" else find_nats_server()
             waits = " | ".join(map(longest, measure(row, server, binary)))
             load = f"{row.messages:,}, up to {row.rate}/s"
-            print(f"| {row.device} | {row.replicas} | {load} | {server} | {waits} |", flush=True)
+            streams = f"R{row.replicas}" + ("" if row.allows_async_flush else ", no async flush")
+            print(f"| {row.device} | {streams} | {load} | {server} | {waits} |", flush=True)
     return 0
 
 

@@ -26,6 +26,8 @@ class Cluster:
         # The client, HTTP and cluster port of each node.
         self.ports = [(free_port(), free_port(), free_port()) for _ in range(nodes)]
         self.client_ports = [ports[0] for ports in self.ports]
+        # The port at which Headwater's nodes dial each node.
+        self.peer_ports = [ports[2] for ports in self.ports]
         self.processes: list[Process | None] = [None] * nodes
         # More flags for each node of Headwater.
         self.flags: list[list[str]] = []
@@ -61,7 +63,7 @@ class Cluster:
     def _command(self, i: int, home: Path, client: int, http: int, cluster: int) -> list[str]:
         name, many = f"n{i + 1}", len(self.ports) > 1
         if self.kind == "headwater":
-            peers = {f"n{j + 1}": f"127.0.0.1:{ports[2]}" for j, ports in enumerate(self.ports) if many}
+            peers = {f"n{j + 1}": f"127.0.0.1:{port}" for j, port in enumerate(self.peer_ports) if many}
             listen, admin, own = (f"127.0.0.1:{port}" for port in (client, http, cluster))
             command = node_command(self.binary, name, home / "store", listen, admin, own, peers)
             return command + (self.flags[i] if self.flags else [])

@@ -91,6 +91,36 @@ func (b *bench) measureSchedule(step string, d *deliveries, s schedule) {
 	})
 }
 
+// slowStreams publishes five messages a second to each stream. A latency ends with the acknowledgement.
+func slowStreams(b *bench) {
+	count := b.scaled(1000)
+	var configs []jetstream.StreamConfig
+	for _, name := range numbered("s%d", count) {
+		configs = append(configs, b.streamConfig(name))
+	}
+	streams, subjects, clients := b.createStreams(configs...), numbered("s%d.x", count), b.clients(6)
+	interval := time.Second / time.Duration(5*count)
+	run := func(duration time.Duration) outcome {
+		var running sync.WaitGroup
+		started, latencies := time.Now(), make([]time.Duration, duration/interval)
+		for i := range latencies {
+			c, due := clients[i%len(clients)], time.Duration(i)*interval
+			subject, payload := pick(c, subjects), c.payload(messageSize)
+			time.Sleep(due - time.Since(started))
+			running.Go(func() {
+				must(c.js.Publish(b.ctx, subject, payload))
+				latencies[i] = time.Since(started) - due
+			})
+		}
+		running.Wait()
+		return withPercentiles(len(latencies), latencies)
+	}
+	run(b.stepDuration())
+	before := b.published(streams)
+	result := b.measureOutcome("5 msg/s to each of 1,000 streams", func() outcome { return run(3 * b.stepDuration()) })
+	expect("messages stored", b.published(streams)-before, result.Operations)
+}
+
 func consumerOf(c *client, name string) jetstream.Consumer {
 	return whenKnown(func(ctx context.Context) (jetstream.Consumer, error) { return c.js.Consumer(ctx, "s", name) })
 }

@@ -46,10 +46,13 @@ var scenarios = map[string]func(*bench){
 	"filter-rate": filteredConsumers,
 	"push-rate":   pushConsumer,
 	"watch-rate":  watchKeys,
+	"slow-rate":   slowStreams,
 	"sustained":   sustained,
 
 	"ack":        ackLatency("2,000 msg/s", 0),
 	"ack-bursts": ackLatency("2,000 msg/s beside bursts of 20 MiB", 1280),
+	"thirty":     singlePublishes("30 such clients, 30 streams", 30, 30),
+	"batches":    batches,
 	"cheap":      cheapPublishes,
 
 	"subjects":  subjects,

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -41,4 +42,29 @@ func ackLatency(step string, burstMessages int) func(*bench) {
 		run(b.stepDuration() / 4)
 		b.measureOutcome(step, func() outcome { return run(b.stepDuration()) })
 	}
+}
+
+// batches gives each of ten producers a stream of its own. A latency is that of a whole batch.
+func batches(b *bench) {
+	const producers, messages, size = 10, 1000, 1000
+	var configs []jetstream.StreamConfig
+	for _, name := range numbered("s%d", producers) {
+		configs = append(configs, b.limitedConfig(name))
+	}
+	streams, subjects, clients := b.createStreams(configs...), numbered("s%d.x", producers), b.clients(producers)
+	run := func(duration time.Duration) outcome {
+		latencies := make([][]time.Duration, producers)
+		count := runFor(duration, clients, oneAtATime(func(c *client) {
+			started := time.Now()
+			pipeline(messages, func(int) jetstream.PubAckFuture {
+				return must(c.js.PublishAsync(subjects[c.id], c.payload(size)))
+			})
+			latencies[c.id] = append(latencies[c.id], time.Since(started))
+		}))
+		return withPercentiles(count*messages, slices.Concat(latencies...))
+	}
+	run(b.stepDuration() / 4)
+	before := b.published(streams)
+	result := b.measureOutcome("ten R1 streams, batches of 1,000 × 1,000 B", func() outcome { return run(b.stepDuration()) })
+	expect("messages stored", b.published(streams)-before, result.Operations)
 }
