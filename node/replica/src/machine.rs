@@ -22,6 +22,7 @@ mod pumps;
 mod resumption;
 mod settle;
 mod slices;
+mod sync_timer;
 #[cfg(test)]
 mod tests;
 mod tick;

@@ -16,8 +16,8 @@
 //! from the WAL. An R1 stream ([`StoreLog::Own`]) has one replica and no log other than its blocks, so it replays the
 //! frames that it finds beyond the checkpoint.
 //!
-//! `blocks/job.rs` has the order of writes, `blocks/open.rs` the recovery, and `blocks/reclaim.rs` frees space. A
-//! *tick* is a second on the node's coarse clock, [`Resources::tick`].
+//! `blocks/flush.rs` issues jobs, `blocks/job.rs` has the order of their writes, `blocks/open.rs` the recovery, and
+//! `blocks/reclaim.rs` frees space. A *tick* is a second on the node's coarse clock, [`Resources::tick`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -29,11 +29,13 @@ use std::sync::atomic::Ordering;
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
 use headwater_core::memory::Pool;
-use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Live};
+use headwater_core::replica::ack_gate::Need;
+use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages};
 
 pub mod bulk;
 mod cache;
 mod erasure;
+mod flush;
 pub(crate) mod format;
 mod front;
 pub(crate) mod index;
@@ -46,6 +48,7 @@ mod reader;
 mod reclaim;
 mod remove;
 mod rewrite;
+mod roll;
 mod scans;
 mod scrub;
 mod summary;
@@ -66,17 +69,19 @@ pub use remove::remove_stream;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 
 use self::erasure::Erasure;
+use self::flush::JobEnd;
 use self::format::HEADER_PAGE;
 use self::front::Front;
 use self::indexer::Indexer;
-use self::job::{Extent, SyncMark};
+use self::job::SyncMark;
 use self::reader::Loaded;
 use self::reclaim::Usage;
 pub use self::rewrite::{Replaced, Rewritten};
+use self::roll::DeferredRolls;
 use self::scans::Scans;
 use self::summary::Summary;
-use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
-use crate::disk::{Disk, UNCACHED_BYTES_MIN, allow_blocking};
+use crate::checkpoint::{BlockExtent, BlockNumber};
+use crate::disk::{Disk, allow_blocking};
 use crate::envelope::FileError;
 use crate::resources::{FilePermit, IDLE_TICKS, Resources};
 use crate::wal::LastStop;
@@ -230,10 +235,14 @@ pub struct StreamStore {
     frames: VecDeque<IndexedFrame>,
     pending: VecDeque<Pending>,
     dirty_bytes: u64,
-    /// How many frames of `pending` are in the outstanding job.
-    taken: usize,
-    /// A job has not yet reported that its frames are stored. No other job starts meanwhile.
-    storing: bool,
+    /// How durable the stream's acknowledgements need its frames to be.
+    ack_need: Need,
+    /// The job that has not yet reported that its frames are written. No other job starts meanwhile.
+    writing: Option<JobEnd>,
+    /// The job that has reported its write, but not yet its sync. Only jobs that never sync start meanwhile, because of
+    /// two concurrent fsyncs on one descriptor only one would see an error (I-6).
+    syncing: Option<JobEnd>,
+    rolls: DeferredRolls,
     /// A job has not yet reported its checkpoint. Jobs without a checkpoint may run meanwhile.
     checkpointing: bool,
     accepted: Option<LogIndex>,
@@ -243,12 +252,10 @@ pub struct StreamStore {
     /// The next *sync mark* to write: the synced length of the newest block. An R1 stream records it in the block's
     /// header, so that recovery can tell corruption from a torn tail.
     mark: Option<SyncMark>,
-    /// The newest block and its length when the outstanding job was taken.
-    taken_end: Option<(BlockNumber, u64)>,
     write_file: Option<OpenBlock>,
     /// The permit to keep `write_file` open. Without one, each job syncs and closes the newest block's file.
     write_permit: Option<FilePermit>,
-    /// Whether `write_file` has writes that no fsync has covered.
+    /// Whether `write_file` has writes that no fsync covers, counting the one of `syncing`.
     has_unsynced_writes: bool,
     /// The node's tick at the last job.
     flushed_at: u64,
@@ -294,15 +301,16 @@ impl StreamStore {
             frames: VecDeque::new(),
             pending: VecDeque::new(),
             dirty_bytes: 0,
-            taken: 0,
-            storing: false,
+            ack_need: Need::StoreSynced,
+            writing: None,
+            syncing: None,
+            rolls: DeferredRolls::default(),
             checkpointing: false,
             accepted: None,
             stored: None,
             synced: None,
             persisted: None,
             mark: None,
-            taken_end: None,
             write_file: None,
             write_permit: None,
             has_unsynced_writes: false,
@@ -368,7 +376,7 @@ impl StreamStore {
     }
 
     fn is_idle(&self) -> bool {
-        !self.storing && self.released_at >= self.flushed_at + IDLE_TICKS
+        self.writing.is_none() && self.syncing.is_none() && self.released_at >= self.flushed_at + IDLE_TICKS
     }
 
     /// The stream.
@@ -403,7 +411,7 @@ impl StreamStore {
 
     /// Operations without bytes are stored as soon as everything before them is.
     fn settle(&mut self) {
-        if self.pending.is_empty() && !self.storing {
+        if self.pending.is_empty() && self.writing.is_none() {
             self.stored = self.accepted;
         }
     }
@@ -518,7 +526,7 @@ impl StreamStore {
         // If the block has been compacted since, the offsets in its old file are unknown.
         let block = self.block(number).filter(|known| known.number == number)?;
         // The read that found the damage has just cached the inode.
-        let file_len = allow_blocking(|| self.disk.open_read(path).and_then(|file| file.len())).unwrap_or(0);
+        let file_len = allow_blocking(|| roll::open_read(&*self.disk, &self.blocks_dir, number)?.len()).unwrap_or(0);
         let is_cut = file_len < block.written;
         let (place, at) = (number.place(), if is_cut { file_len } else { offset });
         let before =
@@ -535,154 +543,5 @@ impl StreamStore {
     #[must_use]
     pub fn cold_reads(&self) -> u64 {
         self.reader.reads.load(Ordering::Relaxed)
-    }
-
-    /// Packs the pending frames into a job for the flusher. `None` if there is nothing to do, the previous job has not
-    /// stored its frames yet, or the store has failed. For [`FlushWant::Checkpoint`], also `None` while another
-    /// checkpoint is under way, and `state` must be the stream's image and live messages after exactly the frames
-    /// pushed so far.
-    pub fn take_job(&mut self, want: FlushWant, state: Option<(CheckpointImage, &dyn Live)>) -> Option<FlushJob> {
-        if self.failure.is_some() || self.storing {
-            return None;
-        }
-        let (image, live) = state.filter(|_| want == FlushWant::Checkpoint).unzip();
-        match want {
-            FlushWant::Write if self.pending.is_empty() => return None,
-            FlushWant::Sync if self.synced == self.accepted => return None,
-            FlushWant::Checkpoint if self.checkpointing => return None,
-            _ => {}
-        }
-        if let Some(image) = &image {
-            self.advance(image.applied.index);
-            assert_eq!(self.accepted, Some(image.applied.index), "the image is the state after the last push");
-        } else if want == FlushWant::Checkpoint {
-            return None;
-        }
-        let rewrite = live.and_then(|live| self.sweep(live));
-        let covers = image.is_some();
-        let dead = self.blocks.iter().filter(|block| covers && block.dead).map(|block| block.number).collect();
-        let log = image.as_ref().filter(|_| self.options.log == StoreLog::Wal).map(|image| image.group);
-        let checkpoint = image.map(|state| Checkpoint {
-            stream: self.stream,
-            state: CheckpointImage { snapshot: self.save_erasures().unwrap_or(state.snapshot), ..state },
-            blocks: self.blocks.iter().filter(|block| !block.dead).map(Block::extent).collect(),
-        });
-        let (extents, mut closed) = (self.extents(), Vec::new());
-        if let Some(Checkpoint { blocks, .. }) = &checkpoint {
-            let newest = blocks.last().map(|extent| extent.block);
-            for block in self.blocks.iter_mut().filter(|block| !block.dead && !block.indexed) {
-                if newest.is_some_and(|newest| block.number < newest) {
-                    block.indexed = true;
-                    let indexer = block.indexer.take();
-                    // Compaction writes its own index.
-                    if !block.compaction_due {
-                        closed.push((block.extent(), indexer));
-                    }
-                }
-            }
-        }
-        let sync = want != FlushWant::Write;
-        let own = self.options.log == StoreLog::Own;
-        let newest = self.blocks.iter().rev().find(|block| block.written > 0).map(|block| block.number);
-        // The mark states only what is already synced, so it is true whichever of this job's writes survive a crash.
-        let mark = self.mark.filter(|mark| own && sync && Some(mark.block) == newest);
-        self.storing = true;
-        self.flushed_at = self.reader.resources.now();
-        self.write_permit = self.write_permit.take().or_else(|| self.reader.resources.files.permit());
-        self.checkpointing |= checkpoint.is_some();
-        self.taken = self.pending.len();
-        self.taken_end = self.blocks.back().map(|block| (block.number, block.len));
-        let was_read = self.cached_bytes.replace(self.cached_bytes.get().saturating_sub(self.dirty_bytes)) > 0;
-        Some(FlushJob {
-            is_uncached: !own && want != FlushWant::Sync && !was_read && self.dirty_bytes >= UNCACHED_BYTES_MIN as u64,
-            stream: self.stream,
-            blocks_dir: self.blocks_dir.clone(),
-            stream_dir: self.dir.clone(),
-            extents,
-            capture: None,
-            newest,
-            file: self.write_file.clone(),
-            keeps_file: self.write_permit.is_some(),
-            sync,
-            mark,
-            upto: self.accepted,
-            checkpoint,
-            closed,
-            rewrite,
-            dead,
-            log,
-            background: !own && want == FlushWant::Checkpoint,
-        })
-    }
-
-    fn extents(&self) -> Vec<Extent> {
-        let mut extents: Vec<Extent> = Vec::new();
-        for Pending { place, frame } in &self.pending {
-            match extents.last_mut().filter(|extent| extent.block == place.block) {
-                Some(extent) => extent.frames.push(frame.clone()),
-                None => extents.push(Extent {
-                    block: place.block,
-                    offset: u64::from(place.offset),
-                    create: self.block(place.block).is_some_and(|block| block.written == 0),
-                    frames: vec![frame.clone()],
-                    indexer: self.block(place.block).and_then(|block| block.indexer.clone()),
-                }),
-            }
-        }
-        if let Some(empty) = self.blocks.back().filter(|block| block.written == 0 && block.len == HEADER_PAGE) {
-            extents.push(Extent {
-                block: empty.number,
-                offset: HEADER_PAGE,
-                create: true,
-                frames: Vec::new(),
-                indexer: None,
-            });
-        }
-        extents
-    }
-
-    /// Takes the result of a job's stage.
-    pub fn complete(&mut self, done: FlushDone) {
-        match done.stage {
-            FlushStage::Stored { stored, synced, file } => self.complete_stored(stored, synced, file),
-            FlushStage::Persisted { persisted, removed, rewritten } => {
-                self.checkpointing = false;
-                self.persisted = Some(persisted);
-                self.reclaimed(&removed, rewritten);
-                self.blocks.iter_mut().for_each(|block| block.may_have_index = block.indexed);
-            }
-            FlushStage::Failed(error) => {
-                self.storing = false;
-                self.checkpointing = false;
-                self.failure.get_or_insert(error);
-            }
-        }
-    }
-
-    fn complete_stored(&mut self, stored: Option<LogIndex>, synced: bool, file: Option<OpenBlock>) {
-        self.storing = false;
-        self.has_unsynced_writes = file.is_some() && !synced;
-        self.write_file = file;
-        self.stored = stored;
-        if synced {
-            self.synced = stored;
-        }
-        for Pending { place, frame } in self.pending.drain(..self.taken) {
-            self.dirty_bytes -= frame.bytes().len() as u64;
-            if frame.header().kind == FrameKind::Messages {
-                self.reader.keep_written(place, frame);
-            }
-        }
-        self.taken = 0;
-        if let Some((number, end)) = self.taken_end.take() {
-            for block in self.blocks.iter_mut().filter(|block| block.number <= number) {
-                block.written = if block.number < number { block.len } else { end };
-            }
-            if synced {
-                let ticket = self.mark.filter(|mark| mark.block == number).map_or(1, |mark| mark.ticket + 1);
-                self.mark = Some(SyncMark { block: number, synced_bytes: end, ticket });
-            }
-        }
-        self.settle();
     }
 }

@@ -112,6 +112,8 @@ enum Kind {
     Segment,
     Spare,
     Block,
+    /// A block that still has its temporary name.
+    NewBlock,
     BlockIndex,
     Checkpoint,
     HardState,
@@ -135,6 +137,7 @@ impl Kind {
             Some(FileName::Live(_)) => return Some(Self::Segment),
             Some(FileName::Spare(_)) => return Some(Self::Spare),
             None if block_format::parse_name(name).is_some() => return Some(Self::Block),
+            None if block_format::parse_temporary_name(name).is_some() => return Some(Self::NewBlock),
             None if block_format::parse_index_name(name).is_some() => return Some(Self::BlockIndex),
             None => {}
         }
@@ -329,6 +332,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
     match kind {
         Kind::Segment => log::segment(&bytes, page),
         Kind::Block => files::block(path, checkpoint.as_ref(), bytes, page),
+        Kind::NewBlock => files::new_block(path, bytes, page),
         Kind::BlockIndex => files::block_index(path, &bytes, page),
         Kind::Checkpoint => checkpoint::checkpoint(disk, path, bytes, page),
         Kind::Replica => files::replica(path, &bytes, page),

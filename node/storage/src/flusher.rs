@@ -1,13 +1,17 @@
 //! The flusher: carries out flush jobs, away from the data thread.
 //!
-//! It has three threads, called lanes, so that slow jobs do not delay urgent ones. The *commit* lane takes jobs that a
-//! publisher may wait for: it gathers the queued jobs of all streams, writes them, syncs each file once, and reports.
-//! The *checkpoint* lane takes background work: checkpoints, which first wait for the WAL to be synced, and the extents
-//! in the checkpoint jobs of replicated streams. The *bulk* lane writes extents that bypass the page cache and
-//! therefore wait for the device.
+//! It has four threads, called lanes, so that slow work does not delay urgent work:
 //!
-//! An *extent* is a run of frames for one block, and `blocks/job.rs` has the steps of a job. The lanes cannot reorder a
-//! stream's writes, because its store issues the next job only after the last one has stored its frames.
+//! - The *write* lane makes the writes that acknowledgements wait for. It never waits for the device.
+//! - The *bulk* lane makes the writes that no caller waits for. They may bypass the page cache, but need no fsync.
+//! - The *commit* lane takes the other syncs that are not background work: it gathers the queued jobs of all streams,
+//!   writes what is unwritten, syncs each file once, and reports.
+//! - The *checkpoint* lane takes background work: checkpoints, which first wait for the WAL to be synced, and the syncs
+//!   in the checkpoint jobs of replicated streams.
+//!
+//! A job moves through the lanes in that order, and skips those that it does not need. `blocks/job.rs` has its steps.
+//! The lanes cannot reorder a stream's writes, because its store issues the next job only after the last one has
+//! written its frames.
 
 #[cfg(feature = "sim")]
 mod manual;
@@ -22,7 +26,7 @@ use headwater_core::ids::{GroupId, LogIndex};
 
 #[cfg(feature = "sim")]
 pub use self::manual::ManualLanes;
-use crate::blocks::{FlushDone, FlushError, FlushJob, FlushStage};
+use crate::blocks::{FlushDone, FlushError, FlushJob};
 use crate::disk::Disk;
 use crate::wal::{Wal, WalFailure, wait_for};
 
@@ -40,10 +44,27 @@ type Work = (Box<FlushJob>, FlushCallback);
 /// The queues need no bound of their own, because each replica has at most `JOBS_MAX` jobs outstanding
 /// (`node/replica/src/machine/flush.rs`).
 pub struct Flusher {
-    commit: Option<Sender<Work>>,
-    checkpoint: Option<Sender<Work>>,
-    bulk: Option<Sender<Work>>,
+    lanes: Option<Lanes>,
     handles: Vec<JoinHandle<()>>,
+}
+
+struct Lanes {
+    write: Sender<Work>,
+    bulk: Sender<Work>,
+    sync: SyncLanes,
+}
+
+/// The lanes that wait for fsyncs.
+#[derive(Clone)]
+struct SyncLanes {
+    commit: Sender<Work>,
+    checkpoint: Sender<Work>,
+}
+
+impl SyncLanes {
+    fn of(&self, job: &FlushJob) -> &Sender<Work> {
+        if job.background { &self.checkpoint } else { &self.commit }
+    }
 }
 
 impl Flusher {
@@ -52,36 +73,37 @@ impl Flusher {
     /// # Errors
     /// If a thread cannot be started.
     pub fn start(disk: Arc<dyn Disk>, wal: Wal) -> io::Result<Self> {
-        let (commit, commit_queue) = channel();
-        let (checkpoint, checkpoint_queue) = channel();
-        let (bulk, bulk_queue) = channel();
-        let start_lane = |name: &str, queue: Receiver<Work>| {
-            let (disk, forward) = (Arc::clone(&disk), checkpoint.clone());
-            thread::Builder::new().name(name.into()).spawn(move || run_commit(disk.as_ref(), &queue, &forward))
+        let [(write, write_queue), (bulk, bulk_queue), (commit, commit_queue), (checkpoint, checkpoint_queue)] =
+            std::array::from_fn(|_| channel());
+        let (forward, sync) = (checkpoint.clone(), SyncLanes { commit, checkpoint });
+        let lane = |name: &str| thread::Builder::new().name(name.into());
+        let start_writer = |name: &str, queue: Receiver<Work>| {
+            let (disk, sync) = (Arc::clone(&disk), sync.clone());
+            lane(name).spawn(move || queue.iter().for_each(|work| write_job(disk.as_ref(), work, &sync)))
         };
+        let commit_disk = Arc::clone(&disk);
         let handles = vec![
-            start_lane("flush-commit", commit_queue)?,
-            start_lane("flush-bulk", bulk_queue)?,
-            thread::Builder::new()
-                .name("flush-checkpt".into())
-                .spawn(move || run_checkpoint(disk.as_ref(), &wal, &checkpoint_queue))?,
+            start_writer("flush-write", write_queue)?,
+            start_writer("flush-bulk", bulk_queue)?,
+            lane("flush-commit").spawn(move || run_commit(commit_disk.as_ref(), &commit_queue, &forward))?,
+            lane("flush-checkpt").spawn(move || run_checkpoint(disk.as_ref(), &wal, &checkpoint_queue))?,
         ];
-        Ok(Self { commit: Some(commit), checkpoint: Some(checkpoint), bulk: Some(bulk), handles })
+        Ok(Self { lanes: Some(Lanes { write, bulk, sync }), handles })
     }
 
     /// Queues a job. Never waits.
     pub fn submit(&self, job: FlushJob, done: FlushCallback) {
+        let Some(lanes) = &self.lanes else { return };
         let lane = match job {
-            FlushJob { background: true, .. } => &self.checkpoint,
-            FlushJob { is_uncached: true, .. } => &self.bulk,
-            _ => &self.commit,
+            FlushJob { is_write_urgent: true, .. } => &lanes.write,
+            FlushJob { overlaps: true, .. } => &lanes.bulk,
+            _ => lanes.sync.of(&job),
         };
         send(lane, (Box::new(job), done));
     }
 }
 
-fn send(lane: &Option<Sender<Work>>, work: Work) {
-    let Some(lane) = lane else { return };
+fn send(lane: &Sender<Work>, work: Work) {
     if let Err(unsent) = lane.send(work) {
         // The lane's thread has exited, which only a panic in a callback causes. Fail the job, so that its caller does
         // not wait forever.
@@ -92,20 +114,28 @@ fn send(lane: &Option<Sender<Work>>, work: Work) {
 fn refuse((job, mut done): Work) {
     let error =
         FlushError::Io { op: "flush", path: PathBuf::new(), passes: false, message: "the flusher has ended".into() };
-    done(FlushDone { stream: job.stream(), stage: FlushStage::Failed(error) });
+    done(job.failed(error));
 }
 
 impl Drop for Flusher {
     fn drop(&mut self) {
-        self.commit = None;
-        self.checkpoint = None;
-        self.bulk = None;
+        self.lanes = None;
         for handle in self.handles.drain(..) {
             if handle.thread().id() != thread::current().id() {
                 // A panicked lane has been reported by the panic hook; there is nothing to add.
                 let _ = handle.join();
             }
         }
+    }
+}
+
+fn write_job(disk: &dyn Disk, (mut job, mut done): Work, next: &SyncLanes) {
+    if let Err(error) = job.write(disk) {
+        return done(job.failed(error));
+    }
+    done(job.written());
+    if job.sync {
+        send(next.of(&job), (job, done));
     }
 }
 
@@ -122,19 +152,17 @@ fn commit_round(disk: &dyn Disk, first: Work, queue: &Receiver<Work>, checkpoint
         match job.write(disk) {
             Ok(()) if job.sync => to_sync.push((job, done)),
             Ok(()) => done(job.stored()),
-            Err(error) => done(FlushDone { stream: job.stream(), stage: FlushStage::Failed(error) }),
+            Err(error) => done(job.failed(error)),
         }
     }
     for (mut job, mut done) in to_sync {
         if let Err(error) = job.sync(disk) {
-            done(FlushDone { stream: job.stream(), stage: FlushStage::Failed(error) });
+            done(job.failed(error));
             continue;
         }
         done(job.stored());
-        if job.checkpoint.is_some()
-            && let Err(unsent) = checkpoint.send((job, done))
-        {
-            refuse(unsent.0);
+        if job.checkpoint.is_some() {
+            send(checkpoint, (job, done));
         }
     }
 }

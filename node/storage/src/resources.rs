@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
+use headwater_core::format_level::FormatLevel;
 use headwater_core::memory::{MemoryBudget, Pool};
 use parking_lot::Mutex;
 
@@ -33,6 +34,8 @@ pub struct Resources {
     pub(crate) files: OpenFiles,
     /// Stores with cached data, the next to be trimmed first. Locked before any store's cache.
     caching: Mutex<VecDeque<Weak<Reader>>>,
+    /// The newest formats that the stores may write.
+    format_level: Mutex<FormatLevel>,
     ticks: AtomicU64,
     stores: AtomicU64,
     pub(crate) fallback_reads: AtomicU64,
@@ -61,6 +64,7 @@ impl Resources {
             pool,
             files: OpenFiles::new(files_max),
             caching: Mutex::default(),
+            format_level: Mutex::new(FormatLevel::ONE),
             ticks: AtomicU64::new(0),
             stores: AtomicU64::new(0),
             fallback_reads: AtomicU64::new(0),
@@ -99,6 +103,15 @@ impl Resources {
             pool_reads: self.pool.submitted(),
             fallback_reads: self.fallback_reads.load(Relaxed),
         }
+    }
+
+    pub(crate) fn allow_formats(&self, level: FormatLevel) {
+        let mut allowed = self.format_level.lock();
+        *allowed = level.max(*allowed);
+    }
+
+    pub(crate) fn allows(&self, level: FormatLevel) -> bool {
+        *self.format_level.lock() >= level
     }
 
     /// The time in ticks.

@@ -40,7 +40,7 @@ impl Driver {
         self.env.host.flush(job, Box::new(on_stage));
     }
 
-    /// Runs on a flusher thread, once for each stage.
+    /// Runs on a flusher thread, for each of a job's reports.
     fn flush_done(self: &Arc<Self>, done: FlushDone, head: Option<&SnapshotHead>) {
         let is_checkpoint = matches!(done.stage, FlushStage::Persisted { .. }) && head.is_some();
         let is_cleared = is_checkpoint && self.clear_install_marker();

@@ -3,7 +3,7 @@
 //! Applying an entry changes only memory. [`flush_policy`] picks a job, and a flusher thread runs it:
 //!
 //! - A *write* job passes the applied entries to the kernel. `stored` is the index of the last one written.
-//! - A *sync* job also fsyncs the block files.
+//! - A *sync* job also fsyncs the block files. Write jobs continue meanwhile, unless acks wait for fsyncs.
 //! - A *checkpoint* job does both. In a second stage it waits until the WAL, if the stream has a Raft log, has fsynced
 //!   the same entries, and saves the state. Only then does `persisted` advance to that index. A restart replays from
 //!   there, so the Raft log is never purged further (I-4).
@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_core::durability::{FlushMode, SyncMode};
 use headwater_core::flush_policy::{self, FlushWant, IDLE_POLL_NS, IdleWatch};
+use headwater_core::frame::FrameKind;
 use headwater_core::ids::LogIndex;
 use headwater_core::memory::{Charge, Pool};
 use headwater_core::recovery::Phase;
@@ -36,13 +37,15 @@ use headwater_storage::blocks::{self, FlushDone, FlushJob, FlushStage, Replaced}
 use headwater_storage::checkpoint::CheckpointImage;
 use tokio::time::Instant;
 
+use super::sync_timer::SyncTimer;
 use super::{Effect, Effects, Log, Machine};
 use crate::files::snapshot::SnapshotMark;
 
 /// No job starts while this many results of [`FlushState::use_files`] are held, which bounds the flusher's queues
-/// (I-14: every queue has a limit). It allows for one job in each stage, and one that has reported its last stage but
-/// is not dropped yet. Other holders count too, such as a write of the member file, and can delay a job.
-const JOBS_MAX: usize = 3;
+/// (I-14: every queue has a limit). It allows for one job each that writes, syncs and checkpoints, and one that has
+/// reported its last stage but is not dropped yet. Other holders count too, such as a write of the member file, and can
+/// delay a job.
+const JOBS_MAX: usize = 4;
 /// Idle stores are not surveyed with less free space than this. Compaction writes a block and a checkpoint before it
 /// frees anything, and a full disk would stop a stream that can still serve reads.
 const COMPACTION_FREE_BYTES: u64 = 16 << 20;
@@ -82,8 +85,6 @@ pub(crate) struct FlushFacts<'a> {
 struct Backlog {
     /// A snapshot is about to replace the files.
     is_suspended: bool,
-    /// A job of any kind is in its first stage.
-    is_writing: bool,
     is_checkpointing: bool,
     unwritten_bytes: u64,
     unpersisted_bytes: u64,
@@ -111,7 +112,7 @@ pub(crate) struct FlushState {
     /// Requests a checkpoint. Any job clears it, even one that runs in place of a deferred checkpoint. That is
     /// harmless: the node repeats the request every second while this stream pins WAL segments.
     has_wal_pressure: bool,
-    last_sync: Instant,
+    sync_timer: SyncTimer,
     /// The size of the last checkpoint's state image.
     image_bytes: Arc<AtomicU64>,
     idle: IdleWatch,
@@ -140,7 +141,7 @@ impl FlushState {
             head,
             barrier: None,
             has_wal_pressure: false,
-            last_sync: now,
+            sync_timer: SyncTimer::new(now),
             image_bytes: Arc::default(),
             idle: IdleWatch::default(),
             last_idle_poll: now,
@@ -310,13 +311,14 @@ impl Machine {
 
     fn can_start_job(&self) -> bool {
         let FlushState { backlog, jobs, .. } = &self.flush;
-        !backlog.is_writing && !backlog.is_suspended && !self.lifecycle.has_ended() && jobs.users() < JOBS_MAX
+        !self.store.is_writing() && !backlog.is_suspended && !self.lifecycle.has_ended() && jobs.users() < JOBS_MAX
     }
 
     fn wanted_job(&self, FlushFacts { now, is_stopping }: FlushFacts<'_>) -> FlushWant {
         let (flush, backlog) = (&self.flush, &self.flush.backlog);
         let (mode, progress, applied) = (self.acting_mode(), self.store_progress(), self.applied());
         let waiting = |need| self.gate.last_waiting(need).filter(|index| !progress.meets(*index, need));
+        let is_syncing = self.store.is_syncing();
         let age = backlog.unpersisted_since.map_or(Duration::ZERO, |since| now - since);
         let facts = flush_policy::FlushFacts {
             unwritten_bytes: backlog.unwritten_bytes,
@@ -331,7 +333,7 @@ impl Machine {
             persisted: flush.persisted(),
             barrier: flush.barrier.filter(|barrier| *barrier > flush.persisted()).map(|barrier| barrier.min(applied)),
             wait_stored: waiting(Need::Stored),
-            wait_stored_synced: waiting(Need::StoreSynced),
+            wait_stored_synced: waiting(Need::StoreSynced).filter(|_| !is_syncing),
             flush_sync: self.log.has_peers()
                 && mode.flush == FlushMode::Sync
                 && self.state.settings().storage == StorageKind::File,
@@ -342,8 +344,8 @@ impl Machine {
             busy: false,
         };
         let mut want = flush_policy::decide(&facts);
-        if want == FlushWant::Checkpoint && (backlog.is_checkpointing || self.state.is_applying()) {
-            // Checkpoints run one at a time, and only between entries. Writes and syncs continue meanwhile.
+        if want == FlushWant::Checkpoint && (backlog.is_checkpointing || is_syncing || self.state.is_applying()) {
+            // Checkpoints run one at a time, between entries and between syncs. Other jobs continue meanwhile.
             want = flush_policy::decide(&flush_policy::FlushFacts {
                 since_checkpoint_bytes: 0,
                 removed_bytes: 0,
@@ -354,17 +356,20 @@ impl Machine {
                 ..facts
             });
         }
-        let is_interval_over = || {
-            mode.sync == SyncMode::Interval
-                && progress.synced < applied
-                && now - flush.last_sync >= Duration::from_millis(mode.interval_ms.into())
-        };
-        match (want, &self.log) {
-            // Without a WAL, it is the store that is synced on the interval.
-            (FlushWant::Nothing, Log::Local(_)) if is_interval_over() => FlushWant::Sync,
-            (FlushWant::Nothing, _) if flush.is_over_budget && backlog.unwritten_bytes > 0 => FlushWant::Write,
+        let is_sync_due = |interval| !is_syncing && progress.synced < applied && flush.sync_timer.is_due(interval, now);
+        match want {
+            FlushWant::Nothing | FlushWant::Write if self.store_sync_interval().is_some_and(is_sync_due) => {
+                FlushWant::Sync
+            }
+            FlushWant::Nothing if flush.is_over_budget && backlog.unwritten_bytes > 0 => FlushWant::Write,
             _ => want,
         }
+    }
+
+    /// Without a WAL, it is the store that is synced on the interval.
+    fn store_sync_interval(&self) -> Option<Duration> {
+        let mode = (!self.log.has_peers()).then(|| self.acting_mode())?;
+        (mode.sync == SyncMode::Interval).then(|| Duration::from_millis(mode.interval_ms.into()))
     }
 
     fn start_job(&mut self, want: FlushWant, now: Instant, fx: &mut Effects) {
@@ -375,7 +380,7 @@ impl Machine {
             FlushWant::Checkpoint => (blocks::FlushWant::Checkpoint, Some(self.head())),
         };
         assert!(
-            !self.flush.backlog.is_writing && !self.flush.backlog.is_suspended && !self.lifecycle.has_ended(),
+            !self.store.is_writing() && !self.flush.backlog.is_suspended && !self.lifecycle.has_ended(),
             "one job at a time writes, and none after a failure or during an install"
         );
         assert!(
@@ -385,6 +390,9 @@ impl Machine {
         // Write through the page cache if consumers are about to read the data, or acks wait for the write.
         let has_consumers = self.leader.is_some() && !self.state.consumers().is_empty();
         let is_cached = has_consumers || self.acting_mode().flush == FlushMode::Sync;
+        let is_overdue =
+            self.store_sync_interval().is_some_and(|interval| self.flush.sync_timer.is_overdue(interval, now));
+        self.store.set_ack_need(if is_overdue { Need::StoreSynced } else { self.need(FrameKind::Messages) });
         let Self { flush, state, store, spec, .. } = self;
         let image = head.as_ref().map(|head| CheckpointImage {
             group: spec.group,
@@ -404,11 +412,8 @@ impl Machine {
             let checkpointing_bytes = flush.backlog.unpersisted_bytes;
             flush.backlog = Backlog { is_checkpointing: true, checkpointing_bytes, ..Backlog::default() };
         }
-        flush.backlog.is_writing = true;
         flush.backlog.unwritten_bytes = 0;
-        if want >= FlushWant::Sync {
-            flush.last_sync = now;
-        }
+        flush.sync_timer.job_started(want >= FlushWant::Sync, now);
         let job = if is_urgent { job.at_once() } else { job };
         let job = if is_cached { job.cached() } else { job };
         fx.push(Effect::Flush(Box::new(Job { job, head, in_use: flush.use_files() })));
@@ -428,7 +433,8 @@ impl Machine {
                 self.fail(Failure { why: format!("flush failed: {error}"), is_transient: error.passes() }, fx);
                 return None;
             }
-            FlushStage::Stored { .. } => self.flush.backlog.is_writing = false,
+            FlushStage::Stored { synced: true, .. } => self.flush.sync_timer.synced(),
+            FlushStage::Stored { .. } => {}
             FlushStage::Persisted { .. } => {
                 self.flush.backlog.is_checkpointing = false;
                 self.flush.backlog.checkpointing_bytes = 0;

@@ -274,6 +274,30 @@ fn a_weak_mode_is_used_only_after_it_is_recorded() {
     assert_eq!(rig.commit(), [PublishOutcome::Stored { seq: 2 }]);
 }
 
+/// An R1 stream that acknowledges in `interval`, with nothing left to flush.
+fn r1_in_interval(interval_ms: u32) -> Rig {
+    let mut rig = Rig::leader(StoreLog::Own);
+    let desired = Durability { sync: SyncMode::Interval, interval_ms, ..Durability::default() };
+    let change = DurabilityCommand::Change { desired, generation: Generation::new(1), voters: Vec::new() };
+    let _result = rig.machine.propose(Command::Durability(change), None, NOW, &mut rig.fx).unwrap();
+    rig.commit();
+    rig.flush();
+    rig.machine.mode_recorded(SyncMode::Interval, SyncMode::Interval, &mut rig.fx);
+    rig
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_r1_stream_that_always_has_something_to_write_still_syncs_on_its_interval() {
+    let mut rig = r1_in_interval(1000);
+    for (elapsed_ms, is_synced) in [(600, false), (600, true), (600, false)] {
+        tokio::time::advance(std::time::Duration::from_millis(elapsed_ms)).await;
+        rig.publish();
+        rig.commit();
+        assert_eq!(rig.flush().len(), 1);
+        assert_eq!(rig.machine.store_progress().synced == rig.machine.applied(), is_synced);
+    }
+}
+
 #[test]
 fn a_failure_answers_each_waiting_publisher_once_and_ends_leadership() {
     let mut rig = Rig::leader(StoreLog::Own);
@@ -310,9 +334,9 @@ fn a_deposed_leader_does_not_reject_what_may_still_commit() {
 }
 
 #[test]
-fn a_fourth_job_waits_for_one_to_end() {
+fn a_fifth_job_waits_for_one_to_end() {
     let mut rig = Rig::leader(StoreLog::Own);
-    let mut running = vec![rig.machine.flush().use_files(); 3];
+    let mut running = vec![rig.machine.flush().use_files(); 4];
     rig.publish();
     rig.commit();
     assert!(rig.jobs.is_empty());

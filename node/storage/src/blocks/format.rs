@@ -10,6 +10,7 @@
 //! | 24 | 8 | `stream` |
 //! | 32 | 8 | `block`, as in the file name |
 //! | 40 | 4 | `crc`: CRC32C of bytes 0..40 |
+//! | 48 | 8 | length of the previous block after a deferred roll (`roll.rs`), otherwise 0 |
 //! | 512 | 20 | sync mark A: bytes of the file known to be synced, ticket, CRC32C of both and `block` |
 //! | 1024 | 20 | sync mark B, written in turn with A |
 //! | 4096 | … | frames, verbatim |
@@ -33,12 +34,18 @@ pub(crate) const HEADER_PAGE: u64 = 4096;
 const MAGIC: &[u8; 8] = b"HWSBLOCK";
 const VERSION: u32 = 1;
 const CRC_AT: usize = 40;
+const PREVIOUS_LEN_AT: usize = 48;
 const MARKS_AT: [u64; 2] = [512, 1024];
 const MARK_LEN: usize = 20;
 
 /// Name of a block file.
 pub(crate) fn path(blocks: &Path, block: BlockNumber) -> PathBuf {
     blocks.join(format!("{}.blk", block.stem()))
+}
+
+/// Its name until a deferred roll is finished.
+pub(crate) fn temporary_path(blocks: &Path, block: BlockNumber) -> PathBuf {
+    blocks.join(format!("{}.blk.new", block.stem()))
 }
 
 /// The extension of a block's index file, which is in the same directory.
@@ -52,6 +59,11 @@ pub(crate) fn index_path(blocks: &Path, block: BlockNumber) -> PathBuf {
 /// Reads a file name; `None` for a file that is not ours.
 pub(crate) fn parse_name(name: &str) -> Option<BlockNumber> {
     BlockNumber::of_stem(name.strip_suffix(".blk")?)
+}
+
+/// As [`parse_name`], for a temporary name.
+pub(crate) fn parse_temporary_name(name: &str) -> Option<BlockNumber> {
+    parse_name(name.strip_suffix(".new")?)
 }
 
 /// As [`parse_name`], for an index.
@@ -69,6 +81,18 @@ pub(crate) fn header(stream: StreamId, block: BlockNumber) -> Vec<u8> {
     let crc = crc32c(&page[..CRC_AT]);
     page[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
     page
+}
+
+/// The header page of a block that is created before the previous one is synced.
+pub(crate) fn header_after(stream: StreamId, block: BlockNumber, previous_len: u64) -> Vec<u8> {
+    let mut page = header(stream, block);
+    page[PREVIOUS_LEN_AT..PREVIOUS_LEN_AT + 8].copy_from_slice(&previous_len.to_le_bytes());
+    page
+}
+
+/// The length that [`header_after`] has recorded. It needs no checksum, because a wrong value matches no file.
+pub(crate) fn previous_len(page: &[u8]) -> u64 {
+    u64_at(page, PREVIOUS_LEN_AT)
 }
 
 /// The stream that a header page names.

@@ -7,7 +7,8 @@
 //!            ──▶ dead blocks removed, closed ones indexed ──▶ Persisted
 //! ```
 //!
-//! A block is synced before the next one is created, so only the newest can have a torn tail.
+//! A job that *overlaps* reports `Stored` twice if it syncs: once after the write, and again after the sync. The store's
+//! next jobs can write in between, so that no write waits for an fsync. `roll.rs` says how blocks are created.
 //!
 //! Only a job with a checkpoint has stage 2, and publishing the checkpoint is its commit point. A crash before that
 //! leaves the old checkpoint with all of its blocks. A crash after it may leave *dead* blocks, whose messages are all
@@ -22,9 +23,10 @@ use headwater_core::frame::Frame;
 use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_core::stream::ImageCapture;
 
-use super::format::{header, index_path, mark, path};
+use super::format::{index_path, mark, path};
 use super::indexer::Indexer;
 use super::rewrite::{Rewrite, Rewritten};
+use super::roll::{Deferral, DeferredRolls};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskFile};
 use crate::wal::WalFailure;
@@ -96,7 +98,7 @@ impl FlushError {
 pub struct FlushDone {
     /// The stream.
     pub stream: StreamId,
-    /// The stage that ended. A job with a checkpoint reports twice, unless it fails.
+    /// The stage that ended. A job with a checkpoint reports both of its stages, unless it fails.
     pub stage: FlushStage,
 }
 
@@ -151,6 +153,8 @@ pub(crate) struct Extent {
     pub(crate) offset: u64,
     /// The block's file is not there yet.
     pub(crate) create: bool,
+    /// Set if it is created without waiting for an fsync.
+    pub(crate) deferral: Option<Deferral>,
     pub(crate) frames: Vec<Frame>,
     pub(crate) indexer: Option<Indexer>,
 }
@@ -166,7 +170,12 @@ pub struct FlushJob {
     pub(crate) file: Option<OpenBlock>,
     /// Whether the node can afford to keep `file` open for the next job.
     pub(crate) keeps_file: bool,
+    pub(crate) rolls: DeferredRolls,
     pub(crate) sync: bool,
+    /// Its write needs no fsync, and is reported before its sync begins.
+    pub(crate) overlaps: bool,
+    /// Acknowledgements wait for its write but not for a sync, or only the write keeps them through a process crash.
+    pub(crate) is_write_urgent: bool,
     /// For R1 streams: how much of the newest block earlier jobs have synced.
     pub(crate) mark: Option<SyncMark>,
     pub(crate) upto: Option<LogIndex>,
@@ -180,7 +189,7 @@ pub struct FlushJob {
     pub(crate) dead: Vec<BlockNumber>,
     /// The group whose WAL entries must be synced first; `None` for R1 streams, which have one replica and no group.
     pub(crate) log: Option<GroupId>,
-    /// No publisher waits for stage 1, so the whole job runs on the flusher's checkpoint thread.
+    /// No publisher waits for its sync, which therefore runs on the flusher's checkpoint thread.
     pub(crate) background: bool,
     /// The extents may bypass the page cache, because no caller waits for them or is expected to read them soon.
     pub(crate) is_uncached: bool,
@@ -234,30 +243,28 @@ impl FlushJob {
 
     /// Runs the whole job on the calling thread, and reports each stage.
     pub fn run(mut self, disk: &dyn Disk, barrier: &LogBarrier<'_>, done: &mut dyn FnMut(FlushDone)) {
-        let stream = self.stream;
-        let stored = self.write(disk).and_then(|()| self.sync(disk));
-        match stored {
+        match self.write(disk).and_then(|()| self.sync(disk)) {
             Ok(()) => done(self.stored()),
-            Err(error) => {
-                return done(FlushDone { stream, stage: FlushStage::Failed(error) });
-            }
+            Err(error) => return done(self.failed(error)),
         }
         if let Some(second) = self.checkpoint(disk, barrier) {
             done(second);
         }
     }
 
-    /// Stage 1, first half: writes the extents.
+    /// Stage 1, first half: writes the extents. A second call for a job that overlaps does nothing.
     pub(crate) fn write(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
         for extent in std::mem::take(&mut self.extents) {
             let path = path(&self.blocks_dir, extent.block);
-            if extent.create {
-                self.create(disk, extent.block, &path)?;
+            match extent.deferral {
+                Some(deferral) => self.defer_roll(disk, extent.block, deferral)?,
+                None if extent.create => self.roll(disk, extent.block)?,
+                None => {}
             }
             if extent.frames.is_empty() {
                 continue;
             }
-            let file = self.open(disk, extent.block, &path)?;
+            let file = self.open(disk, extent.block)?.file;
             let slices: Vec<IoSlice<'_>> = extent.frames.iter().map(|frame| IoSlice::new(frame.bytes())).collect();
             // A block that has to be read back for its index is better off in the cache.
             let is_indexed = extent.indexer.is_some_and(|indexer| indexer.add(extent.offset, &extent.frames));
@@ -268,7 +275,8 @@ impl FlushJob {
             };
             let is_on_device = written.map_err(|error| FlushError::io("write", &path, &error))?;
             let len = slices.iter().map(|slice| slice.len() as u64).sum();
-            if !self.sync && !is_on_device && len >= WRITEBACK_BYTES {
+            // Starting writeback waits while the device's queue is full.
+            if !self.sync && !self.is_write_urgent && !is_on_device && len >= WRITEBACK_BYTES {
                 file.begin_writeback(extent.offset, len);
             }
         }
@@ -281,61 +289,41 @@ impl FlushJob {
         }
         if !self.keeps_file {
             // The kernel may forget a writeback error of a file that nobody has open (I-6), so it is synced first.
-            self.sync_newest(disk)?;
+            self.sync_blocks(disk)?;
             self.file = None;
         }
         Ok(())
     }
 
-    /// Creates a block. The previous block is synced first, and the new file's name is durable before it gets frames.
-    fn create(&mut self, disk: &dyn Disk, block: BlockNumber, path: &Path) -> Result<(), FlushError> {
-        if let Some(before) = self.newest.filter(|newest| *newest < block) {
-            let before_path = super::format::path(&self.blocks_dir, before);
-            let file = self.open(disk, before, &before_path)?;
-            file.sync_data().map_err(|error| FlushError::io("sync", &before_path, &error))?;
-        }
-        let create = || {
-            let file = disk.create(path)?;
-            file.write_at(0, &header(self.stream, block))?;
-            // The header is synced separately, so an invalid header in a block with frames is corruption and not a torn
-            // write.
-            file.sync_data()?;
-            disk.sync_dir(&self.blocks_dir)?;
-            Ok(file)
-        };
-        let file = create().map_err(|error| FlushError::io("create", path, &error))?;
-        self.newest = Some(block);
-        self.file = Some(OpenBlock { block, file });
-        Ok(())
-    }
-
-    fn open(&mut self, disk: &dyn Disk, block: BlockNumber, path: &Path) -> Result<Arc<dyn DiskFile>, FlushError> {
+    /// The block's file, which becomes the job's open one.
+    pub(super) fn open(&mut self, disk: &dyn Disk, block: BlockNumber) -> Result<OpenBlock, FlushError> {
         if let Some(open) = self.file.as_ref().filter(|open| open.block == block) {
-            return Ok(Arc::clone(&open.file));
+            return Ok(open.clone());
         }
-        let file = disk.open(path).map_err(|error| FlushError::io("open", path, &error))?;
-        self.file = Some(OpenBlock { block, file: Arc::clone(&file) });
-        Ok(file)
+        let path = path(&self.blocks_dir, block);
+        let file = disk.open(&path).map_err(|error| FlushError::io("open", &path, &error))?;
+        Ok(self.file.insert(OpenBlock { block, file }).clone())
     }
 
-    /// Stage 1, second half: syncs the newest block. Older blocks were synced before it was created.
+    /// Stage 1, second half: syncs the blocks.
     pub(crate) fn sync(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
-        if self.sync && self.keeps_file { self.sync_newest(disk) } else { Ok(()) }
+        if self.sync && self.keeps_file { self.sync_blocks(disk) } else { Ok(()) }
     }
 
-    fn sync_newest(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
-        let Some(newest) = self.newest else {
-            return Ok(());
-        };
-        let path = path(&self.blocks_dir, newest);
-        let file = self.open(disk, newest, &path)?;
-        file.sync_data().map_err(|error| FlushError::io("sync", &path, &error))
+    /// The report of the first half of stage 1.
+    pub(crate) fn written(&self) -> FlushDone {
+        let stage = FlushStage::Stored { stored: self.upto, synced: false, file: self.file.clone() };
+        FlushDone { stream: self.stream, stage }
     }
 
     /// The report of stage 1.
     pub(crate) fn stored(&mut self) -> FlushDone {
         let stage = FlushStage::Stored { stored: self.upto, synced: self.sync, file: self.file.take() };
         FlushDone { stream: self.stream, stage }
+    }
+
+    pub(crate) fn failed(&self, error: FlushError) -> FlushDone {
+        FlushDone { stream: self.stream, stage: FlushStage::Failed(error) }
     }
 
     /// Stage 2; `None` if the job has none.

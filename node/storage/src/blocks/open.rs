@@ -4,7 +4,7 @@
 //! index files if possible; other blocks are read and verified frame by frame. What follows the checkpoint is truncated
 //! for a replicated stream, which replays it from the WAL. An R1 stream, which has one replica and does not use the
 //! WAL, replays those frames themselves. It truncates only a *torn tail*, the remains of an interrupted write;
-//! `classify_bad_frame` has the rule.
+//! `classify_bad_frame` has the rule. Before that, it finishes the rolls that were deferred (`roll.rs`).
 //!
 //! Corruption that is found in a replicated stream's blocks fails the open, so that the replica can be rebuilt from its
 //! peers. An R1 stream has no peers, so it skips corrupt frames that the checkpoint covers and reports them. Corruption
@@ -23,8 +23,12 @@ use headwater_core::frame::{FRAME_LEN_MAX, Frame, FrameError, HEADER_LEN, VERSIO
 use headwater_core::ids::{LogIndex, StreamId};
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild};
 
-use super::format::{HEADER_PAGE, check_header, header, index_path, marked, parse_index_name, parse_name, path};
+use super::format::{
+    HEADER_PAGE, check_header, header, index_path, marked, parse_index_name, parse_name, parse_temporary_name, path,
+    temporary_path,
+};
 use super::job::SyncMark;
+use super::roll::Recovery;
 use super::scrub::{read_frames, scrub_block};
 use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
@@ -79,8 +83,8 @@ impl StreamStore {
     /// [damaged](StreamStore::take_damage) instead.
     ///
     /// # Errors
-    /// [`FileError::Damaged`] for any other corrupt or missing data. No block is then changed, but index files may have
-    /// been rebuilt.
+    /// [`FileError::Damaged`] for any other corrupt or missing data. No frame is then changed, but index files may have
+    /// been rebuilt and blocks renamed.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -99,9 +103,15 @@ impl StreamStore {
         }
         let listed = checkpoint.map_or(&[][..], |checkpoint| &checkpoint.blocks);
         let applied = checkpoint.map(|checkpoint| checkpoint.state.applied.index);
-        let files = list(store.disk.as_ref(), &blocks_dir)?;
+        let disk = store.disk.as_ref();
+        let (mut files, mut temporary) = (list(disk, &blocks_dir)?, list_by(disk, &blocks_dir, parse_temporary_name)?);
+        if store.options.log == StoreLog::Own {
+            let (checkpointed, last_stop) = (listed.last().copied(), store.options.last_stop);
+            Recovery { disk, blocks_dir: &blocks_dir, stream, checkpointed, last_stop }
+                .run(&mut files, &mut temporary)?;
+        }
         let mut scan = BlockScan::default();
-        // Read everything before changing any block.
+        // Read everything before removing or truncating any block.
         let mut tail = None;
         if let Some((newest, closed)) = listed.split_last() {
             for extent in closed {
@@ -121,10 +131,13 @@ impl StreamStore {
                 last.is_some_and(|last| *block < last) && !listed.iter().any(|extent| extent.block == *block)
             })
             .collect();
-        let mut changes = Changes { remove: unlisted, cut: None };
+        let mut changes = Changes { remove: unlisted, temporary, cut: None };
         match store.options.log {
             StoreLog::Wal => store.cut_to_checkpoint(listed, &beyond, tail, &mut changes, &mut scan)?,
             StoreLog::Own => store.find_replay(listed, &beyond, tail, applied, &mut changes, &mut scan)?,
+        }
+        if store.options.log == StoreLog::Own {
+            store.report_dropped(&changes.temporary, &mut scan)?;
         }
         if let Some(checkpoint) = checkpoint {
             store.restore_erasures(&checkpoint.state.snapshot);
@@ -402,11 +415,24 @@ impl StreamStore {
         Ok(())
     }
 
+    /// Adds the frames in these blocks with temporary names to the torn tail.
+    fn report_dropped(&self, temporary: &[BlockNumber], scan: &mut BlockScan) -> Result<(), FileError> {
+        for path in temporary.iter().map(|block| temporary_path(&self.blocks_dir, *block)) {
+            let len = self.disk.open_read(&path).and_then(|file| file.len());
+            let bytes = len.map_err(|error| FileError::io("read", &path, error))?.saturating_sub(HEADER_PAGE);
+            if bytes > 0 {
+                let first = TornBlock { path, offset: HEADER_PAGE, bytes: 0, later_frames: false };
+                scan.torn.get_or_insert(first).bytes += bytes;
+            }
+        }
+        Ok(())
+    }
+
     /// Decides whether an invalid frame beyond the checkpoint is a torn tail. Otherwise it is corruption, and an error.
     ///
     /// It is corruption if a crash cannot explain it:
     ///
-    /// * A newer block exists. A block is synced before the next one is created.
+    /// * A newer block exists. A block is synced before the next one gets its name.
     /// * The block's sync mark says that this offset was synced.
     /// * Valid frames follow, and the page cache survived. A killed process leaves a prefix of its writes.
     /// * The frame looks completely written (`tail.rs`). The mark lags behind the last sync, so the frame may have been
@@ -433,9 +459,10 @@ impl StreamStore {
 
     /// Removes leftover blocks and stale indexes, and truncates and syncs the newest block. Durable on return.
     fn apply_changes(&self, changes: &Changes) -> Result<(), FileError> {
-        let Changes { remove, cut } = changes;
-        for block in remove {
-            let path = path(&self.blocks_dir, *block);
+        let Changes { remove, temporary, cut } = changes;
+        // Newest first, so that a process that is killed here leaves no gap.
+        let temporary = temporary.iter().rev().map(|block| temporary_path(&self.blocks_dir, *block));
+        for path in temporary.chain(remove.iter().map(|block| path(&self.blocks_dir, *block))) {
             self.disk.remove(&path).map_err(|error| FileError::io("remove", &path, error))?;
         }
         for block in list_indexes(self.disk.as_ref(), &self.blocks_dir)? {
@@ -507,6 +534,8 @@ struct Cut {
 /// What has to change on disk.
 struct Changes {
     remove: Vec<BlockNumber>,
+    /// The blocks that still have a temporary name, which are removed too.
+    temporary: Vec<BlockNumber>,
     cut: Option<Cut>,
 }
 

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::cache::Caches;
 use super::loads::{Loads, Target};
-use super::{FramePlace, IndexedFrame, format};
+use super::{FramePlace, IndexedFrame, format, roll};
 use crate::checkpoint::BlockNumber;
 use crate::disk::{Disk, read_file};
 use crate::envelope::FileError;
@@ -233,7 +233,8 @@ impl Reader {
             Some(file) => file,
             None if wait == Wait::Never => return Err(would_block()),
             None => {
-                let file = self.disk.open_read(&path()).map_err(|error| FileError::io("open", &path(), error))?;
+                let file = roll::open_read(&*self.disk, &self.blocks_dir, block);
+                let file = file.map_err(|error| FileError::io("open", &path(), error))?;
                 files.insert((self.id, block), Arc::clone(&file), now);
                 file
             }

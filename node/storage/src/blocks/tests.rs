@@ -6,12 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::{Frame, FrameBuilder, FrameKind, RecordFlags};
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
 use headwater_core::seq_set::SeqSet;
 use headwater_core::stream::{BlockIndex, Live, Rebuild, Records};
 
 use super::*;
+use crate::checkpoint::{Checkpoint, CheckpointImage};
 use crate::disk::{Fault, SimDisk};
 
 mod behaviour;
@@ -20,6 +22,7 @@ mod damage;
 mod erasure;
 mod indexes;
 mod model;
+mod overlap;
 mod reads;
 mod reclaim;
 mod rewrite;
@@ -149,6 +152,12 @@ fn run_with(
     let Some(job) = store.take_job(want, image.map(|image| (image, live as &dyn Live))) else {
         return false;
     };
+    finish(store, disk, job);
+    true
+}
+
+/// Runs what is left of a job.
+fn finish(store: &mut StreamStore, disk: &SimDisk, job: FlushJob) {
     let mut stages = Vec::new();
     job.run(disk, &|_, _| Ok(()), &mut |done| stages.push(done));
     for done in stages {
@@ -157,7 +166,6 @@ fn run_with(
             replaced.remove(disk);
         }
     }
-    true
 }
 
 /// Every message of the store up to the first damage: sequence and payload.

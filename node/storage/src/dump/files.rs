@@ -66,6 +66,18 @@ pub(super) fn block(path: &Path, checkpoint: Option<&Checkpoint>, bytes: Vec<u8>
     page.line(&format!("  {at:>10} nothing more"));
 }
 
+/// A block of which nothing was reported as synced, so that any part of it may be torn.
+pub(super) fn new_block(path: &Path, bytes: Vec<u8>, page: &mut Page) {
+    let named = path.file_name().and_then(|name| format::parse_temporary_name(&name.to_string_lossy()));
+    let has_header = bytes.len() >= format::HEADER_PAGE as usize
+        && named.is_some_and(|named| format::check_header(&bytes, format::stream_of(&bytes), named).is_ok());
+    if !has_header {
+        return page.line("  not yet fsynced, and without a valid header");
+    }
+    page.line(&format!("  not yet fsynced; follows a block of {} bytes", format::previous_len(&bytes)));
+    block(path, None, bytes, page);
+}
+
 /// The index of a block. A torn index is not corruption, because the block is read instead.
 pub(super) fn block_index(path: &Path, bytes: &[u8], page: &mut Page) {
     let index = match BlockIndex::decode(bytes) {

@@ -85,9 +85,11 @@ impl Shared {
 }
 
 impl Wal {
-    /// From now on the WAL may be written in the formats of `level`. The store's hard state must record it first.
+    /// From now on the WAL, and the stores that share its [resources](Self::resources), may be written in the formats
+    /// of `level`. The node's hard state must record it first.
     #[doc(hidden)]
     pub fn allow_formats(&self, level: FormatLevel) {
         self.shared.state.lock().may_write_past_seal |= level >= FormatLevel::FOUR;
+        self.resources().allow_formats(level);
     }
 }

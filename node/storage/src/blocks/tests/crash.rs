@@ -14,14 +14,31 @@ struct Acked {
 
 const STEPS: u64 = 36;
 
+type Script = fn(&SimDisk, StoreLog) -> Acked;
+const SCRIPTS: [Script; 2] = [jobs_in_turn, overlapping_jobs];
+
+impl Acked {
+    fn observe(&mut self, store: &StreamStore) {
+        let reached = |at: Option<LogIndex>| at.map_or(0, LogIndex::get);
+        self.written = reached(store.stored());
+        self.synced = reached(store.synced());
+        self.persisted = reached(store.persisted());
+        assert!(self.persisted <= self.synced && self.synced <= self.written);
+    }
+}
+
+fn message(op: u64) -> Frame {
+    messages(op, op, 1, 700 + (op as usize * 37) % 900)
+}
+
 /// Pushes one message per operation, varies the kind of flush, and drops old messages along the way.
-fn script(disk: &SimDisk, log: StoreLog) -> Acked {
+fn jobs_in_turn(disk: &SimDisk, log: StoreLog) -> Acked {
     let mut acked = Acked::default();
     let Ok((mut store, _, _)) = open(disk, options(log)) else {
         return acked;
     };
     for op in 1..=STEPS {
-        store.push(index(op), messages(op, op, 1, 700 + (op as usize * 37) % 900));
+        store.push(index(op), message(op));
         if op == 20 {
             acked.dropped = 12;
         }
@@ -31,11 +48,39 @@ fn script(disk: &SimDisk, log: StoreLog) -> Acked {
             _ => (FlushWant::Write, None),
         };
         run_with(&mut store, disk, want, image, &from(acked.dropped));
-        let reached = |at: Option<LogIndex>| at.map_or(0, LogIndex::get);
-        acked.written = reached(store.stored());
-        acked.synced = reached(store.synced());
-        acked.persisted = reached(store.persisted());
-        assert!(acked.persisted <= acked.synced && acked.synced <= acked.written);
+        acked.observe(&store);
+        if store.failure().is_some() {
+            break;
+        }
+    }
+    acked
+}
+
+/// As [`jobs_in_turn`], but each sync ends only after later jobs have written, and have rolled up to twice.
+fn overlapping_jobs(disk: &SimDisk, log: StoreLog) -> Acked {
+    let mut acked = Acked::default();
+    let Ok((mut store, _, _)) = open(disk, options(log)) else {
+        return acked;
+    };
+    overlap::allow(&mut store, FormatLevel::FOUR);
+    let mut syncing = None;
+    for op in 1..=STEPS {
+        store.push(index(op), message(op));
+        let (want, image) = match op {
+            3 | 25 => (FlushWant::Sync, None),
+            18 | STEPS => (FlushWant::Checkpoint, Some(image(op))),
+            _ => (FlushWant::Write, None),
+        };
+        if op == 18 {
+            acked.dropped = 12;
+        }
+        let live = from(acked.dropped);
+        let job = store.take_job(want, image.map(|image| (image, &live as &dyn Live))).unwrap();
+        syncing = overlap::write(&mut store, disk, job).or(syncing);
+        if let Some(job) = syncing.take_if(|_| matches!(op, 17 | 24 | 35 | STEPS)) {
+            finish(&mut store, disk, job);
+        }
+        acked.observe(&store);
         if store.failure().is_some() {
             break;
         }
@@ -83,7 +128,7 @@ fn check(disk: &SimDisk, log: StoreLog, acked: Acked, power_lost: bool, context:
     assert_eq!(contents(&store), before, "{context}: second crash");
 }
 
-fn crash_everywhere(log: StoreLog) {
+fn crash_everywhere(log: StoreLog, script: Script) {
     let whole = SimDisk::new();
     let done = script(&whole, log);
     assert_eq!(done.persisted, STEPS);
@@ -106,17 +151,52 @@ fn crash_everywhere(log: StoreLog) {
 
 #[test]
 fn a_replicated_store_survives_a_crash_at_every_operation() {
-    crash_everywhere(StoreLog::Wal);
+    SCRIPTS.into_iter().for_each(|script| crash_everywhere(StoreLog::Wal, script));
 }
 
 #[test]
 fn an_r1_store_survives_a_crash_at_every_operation() {
-    crash_everywhere(StoreLog::Own);
+    SCRIPTS.into_iter().for_each(|script| crash_everywhere(StoreLog::Own, script));
+}
+
+#[test]
+fn an_open_that_finishes_deferred_rolls_survives_a_crash_at_every_operation() {
+    let (log, whole, mut rolls_max) = (StoreLog::Own, SimDisk::new(), 0);
+    overlapping_jobs(&whole, log);
+    let kept = StoreOptions { last_stop: LastStop::PageCacheKept, ..options(log) };
+    for stop in 0..=whole.ops() {
+        let killed = SimDisk::new();
+        killed.stop_after(stop);
+        let acked = overlapping_jobs(&killed, log);
+        killed.kill();
+        let rolls = overlap::temporary_files(&killed).len();
+        rolls_max = rolls_max.max(rolls);
+        for stop_open in (0..).take_while(|_| rolls > 0) {
+            let disk = killed.fork();
+            disk.stop_after(stop_open);
+            let is_open = open(&disk, kept.clone()).is_ok();
+            // A finished open has made everything durable.
+            let acked = if is_open { Acked { synced: acked.written, ..acked } } else { acked };
+            let context = format!("stop {stop}, then {stop_open}");
+            for seed in [0, 2, 3, 7 + 4 * stop] {
+                let crashed = disk.fork();
+                crashed.crash(seed);
+                check(&crashed, log, acked, true, &format!("{context}, seed {seed}"));
+            }
+            disk.kill();
+            check(&disk, log, acked, false, &context);
+            if is_open {
+                break;
+            }
+        }
+    }
+    assert!(rolls_max >= 2, "{rolls_max}");
 }
 
 #[test]
 fn a_fault_at_every_operation_is_final_and_keeps_acknowledged_frames() {
-    for log in [StoreLog::Wal, StoreLog::Own] {
+    for (log, script) in [StoreLog::Wal, StoreLog::Own].into_iter().flat_map(|log| SCRIPTS.map(|script| (log, script)))
+    {
         let whole = SimDisk::new();
         script(&whole, log);
         for fault in [Fault::Eio, Fault::Enospc] {
@@ -160,6 +240,10 @@ fn frames_that_a_failed_sync_skipped_are_durable_after_the_next_open() {
 /// The restarted process cannot tell what a failed operation left only in the page cache, such as a new block's header.
 #[test]
 fn frames_synced_after_a_fault_and_a_restart_survive_a_power_loss() {
+    SCRIPTS.into_iter().for_each(sync_after_every_fault);
+}
+
+fn sync_after_every_fault(script: Script) {
     let log = StoreLog::Own;
     let whole = SimDisk::new();
     script(&whole, log);

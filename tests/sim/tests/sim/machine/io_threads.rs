@@ -26,6 +26,7 @@ pub(super) struct IoThreads {
     wal_queued: Notify,
     wal_written: Notify,
     lanes: Mutex<Vec<ManualLanes>>,
+    write_queued: Notify,
     commit_queued: Notify,
     /// Whether the next round of the commit lanes includes an fsync.
     commit_syncs: Mutex<bool>,
@@ -41,12 +42,14 @@ impl IoThreads {
             wal_queued: Notify::new(),
             wal_written: Notify::new(),
             lanes: Mutex::default(),
+            write_queued: Notify::new(),
             commit_queued: Notify::new(),
             commit_syncs: Mutex::new(false),
             checkpoint_queued: Notify::new(),
         });
         process.spawn(Arc::clone(&this).write_wal());
         process.spawn(Arc::clone(&this).sync_wal());
+        process.spawn(Arc::clone(&this).run_write_lanes());
         process.spawn(Arc::clone(&this).run_commit_lanes());
         process.spawn(Arc::clone(&this).run_checkpoint_lanes());
         this
@@ -80,6 +83,7 @@ impl IoThreads {
 
     pub(super) fn on_flush(&self, job: &FlushJob) {
         *self.commit_syncs.lock() |= ManualLanes::syncs_on_commit_lane(job);
+        self.write_queued.notify_one();
         self.commit_queued.notify_one();
     }
 
@@ -119,6 +123,19 @@ impl IoThreads {
                 interval_end = self.world.now_ms() + SYNC_INTERVAL_MS;
                 wal.drive_sync();
             }
+        }
+    }
+
+    /// These lanes keep writing while the others wait for an fsync.
+    async fn run_write_lanes(self: Arc<Self>) {
+        loop {
+            self.write_queued.notified().await;
+            self.wait_for_disk(random::below(3)).await;
+            for lanes in self.lanes.lock().iter() {
+                lanes.step_write();
+            }
+            self.commit_queued.notify_one();
+            self.checkpoint_queued.notify_one();
         }
     }
 

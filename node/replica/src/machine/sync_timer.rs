@@ -1,0 +1,72 @@
+//! Keeps an R1 stream in sync mode `interval` to its promise: a power loss takes at most one interval of messages.
+//!
+//! Acks continue during an fsync, so the fsync starts early. If it has not ended when the oldest unsynced write is one
+//! interval old, acks wait for it.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A shorter interval acts as this one, which is the period of ticks.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+pub(super) struct SyncTimer {
+    sync_started: Instant,
+    /// The start of the oldest write that no finished sync covers.
+    oldest_unsynced: Option<Instant>,
+    /// The start of the oldest write that the last sync does not cover, whether or not that has finished.
+    oldest_uncovered: Option<Instant>,
+}
+
+impl SyncTimer {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { sync_started: now, oldest_unsynced: None, oldest_uncovered: None }
+    }
+
+    pub(super) fn job_started(&mut self, syncs: bool, now: Instant) {
+        self.oldest_unsynced.get_or_insert(now);
+        if syncs {
+            (self.sync_started, self.oldest_uncovered) = (now, None);
+        } else {
+            self.oldest_uncovered.get_or_insert(now);
+        }
+    }
+
+    pub(super) fn synced(&mut self) {
+        self.oldest_unsynced = self.oldest_uncovered;
+    }
+
+    /// Whether to start a sync, which then has a quarter of the interval to finish.
+    pub(super) fn is_due(&self, interval: Duration, now: Instant) -> bool {
+        now - self.sync_started >= interval * 3 / 4
+    }
+
+    /// Whether further acks must wait for a sync.
+    pub(super) fn is_overdue(&self, interval: Duration, now: Instant) -> bool {
+        self.oldest_unsynced.is_some_and(|oldest| now - oldest >= interval.max(INTERVAL_MIN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const INTERVAL: Duration = Duration::from_secs(4);
+
+    #[test]
+    fn acks_wait_only_once_an_unsynced_write_is_one_interval_old() {
+        let start = Instant::now();
+        let (mut timer, at) = (SyncTimer::new(start), |seconds| start + Duration::from_secs(seconds));
+        assert!(!timer.is_overdue(INTERVAL, at(100)), "an idle stream has nothing to lose");
+        timer.job_started(true, at(100));
+        timer.synced();
+        timer.job_started(false, at(100));
+        assert!(!timer.is_due(INTERVAL, at(102)) && timer.is_due(INTERVAL, at(103)));
+        timer.job_started(true, at(103));
+        timer.job_started(false, at(103));
+        assert!(!timer.is_overdue(INTERVAL, at(103)) && timer.is_overdue(INTERVAL, at(104)));
+        timer.synced();
+        assert!(!timer.is_overdue(INTERVAL, at(106)), "the first write is durable");
+        assert!(timer.is_overdue(INTERVAL, at(107)), "the one during the sync is not");
+    }
+}
