@@ -193,7 +193,7 @@ pub struct RoleState {
     pub quorum_ack_ms: Option<u64>,
 }
 
-/// The part of [`GroupState`] that is cheap enough to read for every group on every tick: it allocates nothing.
+/// The part of [`GroupState`] that is cheap enough to read for every group on every tick.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct LogState {

@@ -34,7 +34,7 @@ use crate::wal::{Wal, WalFailure, wait_for};
 /// bursts, such as indexing a full block.
 const CHECKPOINT_NICE: i32 = 5;
 
-/// Called on a flusher thread, once per stage.
+/// Called on a flusher thread, with each of a job's reports.
 pub type FlushCallback = Box<dyn FnMut(FlushDone) + Send>;
 /// A job and its callback.
 type Work = (Box<FlushJob>, FlushCallback);

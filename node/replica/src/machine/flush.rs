@@ -37,7 +37,7 @@ use headwater_storage::blocks::{self, FlushDone, FlushJob, FlushStage, Replaced}
 use headwater_storage::checkpoint::CheckpointImage;
 use tokio::time::Instant;
 
-use super::sync_timer::SyncTimer;
+use super::sync_timer::{SyncTimer, TICK};
 use super::{Effect, Effects, Log, Machine};
 use crate::files::snapshot::SnapshotMark;
 
@@ -45,7 +45,7 @@ use crate::files::snapshot::SnapshotMark;
 /// (I-14: every queue has a limit). It allows for one job each that writes, syncs and checkpoints, and one that has
 /// reported its last stage but is not dropped yet. Other holders count too, such as a write of the member file, and can
 /// delay a job.
-const JOBS_MAX: usize = 4;
+pub(super) const JOBS_MAX: usize = 4;
 /// Idle stores are not surveyed with less free space than this. Compaction writes a block and a checkpoint before it
 /// frees anything, and a full disk would stop a stream that can still serve reads.
 const COMPACTION_FREE_BYTES: u64 = 16 << 20;
@@ -184,7 +184,7 @@ impl FlushState {
     }
 
     /// Whether `index` is persisted. If not, requests a checkpoint. A poll starts it once a job can start, no other
-    /// checkpoint runs and no entry is partly applied.
+    /// checkpoint or sync runs and no entry is partly applied.
     pub(super) fn require_persisted(&mut self, index: LogIndex) -> bool {
         let is_persisted = self.persisted() >= index;
         if !is_persisted {
@@ -259,6 +259,10 @@ impl Machine {
             self.survey_if_idle(facts.now);
         }
         self.poll_flush(facts, fx);
+        // The next tick would be too late for this sync.
+        if self.can_start_job() && self.is_sync_due(facts.now + TICK) {
+            self.start_job(FlushWant::Sync, facts.now, fx);
+        }
         // No WAL holds what an R1 stream acknowledged with `noWait`, so even a few bytes are written on each tick.
         if matches!(self.log, Log::Local(_)) && self.can_start_job() && self.flush.backlog.unwritten_bytes > 0 {
             self.start_job(FlushWant::Write, facts.now, fx);
@@ -356,14 +360,17 @@ impl Machine {
                 ..facts
             });
         }
-        let is_sync_due = |interval| !is_syncing && progress.synced < applied && flush.sync_timer.is_due(interval, now);
         match want {
-            FlushWant::Nothing | FlushWant::Write if self.store_sync_interval().is_some_and(is_sync_due) => {
-                FlushWant::Sync
-            }
+            FlushWant::Nothing | FlushWant::Write if self.is_sync_due(now) => FlushWant::Sync,
             FlushWant::Nothing if flush.is_over_budget && backlog.unwritten_bytes > 0 => FlushWant::Write,
             _ => want,
         }
+    }
+
+    fn is_sync_due(&self, at: Instant) -> bool {
+        self.store_sync_interval().is_some_and(|interval| self.flush.sync_timer.is_due(interval, at))
+            && !self.store.is_syncing()
+            && self.store_progress().synced < self.applied()
     }
 
     /// Without a WAL, it is the store that is synced on the interval.
@@ -373,6 +380,9 @@ impl Machine {
     }
 
     fn start_job(&mut self, want: FlushWant, now: Instant, fx: &mut Effects) {
+        let timer = &self.flush.sync_timer;
+        let is_overdue = self.store_sync_interval().is_some_and(|interval| timer.is_overdue(interval, now));
+        let want = if is_overdue && want == FlushWant::Write { FlushWant::Sync } else { want };
         let (kind, head) = match want {
             FlushWant::Nothing => return,
             FlushWant::Write => (blocks::FlushWant::Write, None),
@@ -390,8 +400,6 @@ impl Machine {
         // Write through the page cache if consumers are about to read the data, or acks wait for the write.
         let has_consumers = self.leader.is_some() && !self.state.consumers().is_empty();
         let is_cached = has_consumers || self.acting_mode().flush == FlushMode::Sync;
-        let is_overdue =
-            self.store_sync_interval().is_some_and(|interval| self.flush.sync_timer.is_overdue(interval, now));
         self.store.set_ack_need(if is_overdue { Need::StoreSynced } else { self.need(FrameKind::Messages) });
         let Self { flush, state, store, spec, .. } = self;
         let image = head.as_ref().map(|head| CheckpointImage {

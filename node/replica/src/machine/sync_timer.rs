@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A shorter interval acts as this one, which is the period of ticks.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The period of ticks. Without traffic the timer is checked only that often, so no shorter interval is promised.
+pub(super) const TICK: Duration = Duration::from_millis(100);
 
 pub(super) struct SyncTimer {
     sync_started: Instant,
@@ -43,7 +43,7 @@ impl SyncTimer {
 
     /// Whether further acks must wait for a sync.
     pub(super) fn is_overdue(&self, interval: Duration, now: Instant) -> bool {
-        self.oldest_unsynced.is_some_and(|oldest| now - oldest >= interval.max(INTERVAL_MIN))
+        self.oldest_unsynced.is_some_and(|oldest| now - oldest >= interval.max(TICK))
     }
 }
 

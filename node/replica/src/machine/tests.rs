@@ -298,6 +298,21 @@ async fn an_r1_stream_that_always_has_something_to_write_still_syncs_on_its_inte
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_last_tick_before_the_interval_ends_starts_the_sync() {
+    let mut rig = r1_in_interval(200);
+    rig.publish();
+    rig.commit();
+    rig.flush();
+    for (elapsed_ms, is_synced) in [(40, false), (100, true)] {
+        tokio::time::advance(std::time::Duration::from_millis(elapsed_ms)).await;
+        rig.machine.tick_flush(FlushFacts { now: Instant::now(), is_stopping: &|| false }, None, &mut rig.fx);
+        rig.acks();
+        rig.flush();
+        assert_eq!(rig.machine.store_progress().synced == rig.machine.applied(), is_synced);
+    }
+}
+
 #[test]
 fn a_failure_answers_each_waiting_publisher_once_and_ends_leadership() {
     let mut rig = Rig::leader(StoreLog::Own);
@@ -334,9 +349,9 @@ fn a_deposed_leader_does_not_reject_what_may_still_commit() {
 }
 
 #[test]
-fn a_fifth_job_waits_for_one_to_end() {
+fn a_job_beyond_the_limit_waits_for_one_to_end() {
     let mut rig = Rig::leader(StoreLog::Own);
-    let mut running = vec![rig.machine.flush().use_files(); 4];
+    let mut running = vec![rig.machine.flush().use_files(); flush::JOBS_MAX];
     rig.publish();
     rig.commit();
     assert!(rig.jobs.is_empty());

@@ -1,7 +1,7 @@
 //! Issues a store's flush jobs and takes their results.
 //!
 //! One job writes at a time, one syncs, and one publishes a checkpoint. A job keeps the others out until its sync has
-//! ended, unless it *overlaps* (see `job.rs`), which it does whenever acknowledgements do not wait for that sync.
+//! ended, unless it *overlaps* (see `job.rs`), which it may if acknowledgements do not wait for that sync.
 
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::FrameKind;
@@ -136,7 +136,7 @@ impl StreamStore {
             return Some(Vec::new());
         }
         let first_previous = self.blocks.len().checked_sub(new + 1)?;
-        // After a crash, an R1 stream holds all frames beyond its checkpoint in memory. They get a quarter of it.
+        // After a crash, an R1 stream holds all frames beyond its checkpoint in memory, and each roll adds a block.
         let replayable = resources.budget.limit() / 4 / self.options.block_bytes_max;
         let is_replayed = self.options.log == StoreLog::Own;
         let deferred_max = if is_replayed { replayable.clamp(1, DEFERRED_MAX as u64) as usize } else { DEFERRED_MAX };

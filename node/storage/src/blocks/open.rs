@@ -56,7 +56,7 @@ pub struct TornBlock {
     pub path: PathBuf,
     /// The offset at which it was truncated.
     pub offset: u64,
-    /// Bytes that were removed.
+    /// Bytes that were removed, including those of later blocks that still had a temporary name.
     pub bytes: u64,
     /// Whether valid frames followed the invalid one, as when only some of several unsynced writes reached the disk.
     pub later_frames: bool,
@@ -134,10 +134,10 @@ impl StreamStore {
         let mut changes = Changes { remove: unlisted, temporary, cut: None };
         match store.options.log {
             StoreLog::Wal => store.cut_to_checkpoint(listed, &beyond, tail, &mut changes, &mut scan)?,
-            StoreLog::Own => store.find_replay(listed, &beyond, tail, applied, &mut changes, &mut scan)?,
-        }
-        if store.options.log == StoreLog::Own {
-            store.report_dropped(&changes.temporary, &mut scan)?;
+            StoreLog::Own => {
+                store.find_replay(listed, &beyond, tail, applied, &mut changes, &mut scan)?;
+                store.report_dropped(&changes.temporary, &mut scan)?;
+            }
         }
         if let Some(checkpoint) = checkpoint {
             store.restore_erasures(&checkpoint.state.snapshot);
