@@ -135,16 +135,22 @@ impl StreamStore {
         if new == 0 {
             return Some(Vec::new());
         }
-        let first_previous = self.blocks.len().checked_sub(new + 1)?;
+        let (old, is_replayed) = (self.blocks.len() - new, self.options.log == StoreLog::Own);
+        // An R1 stream gets its first block when it is created, and its recovery starts from that.
+        if old == 0 && (is_replayed || self.ack_need != Need::Stored) {
+            return None;
+        }
         // After a crash, an R1 stream holds all frames beyond its checkpoint in memory, and each roll adds a block.
         let replayable = resources.budget.limit() / 4 / self.options.block_bytes_max;
-        let is_replayed = self.options.log == StoreLog::Own;
         let deferred_max = if is_replayed { replayable.clamp(1, DEFERRED_MAX as u64) as usize } else { DEFERRED_MAX };
         if !resources.allows(FormatLevel::FOUR) || self.rolls.len() + new > deferred_max {
             return None;
         }
-        let defer = |previous: &Block| Some(Deferral { previous_len: previous.len, permit: resources.files.permit()? });
-        self.blocks.range(first_previous..).take(new).map(defer).collect()
+        let defer = |nth: usize| {
+            let previous_len = nth.checked_sub(1).map_or(0, |previous| self.blocks[previous].len);
+            Some(Deferral { previous_len, permit: resources.files.permit()? })
+        };
+        (old..self.blocks.len()).map(defer).collect()
     }
 
     /// The closed blocks whose indexes the job of this checkpoint writes.

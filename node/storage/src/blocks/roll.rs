@@ -37,7 +37,8 @@ pub(crate) struct Deferral {
 }
 
 struct Roll {
-    previous: OpenBlock,
+    /// `None` for a store's first block.
+    previous: Option<OpenBlock>,
     next: OpenBlock,
     _permit: FilePermit,
 }
@@ -52,7 +53,7 @@ impl DeferredRolls {
     }
 
     /// The two blocks of the oldest roll, unless it leads beyond `newest`.
-    fn oldest(&self, newest: BlockNumber) -> Option<(OpenBlock, OpenBlock)> {
+    fn oldest(&self, newest: BlockNumber) -> Option<(Option<OpenBlock>, OpenBlock)> {
         let rolls = self.0.lock();
         rolls.front().filter(|roll| roll.next.block <= newest).map(|roll| (roll.previous.clone(), roll.next.clone()))
     }
@@ -84,7 +85,7 @@ impl FlushJob {
         block: BlockNumber,
         Deferral { previous_len, permit }: Deferral,
     ) -> Result<(), FlushError> {
-        let previous = self.open(disk, self.newest.expect("the roll to a store's first block is not deferred"))?;
+        let previous = self.newest.map(|newest| self.open(disk, newest)).transpose()?;
         let path = temporary_path(&self.blocks_dir, block);
         let create = || {
             let file = disk.create(&path)?;
@@ -102,10 +103,12 @@ impl FlushJob {
         let Some(newest) = self.newest else { return Ok(()) };
         let first = match self.rolls.oldest(newest) {
             Some((previous, _)) => previous,
-            None => self.open(disk, newest)?,
+            None => Some(self.open(disk, newest)?),
         };
         let dir = &self.blocks_dir;
-        first.file.sync_data().map_err(|error| FlushError::io("sync", &path(dir, first.block), &error))?;
+        if let Some(OpenBlock { block, file }) = first {
+            file.sync_data().map_err(|error| FlushError::io("sync", &path(dir, block), &error))?;
+        }
         while let Some((_, next)) = self.rolls.oldest(newest) {
             let from = temporary_path(dir, next.block);
             next.file.sync_data().map_err(|error| FlushError::io("sync", &from, &error))?;

@@ -83,6 +83,14 @@ fn a_store_writes_rolls_and_reads_while_it_syncs() {
 }
 
 #[test]
+fn the_first_message_of_a_replicated_stream_waits_for_no_fsync() {
+    let (disk, mut store, job) = syncing(StoreLog::Wal, FormatLevel::FOUR);
+    assert_eq!((store.stored(), temporary_files(&disk)), (Some(index(1)), vec!["0000000001.blk.new".to_owned()]));
+    finish(&mut store, &disk, job);
+    assert!(temporary_files(&disk).is_empty());
+}
+
+#[test]
 fn below_level_four_a_roll_waits_for_the_sync_and_uses_no_temporary_name() {
     let (disk, mut store, job) = syncing(StoreLog::Own, FormatLevel::STREAM_FEATURES);
     assert!(append(&mut store, &disk));

@@ -25,7 +25,9 @@ fn streams_fill_a_block_while_fsync_hangs_and_a_kill_loses_nothing() {
         let durable = Durable { mode: Mode::Always, async_flush: false, replicas: 3 };
         cluster.create_stream(Cluster::durable_config("STRICT", durable)).await?;
         let home = cluster.leader_of("ONE").await?;
-        cluster.wait_replicas("STRICT").await?;
+        for name in ["THREE", "STRICT"] {
+            cluster.wait_replicas(name).await?;
+        }
         cluster.lead("STRICT", home).await?;
         let mut context = cluster.jetstream().await?;
         context.set_timeout(Duration::from_secs(20));
@@ -34,7 +36,7 @@ fn streams_fill_a_block_while_fsync_hangs_and_a_kill_loses_nothing() {
             ensure!(ack.with_context(|| format!("message {seq} of {name}"))?.sequence == seq);
             Ok(())
         };
-        for name in ["ONE", "THREE", "STRICT"] {
+        for name in ["ONE", "STRICT"] {
             publish(name, 1).await?;
         }
         for node in 0..3 {
@@ -46,6 +48,7 @@ fn streams_fill_a_block_while_fsync_hangs_and_a_kill_loses_nothing() {
             cluster.set_faults(node, "sync streams/ hang\nsyncdir streams/ hang\n")?;
         }
         let _unanswered = context.publish("STRICT.x", "waits".into()).await?;
+        publish("THREE", 1).await?;
         for (name, _) in streams {
             for seq in 2..=MESSAGES {
                 publish(name, seq).await?;
