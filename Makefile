@@ -149,7 +149,7 @@ bench-apps: ## workloads like those of applications beside nats-server, about 80
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/apps.py
 
-bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk and a throttled one, about 20 minutes; needs Go and root
+bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk, a throttled and a stalling one, and with 1 ms between nodes; about 30 minutes; needs Go and root
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/settings.py
 

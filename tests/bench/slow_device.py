@@ -65,13 +65,13 @@ class Row(NamedTuple):
 
 
 ROWS = {
-    "none": Row("No fault", lambda _: nullcontext(), 3, 25, 750),
+    "none": Row("No fault", lambda _: nullcontext(), 3, 100, 2000),
     "writes": Row("Writes 64 KiB/s", slow_writes, 3, 1, 1),
-    "fsync": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 25, 750),
+    "fsync": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 50, 1500),
+    "fsync-sync-flush": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 50, 1500, allows_async_flush=False),
     "fsync-busy": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 100, 2000),
-    "fsync-sync-flush": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 25, 750, allows_async_flush=False),
-    "fsync-r1": Row("Each fsync takes 1.5 s", slow_fsyncs, 1, 25, 750),
-    "fsync-r1-busy": Row("Each fsync takes 1.5 s", slow_fsyncs, 1, 100, 2000),
+    "fsync-busy-sync-flush": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 100, 2000, allows_async_flush=False),
+    "fsync-r1": Row("Each fsync takes 1.5 s", slow_fsyncs, 1, 100, 2000),
     "fsync-flood": Row("Each fsync takes 1.5 s", slow_fsyncs, 3, 250, 3000),
 }
 
@@ -116,6 +116,9 @@ def measure(row: Row, server: str, binary: str) -> tuple[list[float], list[float
             create(cluster, name, row)
         time.sleep(2)  # nats-server redials its routes after a second, and drops requests until then.
         port = cluster.client_ports[0]
+        with Conn(("127.0.0.1", port)) as conn:
+            for name in ("LARGE", "SMALL"):
+                conn.request(name, b"warms up", timeout=PATIENCE)
         with row.fault(cluster), Publisher(port, ["SMALL"]) as small:
             large = list(publish_large(port, row))
             small.is_sending = False
