@@ -31,6 +31,13 @@ async fn changed(world: &Arc<World>, from: &[Mode], to: Mode, replicas: usize) -
         stream.is_healthy() && reports.all(|report| report.effective.sync_mode == report.desired.sync_mode)
     };
     world.until(REJOINED_MS, "the change is complete", || streams.iter().all(agrees)).await?;
+    // A replica promises a weaker mode at once, but can lose nothing until it has recorded the mode and begun to use it.
+    let is_recorded = |host, stream: &Stream| {
+        let file = ReplicaFile::load(&world.host(host).disk.clone(), &store_path(""), stream.id);
+        file.is_ok_and(|file| file.is_some_and(|file| file.weakest >= to.0))
+    };
+    let is_in_use = || streams.iter().all(|stream| (0..replicas).all(|host| is_recorded(host, stream)));
+    world.until(RECOVERED_MS, "every replica has recorded the mode", is_in_use).await?;
     Ok(streams)
 }
 
