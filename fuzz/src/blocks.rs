@@ -7,7 +7,7 @@ use bytes::Bytes;
 use headwater_core::frame::{Frame, FrameBuilder, FrameKind, RecordFlags};
 use headwater_core::ids::{LogIndex, LogPosition, Ordinal, StreamSeq, Term, Timestamp};
 use headwater_core::seq_set::SeqSet;
-use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild, Records};
+use headwater_core::stream::{BlockIndex, BlockIndexBuilder, BlockSummary, Rebuild, Records};
 use headwater_storage::blocks::{FlushWant, StoreLog, StoreOptions, StreamStore};
 use headwater_storage::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
 use headwater_storage::disk::{Disk, SimDisk};
@@ -159,6 +159,19 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         }
     }
     seeds.extend(index.finish(100_000).map(|index| index.encode()));
+    let mut plain = BlockIndexBuilder::new(sample::STREAM, 1);
+    let mut frame = FrameBuilder::new(
+        FrameKind::Messages,
+        sample::STREAM,
+        Term::new(1),
+        Ordinal::new(1),
+        StreamSeq::FIRST,
+        Timestamp::ZERO,
+    );
+    frame.push_message(Timestamp::ZERO, b"a.x", b"", b"payload", RecordFlags::NONE).expect("it fits");
+    plain.add(4096, &frame_of(&frame.finish()));
+    let summary = plain.finish(100_000).and_then(|index| BlockSummary::of(&index, &SeqSet::Range(1, 1)));
+    seeds.extend(summary.map(|summary| summary.encode()));
     seeds
 }
 
@@ -210,13 +223,16 @@ impl Rebuild for Seen {
     fn hole(&mut self) {}
 }
 
-/// Decodes the bytes as a block index, both as they are and with a valid checksum appended.
+/// Decodes the bytes as a block index and as a summary, both as they are and with a valid checksum appended.
 fn index(data: &[u8]) {
     let mut sealed = data.to_vec();
     sealed.extend_from_slice(&crc32c::crc32c(data).to_le_bytes());
     for bytes in [data, &sealed] {
         if let Ok(index) = BlockIndex::decode(bytes) {
             assert_eq!(BlockIndex::decode(&index.encode()), Ok(index));
+        }
+        if let Ok(summary) = BlockSummary::decode(bytes) {
+            assert_eq!(BlockSummary::decode(&summary.encode()), Ok(summary));
         }
     }
 }

@@ -69,6 +69,37 @@ impl SeqSet {
         }
     }
 
+    /// Adds a sequence that is lower than all others.
+    pub(crate) fn push_front(&mut self, seq: StreamSeq) {
+        match self {
+            Self::Many(many) => _ = many.insert(seq.get()),
+            Self::Range(first, _) if seq.get() + 1 == *first => *first -= 1,
+            Self::Range(first, last) => {
+                *self = Self::scattered(*first, *last);
+                self.push_front(seq);
+            }
+            Self::Empty | Self::Few(_) => *self = Self::of([seq].into_iter().chain(self.iter())),
+        }
+    }
+
+    /// Removes the sequences below `kept`, which is in the set, and returns their number.
+    pub(crate) fn remove_below(&mut self, kept: StreamSeq) -> u64 {
+        let removed = self.count_in(0..kept.get());
+        match self {
+            Self::Range(first, _) => *first = kept.get(),
+            Self::Many(many) if many.len() - removed > FEW_MAX as u64 => _ = many.remove_range(..kept.get()),
+            Self::Few(few) => *self = Self::of(few.iter().skip(removed as usize).map(StreamSeq::new)),
+            _ => *self = Self::of(std::iter::successors(Some(kept), |seq| self.next_after(*seq))),
+        }
+        removed
+    }
+
+    fn of(ascending: impl Iterator<Item = StreamSeq>) -> Self {
+        let mut set = Self::Empty;
+        ascending.for_each(|seq| set.push_back(seq));
+        set
+    }
+
     fn scattered(first: u64, last: u64) -> Self {
         if last - first < FEW_MAX as u64 {
             Self::Few(Box::new(Queue::of_run(first, last)))
@@ -113,9 +144,7 @@ impl SeqSet {
                     *self = Self::Empty;
                 } else if was && hash::mix64(seq, 0).is_multiple_of(16) && many.len() <= FEW_MAX as u64 * 3 / 4 {
                     // Counting visits every container, so only a sample of the removals does it.
-                    let mut smaller = Self::Empty;
-                    many.iter().for_each(|seq| smaller.push_back(StreamSeq::new(seq)));
-                    *self = smaller;
+                    *self = Self::of(many.iter().map(StreamSeq::new));
                 }
                 was
             }

@@ -3,9 +3,10 @@
 //! Subjects live in a slab and a hash table points into it, so iteration order does not depend on hashing. An index of
 //! many subjects also keeps an inverted index of their tokens and a timeline of their messages, which answer wildcard
 //! filters (ADR 0013). Every part grows in small steps. The index is derived: it is rebuilt from the blocks and never
-//! stored.
+//! stored. In a long history, it only counts most of the old messages (`cold.rs`).
 
 mod chunk;
+mod cold;
 #[cfg(test)]
 mod cost_tests;
 mod listing;
@@ -24,9 +25,12 @@ mod walk;
 
 use headwater_protocol::subject;
 
+use self::cold::Cold;
+pub(crate) use self::cold::{HotCopy, Survey};
 #[cfg(test)]
 pub(crate) use self::cost_tests::steps;
 pub use self::listing::SubjectListing;
+pub(crate) use self::matcher::Matcher;
 pub use self::selection::{PerSubject, Selection};
 use self::slab::Slab;
 use self::terms::Terms;
@@ -69,6 +73,7 @@ pub struct SubjectIndex {
     /// Number of subjects.
     len: u32,
     wildcards: Option<Box<WildcardIndex>>,
+    cold: Option<Box<Cold>>,
     /// Whether `wildcards` is never built.
     is_for_literals: bool,
 }
@@ -109,18 +114,24 @@ impl SubjectIndex {
     /// Adds a message whose sequence is above all others.
     pub fn push_back(&mut self, subject: &[u8], seq: StreamSeq) -> SubjectSlot {
         // Not done in `remove`, because callers hold the slot of a new message while limits remove other subjects.
-        if self.wildcards.is_some() && self.len <= SHRINK_AT {
+        if self.wildcards.is_some() && self.len <= SHRINK_AT && self.cold.is_none() {
             self.shrink();
         }
-        let slot = self.recent_slot_of(subject).unwrap_or_else(|| {
-            if self.len == SMALL_MAX && self.wildcards.is_none() && !self.is_for_literals {
-                self.index_wildcards(seq);
-            }
-            self.add(subject)
-        });
+        let slot = self.slot_for(subject, seq);
         self.latest = Some(slot);
         self.push_at(SubjectSlot(slot), seq);
         SubjectSlot(slot)
+    }
+
+    /// The slot of a subject, which is added if it is new. No message that needs a row lies below `next`.
+    #[inline]
+    fn slot_for(&mut self, subject: &[u8], next: StreamSeq) -> u32 {
+        self.recent_slot_of(subject).unwrap_or_else(|| {
+            if self.len == SMALL_MAX && self.wildcards.is_none() && !self.is_for_literals {
+                self.index_wildcards(next);
+            }
+            self.add(subject)
+        })
     }
 
     /// As [`push_back`](Self::push_back), for the slot that an earlier push returned. No subject may have been removed
@@ -180,7 +191,7 @@ impl SubjectIndex {
         let Some(slot) = self.recent_slot_of(subject) else { return false };
         let Some(entry) = self.slab.get_mut(slot) else { return false };
         if !entry.seqs.remove(seq) {
-            return false;
+            return self.cold.as_mut().is_some_and(|cold| cold.take_one(slot));
         }
         let was_last = entry.seqs.is_empty();
         if let Some(wildcards) = &mut self.wildcards {
@@ -201,6 +212,8 @@ impl SubjectIndex {
             }
             terms.remove(subject, slot, &mut self.slab, timeline);
         }
+        // Omitted messages outlast the listed ones only if corruption has made them unknown.
+        self.relist(subject, None);
         self.table.remove(hash::seeded(subject), |&at| at == slot, |&slot| self.slab.hash(slot));
         self.slab.vacate(slot);
     }

@@ -108,6 +108,12 @@ pub trait Host: Send + Sync {
     fn store_options(&self, options: StoreOptions) -> StoreOptions {
         options
     }
+    /// Whether the old messages of long streams may leave the in-memory indexes (ADR 66). The subject index of a
+    /// stream's state then lists only some of them.
+    #[doc(hidden)]
+    fn allows_cold_messages(&self) -> bool {
+        false
+    }
     /// The work after which an entry or a read lets other tasks run.
     fn slice_budget(&self) -> Budget {
         Budget::slice()

@@ -17,9 +17,10 @@
 //! frames that it finds beyond the checkpoint.
 //!
 //! `blocks/flush.rs` issues jobs, `blocks/job.rs` has the order of their writes, `blocks/open.rs` the recovery, and
-//! `blocks/reclaim.rs` frees space. A *tick* is a second on the node's coarse clock, [`Resources::tick`].
+//! `blocks/reclaim.rs` frees space. The old blocks of a long history are not in the in-memory index (`blocks/cold.rs`).
+//! A *tick* is a second on the node's coarse clock, [`Resources::tick`].
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,10 +31,12 @@ use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
 use headwater_core::memory::Pool;
 use headwater_core::replica::ack_gate::Need;
-use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages};
+use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Load};
 
 pub mod bulk;
 mod cache;
+mod closed;
+mod cold;
 mod erasure;
 mod flush;
 pub(crate) mod format;
@@ -51,6 +54,7 @@ mod rewrite;
 mod roll;
 mod scans;
 mod scrub;
+pub(crate) mod summaries;
 mod summary;
 mod tail;
 #[cfg(test)]
@@ -68,6 +72,7 @@ pub(crate) use reader::Reader;
 pub use remove::remove_stream;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 
+use self::closed::ClosedBlocks;
 use self::erasure::Erasure;
 use self::flush::JobEnd;
 use self::format::HEADER_PAGE;
@@ -79,6 +84,7 @@ use self::reclaim::Usage;
 pub use self::rewrite::{Replaced, Rewritten};
 use self::roll::DeferredRolls;
 use self::scans::Scans;
+use self::summaries::Groups;
 use self::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, allow_blocking};
@@ -163,6 +169,10 @@ struct Block {
     /// First and last message in the file.
     messages: Option<(StreamSeq, StreamSeq)>,
     summary: Summary,
+    /// Its frames are not in the store's index, and its summary has only the totals.
+    is_cold: bool,
+    /// The samples of a cold block, kept once messages are removed from it.
+    samples: OnceCell<Box<[StreamSeq]>>,
     usage: Usage,
     /// So many of its messages are removed that one of the next checkpoints compacts it.
     compaction_due: bool,
@@ -190,6 +200,8 @@ impl Block {
             written,
             messages: None,
             summary,
+            is_cold: false,
+            samples: OnceCell::new(),
             usage: Usage::default(),
             compaction_due: false,
             dead: false,
@@ -204,6 +216,10 @@ impl Block {
 
     fn extent(&self) -> BlockExtent {
         BlockExtent { block: self.number, valid_bytes: self.len }
+    }
+
+    fn keep_samples(&self, summary: &Summary) {
+        self.samples.get_or_init(|| summary.samples().into());
     }
 
     /// Extends its range of messages by its next frame.
@@ -232,7 +248,12 @@ pub struct StreamStore {
     /// Files that a compaction has replaced.
     replaced: Option<Replaced>,
     next_block: BlockNumber,
+    /// The frames of the blocks that are not cold.
     frames: VecDeque<IndexedFrame>,
+    /// Whether a block may be cold. Most streams are spared the search for one.
+    has_cold_blocks: bool,
+    closed: Arc<ClosedBlocks>,
+    groups: Groups,
     pending: VecDeque<Pending>,
     dirty_bytes: u64,
     /// How durable the stream's acknowledgements need its frames to be.
@@ -292,6 +313,7 @@ impl StreamStore {
             dir: dir.to_owned(),
             blocks_dir: dir.join("blocks"),
             stream,
+            closed: ClosedBlocks::new(&reader, stream, &options),
             options,
             blocks: VecDeque::new(),
             sparse: false,
@@ -299,6 +321,8 @@ impl StreamStore {
             replaced: None,
             next_block: BlockNumber::FIRST,
             frames: VecDeque::new(),
+            has_cold_blocks: false,
+            groups: Groups::default(),
             pending: VecDeque::new(),
             dirty_bytes: 0,
             ack_need: Need::StoreSynced,
@@ -335,6 +359,7 @@ impl StreamStore {
     pub fn attach(&mut self, resources: &Arc<Resources>) {
         let (disk, dir) = (Arc::clone(&self.disk), self.blocks_dir.clone());
         self.reader = Reader::new(disk, dir, self.options.cache_bytes_max, Arc::clone(resources));
+        self.closed = self.closed.with_reader(&self.reader);
         self.flushed_at = resources.now();
         self.current.take();
     }
@@ -347,6 +372,7 @@ impl StreamStore {
         }
         self.current.take();
         self.reader.loads.lock().expire(now);
+        self.closed.tick(now);
         self.front.tick(self.reader.resources.budget.is_full(Pool::ReadCache));
         let is_idle = self.is_idle();
         for block in self.blocks.iter_mut().rev().take_while(|block| !block.indexed) {
@@ -510,7 +536,7 @@ impl StreamStore {
 
     /// Takes the first error that opening or reading has found since the last call.
     pub fn take_damage(&self) -> Option<FileError> {
-        self.damage.borrow_mut().take()
+        self.damage.borrow_mut().take().or_else(|| self.closed.take_damage())
     }
 
     /// The first and last message that `damage` makes unreadable, if any: those of the corrupt frame, or all from there
@@ -529,9 +555,25 @@ impl StreamStore {
         let file_len = allow_blocking(|| roll::open_read(&*self.disk, &self.blocks_dir, number)?.len()).unwrap_or(0);
         let is_cut = file_len < block.written;
         let (place, at) = (number.place(), if is_cut { file_len } else { offset });
-        let before =
-            |frame: &IndexedFrame| (frame.block, u64::from(frame.offset) + u64::from(frame.len)) <= (place, at);
-        let frame = self.frames.get(self.frames.partition_point(before)).filter(|frame| frame.block == place)?;
+        let is_before = |offset: u32, len: u32| u64::from(offset) + u64::from(len) <= at;
+        let frame = if block.is_cold {
+            let loaded = self.closed.index(block.extent(), Load::Wait).ok()?;
+            let frames = loaded.index.frames();
+            let (before, rest) = frames.split_at(frames.partition_point(|frame| is_before(frame.offset, frame.len)));
+            if loaded.damage.is_some() && rest.first().is_none_or(|next| at < u64::from(next.offset)) {
+                // The index was rebuilt without the corrupt frames.
+                let (first, last) = block.messages?;
+                let first = before.last().map_or(first.get(), |frame| frame.base_seq.get() + u64::from(frame.count));
+                let last = rest.first().map_or(last.get(), |next| next.base_seq.get() - 1);
+                return (first <= last).then_some((StreamSeq::new(first), StreamSeq::new(last)));
+            }
+            IndexedFrame::new(place, rest.first()?)
+        } else {
+            let before = |frame: &IndexedFrame| {
+                frame.block < place || (frame.block == place && is_before(frame.offset, frame.len))
+            };
+            *self.frames.get(self.frames.partition_point(before)).filter(|frame| frame.block == place)?
+        };
         if is_cut {
             return Some((frame.base_seq, block.messages?.1));
         }

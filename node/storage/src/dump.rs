@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::arrivals::ARRIVALS_FILE;
 use crate::blocks::format as block_format;
+use crate::blocks::summaries::Group;
 use crate::checkpoint::{CHECKPOINT_FILE, Checkpoint};
 use crate::disk::{Disk, read_file};
 use crate::failure_note::FAILURE_NOTE_FILE;
@@ -115,6 +116,7 @@ enum Kind {
     /// A block that still has its temporary name.
     NewBlock,
     BlockIndex,
+    BlockSummary,
     Checkpoint,
     HardState,
     Replica,
@@ -139,6 +141,7 @@ impl Kind {
             None if block_format::parse_name(name).is_some() => return Some(Self::Block),
             None if block_format::parse_temporary_name(name).is_some() => return Some(Self::NewBlock),
             None if block_format::parse_index_name(name).is_some() => return Some(Self::BlockIndex),
+            None if Group::of_name(name).is_some() => return Some(Self::BlockSummary),
             None => {}
         }
         match name {
@@ -163,10 +166,11 @@ impl Kind {
 
     /// Identifies a file by its first bytes, for when it was renamed.
     fn of_bytes(bytes: &[u8]) -> Option<Self> {
-        let kinds: [(&[u8], Self); 13] = [
+        let kinds: [(&[u8], Self); 14] = [
             (b"HWWALSEG", Self::Segment),
             (b"HWSBLOCK", Self::Block),
             (b"HWBI", Self::BlockIndex),
+            (b"HWBS", Self::BlockSummary),
             (b"HWSTRCKP", Self::Checkpoint),
             (b"HWMETCKP", Self::Checkpoint),
             (b"headwater-hard-state ", Self::HardState),
@@ -334,6 +338,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::Block => files::block(path, checkpoint.as_ref(), bytes, page),
         Kind::NewBlock => files::new_block(path, bytes, page),
         Kind::BlockIndex => files::block_index(path, &bytes, page),
+        Kind::BlockSummary => files::block_summary(&bytes, page),
         Kind::Checkpoint => checkpoint::checkpoint(disk, path, bytes, page),
         Kind::Replica => files::replica(path, &bytes, page),
         Kind::HardState => files::hard_state(path, &bytes, page),

@@ -133,6 +133,11 @@ impl Resources {
         self.budget.charged(Pool::ReadCache) > self.budget.capacity(Pool::ReadCache) / 2
     }
 
+    /// Whether the caches are close to [crowded](Self::is_cache_crowded).
+    pub(crate) fn is_cache_filling(&self) -> bool {
+        self.budget.charged(Pool::ReadCache) > self.budget.capacity(Pool::ReadCache) / 8 * 3
+    }
+
     /// While the caches exceed their capacity, cuts one store after the other down to an equal share.
     pub(crate) fn trim_caches(&self) {
         if !self.budget.is_full(Pool::ReadCache) {

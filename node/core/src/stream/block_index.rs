@@ -4,10 +4,12 @@
 //! Startup reads the index instead of the block, which is much faster. The index is derived from the block, so losing
 //! it costs time but no data (I-11).
 
-use self::subjects::Subjects;
+use std::ops::{Range, RangeInclusive};
+
+pub(super) use self::subjects::Subjects;
 use super::schedule;
 use super::state::StreamState;
-use super::{Outline, headers};
+use super::{BlockSummary, Live, Outline, headers};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::crc::crc32c;
 use crate::frame::{Frame, FrameKind, RecordFlags};
@@ -36,6 +38,17 @@ pub trait Rebuild {
     /// Reports a *hole*: unreadable frames in an R1 stream. Live messages that the rebuild does not receive are then
     /// treated as lost.
     fn hole(&mut self);
+    /// Which messages are live, if the rebuild takes summaries.
+    #[doc(hidden)]
+    fn live(&self) -> Option<&dyn Live> {
+        None
+    }
+    /// Adds whole blocks from their summary. Returns false if that is not enough, and the caller must pass their
+    /// indexes instead.
+    #[doc(hidden)]
+    fn summary(&mut self, _summary: &BlockSummary) -> bool {
+        false
+    }
 }
 
 /// A frame with messages.
@@ -52,11 +65,12 @@ pub struct FrameEntry {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct RecordEntry {
-    subject: u32,
-    headers_len: u32,
-    payload_len: u32,
-    crc: u32,
+pub(super) struct RecordEntry {
+    /// The number of its subject in the index.
+    pub(super) subject: u32,
+    pub(super) headers_len: u32,
+    pub(super) payload_len: u32,
+    pub(super) crc: u32,
 }
 
 /// The index of one block.
@@ -67,6 +81,8 @@ pub struct BlockIndex {
     /// The length of the file's valid data, all of which the index covers.
     valid_bytes: u64,
     frames: Vec<FrameEntry>,
+    /// The number of each frame's first record.
+    firsts: Vec<u32>,
     subjects: Subjects,
     /// The records of all frames, in order.
     records: Vec<RecordEntry>,
@@ -98,6 +114,7 @@ impl BlockIndexBuilder {
             block,
             valid_bytes: 0,
             frames: Vec::new(),
+            firsts: Vec::new(),
             subjects: Subjects::default(),
             records: Vec::new(),
             deadlines: Vec::new(),
@@ -116,6 +133,7 @@ impl BlockIndexBuilder {
         let entry = FrameEntry { offset, len: header.len, base_seq: header.base_seq, count: header.count };
         self.ordered &= self.index.frames.last().is_none_or(|last| entry.base_seq >= last.end());
         self.index.frames.push(entry);
+        self.index.firsts.push(self.index.records.len() as u32);
         for record in frame.records() {
             let number = self.index.records.len() as u32;
             if let Some(due) = headers::deadline(&record) {
@@ -191,6 +209,7 @@ impl BlockIndex {
     pub fn heap_bytes(&self) -> usize {
         let times = self.deadlines.capacity() + self.schedules.capacity();
         self.frames.capacity() * size_of::<FrameEntry>()
+            + self.firsts.capacity() * size_of::<u32>()
             + self.records.capacity() * size_of::<RecordEntry>()
             + times * size_of::<(u32, Timestamp)>()
             + self.subjects.heap_bytes()
@@ -203,11 +222,59 @@ impl BlockIndex {
 
     /// The outline of a message, if the block holds it.
     pub fn outline(&self, seq: StreamSeq) -> Option<Outline> {
+        self.number_of(seq).map(|number| self.outline_at(number))
+    }
+
+    /// The position in [`frames`](Self::frames) of the frame that holds a message.
+    #[doc(hidden)]
+    pub fn position_of(&self, seq: StreamSeq) -> Option<usize> {
         let nth = self.frames.partition_point(|frame| frame.end() <= seq);
-        let within = seq.get().checked_sub(self.frames.get(nth)?.base_seq.get())?;
-        let before: u64 = self.frames.iter().take(nth).map(|frame| u64::from(frame.count)).sum();
-        let number = usize::try_from(before + within).ok()?;
-        (number < self.records.len()).then(|| self.outline_at(number))
+        (self.frames.get(nth)?.base_seq <= seq).then_some(nth)
+    }
+
+    fn number_of(&self, seq: StreamSeq) -> Option<usize> {
+        let nth = self.position_of(seq)?;
+        Some(self.firsts[nth] as usize + (seq.get() - self.frames[nth].base_seq.get()) as usize)
+    }
+
+    /// From the first message to the last, if there is any.
+    pub(super) fn seqs(&self) -> Option<RangeInclusive<StreamSeq>> {
+        Some(self.frames.first()?.base_seq..=StreamSeq::new(self.frames.last()?.end().get() - 1))
+    }
+
+    pub(super) fn has_timers(&self) -> bool {
+        !self.deadlines.is_empty() || !self.schedules.is_empty()
+    }
+
+    pub(super) fn newest_id(&self) -> Option<Timestamp> {
+        self.newest_id
+    }
+
+    pub(super) fn subject(&self, number: u32) -> &[u8] {
+        self.subjects.get(number)
+    }
+
+    pub(super) fn subject_of(&self, seq: StreamSeq) -> Option<&[u8]> {
+        Some(self.subject(self.records[self.number_of(seq)?].subject))
+    }
+
+    /// The messages from `from` on, ascending.
+    pub(super) fn records_from(&self, from: StreamSeq) -> impl Iterator<Item = (StreamSeq, &RecordEntry)> {
+        let frames = self.frames.partition_point(|frame| frame.end() <= from)..self.frames.len();
+        self.records_of(frames).skip_while(move |(seq, _)| *seq < from)
+    }
+
+    /// The messages at or below `up_to`, descending.
+    pub(super) fn records_up_to(&self, up_to: StreamSeq) -> impl Iterator<Item = (StreamSeq, &RecordEntry)> {
+        let frames = 0..self.frames.partition_point(|frame| frame.base_seq <= up_to);
+        self.records_of(frames).rev().skip_while(move |(seq, _)| *seq > up_to)
+    }
+
+    fn records_of(&self, frames: Range<usize>) -> impl DoubleEndedIterator<Item = (StreamSeq, &RecordEntry)> {
+        self.frames[frames.clone()].iter().zip(&self.firsts[frames]).flat_map(|(frame, first)| {
+            let records = self.records[*first as usize..][..frame.count as usize].iter().enumerate();
+            records.map(|(nth, record)| (StreamSeq::new(frame.base_seq.get() + nth as u64), record))
+        })
     }
 
     /// The outline of the block's nth message. Panics unless `number` is below [`message_count`](Self::message_count).
@@ -297,6 +364,7 @@ impl BlockIndex {
         let newest_id = read.varint()?.checked_sub(1).map(Timestamp::new);
         let mut records_len = 0_usize;
         let mut frames = Vec::with_capacity(read.count()?);
+        let mut firsts = Vec::with_capacity(frames.capacity());
         let (mut end, mut next) = (0_u64, 0_u64);
         const FRAME: DecodeError = DecodeError::Unknown("block index: frame");
         for _ in 0..frames.capacity() {
@@ -306,6 +374,7 @@ impl BlockIndex {
             let count = read.varint()?;
             end = offset.checked_add(len).filter(|end| *end <= u64::from(u32::MAX)).ok_or(FRAME)?;
             next = base_seq.checked_add(count).filter(|_| (1..=u64::from(u32::MAX)).contains(&count)).ok_or(FRAME)?;
+            firsts.push(records_len as u32);
             records_len = records_len.saturating_add(count as usize);
             frames.push(FrameEntry {
                 offset: offset as u32,
@@ -337,7 +406,7 @@ impl BlockIndex {
         let deadlines = read_times(&mut read, records.len())?;
         let schedules = if version == VERSION { Vec::new() } else { read_times(&mut read, records.len())? };
         read.end()?;
-        Ok(Self { stream, block, valid_bytes, frames, subjects, records, deadlines, schedules, newest_id })
+        Ok(Self { stream, block, valid_bytes, frames, firsts, subjects, records, deadlines, schedules, newest_id })
     }
 }
 
@@ -358,6 +427,13 @@ fn read_times(read: &mut Reader<'_>, records: usize) -> Result<Vec<(u32, Timesta
     Ok(times)
 }
 
+impl StreamState {
+    /// Whether the duplicate window still has ids of blocks whose newest id has this time. Only the blocks hold them.
+    pub(super) fn needs_ids_from(&self, newest: Option<Timestamp>) -> bool {
+        newest.is_some_and(|newest| self.log_time.since_ns(newest) < self.settings.duplicate_window_ns)
+    }
+}
+
 impl Rebuild for StreamState {
     fn frame(&mut self, frame: &Frame) {
         self.rebuild(frame);
@@ -370,13 +446,10 @@ impl Rebuild for StreamState {
         let (Some(first), Some(last)) = (index.frames.first(), index.frames.last()) else {
             return true;
         };
-        // Message ids are not in the index, so a block whose ids are still in the duplicate window must be read.
-        let ids_matter =
-            index.newest_id.is_some_and(|newest| self.log_time.since_ns(newest) < self.settings.duplicate_window_ns);
         if index.stream != self.id
             || first.base_seq < counts.next
             || last.end() > self.last_seq.next()
-            || (ids_matter && readable)
+            || (readable && self.needs_ids_from(index.newest_id))
         {
             return false;
         }
@@ -385,13 +458,9 @@ impl Rebuild for StreamState {
         };
         counts.skip_to(first.base_seq);
         let mut slots = vec![None; index.subjects.len()];
-        let seqs = index
-            .frames
-            .iter()
-            .flat_map(|frame| (0..u64::from(frame.count)).map(|nth| StreamSeq::new(frame.base_seq.get() + nth)));
         let mut deadlines = index.deadlines.iter().peekable();
         let mut schedules = index.schedules.iter().peekable();
-        for (number, (record, seq)) in index.records.iter().zip(seqs).enumerate() {
+        for (number, (seq, record)) in index.records_of(0..index.frames.len()).enumerate() {
             let due = deadlines.next_if(|(of, _)| *of as usize == number);
             let fires = schedules.next_if(|(of, _)| *of as usize == number);
             if !self.is_live(seq) {

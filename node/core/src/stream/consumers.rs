@@ -283,8 +283,8 @@ impl StreamState {
     pub(super) fn find_backfill(&mut self, backfill: &mut Backfill, source: &Source<'_>) -> Result<(), Stop> {
         let Backfill { id, previous, selection } = backfill;
         let Some(state) = self.consumers.get(*id) else { return Ok(()) };
-        let seqs = source.run(|budget| {
-            selection.advance(&self.subjects, budget, |seq, subject, budget| {
+        let seqs = source.read_history(self.first_seq, |load, budget| {
+            self.advance_selection(selection, load, budget, |seq, subject, budget| {
                 budget.spend(2 + previous.as_slice().len() as u64);
                 state.is_backfill(seq)
                     || !(previous.matches(subject) || state.pending(seq).is_some() || state.is_exhausted(seq))

@@ -35,6 +35,7 @@ use super::consumers::ConsumerSet;
 use super::dedup::{DedupWindow, IdQueue};
 use super::digest::Digest;
 use super::headers;
+use super::history::HistoryReader;
 use super::limits::Settings;
 use super::origin::{Cursor, OriginId};
 use super::schedule::Schedules;
@@ -314,6 +315,7 @@ impl StreamState {
             deleted,
             digest: Digest::from_raw(head.digest),
             subjects: SubjectIndex::new(),
+            history: HistoryReader::default(),
             dedup: DedupWindow::default(),
             ttls: BTreeSet::new(),
             age_from,

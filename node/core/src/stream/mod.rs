@@ -25,11 +25,13 @@
 mod admission;
 mod apply;
 mod block_index;
+mod block_summary;
 mod command;
 mod consumers;
 mod dedup;
 mod digest;
 mod headers;
+mod history;
 mod image;
 mod in_flight;
 mod limits;
@@ -49,11 +51,15 @@ pub use admission::{
 };
 pub use apply::{Applied, Damaged, Outcome, Progress, Rejection, SeqRange, StreamEvent, Void};
 pub use block_index::{BlockIndex, BlockIndexBuilder, FrameEntry, FrameMessages, Rebuild};
+#[doc(hidden)]
+pub use block_summary::{BlockSummary, BlockSummaryBuilder, SummarizedBlock};
 pub use command::{
     BeginBody, Command, ConfigChange, DeleteMessage, Expire, ExpireListed, Purge, Remove, decode_command,
 };
 pub use consumers::StreamView;
 pub use dedup::DedupWindow;
+#[doc(hidden)]
+pub use history::{ClosedBlock, History, Load, Unavailable};
 pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, RestorePoint, Span};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
 pub use origin::{Advance, Cursor, Origin, OriginId, ReplacedSource};

@@ -10,7 +10,7 @@ use headwater_protocol::subject;
 use roaring::RoaringTreemap;
 
 use super::state::{StreamState, Summary};
-use super::{FRAME_COUNT_MAX, Live, Records};
+use super::{FRAME_COUNT_MAX, Live, Load, Records};
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::seq_set::SeqSet;
@@ -62,7 +62,7 @@ pub struct StreamCounts {
 
 impl StreamState {
     /// Whether the filters are known to cover every live message, so that a query can ignore them.
-    fn is_covered_by<F: AsRef<[u8]>>(&self, filters: &[F]) -> bool {
+    pub(super) fn is_covered_by<F: AsRef<[u8]>>(&self, filters: &[F]) -> bool {
         filters.is_empty()
             || filters.iter().any(|filter| is_everything(filter.as_ref()))
             || self.subjects.is_covered_by(filters)
@@ -85,6 +85,9 @@ impl StreamState {
     /// An estimate, in [`Budget`] units, of the most that a search or count of the matches from `from` on costs. A
     /// query that exceeds a slice should use [`select`](Self::select).
     pub fn query_cost<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
+        if self.is_cold(filters, from) {
+            return u64::MAX;
+        }
         let seqs = from.max(self.first_seq).get()..self.last_seq.get() + 1;
         // The common cases need no plan: one literal subject, or a reader at the end of the stream.
         let is_plain = filters.len() <= 1 && !filters.iter().any(|filter| subject::has_wildcards(filter.as_ref()));
@@ -96,7 +99,7 @@ impl StreamState {
 
     /// Runs one slice of a selection. The last slice returns the selected messages that are live then.
     pub fn select(&self, selection: &mut Selection, budget: &mut Budget) -> Option<RoaringTreemap> {
-        let mut found = selection.advance(&self.subjects, budget, |_, _, _| true)?;
+        let mut found = self.advance_selection(selection, Load::Start, budget, |_, _, _| true).ok()?;
         found.remove_range(..self.first_seq.get());
         found -= &self.deleted;
         Some(found)
@@ -146,7 +149,13 @@ impl StreamState {
 
     /// The lowest live message at or above `from` that any filter covers. An empty list covers all.
     pub fn next_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> Option<StreamSeq> {
-        if self.is_covered_by(filters) { self.next_live(from) } else { self.subjects.next_matching(filters, from) }
+        if self.is_covered_by(filters) {
+            self.next_live(from)
+        } else if self.is_cold(filters, from) {
+            self.matching_now(filters, from, 1).pop()
+        } else {
+            self.subjects.next_matching(filters, from)
+        }
     }
 
     /// The lowest `max` live messages at or above `from` that any filter covers, ascending. An empty list covers all.
@@ -154,23 +163,21 @@ impl StreamState {
         if self.is_covered_by(filters) {
             self.live_from(from).take(max).collect()
         } else {
-            self.subjects.matching_from(filters, from, max)
+            self.matching_now(filters, from, max)
         }
     }
 
     /// How many live messages at or above `from` any filter covers. An empty list covers all.
     pub fn count_matching<F: AsRef<[u8]>>(&self, filters: &[F], from: StreamSeq) -> u64 {
-        if self.is_covered_by(filters) {
-            self.live_count_from(from)
-        } else {
-            self.subjects.count_matching(filters, from)
-        }
+        if self.is_covered_by(filters) { self.live_count_from(from) } else { self.count_now(filters, from) }
     }
 
     /// The highest live message at or below `up_to` that any filter covers. An empty list covers all.
     pub fn last_matching<F: AsRef<[u8]>>(&self, filters: &[F], up_to: StreamSeq) -> Option<StreamSeq> {
         if self.is_covered_by(filters) {
             self.last_live_up_to(up_to)
+        } else if self.cold_end().is_some_and(|end| up_to.get() < end.get() - 1) {
+            self.last_now(filters, up_to)
         } else {
             self.subjects.last_matching(filters, up_to)
         }

@@ -79,6 +79,9 @@ impl StreamState {
             removals.ranges.extend(highest);
             (removals.notified, removals.is_unlisted) = (Default::default(), true);
         }
+        if self.cold_end().is_some_and(|end| seq < end) && seq > self.first_seq {
+            self.list_predecessor(seq, source)?;
+        }
         let subjects = self.subjects.subject_count();
         let records = source.records;
         let mut outline =
@@ -145,10 +148,11 @@ impl StreamState {
         if self.messages == 0 {
             self.first_seq = self.last_seq.next();
             self.deleted.clear();
-            return;
+            return self.subjects.starts_at(self.first_seq);
         }
         let next = self.first_seq.next();
         self.first_seq = self.next_live(next).unwrap_or(self.last_seq.next());
+        self.subjects.starts_at(self.first_seq);
         if self.first_seq > next {
             self.deleted.remove_range(..self.first_seq.get());
         }

@@ -8,6 +8,7 @@ use super::apply::Applying;
 use super::consumers::ConsumerSet;
 use super::dedup::DedupWindow;
 use super::digest::Digest;
+use super::history::HistoryReader;
 use super::image::RebuildCounts;
 use super::limits::Settings;
 use super::origin::{Cursor, OriginId};
@@ -51,6 +52,7 @@ pub struct StreamState {
 
     /// Derived, rebuilt from block frames.
     pub(super) subjects: SubjectIndex,
+    pub(super) history: HistoryReader,
     /// Derived and rebuilt from block frames, except for the ids of removed messages.
     pub(super) dedup: DedupWindow,
     /// Derived: when messages with a TTL are due.
@@ -120,6 +122,7 @@ impl StreamState {
             deleted: RoaringTreemap::new(),
             digest: Digest::default(),
             subjects: SubjectIndex::new(),
+            history: HistoryReader::default(),
             dedup: DedupWindow::default(),
             ttls: BTreeSet::new(),
             age_from: StreamSeq::ZERO,

@@ -112,7 +112,7 @@ impl SubjectListing {
     fn advance_pass(&mut self, index: &SubjectIndex, budget: &mut Budget) -> bool {
         let Self { filter, limit, bytes_max, pass, walk, total, lowest, bytes, offset: _ } = self;
         let filter = filter.as_slice();
-        walk.advance(index, filter, budget, |_, subject, seqs, budget| {
+        walk.advance(index, filter, budget, |slot, subject, seqs, budget| {
             if !covers_any(filter, subject) {
                 return true;
             }
@@ -134,8 +134,9 @@ impl SubjectListing {
                 Pass::Collect { start, skip, end } => {
                     if **start <= *subject && end.as_deref().is_none_or(|end| subject < end) {
                         budget.spend(INSERT_COST);
-                        *bytes += listed_bytes(subject, seqs.len());
-                        if let Some(former) = lowest.insert(subject.into(), seqs.len()) {
+                        let messages = seqs.len() + index.omitted_at(slot);
+                        *bytes += listed_bytes(subject, messages);
+                        if let Some(former) = lowest.insert(subject.into(), messages) {
                             *bytes -= listed_bytes(subject, former);
                         }
                         while (lowest.len() > limit.saturating_add(*skip)

@@ -8,20 +8,20 @@ use super::{covers_any, is_everything};
 pub(super) const LINEAR_MAX: usize = 16;
 
 #[derive(Debug)]
-pub(super) struct Matcher<'a, F> {
+pub(crate) struct Matcher<'a, F> {
     filters: &'a [F],
     tested: usize,
     set: Option<FilterSet<'a>>,
 }
 
 impl<'a, F: AsRef<[u8]>> Matcher<'a, F> {
-    pub(super) fn new(filters: &'a [F]) -> Self {
+    pub(crate) fn new(filters: &'a [F]) -> Self {
         let filters = if filters.iter().any(|filter| is_everything(filter.as_ref())) { &[] } else { filters };
         Self { filters, tested: 0, set: None }
     }
 
     /// Whether any filter covers the subject. An empty list covers every subject.
-    pub(super) fn covers(&mut self, subject: &[u8]) -> bool {
+    pub(crate) fn covers(&mut self, subject: &[u8]) -> bool {
         self.tested += 1;
         if self.filters.len().min(self.tested) <= LINEAR_MAX {
             return covers_any(self.filters, subject);

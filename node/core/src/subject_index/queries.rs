@@ -6,6 +6,7 @@ use std::collections::BinaryHeap;
 use std::ops::Range;
 
 use headwater_protocol::subject;
+use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
 use super::matcher::{LINEAR_MAX, Matcher};
@@ -110,9 +111,11 @@ impl SubjectIndex {
         let Some(wildcards) = self.wildcards_for(filters) else {
             return Wanted::Last.merge(self.sets(filters), &seqs).pop();
         };
-        let early = 0..seqs.end.min(wildcards.timeline.span().start);
+        let cold = 0..seqs.end.min(self.cold_end().map_or(0, StreamSeq::get));
+        let early = cold.end..seqs.end.min(wildcards.timeline.span().start);
         let late = self.search(wildcards, filters, &seqs, Wanted::Last).pop();
         late.or_else(|| Wanted::Last.merge(self.early_sets(filters, early.clone()), &early).pop())
+            .or_else(|| self.cold_end().and_then(|_| Wanted::Last.merge(self.sets(filters), &cold).pop()))
     }
 
     /// How many messages at or above `from` a filter covers.
@@ -140,7 +143,8 @@ impl SubjectIndex {
     /// The length of [`subjects_matching`](Self::subjects_matching), and up to `limit` of its items from `offset` on.
     /// Only those are sorted and copied.
     pub fn subjects_page(&self, filter: &[u8], offset: usize, limit: usize) -> (usize, SubjectCounts) {
-        let mut counts: Vec<_> = self.by_filter(filter).map(|(subject, seqs)| (subject, seqs.len())).collect();
+        let counts = self.by_filter(filter).map(|(subject, seqs)| (subject, seqs.len() + self.omitted(subject)));
+        let mut counts: Vec<_> = counts.collect();
         let total = counts.len();
         if (1..total).contains(&offset) {
             counts.select_nth_unstable(offset);
@@ -176,6 +180,21 @@ impl SubjectIndex {
             return Some(self.items(slots.into_iter()));
         }
         Some(self.items(Plan::new(self, &self.wildcards.as_ref()?.terms, filters).slots().into_iter()))
+    }
+
+    /// The slots of the subjects that the filters cover, unless finding them would visit more than `max`.
+    pub(super) fn matching_slots<F: AsRef<[u8]>>(&self, filters: &[F], max: usize) -> Option<RoaringBitmap> {
+        if are_literal(filters) {
+            let slots = filters.iter().filter_map(|filter| self.slot_of(filter.as_ref()));
+            return (filters.len() <= max).then(|| slots.collect());
+        }
+        let Some(wildcards) = &self.wildcards else {
+            let mut matcher = Matcher::new(filters);
+            let matches = |slot: &u32| self.slab.subject(*slot).is_some_and(|subject| matcher.covers(subject));
+            return (self.len as usize <= max).then(|| self.slab.allocated().filter(matches).collect());
+        };
+        let plan = Plan::new(self, &wildcards.terms, filters);
+        (plan.candidates() <= max).then(|| plan.slots())
     }
 
     fn items<'a>(&'a self, slots: impl Iterator<Item = u32> + 'a) -> Subjects<'a> {

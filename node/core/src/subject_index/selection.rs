@@ -2,7 +2,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use roaring::RoaringTreemap;
+use roaring::{RoaringBitmap, RoaringTreemap};
 
 use super::SubjectIndex;
 use super::matcher::Matcher;
@@ -45,7 +45,14 @@ pub struct Selection {
     /// The slot and sequence at which the last slice ended, if that was within a subject.
     paused_at: Option<(u32, u64)>,
     found: RoaringTreemap,
+    /// The slots whose selected message, if they have one, the index omits.
+    unresolved: RoaringBitmap,
+    /// The sequence at which the backward search for those continues, once it has begun.
+    searched_to: Option<StreamSeq>,
 }
+
+/// The filters, the remaining range and the result of a selection.
+type ColdPart<'a> = (&'a [Box<[u8]>], Range<u64>, &'a mut RoaringTreemap);
 
 impl Selection {
     /// Selects among `seqs`, which must not reach beyond the stream's last sequence. An empty list of filters covers
@@ -56,7 +63,8 @@ impl Selection {
             filters.push(b">".as_slice().into());
         }
         let seqs = seqs.start().get()..seqs.end().get().saturating_add(1);
-        Self { filters, seqs, per_subject, walk: None, paused_at: None, found: RoaringTreemap::new() }
+        let (found, unresolved) = (RoaringTreemap::new(), RoaringBitmap::new());
+        Self { filters, seqs, per_subject, walk: None, paused_at: None, found, unresolved, searched_to: None }
     }
 
     /// How many messages the slices so far have selected.
@@ -74,23 +82,63 @@ impl Selection {
         (self.found, self.walk, self.paused_at) = (found, None, None);
     }
 
-    /// Runs one slice. The last slice returns the messages that `accept` approved, some of which may have been removed
-    /// since.
+    /// What the caller needs to scan the start of the range itself, if that is cold. It then calls
+    /// [`skip_to`](Self::skip_to).
+    pub(crate) fn cold_part(&mut self, index: &SubjectIndex) -> Option<ColdPart<'_>> {
+        let end = index.cold_end().filter(|_| self.per_subject == PerSubject::All)?;
+        (self.seqs.start < self.seqs.end.min(end.get()))
+            .then(|| (&self.filters[..], self.seqs.clone(), &mut self.found))
+    }
+
+    pub(crate) fn skip_to(&mut self, next: StreamSeq) {
+        (self.seqs.start, self.walk, self.paused_at) = (next.get().min(self.seqs.end), None, None);
+    }
+
+    /// Selects the listed messages that `accept` approves, and returns whether that is complete.
     pub(crate) fn advance(
         &mut self,
         index: &SubjectIndex,
         budget: &mut Budget,
         accept: impl Fn(StreamSeq, &[u8], &mut Budget) -> bool,
-    ) -> Option<RoaringTreemap> {
+    ) -> bool {
         if self.walk.take_if(|walk| walk.is_stale(index)).is_some() {
-            self.paused_at = None;
+            (self.paused_at, self.unresolved, self.searched_to) = (None, RoaringBitmap::new(), None);
         }
-        let is_complete = match self.timeline_to_scan(index) {
+        match self.timeline_to_scan(index) {
             _ if self.seqs.is_empty() => true,
             Some(timeline) => self.scan(index, timeline, budget, accept),
             None => self.visit_subjects(index, budget, accept),
-        };
-        is_complete.then(|| std::mem::take(&mut self.found))
+        }
+    }
+
+    /// The cold sequence from which the caller has to search backward for the last messages of some subjects.
+    pub(crate) fn unresolved_up_to(&self, index: &SubjectIndex) -> Option<StreamSeq> {
+        let PerSubject::LastUpTo(up_to) = self.per_subject else { return None };
+        let up_to = self.searched_to.unwrap_or(up_to).min(StreamSeq::new(index.cold_end()?.get() - 1));
+        (!self.unresolved.is_empty() && up_to.get() >= self.seqs.start).then_some(up_to)
+    }
+
+    pub(crate) fn is_unresolved(&self, index: &SubjectIndex, subject: &[u8]) -> bool {
+        index.slot_of(subject).is_some_and(|slot| self.unresolved.contains(slot))
+    }
+
+    /// The search has found a subject's last message, which is selected if `accepted` is set.
+    pub(crate) fn resolve(&mut self, index: &SubjectIndex, subject: &[u8], accepted: Option<StreamSeq>) {
+        if index.slot_of(subject).is_some_and(|slot| self.unresolved.remove(slot)) {
+            self.found.extend(accepted.map(StreamSeq::get).filter(|seq| self.seqs.contains(seq)));
+        }
+    }
+
+    /// The search continues at `rest`, or has ended.
+    pub(crate) fn resolved_above(&mut self, rest: Option<StreamSeq>) {
+        self.searched_to = rest;
+        if rest.is_none() {
+            self.unresolved.clear();
+        }
+    }
+
+    pub(crate) fn take_found(&mut self) -> RoaringTreemap {
+        std::mem::take(&mut self.found)
     }
 
     /// The timeline, if it has the whole range in fewer rows than a walk would cost.
@@ -131,10 +179,15 @@ impl Selection {
         budget: &mut Budget,
         accept: impl Fn(StreamSeq, &[u8], &mut Budget) -> bool,
     ) -> bool {
-        let Self { filters, seqs, per_subject, walk, paused_at, found } = self;
+        let Self { filters, seqs, per_subject, walk, paused_at, found, unresolved, searched_to: _ } = self;
         // A subject that was added since the start has no message in the range.
         walk.get_or_insert_default().advance(index, filters, budget, |slot, subject, set, budget| {
-            let Some(bounds) = per_subject.bounds(set) else { return true };
+            let Some(bounds) = per_subject.bounds(set) else {
+                if matches!(*per_subject, PerSubject::LastUpTo(up_to) if index.may_omit_up_to(slot, up_to)) {
+                    unresolved.insert(slot);
+                }
+                return true;
+            };
             let resumed = paused_at.take().filter(|(paused, _)| *paused == slot).map_or(0, |(_, seq)| seq);
             let first = set.next_from(StreamSeq::new(bounds.start.max(seqs.start).max(resumed)));
             let end = bounds.end.min(seqs.end);

@@ -117,6 +117,11 @@ impl Slab {
         self.subject(slot).map_or(0, hash::seeded)
     }
 
+    /// No slot from this one on has a subject.
+    pub(super) fn end(&self) -> u32 {
+        self.pieces.last().map_or(0, |last| ((self.pieces.len() - 1) * PIECE + last.len()) as u32)
+    }
+
     /// The slots that may have a subject, ascending.
     pub(super) fn allocated(&self) -> impl Iterator<Item = u32> {
         self.pieces.iter().enumerate().flat_map(|(at, piece)| (at * PIECE) as u32..(at * PIECE + piece.len()) as u32)

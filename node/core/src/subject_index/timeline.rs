@@ -88,6 +88,19 @@ impl Timeline {
         }
     }
 
+    /// Removes the rows below `end`, and starts the timeline there.
+    pub(super) fn remove_below(&mut self, end: u64) {
+        self.span = self.span.start.max(end)..self.span.end.max(end);
+        self.tail.retain(|row| row.seq >= end);
+        self.chunks.drain(..self.chunk_of(end).unwrap_or(0));
+        let Some((_, chunk)) = self.chunks.front_mut() else { return };
+        let below: Vec<Row> = chunk.rows(EVERY_ROW, Some(0..end)).into_iter().flatten().collect();
+        below.iter().for_each(|row| chunk.remove(row.seq));
+        if chunk.live_len() == 0 {
+            self.chunks.pop_front();
+        }
+    }
+
     /// Repacks a chunk without its removed rows, together with the neighbours that fit.
     fn compact(&mut self, at: usize, slab: &Slab) {
         let mut len = self.chunks[at].1.live_len();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use headwater_core::durability::Durability;
 use headwater_core::frame::Frame;
 use headwater_core::ids::{Generation, LogPosition, StreamSeq, Timestamp};
-use headwater_core::stream::{BlockIndex, Lost, Rebuild, Settings, StreamState};
+use headwater_core::stream::{BlockIndex, BlockSummary, Live, Lost, Rebuild, Settings, StreamState};
 use headwater_raft::SnapshotHead;
 use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore};
 use headwater_storage::checkpoint::Checkpoint;
@@ -39,9 +39,26 @@ pub(crate) struct Loaded {
     pub(crate) replayed: Replayed,
 }
 
+impl Loaded {
+    fn attach(&mut self, env: &Env) {
+        self.store.attach(&env.wal.resources());
+        if env.host.allows_cold_messages() {
+            self.state.set_history(self.store.history());
+        }
+    }
+}
+
+/// How a replica is loaded.
+pub(crate) struct LoadOptions {
+    pub(crate) store: StoreOptions,
+    /// See [`Host::allows_cold_messages`](crate::ports::Host::allows_cold_messages).
+    pub(crate) allows_cold: bool,
+}
+
 /// Notes when the store has passed on the last of what its checkpoint covers. It reads the frames to replay after that.
 struct TimedRebuild<'a> {
     state: &'a mut StreamState,
+    allows_cold: bool,
     ended: Instant,
 }
 
@@ -60,12 +77,23 @@ impl Rebuild for TimedRebuild<'_> {
     fn hole(&mut self) {
         Rebuild::hole(&mut *self.state);
     }
+
+    fn live(&self) -> Option<&dyn Live> {
+        (self.allows_cold && !self.state.needs_whole_index()).then_some(&*self.state)
+    }
+
+    fn summary(&mut self, summary: &BlockSummary) -> bool {
+        let is_enough = self.state.rebuild_cold(summary);
+        self.ended = Instant::now();
+        is_enough
+    }
 }
 
-fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> StoreOptions {
+fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> LoadOptions {
     let log = if spec.is_replicated { StoreLog::Wal } else { StoreLog::Own };
     let last_stop = if unsynced_lost { LastStop::PowerLost } else { LastStop::PageCacheKept };
-    env.host.store_options(StoreOptions { cache_bytes_max: CACHE_BYTES, last_stop, ..StoreOptions::new(log) })
+    let store = StoreOptions { cache_bytes_max: CACHE_BYTES, last_stop, ..StoreOptions::new(log) };
+    LoadOptions { store: env.host.store_options(store), allows_cold: env.host.allows_cold_messages() }
 }
 
 /// Completes or rolls back an interrupted snapshot install, and loads the files. `unsynced_lost` says that writes which
@@ -93,7 +121,7 @@ pub(crate) fn recover(
         loaded => loaded?,
     };
     folders::drop_replaced(disk, dir).map_err(cleanup_failed)?;
-    loaded.store.attach(&env.wal.resources());
+    loaded.attach(env);
     Ok(loaded)
 }
 
@@ -119,7 +147,7 @@ pub(crate) fn install(env: &Env, spec: &ReplicaSpec, staged: &Path) -> io::Resul
         Err(_) => folders::roll_back(disk, dir)?,
     }
     let mut loaded = loaded.map_err(io::Error::other)?;
-    loaded.store.attach(&env.wal.resources());
+    loaded.attach(env);
     Ok(loaded)
 }
 
@@ -138,7 +166,7 @@ fn fresh(spec: &ReplicaSpec, created: Timestamp) -> StreamState {
 
 pub(crate) fn load(
     disk: &Arc<dyn Disk>,
-    options: StoreOptions,
+    LoadOptions { store: options, allows_cold }: LoadOptions,
     spec: &ReplicaSpec,
     dir: &Path,
     created: Timestamp,
@@ -149,10 +177,13 @@ pub(crate) fn load(
         Some(c) => StreamState::from_image(&c.state.image).map_err(|e| OpenError::Image(name(), e.to_string()))?,
         None => fresh(spec, created),
     };
-    let mut rebuild = TimedRebuild { state: &mut state, ended: Instant::now() };
+    let mut rebuild = TimedRebuild { state: &mut state, allows_cold, ended: Instant::now() };
     let (mut store, scan) =
         StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut rebuild)?;
     let read_time = rebuild.ended.elapsed();
+    if allows_cold {
+        state.set_history(store.history());
+    }
     let lost = state.finish_rebuild().map_err(|m| OpenError::Blocks {
         stream: name(),
         what: m.what,

@@ -19,7 +19,7 @@ use headwater_storage::disk::{Disk, SimDisk};
 
 use super::*;
 use crate::acks::Recipient;
-use crate::files::load::load;
+use crate::files::load::{LoadOptions, load};
 use crate::meter::Replayed;
 use crate::{AckTo, PublishOutcome};
 
@@ -46,7 +46,8 @@ impl Rig {
         };
         let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(SimDisk::new()), Path::new("/s"));
         disk.create_dir_all(dir).unwrap();
-        let loaded = load(&disk, StoreOptions::new(log), &spec, dir, NOW).unwrap();
+        let loaded =
+            load(&disk, LoadOptions { store: StoreOptions::new(log), allows_cold: true }, &spec, dir, NOW).unwrap();
         let phase = PhaseLatch::new(&RecoveryPlan::Replay { from: LogIndex::new(0) }, LogIndex::new(0));
         let (health, charge) =
             (Health::new(phase, Losses::default()), MemoryBudget::unlimited().charge(Pool::Unflushed));

@@ -1,5 +1,6 @@
 //! Periodic work: the recovery phase, timers and cleanup.
 
+use headwater_core::budget::Budget;
 use headwater_core::consumer::Listeners;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Timestamp;
@@ -104,8 +105,21 @@ impl Machine {
         if self.health.has_unsaved_losses && !self.lifecycle.has_ended() {
             fx.push(Effect::SaveLosses);
         }
+        self.cool_history();
         self.store.release_idle();
         self.gate.shrink();
         fx.shrink();
+    }
+
+    /// Moves old messages out of the in-memory indexes, or the store's back in if the settings need that (ADR 66).
+    fn cool_history(&mut self) {
+        let Self { state, store, .. } = self;
+        if state.needs_whole_index() {
+            return store.warm();
+        }
+        state.cool(store.coolable_end().unwrap_or_default(), &mut Budget::slice());
+        if let Some(end) = state.cold_end() {
+            store.cool(end, state);
+        }
     }
 }

@@ -62,9 +62,10 @@ impl StreamStore {
         }
     }
 
-    /// Does nothing if no block holds the message.
+    /// Does nothing if no block holds the message. A cold block is taken to hold all of its range.
     pub(super) fn mark_erased(&mut self, seq: StreamSeq) {
-        let number = self.frame_of(seq).and_then(|frame| self.block_at(frame.block)).map(|block| block.number);
+        let block = self.frame_of(seq).and_then(|frame| self.block_at(frame.block));
+        let number = block.or_else(|| self.cold_block(seq)).map(|block| block.number);
         if let Some(block) = number.and_then(|number| self.block_mut(number)) {
             block.erased = Some(seq);
         }

@@ -12,6 +12,7 @@ use headwater_core::stream::Live;
 use super::format::HEADER_PAGE;
 use super::indexer::Indexer;
 use super::job::{Extent, FlushDone, FlushJob, FlushStage, FlushWant, OpenBlock, SyncMark};
+use super::rewrite::Rewrite;
 use super::roll::{DEFERRED_MAX, Deferral};
 use super::{Block, Pending, StoreLog, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
@@ -92,6 +93,8 @@ impl StreamStore {
             extent.deferral = Some(deferral);
         }
         let closed = checkpoint.as_ref().map_or_else(Vec::new, |checkpoint| self.take_closed(checkpoint));
+        let rewritten = rewrite.as_ref().map_or_else(Vec::new, Rewrite::blocks);
+        let summarize = live.and_then(|live| self.next_summary(live, &rewritten));
         let own = self.options.log == StoreLog::Own;
         let newest = self.blocks.iter().rev().find(|block| block.written > 0).map(|block| block.number);
         // The mark states only what is already synced, so it is true whichever of this job's writes survive a crash.
@@ -123,6 +126,7 @@ impl StreamStore {
             closed,
             rewrite,
             dead,
+            summarize,
             log,
             background: !own && want == FlushWant::Checkpoint,
         })
@@ -155,7 +159,9 @@ impl StreamStore {
 
     /// The closed blocks whose indexes the job of this checkpoint writes.
     fn take_closed(&mut self, checkpoint: &Checkpoint) -> Vec<(BlockExtent, Option<Indexer>)> {
-        let (newest, mut closed) = (checkpoint.blocks.last().map(|extent| extent.block), Vec::new());
+        let newest = checkpoint.blocks.last().map(|extent| extent.block);
+        let unindexed = self.closed.take_unindexed().into_iter().filter(|extent| checkpoint.blocks.contains(extent));
+        let mut closed: Vec<_> = unindexed.map(|extent| (extent, None)).collect();
         for block in self.blocks.iter_mut().filter(|block| !block.dead && !block.indexed) {
             if newest.is_some_and(|newest| block.number < newest) {
                 block.indexed = true;
@@ -215,6 +221,7 @@ impl StreamStore {
                 self.persisted = Some(persisted);
                 self.reclaimed(&removed, rewritten);
                 self.blocks.iter_mut().for_each(|block| block.may_have_index = block.indexed);
+                self.list_closed();
             }
             FlushStage::Failed(error) => {
                 // The store's other jobs still report, so `writing` and `syncing` stay as they are.

@@ -21,18 +21,7 @@ type Loading = Arc<OnceLock<Option<Loaded>>>;
 
 struct Loaded {
     index: BlockIndex,
-    /// The number of each frame's first record.
-    firsts: Vec<u32>,
     _charge: Charge,
-}
-
-impl Loaded {
-    fn outline(&self, seq: StreamSeq) -> Option<Outline> {
-        let frames = self.index.frames();
-        let nth = frames.partition_point(|frame| frame.base_seq <= seq).checked_sub(1)?;
-        let within = u32::try_from(seq.get() - frames[nth].base_seq.get()).ok().filter(|n| *n < frames[nth].count)?;
-        Some(self.index.outline_at((self.firsts[nth] + within) as usize))
-    }
 }
 
 #[derive(Default)]
@@ -72,7 +61,7 @@ impl StreamStore {
                 indexes.push((block.number, self.load_index(block)));
             }
         }
-        indexes.iter().find(|(number, _)| *number == current.number)?.1.get()?.as_ref()?.outline(seq)
+        indexes.iter().find(|(number, _)| *number == current.number)?.1.get()?.as_ref()?.index.outline(seq)
     }
 
     fn load_index(&self, block: &Block) -> Loading {
@@ -85,11 +74,8 @@ impl StreamStore {
             let index = index.filter(|index| index.is_of(stream, extent.block.get(), extent.valid_bytes));
             slot.get_or_init(|| {
                 let index = index?;
-                let firsts =
-                    index.frames().iter().scan(0, |next, frame| Some(std::mem::replace(next, *next + frame.count)));
-                let firsts: Vec<u32> = firsts.collect();
-                charge.set(index.heap_bytes() + size_of_val(firsts.as_slice()));
-                Some(Loaded { index, firsts, _charge: charge })
+                charge.set(index.heap_bytes());
+                Some(Loaded { index, _charge: charge })
             });
         });
         loading

@@ -6,13 +6,16 @@
 use std::io;
 use std::path::Path;
 
+use bytes::Bytes;
 use headwater_core::ids::StreamId;
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
 
 use super::format::{HEADER_PAGE, INDEX_EXTENSION, check_header, index_path, parse_name, path, stream_of};
+use super::open::{frame_at, next_frame_after};
 use super::scrub::{check_block, read_frames};
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, read_exact_at, read_file};
+use crate::envelope::FileError;
 
 /// Removes a file. A missing file is not an error.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
@@ -31,12 +34,57 @@ pub(super) fn write(disk: &dyn Disk, blocks_dir: &Path, extent: BlockExtent, ind
 
 /// Reads a block back and writes its index.
 pub(crate) fn build(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> io::Result<()> {
+    let index = gather(disk, blocks_dir, stream, extent).map_err(|error| match error {
+        FileError::Io { op: "open", source, .. } => source,
+        error => io::Error::other(error),
+    })?;
+    index.map_or(Ok(()), |index| write(disk, blocks_dir, extent, &index))
+}
+
+/// Reads a block. `None` if its sequences do not ascend.
+fn gather(
+    disk: &dyn Disk,
+    blocks_dir: &Path,
+    stream: StreamId,
+    extent: BlockExtent,
+) -> Result<Option<BlockIndex>, FileError> {
     let path = path(blocks_dir, extent.block);
-    let file = disk.open_read(&path)?;
+    let file = disk.open_read(&path).map_err(|error| FileError::io("open", &path, error))?;
     let mut index = BlockIndexBuilder::new(stream, extent.block.get());
-    read_frames(file.as_ref(), &path, stream, extent, &mut |offset, frame| index.add(offset as u32, frame))
-        .map_err(io::Error::other)?;
-    index.finish(extent.valid_bytes).map_or(Ok(()), |index| write(disk, blocks_dir, extent, &index))
+    read_frames(file.as_ref(), &path, stream, extent, &mut |offset, frame| index.add(offset as u32, frame))?;
+    Ok(index.finish(extent.valid_bytes))
+}
+
+/// The index of a block that a checkpoint lists, from the block itself.
+pub(super) fn read_block(
+    disk: &dyn Disk,
+    blocks_dir: &Path,
+    stream: StreamId,
+    extent: BlockExtent,
+) -> Result<BlockIndex, FileError> {
+    let damaged = |expected: String, found| FileError::damaged(&path(blocks_dir, extent.block), 0, expected, found);
+    match gather(disk, blocks_dir, stream, extent) {
+        Err(FileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+            Err(damaged(format!("a block of {} bytes", extent.valid_bytes), "no file"))
+        }
+        read => read?.ok_or_else(|| damaged("ascending sequences".into(), "another order")),
+    }
+}
+
+/// The index of the frames of a corrupt block that are still valid. `None` if the disk fails.
+pub(super) fn salvage(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
+    let mut bytes = match read_file(disk, &path(blocks_dir, extent.block)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => read.ok()?,
+    };
+    bytes.truncate(extent.valid_bytes as usize);
+    let (bytes, mut index) = (Bytes::from(bytes), BlockIndexBuilder::new(stream, extent.block.get()));
+    let mut next = Some(HEADER_PAGE);
+    while let Some(at) = next.filter(|at| *at < bytes.len() as u64) {
+        let frame = frame_at(&bytes, at as usize, stream).ok().inspect(|frame| index.add(at as u32, frame));
+        next = frame.map(|frame| at + frame.bytes().len() as u64).or_else(|| next_frame_after(&bytes, at, stream));
+    }
+    index.finish(extent.valid_bytes)
 }
 
 /// Verifies the closed block file `path`, which came from another replica, and writes its index.

@@ -4,7 +4,7 @@
 //! ```text
 //!   stage 1  write extents ──▶ sync blocks, if wanted ──▶ Stored
 //!   stage 2  WAL synced up to applied ──▶ blocks compacted ──▶ checkpoint published
-//!            ──▶ dead blocks removed, closed ones indexed ──▶ Persisted
+//!            ──▶ dead blocks removed, closed ones indexed and summarized ──▶ Persisted
 //! ```
 //!
 //! A job that *overlaps* reports `Stored` twice if it syncs: once after the write, and again after the sync. The store's
@@ -27,6 +27,7 @@ use super::format::{index_path, mark, path};
 use super::indexer::Indexer;
 use super::rewrite::{Rewrite, Rewritten};
 use super::roll::{Deferral, DeferredRolls};
+use super::summaries::{self, Group, Summarize};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskFile};
 use crate::wal::WalFailure;
@@ -187,6 +188,7 @@ pub struct FlushJob {
     /// Blocks to compact or merge.
     pub(super) rewrite: Option<Rewrite>,
     pub(crate) dead: Vec<BlockNumber>,
+    pub(crate) summarize: Option<Summarize>,
     /// The group whose WAL entries must be synced first; `None` for R1 streams, which have one replica and no group.
     pub(crate) log: Option<GroupId>,
     /// No publisher waits for its sync, which therefore runs on the flusher's checkpoint thread.
@@ -356,6 +358,10 @@ impl FlushJob {
         }
         let file = Checkpoint::path(&self.stream_dir);
         checkpoint.publish(disk, &self.stream_dir).map_err(|error| FlushError::io("publish", &file, &error))?;
+        for blocks in self.dead.chunk_by(|a, b| Group::of(*a) == Group::of(*b)) {
+            // The next open removes a summary whose blocks have changed.
+            let _best_effort = summaries::remove(disk, &self.blocks_dir, Group::of(blocks[0]));
+        }
         for block in &self.dead {
             for path in [index_path(&self.blocks_dir, *block), path(&self.blocks_dir, *block)] {
                 // The directory is not synced: if a crash revives the file, the checkpoint does not list it, and the
@@ -369,6 +375,9 @@ impl FlushJob {
                 Some(index) => super::index::write(disk, &self.blocks_dir, *extent, &index),
                 None => super::index::build(disk, &self.blocks_dir, self.stream, *extent),
             };
+        }
+        if let Some(summarize) = &self.summarize {
+            summarize.run(disk, &self.blocks_dir, self.stream);
         }
         Ok(rewritten)
     }

@@ -76,6 +76,11 @@ impl Loads {
         self.has_failed |= error.is_some();
         self.finished.truncate(FINISHED_MAX - 1);
         self.finished.push_front(Finished { target, tick, error: error.map(Box::new) });
+        self.interrupt()
+    }
+
+    /// Ends every [`PendingRead`]. Returns the tasks to wake.
+    pub(super) fn interrupt(&mut self) -> Vec<Waker> {
         self.finished_count += 1;
         std::mem::take(&mut self.waiting)
     }

@@ -1,7 +1,7 @@
 //! Opens a block store after a stop or crash, and rebuilds its in-memory index.
 //!
 //! The checkpoint says which blocks, and how much of each, belong to the stream. Closed blocks are loaded from their
-//! index files if possible; other blocks are read and verified frame by frame. What follows the checkpoint is truncated
+//! summaries (`cold.rs`) or index files if possible; other blocks are read and verified frame by frame. What follows the checkpoint is truncated
 //! for a replicated stream, which replays it from the WAL. An R1 stream, which has one replica and does not use the
 //! WAL, replays those frames themselves. It truncates only a *torn tail*, the remains of an interrupted write;
 //! `classify_bad_frame` has the rule. Before that, it finishes the rolls that were deferred (`roll.rs`).
@@ -19,20 +19,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use hashbrown::HashMap;
 use headwater_core::frame::{FRAME_LEN_MAX, Frame, FrameError, HEADER_LEN, VERSION};
 use headwater_core::ids::{LogIndex, StreamId};
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild};
 
 use super::format::{
-    HEADER_PAGE, check_header, header, index_path, marked, parse_index_name, parse_name, parse_temporary_name, path,
-    temporary_path,
+    HEADER_PAGE, check_header, header, marked, parse_index_name, parse_name, parse_temporary_name, path, temporary_path,
 };
 use super::job::SyncMark;
 use super::roll::Recovery;
 use super::scrub::{read_frames, scrub_block};
+use super::summaries::Group;
 use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
-use crate::disk::{Disk, read_exact_at, read_file};
+use crate::disk::{Disk, DiskEntry, read_exact_at, read_file};
 use crate::envelope::FileError;
 use crate::wal::LastStop;
 use crate::wal::record::{u32_at, u64_at};
@@ -104,7 +105,8 @@ impl StreamStore {
         let listed = checkpoint.map_or(&[][..], |checkpoint| &checkpoint.blocks);
         let applied = checkpoint.map(|checkpoint| checkpoint.state.applied.index);
         let disk = store.disk.as_ref();
-        let (mut files, mut temporary) = (list(disk, &blocks_dir)?, list_by(disk, &blocks_dir, parse_temporary_name)?);
+        let entries = disk.list(&blocks_dir).map_err(|error| FileError::io("list", &blocks_dir, error))?;
+        let (mut files, mut temporary) = (numbers(&entries, parse_name), numbers(&entries, parse_temporary_name));
         if store.options.log == StoreLog::Own {
             let (checkpointed, last_stop) = (listed.last().copied(), store.options.last_stop);
             Recovery { disk, blocks_dir: &blocks_dir, stream, checkpointed, last_stop }
@@ -114,9 +116,10 @@ impl StreamStore {
         // Read everything before removing or truncating any block.
         let mut tail = None;
         if let Some((newest, closed)) = listed.split_last() {
-            for extent in closed {
-                store.adopt_closed(*extent, rebuild)?;
-            }
+            let lens: HashMap<_, _> = entries.iter().filter_map(|e| Some((parse_name(&e.name)?, e.len))).collect();
+            let is_whole = |extent: &BlockExtent| lens.get(&extent.block) >= Some(&extent.valid_bytes);
+            store.adopt_all_closed((closed, *newest), &is_whole, rebuild)?;
+            store.list_closed();
             tail = Some(store.adopt(*newest, &mut |_, scanned| scanned.pass_to(rebuild))?);
         }
         let last = listed.last().map(|extent| extent.block);
@@ -128,7 +131,8 @@ impl StreamStore {
             .iter()
             .copied()
             .filter(|block| {
-                last.is_some_and(|last| *block < last) && !listed.iter().any(|extent| extent.block == *block)
+                last.is_some_and(|last| *block < last)
+                    && listed.binary_search_by_key(block, |extent| extent.block).is_err()
             })
             .collect();
         let mut changes = Changes { remove: unlisted, temporary, cut: None };
@@ -144,7 +148,7 @@ impl StreamStore {
             // Removing blocks and purging the WAL rely on this checkpoint, whose rename may not be durable yet.
             store.disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?;
         }
-        store.apply_changes(&changes)?;
+        store.apply_changes(&changes, &entries)?;
         let reached = scan.replay.last().map(|frame| frame.index).or(applied);
         store.accepted = reached;
         store.stored = reached;
@@ -159,8 +163,12 @@ impl StreamStore {
     }
 
     /// Loads a closed block from its index. Without an index, reads the block and writes one.
-    fn adopt_closed(&mut self, extent: BlockExtent, rebuild: &mut dyn Rebuild) -> Result<(), FileError> {
-        let index = super::index::load(self.disk.as_ref(), &self.blocks_dir, self.stream, extent);
+    pub(super) fn adopt_closed(
+        &mut self,
+        extent: BlockExtent,
+        index: Option<BlockIndex>,
+        rebuild: &mut dyn Rebuild,
+    ) -> Result<(), FileError> {
         let has_index = index.is_some();
         match index.filter(|index| rebuild.block(index, true)).or_else(|| self.index_of_damaged(extent, rebuild)) {
             Some(index) => {
@@ -457,18 +465,22 @@ impl StreamStore {
         }
     }
 
-    /// Removes leftover blocks and stale indexes, and truncates and syncs the newest block. Durable on return.
-    fn apply_changes(&self, changes: &Changes) -> Result<(), FileError> {
+    /// Removes leftover blocks and stale indexes and summaries among `entries`, and truncates and syncs the newest
+    /// block. Durable on return.
+    fn apply_changes(&self, changes: &Changes, entries: &[DiskEntry]) -> Result<(), FileError> {
         let Changes { remove, temporary, cut } = changes;
         // Newest first, so that a process that is killed here leaves no gap.
         let temporary = temporary.iter().rev().map(|block| temporary_path(&self.blocks_dir, *block));
         for path in temporary.chain(remove.iter().map(|block| path(&self.blocks_dir, *block))) {
             self.disk.remove(&path).map_err(|error| FileError::io("remove", &path, error))?;
         }
-        for block in list_indexes(self.disk.as_ref(), &self.blocks_dir)? {
-            if self.block(block).is_none_or(|listed| listed.number != block || !listed.indexed) {
-                let path = index_path(&self.blocks_dir, block);
-                self.disk.remove(&path).map_err(|error| FileError::io("remove", &path, error))?;
+        let is_unused = |block| self.block(block).is_none_or(|listed| listed.number != block || !listed.indexed);
+        for DiskEntry { name, .. } in entries {
+            if parse_index_name(name).is_some_and(is_unused)
+                || Group::of_name(name).is_some_and(|group| !self.groups.is_done(group))
+            {
+                let path = self.blocks_dir.join(name);
+                super::index::remove(&*self.disk, &path).map_err(|error| FileError::io("remove", &path, error))?;
             }
         }
         if let Some(Cut { path, len, unsynced: (at, bytes) }) = cut {
@@ -539,25 +551,11 @@ struct Changes {
     cut: Option<Cut>,
 }
 
-/// The numbers of the block files, ascending.
-pub(crate) fn list(disk: &dyn Disk, blocks_dir: &Path) -> Result<Vec<BlockNumber>, FileError> {
-    list_by(disk, blocks_dir, parse_name)
-}
-
-/// The numbers of the blocks that have an index file, ascending.
-fn list_indexes(disk: &dyn Disk, blocks_dir: &Path) -> Result<Vec<BlockNumber>, FileError> {
-    list_by(disk, blocks_dir, parse_index_name)
-}
-
-fn list_by(
-    disk: &dyn Disk,
-    blocks_dir: &Path,
-    number: fn(&str) -> Option<BlockNumber>,
-) -> Result<Vec<BlockNumber>, FileError> {
-    let entries = disk.list(blocks_dir).map_err(|error| FileError::io("list", blocks_dir, error))?;
+/// The blocks that these files belong to, ascending.
+fn numbers(entries: &[DiskEntry], number: fn(&str) -> Option<BlockNumber>) -> Vec<BlockNumber> {
     let mut blocks: Vec<BlockNumber> = entries.iter().filter_map(|entry| number(&entry.name)).collect();
     blocks.sort_unstable();
-    Ok(blocks)
+    blocks
 }
 
 /// The frame at `at`, fully checked.
@@ -578,7 +576,7 @@ pub(crate) fn frame_at(bytes: &Bytes, at: usize, stream: StreamId) -> Result<Fra
 }
 
 /// The offset of this stream's next valid frame after `offset`. Frames are not aligned.
-fn next_frame_after(bytes: &Bytes, offset: u64, stream: StreamId) -> Option<u64> {
+pub(super) fn next_frame_after(bytes: &Bytes, offset: u64, stream: StreamId) -> Option<u64> {
     let starts = (offset as usize + 1)..bytes.len().saturating_sub(HEADER_LEN);
     let is_frame = |at: &usize| {
         bytes[at + 8] == VERSION && u64_at(bytes, at + 16) == stream.get() && frame_at(bytes, *at, stream).is_ok()

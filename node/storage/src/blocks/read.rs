@@ -10,9 +10,10 @@ use std::sync::atomic::Ordering;
 
 use headwater_core::frame::{OwnedRecord, StoredRecord};
 use headwater_core::ids::StreamSeq;
-use headwater_core::stream::{Damaged, Outline, Records};
+use headwater_core::stream::{Damaged, Load, Outline, Records, Unavailable};
 
 use super::cache::FrameCache;
+use super::closed::LoadedIndex;
 use super::reader::{Loaded, Read, Scope};
 use super::{
     CACHED_BYTES_MAX, CACHED_PER_READ_BYTE, FramePlace, IndexedFrame, PendingRead, READ_AHEAD_BYTES, StreamStore, index,
@@ -22,9 +23,11 @@ use crate::disk::{allow_blocking, may_block};
 use crate::envelope::FileError;
 
 /// A message's location.
-#[derive(Clone, Copy)]
 struct Address {
-    /// The position of its frame in the index.
+    frame: IndexedFrame,
+    /// The index of its block, if that is cold.
+    cold: Option<Arc<LoadedIndex>>,
+    /// The position of its frame in that index, or else in the store's.
     position: usize,
     place: FramePlace,
     nth: u32,
@@ -72,7 +75,8 @@ impl Loaded {
 impl StreamStore {
     /// What to wait for, if [`Records::is_ready`] has returned false since the last call.
     pub fn take_pending_read(&self) -> Option<PendingRead> {
-        self.missed_after.take().map(|after| PendingRead { loads: Arc::clone(&self.reader.loads), after })
+        let after = self.missed_after.take().into_iter().chain(self.closed.take_missed()).min()?;
+        Some(PendingRead { loads: Arc::clone(&self.reader.loads), after })
     }
 
     /// The position in `frames` of the frame that has a message.
@@ -96,22 +100,42 @@ impl StreamStore {
         self.hole.borrow().as_ref().is_some_and(|(hole, _)| *hole == place)
     }
 
-    fn address_of(&self, seq: StreamSeq) -> Option<Address> {
-        let position = self.position_of(seq)?;
-        let frame = &self.frames[position];
-        Some(Address { position, place: self.locate(frame), nth: (seq.get() - frame.base_seq.get()) as u32 })
+    /// `None` if no block holds the message.
+    fn address_of(&self, seq: StreamSeq, load: Load) -> Result<Option<Address>, Unavailable> {
+        let (frame, cold, position) = if let Some(position) = self.position_of(seq) {
+            (self.frames[position], None, position)
+        } else if let Some(block) = self.cold_block(seq) {
+            let (loaded, _) = self.closed.index_at(seq, load)?;
+            let Some(position) = loaded.index.position_of(seq) else {
+                self.closed.report(&loaded);
+                return if loaded.damage.is_some() { Err(Unavailable::Failed) } else { Ok(None) };
+            };
+            (IndexedFrame::new(block.number.place(), &loaded.index.frames()[position]), Some(loaded), position)
+        } else {
+            return Ok(None);
+        };
+        let nth = (seq.get() - frame.base_seq.get()) as u32;
+        Ok(Some(Address { frame, cold, position, place: self.locate(&frame), nth }))
     }
 
     fn find(&self, seq: StreamSeq) -> Result<Option<Found>, Damaged> {
         if let Some(found) = self.current.borrow().as_ref().and_then(|loaded| loaded.find(seq)) {
             return Ok(Some(found));
         }
-        let Some(address) = self.address_of(seq) else { return Ok(None) };
+        let Some(address) = &self.address_of(seq, Load::Wait).map_err(|_| Damaged { seq })? else { return Ok(None) };
         let loaded = self.in_memory(address).or_else(|| self.or_report(address.place, || self.read_now(address, seq)));
         let loaded = loaded.ok_or(Damaged { seq })?;
         let found = loaded.find(seq).ok_or(Damaged { seq })?;
         self.set_current(address, loaded);
         Ok(Some(found))
+    }
+
+    /// The outline of a message in a cold block, which is about to be removed.
+    fn cold_outline(&self, seq: StreamSeq, load: Load) -> Option<Outline> {
+        let block = self.cold_block(seq)?;
+        let (loaded, _) = self.closed.index_at(seq, load).ok()?;
+        block.keep_samples(&loaded.summary);
+        loaded.index.outline(seq)
     }
 
     fn is_cacheable(&self, frame_len: u32) -> bool {
@@ -120,12 +144,12 @@ impl StreamStore {
 
     /// Remembers the frame or record that was used last. The node cannot evict it, so it is kept only while memory is
     /// plentiful.
-    fn set_current(&self, address: Address, loaded: Loaded) {
-        let keeps = self.is_cacheable(self.frames[address.position].len) && !self.reader.resources.is_cache_crowded();
+    fn set_current(&self, address: &Address, loaded: Loaded) {
+        let keeps = self.is_cacheable(address.frame.len) && !self.reader.resources.is_cache_crowded();
         self.current.replace(keeps.then_some(loaded));
     }
 
-    fn in_memory(&self, Address { place, nth, .. }: Address) -> Option<Loaded> {
+    fn in_memory(&self, &Address { place, nth, .. }: &Address) -> Option<Loaded> {
         match self.pending.binary_search_by_key(&place, |pending| pending.place) {
             Ok(found) => Some(Loaded::Frame(self.pending[found].frame.clone())),
             Err(_) => self.reader.cached(place, nth),
@@ -133,14 +157,15 @@ impl StreamStore {
     }
 
     /// The smallest read that yields a message.
-    fn plan_single(&self, Address { position, place, nth }: Address) -> Read {
-        let crc = self.block(place.block).and_then(|block| block.summary.records_crc(place.offset));
-        Read { place, frame: self.frames[position], scope: crc.map_or(Scope::Frame, |crc| Scope::Record(nth, crc)) }
+    fn plan_single(&self, &Address { frame, ref cold, place, nth, .. }: &Address) -> Read {
+        let summary = cold.as_ref().map(|loaded| &loaded.summary).or_else(|| Some(&self.block(place.block)?.summary));
+        let crc = summary.and_then(|summary| summary.records_crc(place.offset));
+        Read { place, frame, scope: crc.map_or(Scope::Frame, |crc| Scope::Record(nth, crc)) }
     }
 
     /// The read for a cache miss, with read-ahead if it continues a scan.
-    fn plan(&self, address: Address) -> Read {
-        let (first, mut scans) = (self.frames[address.position], self.scans.borrow_mut());
+    fn plan(&self, address: &Address) -> Read {
+        let (first, mut scans) = (address.frame, self.scans.borrow_mut());
         if !scans.note(first.block, first.approximate_span(address.nth)) || !self.is_cacheable(first.len) {
             return self.plan_single(address);
         }
@@ -148,13 +173,19 @@ impl StreamStore {
         let window = READ_AHEAD_BYTES.min(self.options.cache_bytes_max / 4) as u64;
         let limit = written.min(u64::from(first.offset) + window).max(u64::from(first.end()));
         let is_within = |frame: &IndexedFrame| frame.block == first.block && u64::from(frame.end()) <= limit;
-        let frames: Vec<IndexedFrame> = self.frames.range(address.position..).copied().take_while(is_within).collect();
+        let frames: Vec<IndexedFrame> = match &address.cold {
+            Some(loaded) => {
+                let entries = loaded.index.frames()[address.position..].iter();
+                entries.map(|entry| IndexedFrame::new(first.block, entry)).take_while(is_within).collect()
+            }
+            None => self.frames.range(address.position..).copied().take_while(is_within).collect(),
+        };
         scans.extend(frames.last().unwrap_or(&first).end());
         Read { place: address.place, frame: first, scope: Scope::Ahead(frames) }
     }
 
     /// Serves a miss for a caller that cannot try again later.
-    fn read_now(&self, address: Address, seq: StreamSeq) -> Result<Loaded, FileError> {
+    fn read_now(&self, address: &Address, seq: StreamSeq) -> Result<Loaded, FileError> {
         let read = self.plan(address);
         if may_block() {
             return self.reader.read(&read);
@@ -190,9 +221,26 @@ impl StreamStore {
         None
     }
 
+    /// As [`Records::is_ready`].
+    fn make_ready(&self, seq: StreamSeq) -> bool {
+        if self.current.borrow().as_ref().is_some_and(|loaded| loaded.seqs().contains(&seq.get())) {
+            return true;
+        }
+        let address = match self.address_of(seq, Load::Start) {
+            Ok(Some(address)) => address,
+            Err(Unavailable::Loading) => return false,
+            // The read reports the error.
+            Ok(None) | Err(_) => return true,
+        };
+        let address = &address;
+        let Some(loaded) = self.in_memory(address) else { return self.prefetch(address) };
+        self.set_current(address, loaded);
+        true
+    }
+
     /// Brings a message into memory without waiting, or starts to. Returns whether it can be read now.
-    fn prefetch(&self, address: Address) -> bool {
-        let Address { place, nth, .. } = address;
+    fn prefetch(&self, address: &Address) -> bool {
+        let Address { place, nth, .. } = *address;
         let loads = self.reader.loads.lock();
         let (finished_count, is_running) = (loads.finished_count(), loads.is_running(place, nth));
         if loads.has_just_finished(place, nth) || self.is_hole(place) {
@@ -214,7 +262,7 @@ impl StreamStore {
     /// A whole frame.
     #[cfg(test)]
     pub(super) fn load(&self, frame: &IndexedFrame) -> Option<headwater_core::frame::Frame> {
-        let address = self.address_of(frame.base_seq)?;
+        let address = &self.address_of(frame.base_seq, Load::Wait).ok()??;
         let read = Read { place: address.place, frame: *frame, scope: Scope::Frame };
         let whole = |loaded| if let Some(Loaded::Frame(frame)) = loaded { Some(frame) } else { None };
         whole(self.in_memory(address)).or_else(|| whole(self.or_report(read.place, || self.reader.read(&read))))
@@ -223,21 +271,16 @@ impl StreamStore {
 
 impl Records for StreamStore {
     fn is_ready(&self, seq: StreamSeq) -> bool {
+        let is_ready = self.make_ready(seq);
         if cfg!(debug_assertions)
-            && let Some(frame) = self.frame_of(seq)
+            && let Ok(Some(Address { frame, .. })) = self.address_of(seq, Load::Never)
         {
             // Compaction splits frames, so ranges overlap and must not shrink.
             let mut announced = self.announced.borrow_mut();
             let end = announced.entry(frame.base_seq).or_default();
             *end = (frame.base_seq.get() + u64::from(frame.count)).max(*end);
         }
-        if self.current.borrow().as_ref().is_some_and(|loaded| loaded.seqs().contains(&seq.get())) {
-            return true;
-        }
-        let Some(address) = self.address_of(seq) else { return true };
-        let Some(loaded) = self.in_memory(address) else { return self.prefetch(address) };
-        self.set_current(address, loaded);
-        true
+        is_ready
     }
 
     fn record(&self, seq: StreamSeq) -> Result<Option<OwnedRecord>, Damaged> {
@@ -257,22 +300,24 @@ impl Records for StreamStore {
     }
 
     fn is_damaged(&self, seq: StreamSeq) -> bool {
-        self.frame_of(seq).is_some_and(|indexed| self.is_hole(self.locate(indexed)))
+        match self.address_of(seq, Load::Never) {
+            Ok(address) => address.is_some_and(|address| self.is_hole(address.place)),
+            Err(why) => why == Unavailable::Failed,
+        }
     }
 
     fn resident_outline(&self, seq: StreamSeq) -> Option<Outline> {
-        if !self.has_large_messages {
-            return None;
-        }
-        self.block_at(self.frame_of(seq)?.block)?.summary.outline(seq)
+        let large = || self.block_at(self.frame_of(seq)?.block)?.summary.outline(seq);
+        self.cold_outline(seq, Load::Never).or_else(|| self.has_large_messages.then(large)?)
     }
 
     fn first_outline(&self, seq: StreamSeq) -> Option<Outline> {
-        self.resident_outline(seq).or_else(|| self.front_outline(seq))
+        self.resident_outline(seq).or_else(|| self.cold_block(seq).is_none().then(|| self.front_outline(seq))?)
     }
 
     fn outline(&self, seq: StreamSeq) -> Option<Outline> {
-        let block = self.locate(self.frame_of(seq)?).block;
+        let Some(frame) = self.frame_of(seq) else { return self.cold_outline(seq, Load::Wait) };
+        let block = self.locate(frame).block;
         let mut outlines = self.outlines.borrow_mut();
         if outlines.as_ref().is_none_or(|(known, _)| *known != block) {
             // The pool read this file when it found the damage.

@@ -28,8 +28,8 @@ const COPY_BELOW_BYTES: usize = 4 << 10;
 /// The part of a store that the pool shares. No lock is held during I/O.
 pub(crate) struct Reader {
     id: u64,
-    disk: Arc<dyn Disk>,
-    blocks_dir: PathBuf,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) blocks_dir: PathBuf,
     pub(super) resources: Arc<Resources>,
     caches: Mutex<Caches>,
     pub(super) loads: Arc<Mutex<Loads>>,

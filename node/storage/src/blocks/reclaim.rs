@@ -11,7 +11,8 @@ use headwater_core::stream::Live;
 
 use super::format::HEADER_PAGE;
 use super::rewrite::{Compacted, Replaced, Rewrite, Rewritten, Source};
-use super::{BLOCK_MESSAGES_MAX, Block, IndexedFrame, StreamStore, passes};
+use super::summaries::Group;
+use super::{BLOCK_MESSAGES_MAX, Block, StreamStore, passes};
 use crate::checkpoint::BlockNumber;
 
 /// Compaction must free at least this fraction of a full block.
@@ -28,7 +29,7 @@ const MERGED_MAX: usize = 64;
 pub(super) struct Usage {
     /// The block's length at that time.
     measured_len: u64,
-    messages: u64,
+    pub(super) messages: u64,
     /// Estimated length of the file after compaction.
     compacted_len: u64,
 }
@@ -37,7 +38,8 @@ impl Block {
     fn measure(&mut self, live: &dyn Live) {
         let messages = self.messages.map_or(0, |(first, last)| live.live_count(first..=last));
         if (self.usage.measured_len, self.usage.messages) != (self.len, messages) {
-            let compacted_len = HEADER_PAGE + self.summary.live_bytes(messages, live);
+            let samples = self.samples.get().map_or(self.summary.samples(), |samples| samples);
+            let compacted_len = HEADER_PAGE + self.summary.live_bytes(messages, samples, live);
             self.usage = Usage { measured_len: self.len, messages, compacted_len };
         }
     }
@@ -162,7 +164,7 @@ impl StreamStore {
 
     fn live_in(&self, block: &Block, live: &dyn Live) -> SeqSet {
         let Some((first, last)) = block.messages else { return SeqSet::Empty };
-        if last.get().saturating_sub(first.get()) < 4 * block.summary.held() {
+        if block.is_cold || last.get().saturating_sub(first.get()) < 4 * block.summary.held() {
             return live.live_seqs(first..=last);
         }
         // A merged block can span billions of sequences and hold a few.
@@ -209,6 +211,8 @@ impl StreamStore {
         self.blocks.retain(|block| gone.binary_search(&block.number).is_err());
         self.current.take();
         self.reader.forget(gone);
+        self.closed.forget(gone);
+        gone.iter().for_each(|block| self.groups.forget(Group::of(*block)));
     }
 
     /// From now on the messages of the `old` blocks are read from the new file.
@@ -218,14 +222,8 @@ impl StreamStore {
         let (len, place) = (extent.valid_bytes, extent.block.place());
         let usage = Usage { measured_len: len, messages: summary.held(), compacted_len: len };
         let mut block = Block { usage, indexed: true, ..Block::new(extent.block, len, len, summary) };
-        // Rotation inserts in the middle without a second copy of the index.
-        let later = self.frames.len() - self.frames.partition_point(|frame| frame.block < place);
-        self.frames.rotate_right(later);
-        for entry in &frames {
-            block.cover(entry);
-            self.frames.push_back(IndexedFrame::new(place, entry));
-        }
-        self.frames.rotate_left(later);
+        frames.iter().for_each(|entry| block.cover(entry));
+        self.insert_frames(place, &frames);
         self.blocks.insert(self.blocks.partition_point(|block| block.number < extent.block), block);
         // A message that was erased during the compaction has been copied.
         erased.into_iter().for_each(|seq| self.mark_erased(seq));

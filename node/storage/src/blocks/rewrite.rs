@@ -17,6 +17,7 @@ use headwater_core::stream::{BlockIndexBuilder, FrameEntry, FrameMessages};
 
 use super::format::{header, index_path, path};
 use super::scrub::read_frames;
+use super::summaries::{self, Group};
 use super::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, DiskFile};
@@ -68,9 +69,10 @@ pub struct Replaced {
 impl Replaced {
     /// Removes them. Blocking.
     pub fn remove(&self, disk: &dyn Disk) {
+        // The next start tries again.
         for block in &self.blocks {
+            let _best_effort = summaries::remove(disk, &self.blocks_dir, Group::of(*block));
             for path in [index_path(&self.blocks_dir, *block), path(&self.blocks_dir, *block)] {
-                // The next start tries again.
                 let _best_effort = disk.remove(&path);
             }
         }
@@ -87,9 +89,13 @@ impl Rewritten {
 }
 
 impl Rewrite {
+    pub(super) fn blocks(&self) -> Vec<BlockNumber> {
+        self.sources.iter().map(|source| source.extent.block).collect()
+    }
+
     /// Writes and syncs the new file, with its index.
     pub(super) fn run(&self, disk: &dyn Disk, blocks_dir: &Path, stream: StreamId) -> Rewritten {
-        let old: Vec<BlockNumber> = self.sources.iter().map(|source| source.extent.block).collect();
+        let old = self.blocks();
         let written = self.write(disk, blocks_dir, stream, old[0]).map(Box::new);
         if written.is_err() {
             // Whatever is left of it is removed by the next start.

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use headwater_core::frame::{HEADER_LEN, RecordsCrc};
 use headwater_core::ids::{StreamSeq, Timestamp};
-use headwater_core::stream::{FrameEntry, FrameMessages, Live, Outline};
+use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Live, Outline};
 
 /// A frame up to this size is always read whole: one read is cheaper than three.
 const SMALL_FRAME_BYTES: u32 = 2 << 10;
@@ -16,7 +16,7 @@ const LARGE_MESSAGE_BYTES: u64 = 32 << 10;
 /// points.
 const SAMPLES_PER_BLOCK: u64 = 512;
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct LargeMessage {
     seq: StreamSeq,
     deadline: Option<Timestamp>,
@@ -27,7 +27,7 @@ struct LargeMessage {
     crc: u32,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Summary {
     /// Messages in the file, removed ones included.
     held: u64,
@@ -46,6 +46,32 @@ pub(super) struct Summary {
 impl Summary {
     pub(super) fn new(block_bytes_max: u64) -> Self {
         Self { sample_bytes: (block_bytes_max / SAMPLES_PER_BLOCK).max(1), ..Self::default() }
+    }
+
+    pub(super) fn of(index: &BlockIndex, block_bytes_max: u64) -> Self {
+        let mut summary = Self::new(block_bytes_max);
+        index.frame_messages().for_each(|messages| summary.add(&messages));
+        summary
+    }
+
+    /// For a cold block: the number of its messages and the bytes of their frames.
+    pub(super) fn of_totals(held: u64, bytes: u64) -> Self {
+        Self { held, bytes, ..Self::default() }
+    }
+
+    pub(super) fn without_details(&self) -> Self {
+        Self::of_totals(self.held, self.bytes)
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.samples.capacity() * size_of::<StreamSeq>()
+            + self.records_crcs.capacity() * size_of::<(u32, RecordsCrc)>()
+            + self.large.capacity() * size_of::<LargeMessage>()
+            + self.subjects.capacity()
+    }
+
+    pub(super) fn samples(&self) -> &[StreamSeq] {
+        &self.samples
     }
 
     /// Adds the block's next frame.
@@ -134,16 +160,17 @@ impl Summary {
     }
 
     /// Estimates the bytes that compaction would keep, given that `left` messages are live. Exact for none and for all.
-    pub(super) fn live_bytes(&self, left: u64, live: &dyn Live) -> u64 {
+    /// Without samples, all messages count as equally long.
+    pub(super) fn live_bytes(&self, left: u64, samples: &[StreamSeq], live: &dyn Live) -> u64 {
         if left == 0 {
             return 0;
         }
         if left >= self.held {
             return self.bytes;
         }
-        // The first sample is at byte 0, so a block with messages has one.
-        let hits = self.samples.iter().filter(|seq| live.includes(**seq)).count();
-        let sampled = self.bytes * hits as u64 / self.samples.len() as u64;
+        let hits = samples.iter().filter(|seq| live.includes(**seq)).count() as u64;
+        let (part, whole) = if samples.is_empty() { (left, self.held) } else { (hits, samples.len() as u64) };
+        let sampled = self.bytes.saturating_mul(part) / whole;
         // At worst every run of live messages needs a new frame header.
         sampled + HEADER_LEN as u64 * left.min(self.held - left)
     }

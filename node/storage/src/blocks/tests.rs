@@ -17,6 +17,7 @@ use crate::checkpoint::{Checkpoint, CheckpointImage};
 use crate::disk::{Fault, SimDisk};
 
 mod behaviour;
+mod cold;
 mod crash;
 mod damage;
 mod erasure;

@@ -10,7 +10,7 @@ use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::StreamId;
 use headwater_core::loss::Loss;
 use headwater_core::recovery::Doubts;
-use headwater_core::stream::BlockIndex;
+use headwater_core::stream::{BlockIndex, BlockSummary};
 
 use super::{Page, chain};
 use crate::arrivals;
@@ -95,6 +95,19 @@ pub(super) fn block_index(path: &Path, bytes: &[u8], page: &mut Page) {
     let named = path.file_name().and_then(|name| format::parse_index_name(&name.to_string_lossy()));
     if named.is_some_and(|named| named.get() != block) {
         page.line("  not used: it belongs to another block");
+    }
+}
+
+pub(super) fn block_summary(bytes: &[u8], page: &mut Page) {
+    match BlockSummary::decode(bytes) {
+        Ok(summary) => page.line(&format!(
+            "  summarizes {} of stream {}: {}, {}",
+            counted(summary.blocks().len(), "block"),
+            summary.stream(),
+            counted(summary.messages() as usize, "live message"),
+            counted(summary.subject_count(), "subject")
+        )),
+        Err(error) => page.line(&format!("  not used: {error}; the next start reads the indexes")),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::super::state::ConsumerState;
 use super::super::view::{MessageView, Readable};
+use super::cursor::Stall;
 use super::requests::Ending;
 use super::turn::Decided;
 use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction};
@@ -150,7 +151,13 @@ impl ConsumerPump {
         if config.tracks_acks() && ack_pending >= self.ack_pending_max(config) {
             return None;
         }
-        Some((self.cursor.peek(state, view)?, Source::New))
+        let next = self.cursor.peek(state, view);
+        match self.cursor.stall.take() {
+            Some(Stall::Yield) => self.backlog = true,
+            Some(Stall::Read) => self.awaits_read = true,
+            None => {}
+        }
+        Some((next?, Source::New))
     }
 
     fn take_message(&mut self, seq: StreamSeq, source: Source) {

@@ -39,6 +39,15 @@ impl Initial {
     }
 }
 
+/// Why a cursor in cold messages has not found the next match yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Stall {
+    /// It needs another turn.
+    Yield,
+    /// The store has to finish a read first.
+    Read,
+}
+
 /// Walks forward over matching messages. Up to `initial_through`, it walks a list instead.
 #[derive(Debug)]
 pub(super) struct Cursor {
@@ -58,6 +67,8 @@ pub(super) struct Cursor {
     last_stored: Option<StreamSeq>,
     /// The consumer's backfill is delivered first. Its messages before this sequence are already assigned.
     backfill_next: StreamSeq,
+    /// Set if [`Self::peek`] has returned `None` although there are matches.
+    pub(super) stall: Option<Stall>,
 }
 
 impl Cursor {
@@ -75,6 +86,7 @@ impl Cursor {
             counted: None,
             last_stored: None,
             backfill_next: StreamSeq::FIRST,
+            stall: None,
         }
     }
 
@@ -93,13 +105,18 @@ impl Cursor {
     }
 
     /// Does a slice of the work that makes [`Self::peek`] and [`Self::pending`] cheap, and returns whether they are.
+    /// If not, and the budget is not spent, the store has to finish a read first.
     pub(super) fn prepare(&mut self, state: &ConsumerState, view: &dyn MessageView, budget: &mut Budget) -> bool {
         let Some(stream) = view.stream() else { return true };
         loop {
             if self.listing.is_none() {
                 self.listing = self.next_listing(state, stream, view.next_seq(), budget).map(Box::new);
             }
-            let Some((selection, through)) = self.listing.as_deref_mut() else { return true };
+            let Some((selection, through)) = self.listing.as_deref_mut() else {
+                let through = self.tail_start();
+                let Counted { count, through } = self.counted.get_or_insert(Counted { count: 0, through });
+                return stream.count_cold(state.config().filters.as_slice(), (count, through), budget);
+            };
             self.counted = None;
             let Some(mut seqs) = stream.select(selection, budget) else { return false };
             if let Some(earlier) = self.initial.take() {
@@ -126,6 +143,9 @@ impl Cursor {
             return (through <= last).then(|| (lasts(), through));
         }
         let from = self.tail_start();
+        if stream.is_cold(filters, from) {
+            return None;
+        }
         let cost = stream.query_cost(filters, from);
         if budget.fits(cost) || last < from {
             budget.spend(cost);
@@ -168,7 +188,16 @@ impl Cursor {
             self.next = self.next.max(view.next_seq());
             return;
         }
-        self.ahead = view.matching_from(&state.config().filters, self.next, left.min(self.ahead_max)).into();
+        let (filters, max) = (&state.config().filters, left.min(self.ahead_max));
+        if let Some(stream) = view.stream().filter(|stream| stream.is_cold(filters.as_slice(), self.next)) {
+            match stream.find_cold(filters.as_slice(), self.next, max, &mut Budget::slice()) {
+                Some((found, next)) if found.is_empty() => (self.next, self.stall) = (next, Some(Stall::Yield)),
+                Some((found, _)) => self.ahead = found.into(),
+                None => self.stall = Some(Stall::Read),
+            }
+        } else {
+            self.ahead = view.matching_from(filters, self.next, max).into();
+        }
         self.ahead_max = (self.ahead.len() * 2).clamp(AHEAD_MIN, AHEAD_MAX);
     }
 

@@ -349,7 +349,8 @@ impl ConsumerPump {
     /// When [`Self::poll`] has something to do without further input; [`Timestamp::ZERO`] is "at once".
     pub fn next_deadline(&self, state: &ConsumerState) -> Option<Timestamp> {
         let state = self.state(state);
-        if !self.arrivals.is_empty() || self.in_flight.refused || self.is_counting {
+        let can_continue = if self.is_counting { !self.awaits_read } else { !self.arrivals.is_empty() };
+        if can_continue || self.in_flight.refused {
             return Some(Timestamp::ZERO);
         }
         if self.is_blocked() {

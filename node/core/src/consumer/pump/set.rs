@@ -142,8 +142,12 @@ impl PumpSet {
         live: &dyn LiveMessages,
         ranges: impl ExactSizeIterator<Item = (StreamSeq, StreamSeq)> + Clone,
     ) {
+        let highest = ranges.clone().map(|(_, last)| last).max();
         let recount = |pump: &mut ConsumerPump| {
-            pump.cursor.recount();
+            // Counting cold messages again would read their indexes.
+            if highest.is_none_or(|highest| highest >= pump.cursor.position()) {
+                pump.cursor.recount();
+            }
             pump.in_flight.settling.retain(|seq| live.contains(*seq));
         };
         let Some(matches) = &consumers.lookup.removed else {

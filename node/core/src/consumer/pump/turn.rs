@@ -128,6 +128,7 @@ impl ConsumerPump {
             || !self.arrivals.is_empty()
             || self.acks.iter().any(|ack| matches!(ack.verb, AckVerb::Next(_)));
         self.is_counting = is_asked && !self.cursor.prepare(current, view, &mut work);
+        self.awaits_read = self.is_counting && !work.is_spent();
         self.work = work.spent() + self.redelivery.timers.begin_turn(current) as u64;
         let may_propose = !self.is_blocked();
         let mut decided = Decided::default();

@@ -213,7 +213,10 @@ impl Admission {
             let in_flight = self.in_flight.subjects(open, false).get(publish.subject);
             let stored = state.subjects().get(publish.subject);
             // The messages of a partly applied frame are in both indexes.
-            let applied = stored.map_or(0, |set| set.rank(state.last_seq()));
+            let listed = stored.map_or(0, |set| set.rank(state.last_seq()));
+            // Messages are omitted only until the limit is applied. Their size then counts as 0.
+            let omitted = state.subjects().omitted(publish.subject);
+            let applied = listed + omitted;
             let total = applied + in_flight.map_or(0, |set| set.len());
             if total >= max {
                 if per_subject {
@@ -222,7 +225,7 @@ impl Admission {
                 // This message evicts the subject's oldest message that no message in flight evicts already.
                 net.messages = 0;
                 if limits.max_bytes.is_some() {
-                    let freed = match stored.and_then(|set| set.nth(total - max)) {
+                    let freed = match stored.and_then(|set| set.nth((total - max).checked_sub(omitted)?)) {
                         Some(evicted) => Some(records.stored_len(state.settings().storage, evicted)),
                         None => in_flight
                             .and_then(|set| set.nth((total - max).checked_sub(applied)?))

@@ -96,7 +96,9 @@ impl Admission {
         if wildcards {
             return in_flight.last_matching(&[filter], up_to).or_else(|| state.last_matching(&[filter], up_to));
         }
-        [in_flight, state.subjects()].into_iter().find_map(|index| index.get(filter)?.last_up_to(up_to))
+        let listed = [in_flight, state.subjects()].into_iter().find_map(|index| index.get(filter)?.last_up_to(up_to));
+        // This reads the history only while the removal of a subject's last message is in flight.
+        listed.or_else(|| (state.subjects().omitted(filter) > 0).then(|| state.last_matching(&[filter], up_to))?)
     }
 }
 

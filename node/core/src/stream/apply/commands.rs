@@ -100,6 +100,9 @@ impl StreamState {
             self.first_seq = self.last_seq.next();
         }
         let mut steps: Steps = smallvec![Step::ExpireIds];
+        if settings.needs_whole_index() {
+            steps.push(Step::Warm);
+        }
         if settings.retention == Retention::Interest && self.settings.retention != Retention::Interest {
             steps.push(self.drop_unneeded(&Filters::default()));
         }

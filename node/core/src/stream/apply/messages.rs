@@ -30,6 +30,10 @@ impl StreamState {
                 Some(slot) => slot,
                 None => {
                     source.check()?;
+                    // The sequencer allows this by settings that it has proposed, which may have been rejected.
+                    if record.flags.has(RecordFlags::ROLLUP_SUBJECT) && self.cold_end().is_some() {
+                        self.warm(source)?;
+                    }
                     // This precedes the limits, so that a message that ends a schedule can use the space that it frees.
                     if self.settings.allow_msg_schedules {
                         self.update_schedules(&record, source, removals)?;

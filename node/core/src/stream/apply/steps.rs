@@ -25,6 +25,8 @@ pub(in crate::stream) enum Step {
     DropUnwanted { next: u32 },
     /// Forgets the ids that have left the duplicate window.
     ExpireIds,
+    /// Lists the cold messages in the subject index again.
+    Warm,
     /// Removes messages by TTL, until the entry has removed `most`.
     ExpireByTtl { most: u64 },
     /// Removes messages from `next` on by age, until the entry has removed `most`.
@@ -74,6 +76,7 @@ impl StreamState {
                     let window_ns = self.settings.duplicate_window_ns;
                     source.run(|budget| self.dedup.expire_within(self.log_time, window_ns, budget).then_some(()))?;
                 }
+                Step::Warm => self.warm(source)?,
                 Step::ExpireByTtl { most } => self.expire_by_ttl(*most, source, removals)?,
                 Step::ExpireByAge { next, most } => self.expire_by_age(next, *most, source, removals)?,
                 Step::TrimTo { remaining } => {
@@ -107,8 +110,8 @@ impl StreamState {
         keep: u64,
         source: &Source<'_>,
     ) -> Result<RoaringTreemap, Stop> {
-        let mut seqs = source.run(|budget| {
-            selection.advance(&self.subjects, budget, |seq, subject, budget| {
+        let mut seqs = source.read_history(self.first_seq, |load, budget| {
+            self.advance_selection(selection, load, budget, |seq, subject, budget| {
                 which == Which::All || {
                     budget.spend(self.consumers.needs_cost());
                     !self.consumers.needs(seq, subject)

@@ -2,35 +2,35 @@
 
 /// Subjects by number. They share one allocation, because a block may have one for each message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Subjects {
+pub(in crate::stream) struct Subjects {
     text: Vec<u8>,
     /// Where each subject ends in `text`.
     ends: Vec<usize>,
 }
 
 impl Subjects {
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::stream) fn len(&self) -> usize {
         self.ends.len()
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub(in crate::stream) fn heap_bytes(&self) -> usize {
         self.text.capacity() + self.ends.capacity() * size_of::<usize>()
     }
 
     /// Panics unless `number` is below [`len`](Self::len).
-    pub(super) fn get(&self, number: u32) -> &[u8] {
+    pub(in crate::stream) fn get(&self, number: u32) -> &[u8] {
         let start = number.checked_sub(1).map_or(0, |before| self.ends[before as usize]);
         &self.text[start..self.ends[number as usize]]
     }
 
     /// Adds a subject and returns its number.
-    pub(super) fn push(&mut self, subject: &[u8]) -> u32 {
+    pub(in crate::stream) fn push(&mut self, subject: &[u8]) -> u32 {
         self.text.extend_from_slice(subject);
         self.ends.push(self.text.len());
         self.ends.len() as u32 - 1
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    pub(in crate::stream) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len() as u32).map(|number| self.get(number))
     }
 }

@@ -47,6 +47,10 @@ impl Scan {
         if is_cheap {
             seqs = state.matching_from(filters, from, max);
             seqs.truncate(seqs.partition_point(|seq| *seq <= last));
+        } else if self.window.is_none() && from <= last && state.is_cold(filters, from) {
+            let (found, next) = state.find_cold(filters, from, max, budget)?;
+            (seqs, through) = (found, last.min(StreamSeq::new(next.get() - 1)));
+            seqs.truncate(seqs.partition_point(|seq| *seq <= last));
         } else if let Some(first) = state.next_live(from).filter(|first| *first <= last) {
             let (selection, end) = self.window.get_or_insert_with(|| {
                 let end = last.min(StreamSeq::new(first.get() + WINDOW));

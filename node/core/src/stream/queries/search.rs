@@ -8,7 +8,13 @@ use crate::subject_index::{PerSubject, Selection};
 
 /// One search. Repeat the same call until it returns a result, which is exact for the state of that last call.
 #[derive(Debug, Default)]
-pub struct Search(Option<Box<Selection>>);
+pub struct Search {
+    selection: Option<Box<Selection>>,
+    /// The search has passed the cold messages below this sequence.
+    passed: StreamSeq,
+    /// How many of those match.
+    counted: u64,
+}
 
 impl Search {
     /// As [`StreamState::next_matching`].
@@ -19,11 +25,35 @@ impl Search {
         from: StreamSeq,
         budget: &mut Budget,
     ) -> Option<Option<StreamSeq>> {
+        if self.selection.is_none() && state.is_cold(filters, from.max(self.passed)) {
+            let (found, next) = state.find_cold(filters, from.max(self.passed), 1, budget)?;
+            if let Some(first) = found.first() {
+                self.passed = StreamSeq::ZERO;
+                return Some(Some(*first));
+            }
+            self.passed = next;
+            if state.is_cold(filters, next) {
+                return None;
+            }
+        }
+        let from = from.max(self.passed);
+        let first = self.first_hot(state, filters, from, budget)?;
+        self.passed = StreamSeq::ZERO;
+        Some(first)
+    }
+
+    fn first_hot<F: AsRef<[u8]>>(
+        &mut self,
+        state: &StreamState,
+        filters: &[F],
+        from: StreamSeq,
+        budget: &mut Budget,
+    ) -> Option<Option<StreamSeq>> {
         if self.is_cheap(state, filters, from, budget) {
             return Some(state.next_matching(filters, from));
         }
         let seqs = from.max(state.first_seq).get()..u64::MAX;
-        if self.0.is_none()
+        if self.selection.is_none()
             && let Some(near) = state.subjects.probe(filters, seqs, false, budget.left() / 2)
         {
             return Some(Some(near));
@@ -38,15 +68,34 @@ impl Search {
         filters: &[F],
         budget: &mut Budget,
     ) -> Option<Option<StreamSeq>> {
-        if self.is_cheap(state, filters, StreamSeq::FIRST, budget) {
+        // The index lists each subject's last cold message.
+        let hot = state.cold_end().unwrap_or(StreamSeq::FIRST);
+        if self.is_cheap(state, filters, hot, budget) {
             return Some(state.last_matching(filters, state.last_seq));
         }
-        if self.0.is_none()
+        if self.selection.is_none()
             && let Some(near) = state.subjects.probe(filters, 0..u64::MAX, true, budget.left() / 2)
         {
             return Some(Some(near));
         }
-        Some(self.all(state, filters, StreamSeq::FIRST, budget)?.last())
+        let last = self.all(state, filters, hot, budget)?.last();
+        Some(last.or_else(|| state.last_matching(filters, StreamSeq::new(hot.get() - 1))))
+    }
+
+    /// Counts the cold matches from `from` on. Returns their number, and the sequence from which the rest has to be
+    /// counted. Messages that are removed meanwhile may be included.
+    #[doc(hidden)]
+    pub fn count_cold<F: AsRef<[u8]>>(
+        &mut self,
+        state: &StreamState,
+        filters: &[F],
+        from: StreamSeq,
+        budget: &mut Budget,
+    ) -> Option<(u64, StreamSeq)> {
+        self.passed = self.passed.max(from);
+        // A selection of the rest has its start already.
+        (self.selection.is_some() || state.count_cold(filters, (&mut self.counted, &mut self.passed), budget))
+            .then_some((self.counted, self.passed))
     }
 
     /// Every match from `from` on.
@@ -58,11 +107,11 @@ impl Search {
         budget: &mut Budget,
     ) -> Option<SeqSet> {
         let seqs = from.max(state.first_seq)..=state.last_seq;
-        let selection = self.0.get_or_insert_with(|| Box::new(Selection::new(filters, seqs, PerSubject::All)));
+        let selection = self.selection.get_or_insert_with(|| Box::new(Selection::new(filters, seqs, PerSubject::All)));
         loop {
             let found = state.select(selection, budget)?;
             if selection.reaches(state.last_seq) {
-                self.0 = None;
+                self.selection = None;
                 return Some(if found.is_empty() { SeqSet::Empty } else { SeqSet::Many(Box::new(found)) });
             }
             selection.extend(found, state.last_seq);
@@ -77,6 +126,6 @@ impl Search {
         from: StreamSeq,
         budget: &Budget,
     ) -> bool {
-        self.0.is_none() && budget.fits(state.query_cost(filters, from))
+        self.selection.is_none() && budget.fits(state.query_cost(filters, from))
     }
 }

@@ -16,6 +16,8 @@ use crate::jetstream::pick::{Picker, first_since};
 const SLICE_BYTES: u64 = 1 << 20;
 /// Messages of a batch that one slice sends.
 const SLICE_MESSAGES: usize = 1024;
+/// The same for cold messages. Each may end the slice with a read, which repeats the search for the others.
+const COLD_MESSAGES: usize = 32;
 /// The most bytes in one batch, even if the request sets no limit.
 const BATCH_BYTES_MAX: u64 = 64 << 20;
 
@@ -106,7 +108,7 @@ impl Get {
                 lasts.find(batch, view, budget)?;
                 *self = Self::Send(std::mem::take(batch));
             }
-            Self::Send(batch) => return batch.send(out, view),
+            Self::Send(batch) => return batch.send(out, view, budget),
         }
         self.advance(out, view, budget)
     }
@@ -164,21 +166,32 @@ impl Batch {
             picker.start(view).ok_or(Stop::Later)?
         };
         let (state, filter) = (view.state, self.filter.as_slice());
-        self.pending = if picker.search.is_cheap(state, filter, self.next, budget) {
-            state.count_matching(filter, self.next)
+        let (cold, rest) = picker.search.count_cold(state, filter, self.next, budget).ok_or(Stop::Later)?;
+        if picker.search.is_cheap(state, filter, rest, budget) {
+            self.pending = cold + state.count_matching(filter, rest);
         } else {
-            self.listed.insert(picker.search.all(state, filter, self.next, budget).ok_or(Stop::Later)?).len()
-        };
+            let listed = picker.search.all(state, filter, rest, budget).ok_or(Stop::Later)?;
+            self.pending = cold + listed.len();
+            self.listed = (cold == 0).then_some(listed);
+        }
         Ok(())
     }
 
-    fn send(&mut self, out: &mut Outbox<'_>, view: &View<'_>) -> Result<(), Stop> {
+    fn send(&mut self, out: &mut Outbox<'_>, view: &View<'_>, budget: &mut Budget) -> Result<(), Stop> {
         // One more than a slice sends, to tell whether another slice is needed.
         let wanted = usize::try_from(self.messages_left).unwrap_or(usize::MAX).min(SLICE_MESSAGES + 1);
+        // Where the search continues after `seqs`, if that is among cold messages.
+        let mut rest = None;
         let seqs = match &self.listed {
             Some(listed) => std::iter::successors(listed.next_from(self.next), |seq| listed.next_after(*seq))
                 .take(SLICE_MESSAGES + 1)
                 .collect(),
+            None if wanted > 0 && view.state.is_cold(self.filter.as_slice(), self.next) => {
+                let found = view.state.find_cold(self.filter.as_slice(), self.next, wanted.min(COLD_MESSAGES), budget);
+                let (seqs, next) = found.ok_or(Stop::Later)?;
+                rest = Some(next);
+                seqs
+            }
             None => view.state.matching_from(self.filter.as_slice(), self.next, wanted),
         };
         let pause_at = self.bytes_left.saturating_sub(SLICE_BYTES);
@@ -206,6 +219,10 @@ impl Batch {
             }
             (self.messages_left, self.bytes_left) = (self.messages_left - 1, self.bytes_left.saturating_sub(len));
             self.last = seq.get();
+        }
+        if let Some(rest) = rest.filter(|_| self.bytes_left > 0 && self.messages_left > 0) {
+            self.next = rest;
+            return Err(Stop::Later);
         }
         if self.last == 0 && self.messages_left > 0 && self.as_of.is_none() {
             return Err(Stop::Status(direct::MESSAGE_NOT_FOUND));

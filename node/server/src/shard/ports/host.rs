@@ -53,6 +53,10 @@ impl HostPort {
 }
 
 impl Host for HostPort {
+    fn allows_cold_messages(&self) -> bool {
+        true
+    }
+
     fn now(&self) -> Timestamp {
         headwater_host::clock::now()
     }
