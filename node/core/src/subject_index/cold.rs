@@ -194,3 +194,26 @@ impl SubjectIndex {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_match_is_the_same_wherever_the_cold_messages_end() {
+        let frequent = (0..3_000).map(|nth| format!("a.{}", nth % 600));
+        let subjects =
+            frequent.chain(["a.x.y".into(), "a.7".into()]).chain((0..9_000).map(|nth| format!("b.{}", nth % 600)));
+        let mut whole = SubjectIndex::default();
+        (1..).zip(subjects).for_each(|(seq, subject)| _ = whole.push_back(subject.as_bytes(), StreamSeq::new(seq)));
+        for end in (2_990..3_010).chain([1, 2_048, 4_096, 12_003]) {
+            let mut index = whole.clone();
+            index.cool(StreamSeq::new(end));
+            index.sweep(&mut Budget::unlimited());
+            for filters in [&["a.>"][..], &["a.*", "a.x.y"]] {
+                let last = index.last_matching(filters, StreamSeq::new(12_002));
+                assert_eq!(last, Some(StreamSeq::new(3_002)), "{filters:?}, cold below {end}");
+            }
+        }
+    }
+}

@@ -47,7 +47,7 @@ impl Timeline {
 
     /// The part of `seqs` that can have rows.
     pub(super) fn clamp(&self, seqs: &Range<u64>) -> Range<u64> {
-        let first = self.chunks.front().map_or(self.span.start, |(first, _)| *first);
+        let first = self.chunks.front().map_or(0, |(first, _)| *first).max(self.span.start);
         seqs.start.max(first)..seqs.end.min(self.span.end)
     }
 

@@ -160,6 +160,10 @@ impl Machine {
         match (applied, self.take_read_error(now), &self.log) {
             // An R1 stream has no peer to diverge from, and continues without the unreadable message.
             (Ok(applied), None, _) | (Ok(applied), Some(_), Log::Local(_)) => Ok(applied),
+            // Without its block's index, a corrupt cold message cannot be removed. Reopening the stream drops it.
+            (Err(unreadable), _, Log::Local(_)) if self.state.cold_end().is_some_and(|end| unreadable.seq < end) => {
+                Err(Failure::transient(unreadable.to_string()))
+            }
             // A replica that could not read a message may have diverged from its peers.
             (_, Some(failure), _) => Err(failure),
             (Err(unreadable), None, _) => Err(Failure::permanent(unreadable.to_string())),

@@ -63,7 +63,9 @@ impl StreamStore {
         if !self.has_cold_blocks {
             return;
         }
-        let cold: Vec<_> = self.blocks.iter().rev().filter(|b| b.is_cold).take(WARMED_MAX).map(Block::extent).collect();
+        // The files of a dead block may be gone already.
+        let cold = self.blocks.iter().rev().filter(|block| block.is_cold && !block.dead);
+        let cold: Vec<_> = cold.take(WARMED_MAX).map(Block::extent).collect();
         self.has_cold_blocks = !cold.is_empty();
         for extent in cold {
             let loaded = self.closed.index(extent, Load::Start).ok().filter(|loaded| loaded.damage.is_none());

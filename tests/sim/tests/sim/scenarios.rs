@@ -4,6 +4,7 @@
 
 mod carried_pulls;
 mod catch_up;
+mod cold_history;
 mod crashes;
 mod creation;
 mod damage;

@@ -217,7 +217,8 @@ impl Cursor {
                 self.end_initial();
             }
         } else if let Some(counted) = &mut self.counted {
-            counted.count = counted.count.saturating_sub(1);
+            // The count may end before the messages that are already in `ahead`.
+            (counted.count, counted.through) = (counted.count.saturating_sub(1), counted.through.max(self.next));
         }
     }
 

@@ -45,10 +45,10 @@ impl Admission {
         subject: &[u8],
     ) -> Result<IBig, PubRefusal> {
         let last = self.last_of(state, records, subject, self.last_seq);
-        let Some(seq) = last.seq else { return Ok(IBig::ZERO) };
-        if !last.is_certain {
+        if !last.is_certain && (last.seq.is_some() || state.subjects().omitted(subject) > 0) {
             return Err(PubRefusal::NotReady);
         }
+        let Some(seq) = last.seq else { return Ok(IBig::ZERO) };
         if seq > state.last_seq()
             && let Some((_, total)) = self.in_flight.counters.newest(subject)
         {

@@ -87,7 +87,8 @@ impl Admission {
             }
             up_to = StreamSeq::new(seq.get() - 1);
         }
-        Last { seq: None, is_certain }
+        // A search of the history also finds nothing if it cannot read a block.
+        Last { seq: None, is_certain: is_certain && state.cold_end().is_none_or(|end| up_to.next() >= end) }
     }
 
     fn newest_match(&mut self, state: &StreamState, filter: &[u8], up_to: StreamSeq) -> Option<StreamSeq> {

@@ -73,6 +73,10 @@ impl Host for Tap<dyn Host> {
         StoreOptions { block_bytes_max: 16 << 10, cache_bytes_max: 4 << 10, ..self.port.store_options(options) }
     }
 
+    fn allows_cold_messages(&self) -> bool {
+        self.port.allows_cold_messages()
+    }
+
     /// Each replica slices an entry at different points.
     fn slice_budget(&self) -> Budget {
         Budget::new(random::pick(&[1, 30, 300, Budget::SLICE_UNITS]))

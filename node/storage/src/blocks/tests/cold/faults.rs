@@ -106,6 +106,41 @@ fn a_search_of_a_replicated_stream_waits_at_a_block_that_it_cannot_read() {
 }
 
 #[test]
+fn blocks_that_are_being_deleted_are_not_loaded_for_the_whole_index() {
+    let mut stream = Stream::filled(StoreLog::Wal, 4_000);
+    stream.configure(|settings| settings.limits.max_msgs_per_subject = Some(1));
+    for _ in 0..=IDLE_TICKS {
+        stream.resources.tick();
+        stream.store.release_idle();
+    }
+    let _unfinished = stream.checkpoint_job();
+    let (blocks, indexes) = (files(&stream.disk, "blk"), files(&stream.disk, "idx"));
+    let dead = blocks.len() - 3;
+    blocks[..dead].iter().chain(&indexes[..dead]).for_each(|(path, _)| stream.disk.remove(path).unwrap());
+    stream.idle();
+    assert!(stream.store.take_damage().is_none());
+}
+
+#[test]
+fn a_condition_on_a_subject_whose_history_is_unreadable_is_not_taken_as_met() {
+    let mut stream = Stream::new(StoreLog::Wal);
+    stream.fill(250, 10);
+    stream.admit("rare", "").unwrap();
+    stream.fill(2_000, 10);
+    let last = stream.admit("rare", "").unwrap();
+    stream.fill(2_000, 10);
+    let mut stream = stream.restarted();
+    for kind in ["blk", "idx", "sum"] {
+        files(&stream.disk, kind).iter().take(8).for_each(|(path, _)| stream.disk.remove(path).unwrap());
+    }
+    stream.idle();
+    let delete = Command::DeleteMessage(DeleteMessage { seq: seq(last), erase: false });
+    stream.admission.propose(&stream.state, delete, NOW).unwrap();
+    let answer = stream.admit("rare", "Nats-Expected-Last-Subject-Sequence: 0");
+    assert_eq!(answer, Err(PubRefusal::WrongLastSequenceInFlight));
+}
+
+#[test]
 fn an_erased_subject_leaves_the_summary_too() {
     let mut stream = Stream::new(StoreLog::Wal);
     stream.fill(300, 10);

@@ -1,0 +1,123 @@
+//! Clients read and remove messages that have left the in-memory indexes.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, ensure};
+use headwater_core::ids::StreamSeq;
+use headwater_core::stream::{Command, DeleteMessage, Purge};
+
+use super::*;
+use crate::client::TIMEOUT_MS;
+use crate::stream::ALWAYS;
+
+/// The subject of each message that was published, without the stream's name.
+type Published = BTreeMap<u64, &'static str>;
+
+/// A stream of more than two groups of blocks. Only its first messages have the subject `b.0`.
+async fn filled(world: &Arc<World>, replicas: usize) -> Result<(Arc<Stream>, Published)> {
+    let mut config = config(ALWAYS);
+    (config.allow_direct, config.duplicate_window) = (true, 1_000_000_000);
+    let stream = Stream::create(world, config, 0..replicas).await?;
+    world.until_healthy(RECOVERED_MS).await?;
+    let mut published = Published::new();
+    for n in 0..240 {
+        let subject = if n % 20 == 1 && n < 100 { "b.0" } else { ["a.0", "a.1", "c.0"][n % 3] };
+        published.insert(stream.publish_now(subject, 2000).await?, subject);
+        if n % 40 == 39 {
+            world.run_for(2000).await?;
+            for (_, replica) in stream.replicas() {
+                replica.persist_all().await;
+            }
+        }
+    }
+    until_cold(&stream).await?;
+    Ok((stream, published))
+}
+
+async fn until_cold(stream: &Stream) -> Result<()> {
+    let is_cold =
+        |replica: headwater_replica::Replica| replica.read(|view| view.state.cold_end()) > Some(StreamSeq::new(150));
+    stream.world.until(RECOVERED_MS, "most messages are cold", || stream.replicas().all(|(_, r)| is_cold(r))).await
+}
+
+/// The sequences of a direct get of several messages, and the count of the rest.
+async fn get_all(stream: &Stream, request: serde_json::Value) -> Result<(Vec<u64>, u64)> {
+    let connection = stream.connection().await;
+    let (mut inbox, mut seqs) = (connection.inbox(), Vec::new());
+    let subject = format!("$JS.API.DIRECT.GET.{}", stream.name);
+    connection.publish(&subject, Some(&inbox.subject), &[], request.to_string().as_bytes());
+    loop {
+        let message = inbox.next(TIMEOUT_MS).await.with_context(|| format!("{request} has no answer"))?;
+        let number = |name| message.header(name).and_then(|value| value.parse().ok());
+        match message.status() {
+            None => seqs.push(number("Nats-Sequence").context("a message has a sequence")?),
+            Some(_) => return Ok((seqs, number("Nats-Num-Pending").unwrap_or(0))),
+        }
+    }
+}
+
+async fn check_gets(stream: &Stream, published: &Published) -> Result<()> {
+    let live: Published = {
+        let audit = stream.audit.lock();
+        published.iter().filter(|(seq, _)| audit.ledger.live().contains(seq)).map(|(seq, to)| (*seq, *to)).collect()
+    };
+    for (filter, prefix, from, batch) in [("a.*", "a.", 1, 500), ("a.1", "a.1", 70, 40), ("b.0", "b.0", 3, 9)] {
+        let mut expected: Vec<u64> =
+            live.range(from..).filter(|(_, subject)| subject.starts_with(prefix)).map(|(seq, _)| *seq).collect();
+        let rest = expected.split_off(expected.len().min(batch)).len() as u64;
+        let request = json!({"seq": from, "next_by_subj": format!("{}.{filter}", stream.name), "batch": batch});
+        let found = get_all(stream, request).await?;
+        ensure!(found == (expected, rest), "{filter} from {from}: {found:?}");
+    }
+    let lasts: BTreeMap<&str, u64> = live.range(..=90).map(|(seq, subject)| (*subject, *seq)).collect();
+    let mut lasts = Vec::from_iter(lasts.into_values());
+    lasts.sort_unstable();
+    let found = get_all(stream, json!({"multi_last": [format!("{}.>", stream.name)], "up_to_seq": 90})).await?;
+    ensure!(found.0 == lasts, "the last of each subject: {found:?}");
+    Ok(())
+}
+
+#[test]
+fn cold_messages_are_found_removed_and_delivered_across_crashes_and_a_resize() {
+    each(3, pairs([1, 3], [Crash::Kill, Crash::Power]), async |world, (replicas, how)| {
+        let (stream, published) = filled(world, replicas).await?;
+        check_gets(&stream, &published).await?;
+        let (newest_rare, _) = published.iter().rfind(|(_, subject)| **subject == "b.0").context("there is one")?;
+        let erasure = DeleteMessage { seq: StreamSeq::new(*newest_rare), erase: true };
+        let purge = Purge { filter: Some(format!("{}.a.1", stream.name)), keep: Some(60), ..Purge::default() };
+        ensure!(stream.remove(Command::DeleteMessage(erasure)).await && stream.remove(Command::Purge(purge)).await);
+        check_gets(&stream, &published).await?;
+
+        stream.start_consumer("b");
+        stream.start_consumer("ab");
+        world.run_for(700).await?;
+        world.crash_all(how);
+        world.start_all();
+        world.until_healthy(REJOINED_MS).await?;
+        until_cold(&stream).await?;
+        check_gets(&stream, &published).await?;
+
+        stream.resize(4 - replicas).await?;
+        world.until_healthy(REJOINED_MS).await?;
+        until_cold(&stream).await?;
+        check_gets(&stream, &published).await
+    });
+}
+
+#[test]
+fn a_limit_per_subject_is_enforced_on_cold_messages_although_the_nodes_crash_meanwhile() {
+    each(3, [0, 5, 20], async |world, delay_ms| {
+        let (stream, published) = filled(world, 3).await?;
+        let crash = async {
+            world.run_for(delay_ms).await?;
+            crash_and_restart(world, stream.leader()?, Crash::Kill).await
+        };
+        tokio::try_join!(stream.update(|config| config.max_msgs_per_subject = 60), crash)?;
+        world.until_healthy(REJOINED_MS).await?;
+        let is_trimmed = |replica: headwater_replica::Replica| {
+            replica.read(|view| (view.state.cold_end(), view.state.messages())) == (None, 3 * 60 + 5)
+        };
+        world.until(RESUMED_MS, "the limit is enforced", || stream.replicas().all(|(_, r)| is_trimmed(r))).await?;
+        check_gets(&stream, &published).await
+    });
+}
