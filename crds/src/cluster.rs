@@ -24,6 +24,7 @@ pub use limits::CountLimits;
 pub use managed::{
     AuthSource, ImagePullPolicy, NetworkPolicySettings, NodeConfig, Quantity, QuantityError, RawObject, RemotesSource,
     Resources, Rollout, RolloutStrategy, SecretName, TlsSource, Toleration, VolumeRetention, VolumeSettings,
+    WAL_VOLUME, WalVolume,
 };
 pub use namespaces::AllowedNamespace;
 pub use overrides::{MetadataOverride, ObjectOverride};
@@ -147,7 +148,14 @@ pub use window::{RolloutWindow, Weekday};
         .field_path(".external"),
     validation = Rule::new(
         "(has(self.storage) && has(self.storage.storageClassName) ? self.storage.storageClassName : '') == (has(oldSelf.storage) && has(oldSelf.storage.storageClassName) ? oldSelf.storage.storageClassName : '')"
-    ).message("storage.storageClassName is immutable").field_path(".storage")
+    ).message("storage.storageClassName is immutable").field_path(".storage"),
+    validation = Rule::new("(has(self.storage) && has(self.storage.wal)) == (has(oldSelf.storage) && has(oldSelf.storage.wal))")
+        .message("storage.wal can neither be added nor removed: a StatefulSet's volumes are fixed").field_path(".storage"),
+    validation = Rule::new(
+        "!(has(self.storage) && has(self.storage.wal) && has(oldSelf.storage) && has(oldSelf.storage.wal)) \
+         || (has(self.storage.wal.storageClassName) ? self.storage.wal.storageClassName : '') \
+         == (has(oldSelf.storage.wal.storageClassName) ? oldSelf.storage.wal.storageClassName : '')"
+    ).message("storage.wal.storageClassName is immutable").field_path(".storage")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamClusterSpec {

@@ -234,6 +234,7 @@ fn clusters_that_are_refused_with_a_message_that_names_the_field() {
 fn what_may_change_of_a_cluster_and_what_may_not() {
     let size = |size: &str| json!({"storage": {"size": size}});
     let class = |class: &str| json!({"storage": {"storageClassName": class}});
+    let wal = |wal: Value| json!({"storage": {"wal": wal}});
     for (old, new, expected) in [
         (json!({}), size("10Gi"), ""),
         (json!({}), size("9Gi"), ""),
@@ -242,6 +243,10 @@ fn what_may_change_of_a_cluster_and_what_may_not() {
         (size("1000Mi"), size("1Gi"), ""),
         (json!({}), class("fast"), "storageClassName is immutable"),
         (class("fast"), json!({}), "storageClassName is immutable"),
+        (wal(json!({})), wal(json!({"size": "20Gi"})), ""),
+        (json!({}), wal(json!({})), "storage.wal can neither be added nor removed"),
+        (wal(json!({})), size("10Gi"), "storage.wal can neither be added nor removed"),
+        (wal(json!({})), wal(json!({"storageClassName": "fast"})), "storage.wal.storageClassName is immutable"),
         (json!({}), external(), "external can neither be added nor removed"),
         (external(), json!({}), "external can neither be added nor removed"),
         (json!({"replicas": 5}), json!({"replicas": 3, "image": "headwater:2"}), ""),
@@ -272,7 +277,7 @@ fn the_number_of_rules_is_the_number_tested() {
         }
     }
     assert_eq!(count(&schema(&crd::stream())), 44);
-    assert_eq!(count(&schema(&crd::cluster())), 29);
+    assert_eq!(count(&schema(&crd::cluster())), 31);
 }
 
 fn object(spec: &str) -> Value {

@@ -44,17 +44,20 @@ where
     Ok(api.list(&named).await?.items.into_iter().next())
 }
 
-/// The conflict, if a new pod with one of these ordinals would mount another application's PVC.
+/// The conflict, if a new pod with one of these ordinals would mount another application's PVC as one of `volumes`.
 ///
 /// # Errors
 /// The API server's.
 pub(crate) async fn check_pvcs(
     api: &Api<PersistentVolumeClaim>,
     cluster: &str,
+    volumes: &[&str],
     ordinals: std::ops::Range<u64>,
 ) -> kube_client::Result<Option<Problem>> {
-    for ordinal in ordinals {
-        let name = format!("data-{cluster}-{ordinal}");
+    let names: Vec<String> = ordinals
+        .flat_map(|ordinal| volumes.iter().map(move |volume| format!("{volume}-{cluster}-{ordinal}")))
+        .collect();
+    for name in names {
         if find(api, &name).await?.is_some_and(|pvc| is_foreign_pvc(&pvc.metadata, cluster)) {
             return Ok(Some(conflict("PersistentVolumeClaim", &name)));
         }

@@ -68,6 +68,8 @@ pub(crate) struct Blueprint<'a> {
     pub(crate) replicas: i32,
     /// The size in the StatefulSet's immutable `volumeClaimTemplates`; `None` before the StatefulSet exists.
     pub(crate) pvc_size: Option<&'a str>,
+    /// The same for the WAL's volume.
+    pub(crate) wal_size: Option<&'a str>,
     pub(crate) security: SecurityPlan,
 }
 

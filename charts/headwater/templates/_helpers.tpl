@@ -40,12 +40,13 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- $port }}
 {{- end }}
 
-{{/* Not empty if cluster.storage.size is below the 704Mi that the WAL grows to. */}}
+{{/* Not empty if cluster.storage.size is below the 704Mi that the WAL grows to, and that volume holds the WAL. */}}
 {{- define "headwater.isVolumeTooSmall" -}}
 {{- $size := (.Values.cluster.storage).size | default "10Gi" | toString }}
 {{- $unit := regexFind "[A-Za-z]*$" $size }}
 {{- $factor := get (dict "" 1 "k" 1e3 "Ki" 1024 "M" 1e6 "Mi" 1048576 "G" 1e9 "Gi" 1073741824) $unit | default 1e12 }}
-{{- if lt (mulf (trimSuffix $unit $size) $factor) (mulf 704 1048576) }}true{{ end }}
+{{- $hasWal := hasKey (.Values.cluster.storage | default dict) "wal" }}
+{{- if and (not $hasWal) (lt (mulf (trimSuffix $unit $size) $factor) (mulf 704 1048576)) }}true{{ end }}
 {{- end }}
 
 {{- define "headwater.clientURL" -}}

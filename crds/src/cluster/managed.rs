@@ -54,6 +54,31 @@ pub struct VolumeSettings {
     /// operator's chart value `rbac.deleteVolumes`. Default: Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_scaled: Option<VolumeRetention>,
+    /// A second volume of each node, for its write-ahead log. It can be neither added nor removed later. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wal: Option<WalVolume>,
+}
+
+/// A second volume of each node, for its write-ahead log. It can be neither added nor removed later. Default: none.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct WalVolume {
+    /// Volume size, at least 1Gi. A larger one expands the volumes. Default: 10Gi.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$"))]
+    pub size: Option<String>,
+    /// StorageClass name. Immutable. Default: `storage.storageClassName`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub storage_class_name: Option<String>,
+}
+
+impl WalVolume {
+    /// The size to request in a PVC.
+    pub fn size(&self) -> &str {
+        self.size.as_deref().unwrap_or(DEFAULT_SIZE)
+    }
 }
 
 /// What happens to the PVC of a node that a scale-in has removed: `Retain` or `Delete`. `Delete` needs the
@@ -72,7 +97,17 @@ impl VolumeSettings {
     pub fn size(&self) -> &str {
         self.size.as_deref().unwrap_or(DEFAULT_SIZE)
     }
+
+    /// The name and the size of each of a node's volumes. Its PVCs are called `NAME-POD`.
+    #[doc(hidden)]
+    pub fn volumes(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        [("data", self.size())].into_iter().chain(self.wal.as_ref().map(|wal| (WAL_VOLUME, wal.size())))
+    }
 }
+
+/// The name of the volume that `storage.wal` adds.
+#[doc(hidden)]
+pub const WAL_VOLUME: &str = "wal";
 
 /// Reference to a Secret in the same namespace.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq, Eq)]

@@ -129,6 +129,7 @@ enum Kind {
     Mark,
     Installed,
     Lock,
+    WalMark,
     /// A temporary file that was never renamed.
     Leftover,
 }
@@ -148,6 +149,7 @@ impl Kind {
             CHECKPOINT_FILE => Some(Self::Checkpoint),
             HARD_STATE_FILE => Some(Self::HardState),
             LOCK_FILE => Some(Self::Lock),
+            crate::wal_volume::MARK_FILE => Some(Self::WalMark),
             FAILURE_NOTE_FILE => Some(Self::FailureNote),
             ARRIVALS_FILE => Some(Self::Arrivals),
             crate::recovery_file::FILE => Some(Self::Recoveries),
@@ -159,7 +161,7 @@ impl Kind {
             _ if name.ends_with(loss_file::SUFFIX) => Some(Self::Losses),
             _ if name.ends_with(".replica.tmp") || name.ends_with(".losses.tmp") => Some(Self::Leftover),
             "checkpoint.tmp" | "hard-state.tmp" | "arrived.tmp" | "erased.tmp" | "doubts.tmp" | "recoveries.tmp"
-            | "snapshot.new" => Some(Self::Leftover),
+            | "snapshot.new" | "wal-mark.tmp" => Some(Self::Leftover),
             _ => None,
         }
     }
@@ -354,6 +356,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
             page.line("  the state was installed from a peer's snapshot; the Raft log may end before it")
         }
         Kind::Lock => page.line("  locked while a process uses the store; holds nothing"),
+        Kind::WalMark => page.line("  a counter that shows whether the store is as new as its WAL in --wal-dir"),
         Kind::Leftover => page.line("  a temporary file left by a crash; never read"),
     }
 }

@@ -28,5 +28,7 @@ pub mod set_aside;
 mod signed_json;
 mod tear;
 pub mod wal;
+#[doc(hidden)]
+pub mod wal_volume;
 
 pub use envelope::FileError;

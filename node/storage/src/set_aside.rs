@@ -6,13 +6,18 @@
 //! must not be opened.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, DiskEntry};
 use crate::failure_note::FAILURE_NOTE_FILE;
 use crate::hard_state::{DATA_FOLDERS, HARD_STATE_FILE};
 
 const INFIX: &str = ".corrupt-";
+
+/// Where a part is set aside.
+pub(crate) fn path(dir: &Path, name: &str, incarnation: u64) -> PathBuf {
+    dir.join(format!("{name}{INFIX}{incarnation}"))
+}
 
 /// Renames the store's parts, leaving an empty store. Durable on return, and safe to repeat after a crash.
 ///
@@ -22,7 +27,7 @@ const INFIX: &str = ".corrupt-";
 /// # Errors
 /// Whatever the disk reports.
 pub fn set_aside(disk: &dyn Disk, store: &Path, incarnation: u64, reserve: u64) -> io::Result<Vec<&'static str>> {
-    let aside = |name: &str| store.join(format!("{name}{INFIX}{incarnation}"));
+    let aside = |name: &str| path(store, name, incarnation);
     let rename = |name: &str| match disk.rename(&store.join(name), &aside(name)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => disk.sync_dir(store),

@@ -54,18 +54,16 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
         decision.is_ok(),
         "{pod} is not replaced, because data could be lost. To replace it anyway, add --accept-loss"
     );
-    let volume = target.volume();
+    let (volume, kept) = (target.volume(), target.kept());
     let at_risk = check.ok().map(|check| check.at_risk.iter().map(ToString::to_string).collect::<Vec<_>>());
     let result = json!({"pod": pod, "replaced": !args.dry_run, "keptVolume": volume, "atRisk": at_risk});
     if args.dry_run {
-        return Ok(args
-            .output
-            .choose(format!("{pod} would be replaced, and PersistentVolume {volume} kept\n"), &result));
+        return Ok(args.output.choose(format!("{pod} would be replaced, and {kept} kept\n"), &result));
     }
     target.replace(&kubernetes.client).await.context("the replacement did not finish, and can be repeated")?;
     Ok(args.output.choose(
         format!(
-            "{pod} restarts with an empty volume; PersistentVolume {volume} is kept\n\
+            "{pod} restarts with an empty volume; {kept} is kept\n\
          Follow its recovery with: kubectl headwater recovery --watch {scope}\n"
         ),
         &result,

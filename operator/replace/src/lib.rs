@@ -1,4 +1,4 @@
-//! Replaces a pod and its PVC through the Kubernetes API, for the operator and for `kubectl headwater`.
+//! Replaces a pod and its PVCs through the Kubernetes API, for the operator and for `kubectl headwater`.
 //! Whether that is allowed is decided in [`headwater_plan::replace`].
 
 mod survey;
@@ -20,18 +20,28 @@ const FIELD_MANAGER: &str = "headwater-replace";
 #[derive(Clone, Debug)]
 pub struct Target {
     pod: Pod,
-    pvc: PersistentVolumeClaim,
-    volume: PersistentVolume,
+    /// The PVC of its store, and then that of its WAL if it has one. Each comes with its volume, if it is bound.
+    storage: Vec<(PersistentVolumeClaim, Option<PersistentVolume>)>,
     is_dead: bool,
 }
 
 impl Target {
-    /// Name of the PersistentVolume that [`Self::replace`] keeps.
+    /// Name of the PersistentVolume with the store, which [`Self::replace`] keeps.
     pub fn volume(&self) -> String {
-        self.volume.name_any()
+        self.volumes().next().map(PersistentVolume::name_any).unwrap_or_default()
     }
 
-    /// Retains the volume, then deletes the PVC and the pod, which the StatefulSet recreates. It can be repeated after
+    /// Names all the PersistentVolumes that [`Self::replace`] keeps, for a message.
+    pub fn kept(&self) -> String {
+        let wal = self.volumes().nth(1).map(|wal| format!(" (with {} for its WAL)", wal.name_any()));
+        format!("PersistentVolume {}{}", self.volume(), wal.unwrap_or_default())
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = &PersistentVolume> {
+        self.storage.iter().filter_map(|(_, volume)| volume.as_ref())
+    }
+
+    /// Retains the volumes, then deletes the PVCs and the pod, which the StatefulSet recreates. It can be repeated after
     /// an interruption, and never touches a successor of the surveyed objects.
     ///
     /// # Errors
@@ -47,7 +57,7 @@ impl Target {
         let volumes: Api<PersistentVolume> = Api::all(client.clone());
         let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
         let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
-        let (pod, pvc) = (self.pod.name_any(), self.pvc.name_any());
+        let pod = self.pod.name_any();
         let patch = PatchParams { dry_run, field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let delete = |uid: Option<String>, grace_period_seconds: Option<u32>| DeleteParams {
             dry_run,
@@ -56,17 +66,22 @@ impl Target {
             ..DeleteParams::default()
         };
 
-        let retain = json!({
-            "metadata": {"uid": self.volume.uid(), "labels": {REPLACED: pod}},
-            "spec": {"persistentVolumeReclaimPolicy": "Retain"},
-        });
-        volumes.patch(&self.volume(), &patch, &Patch::Merge(retain)).await?;
-        let annotations = json!({REPLACED: pod, "headwater.dev/confirm-delete": pvc});
-        let confirm = json!({"metadata": {"uid": self.pvc.uid(), "annotations": annotations}});
-        pvcs.patch(&pvc, &patch, &Patch::Merge(confirm)).await?;
+        for volume in self.volumes() {
+            let retain = json!({
+                "metadata": {"uid": volume.uid(), "labels": {REPLACED: pod}},
+                "spec": {"persistentVolumeReclaimPolicy": "Retain"},
+            });
+            volumes.patch(&volume.name_any(), &patch, &Patch::Merge(retain)).await?;
+        }
+        // The store's PVC is annotated and deleted last, because the next survey finds the pod by it.
+        for (pvc, _) in self.storage.iter().rev() {
+            let annotations = json!({REPLACED: pod, "headwater.dev/confirm-delete": pvc.name_any()});
+            let confirm = json!({"metadata": {"uid": pvc.uid(), "annotations": annotations}});
+            pvcs.patch(&pvc.name_any(), &patch, &Patch::Merge(confirm)).await?;
+        }
         // The deletion guard would deny a dry run, which has not stored the confirmation.
-        if !dry_run {
-            pvcs.delete(&pvc, &delete(self.pvc.uid(), None)).await?;
+        for (pvc, _) in self.storage.iter().rev().filter(|_| !dry_run) {
+            pvcs.delete(&pvc.name_any(), &delete(pvc.uid(), None)).await?;
         }
         // A dead kubelet never confirms that the pod has stopped. If it still runs, the cluster bans its incarnation.
         pods.delete(&pod, &delete(self.pod.uid(), self.is_dead.then_some(0))).await?;

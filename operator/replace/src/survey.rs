@@ -31,7 +31,9 @@ pub async fn survey(client: &Client, namespace: &str, cluster: &str) -> kube_cli
     let pvcs = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace);
     let volumes = Api::<PersistentVolume>::all(client.clone());
     let mut survey = Survey::default();
-    for ordinal in 0..set.and_then(|set| set.spec?.replicas).unwrap_or(0) {
+    let spec = set.and_then(|set| set.spec).unwrap_or_default();
+    let has_wal = spec.volume_claim_templates.iter().flatten().any(|claim| claim.name_any() == "wal");
+    for ordinal in 0..spec.replicas.unwrap_or(0) {
         let name = format!("{cluster}-{ordinal}");
         let mut member = Member { name: name.clone(), ..Member::default() };
         let pod = pods.iter().find(|pod| pod.name_any() == name);
@@ -42,14 +44,34 @@ pub async fn survey(client: &Client, namespace: &str, cluster: &str) -> kube_cli
         {
             let unready_since = unready_since(pod);
             member.ready = unready_since.is_none();
-            member.dead_since = hosts(client, pod, &volume).await?.and_then(|hosts| dead_since(&hosts, unready_since));
-            member.begun = pvc.metadata.deletion_timestamp.is_some() && pvc.annotations().contains_key(REPLACED);
-            let target = Target { pod: pod.clone(), pvc, volume, is_dead: member.dead_since.is_some() };
+            let mut storage = vec![(pvc, Some(volume))];
+            if has_wal && let Some(pvc) = pvcs.get_opt(&format!("wal-{name}")).await? {
+                let volume = match pvc.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) {
+                    Some(bound) => volumes.get_opt(bound).await?,
+                    None => None,
+                };
+                storage.push((pvc, volume));
+            }
+            member.begun = is_begun(&storage.iter().map(|(pvc, _)| pvc).collect::<Vec<_>>(), 1 + usize::from(has_wal));
+            // Either volume can tie the pod to a dead Kubernetes node.
+            for volume in storage.iter().filter_map(|(_, volume)| volume.as_ref()) {
+                let dead = hosts(client, pod, volume).await?.and_then(|hosts| dead_since(&hosts, unready_since));
+                member.dead_since = member.dead_since.or(dead);
+            }
+            let target = Target { pod: pod.clone(), storage, is_dead: member.dead_since.is_some() };
             survey.targets.insert(name, target);
         }
         survey.members.push(member);
     }
     Ok(survey)
+}
+
+/// Whether a replacement has deleted one of the `expected` PVCs of a pod. `found` starts with that of the store.
+fn is_begun(found: &[&PersistentVolumeClaim], expected: usize) -> bool {
+    let is_marked = |pvc: &PersistentVolumeClaim| pvc.annotations().contains_key(REPLACED);
+    // The WAL's PVC is marked first, so one without the mark is its successor.
+    let left = found.iter().filter(|pvc| is_marked(pvc) && pvc.metadata.deletion_timestamp.is_none()).count();
+    found.first().is_some_and(|store| is_marked(store)) && left < expected
 }
 
 fn unready_since(pod: &Pod) -> Option<Now> {
@@ -85,4 +107,21 @@ fn label_selector(term: &NodeSelectorTerm) -> Option<String> {
     let parts: Vec<String> =
         required.map(|r| format!("{} in ({})", r.key, r.values.as_deref().unwrap_or_default().join(","))).collect();
     (!parts.is_empty()).then(|| parts.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_replacement_has_begun_once_any_marked_pvc_is_going_or_gone() {
+        let pvc = |metadata| serde_json::from_value::<PersistentVolumeClaim>(json!({"metadata": metadata})).unwrap();
+        let (plain, marked) = (&pvc(json!({})), &pvc(json!({"annotations": {REPLACED: "p"}})));
+        let going = &pvc(json!({"annotations": {REPLACED: "p"}, "deletionTimestamp": "2026-01-01T00:00:00Z"}));
+        assert!(!is_begun(&[plain], 1) && !is_begun(&[marked], 1) && is_begun(&[going], 1));
+        assert!(!is_begun(&[plain], 2) && !is_begun(&[plain, marked], 2) && !is_begun(&[marked, marked], 2));
+        assert!(is_begun(&[marked, going], 2) && is_begun(&[marked], 2) && is_begun(&[marked, plain], 2));
+    }
 }

@@ -41,7 +41,9 @@ pub(crate) async fn apply(
     if let Some(wanted) = manifest.object["spec"]["replicas"].as_u64() {
         let running = existing.and_then(|set| set.data["spec"]["replicas"].as_u64()).unwrap_or_default();
         let pvcs = Api::namespaced(client.clone(), namespace);
-        if let Some(problem) = check_pvcs(&pvcs, cluster, running..wanted).await? {
+        let templates = manifest.object["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten();
+        let volumes: Vec<&str> = templates.filter_map(|template| template["metadata"]["name"].as_str()).collect();
+        if let Some(problem) = check_pvcs(&pvcs, cluster, &volumes, running..wanted).await? {
             return Ok(Err(problem));
         }
     }

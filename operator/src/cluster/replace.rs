@@ -60,7 +60,7 @@ async fn replace_one(context: &Context, cluster: &StreamCluster, after_ms: i64) 
         }
         if context.tenure.holds() {
             target.replace(&context.quick).await?;
-            let note = format!("{name} is replaced with an empty volume; PersistentVolume {} is kept", target.volume());
+            let note = format!("{name} is replaced with an empty volume; {} is kept", target.kept());
             warn!(cluster = %cluster.name_any(), "{note}");
             context.events.publish(&cluster.object_ref(&()), Reason::VolumeReplaced, note).await;
         }

@@ -32,6 +32,9 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     set("http", format!("0.0.0.0:{HTTP_PORT}").into());
     set("cluster-listen", format!("0.0.0.0:{CLUSTER_PORT}").into());
     set("store-dir", super::pods::STORE.into());
+    if super::pods::has_wal_volume(cluster.spec) {
+        set("wal-dir", super::pods::WAL_DIR.into());
+    }
     set("peers", peers(cluster).into());
     for file in files(cluster) {
         set(file.setting, format!("{CONFIG_DIR}/{}", file.path).into());

@@ -9,16 +9,16 @@ use serde_json::{Map, Value, json};
 use thiserror::Error;
 
 use headwater_crds::StreamClusterSpec;
-use headwater_crds::cluster::ObjectOverride;
+use headwater_crds::cluster::{ObjectOverride, WAL_VOLUME};
 
 use super::pod_services::ADVERTISE_ENV;
-use super::pods::STORE;
+use super::pods::{STORE, WAL_DIR, has_wal_volume};
 use super::{CLIENT_PORT, config, labels};
 
 const DIRECTIVE: &str = "$patch";
 /// Variables that would change a node's identity, data or membership.
-const RESERVED_ENV: [&str; 4] =
-    ["HEADWATER_NAME", "HEADWATER_STORE_DIR", "HEADWATER_PEERS", "HEADWATER_CLUSTER_ADVERTISE"];
+const RESERVED_ENV: [&str; 5] =
+    ["HEADWATER_NAME", "HEADWATER_STORE_DIR", "HEADWATER_WAL_DIR", "HEADWATER_PEERS", "HEADWATER_CLUSTER_ADVERTISE"];
 /// Prefixes of the variables that would contradict `spec.security`.
 const SECURITY_ENV: [&str; 3] = ["HEADWATER_CLUSTER_TLS_", "HEADWATER_HTTP_TLS_", "HEADWATER_ADMIN_TOKEN_FOR_READS"];
 
@@ -107,7 +107,7 @@ pub(crate) enum BadOverride {
 pub(crate) fn check_overrides(spec: &StreamClusterSpec) -> Result<(), BadOverride> {
     check_metadata("podTemplate", spec.pod_template.as_ref())?;
     check_metadata("service", spec.service.as_ref())?;
-    check_pod(&json!(spec.pod_template)["spec"])?;
+    check_pod(&json!(spec.pod_template)["spec"], has_wal_volume(spec))?;
     check_service("service.spec", &json!(spec.service)["spec"])?;
     check_pod_services(spec)
 }
@@ -145,10 +145,11 @@ fn check_metadata(path: &str, patch: Option<&ObjectOverride>) -> Result<(), BadO
     Ok(())
 }
 
-fn check_pod(pod: &Value) -> Result<(), BadOverride> {
+fn check_pod(pod: &Value, has_wal_volume: bool) -> Result<(), BadOverride> {
     let path = "podTemplate.spec";
     check_fields(path, pod, &[DIRECTIVE, "hostname", "subdomain"])?;
     check_list(path, pod, "volumes", &["data", "settings"])?;
+    check_list(path, pod, "volumes", has_wal_volume.then_some(WAL_VOLUME).as_slice())?;
     check_list(path, pod, "initContainers", &["node"])?;
     check_list(path, pod, "containers", &[])?;
     for field in ["containers", "initContainers"] {
@@ -156,7 +157,7 @@ fn check_pod(pod: &Value) -> Result<(), BadOverride> {
             let name = container["name"].as_str().unwrap_or_default();
             let path = format!("{path}.{field}[{name}]");
             if name == "node" {
-                check_node(&path, container)?;
+                check_node(&path, container, has_wal_volume)?;
             } else if !container["image"].is_string() {
                 return Err(BadOverride::NoImage(path));
             }
@@ -165,7 +166,7 @@ fn check_pod(pod: &Value) -> Result<(), BadOverride> {
     Ok(())
 }
 
-fn check_node(path: &str, node: &Value) -> Result<(), BadOverride> {
+fn check_node(path: &str, node: &Value, has_wal_volume: bool) -> Result<(), BadOverride> {
     if node.get("image").is_some() {
         return Err(BadOverride::HasSetting { path: format!("{path}.image"), setting: "image" });
     }
@@ -175,13 +176,13 @@ fn check_node(path: &str, node: &Value) -> Result<(), BadOverride> {
     if let Some(name) = variables.find(|name| SECURITY_ENV.iter().any(|prefix| name.starts_with(prefix))) {
         return Err(BadOverride::HasSetting { path: format!("{path}.env[{name}]"), setting: "security" });
     }
-    check_mounts(path, node)?;
+    check_mounts(path, node, has_wal_volume)?;
     check_list(path, node, "ports", &["cluster", "http"])?;
     check_client_port(path, node, "containerPort")
 }
 
-/// A mount at or beneath the store or the settings would hide their files.
-fn check_mounts(path: &str, node: &Value) -> Result<(), BadOverride> {
+/// A mount at or beneath the store, the WAL or the settings would hide their files.
+fn check_mounts(path: &str, node: &Value, has_wal_volume: bool) -> Result<(), BadOverride> {
     check_list(path, node, "volumeMounts", &[])?;
     for written in items(&node["volumeMounts"]).iter().filter_map(|mount| mount["mountPath"].as_str()) {
         let path = format!("{path}.volumeMounts[{written}]");
@@ -190,7 +191,10 @@ fn check_mounts(path: &str, node: &Value) -> Result<(), BadOverride> {
         if target.components().any(|part| part == Component::ParentDir) {
             return Err(BadOverride::ParentDirectory(path));
         }
-        if target.starts_with(STORE) || target.starts_with(config::CONFIG_DIR) {
+        if target.starts_with(STORE)
+            || target.starts_with(config::CONFIG_DIR)
+            || (has_wal_volume && target.starts_with(WAL_DIR))
+        {
             return Err(BadOverride::Reserved(path));
         }
     }

@@ -7,7 +7,7 @@ use kube_client::ResourceExt as _;
 use serde_json::{Value, json};
 
 use headwater_crds::StreamClusterSpec;
-use headwater_crds::cluster::{Quantity, RawObject, Resources};
+use headwater_crds::cluster::{Quantity, RawObject, Resources, WAL_VOLUME};
 use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
 use headwater_plan::cluster::template::{BOOTSTRAP_SIZE_ANNOTATION, DEFAULT_REQUESTS};
 use headwater_plan::roll::Budget;
@@ -21,6 +21,8 @@ use super::{
 
 /// Where a node keeps its data.
 pub(super) const STORE: &str = "/data";
+/// Where it keeps its WAL, if `storage.wal` is set.
+pub(super) const WAL_DIR: &str = "/wal";
 /// The non-root user of distroless images. The image has no other.
 const USER: u32 = 65532;
 /// The mode of configuration and credential files: not readable by other users.
@@ -37,11 +39,15 @@ pub(crate) fn bootstrap_size(set: &StatefulSet) -> Option<i32> {
     set.annotations().get(BOOTSTRAP_SIZE_ANNOTATION)?.parse().ok()
 }
 
-/// The size in a StatefulSet's `volumeClaimTemplates`.
-pub(crate) fn pvc_size(set: &StatefulSet) -> Option<&str> {
+/// The size of the volume with this name in a StatefulSet's `volumeClaimTemplates`.
+pub(crate) fn pvc_size<'a>(set: &'a StatefulSet, name: &str) -> Option<&'a str> {
     let pvcs = set.spec.as_ref()?.volume_claim_templates.as_ref()?;
-    let requests = pvcs.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
-    requests.get("storage").map(|size| size.0.as_str())
+    let pvc = pvcs.iter().find(|pvc| pvc.metadata.name.as_deref() == Some(name))?;
+    pvc.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage").map(|size| size.0.as_str())
+}
+
+pub(super) fn has_wal_volume(spec: &StreamClusterSpec) -> bool {
+    spec.storage.as_ref().is_some_and(|storage| storage.wal.is_some())
 }
 
 /// Nodes never call the Kubernetes API, so they get no token.
@@ -67,16 +73,23 @@ pub(super) fn disruption_budget(cluster: &Blueprint<'_>, budget: Budget) -> Mani
 
 pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest {
     let storage = cluster.spec.storage.clone().unwrap_or_default();
-    let pvc = json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "metadata": {"name": "data", "labels": {CLUSTER_LABEL: cluster.name}},
-        "spec": {
-            "accessModes": ["ReadWriteOnce"],
-            "storageClassName": storage.storage_class_name,
-            "resources": {"requests": {"storage": cluster.pvc_size.unwrap_or(storage.size())}},
-        },
-    });
+    let pvc = |name: &str, class: Option<&String>, size: &str| {
+        json!({
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": name, "labels": {CLUSTER_LABEL: cluster.name}},
+            "spec": {
+                "accessModes": ["ReadWriteOnce"],
+                "storageClassName": class,
+                "resources": {"requests": {"storage": size}},
+            },
+        })
+    };
+    let class = storage.storage_class_name.as_ref();
+    let mut pvcs = vec![pvc("data", class, cluster.pvc_size.unwrap_or(storage.size()))];
+    if let Some(wal) = &storage.wal {
+        pvcs.push(pvc(WAL_VOLUME, wal.storage_class_name.as_ref().or(class), cluster.wal_size.unwrap_or(wal.size())));
+    }
     let spec = json!({
         "replicas": cluster.replicas,
         "serviceName": cluster.nodes_service(),
@@ -87,7 +100,7 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
         "updateStrategy": {"type": "OnDelete"},
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Retain"},
         "template": overridden(remotes::mounted(cluster, template(cluster, settings)), cluster.spec.pod_template.as_ref()),
-        "volumeClaimTemplates": [pvc],
+        "volumeClaimTemplates": pvcs,
     });
     let annotations = json!({
         BOOTSTRAP_SIZE_ANNOTATION: cluster.bootstrap_size.to_string(),
@@ -149,6 +162,11 @@ fn container(cluster: &Blueprint<'_>) -> Value {
             "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures,
         })
     };
+    let mut mounts = vec![
+        json!({"name": "data", "mountPath": STORE}),
+        json!({"name": "settings", "mountPath": CONFIG_DIR, "readOnly": true}),
+    ];
+    mounts.extend(has_wal_volume(spec).then(|| json!({"name": WAL_VOLUME, "mountPath": WAL_DIR})));
     json!({
         "name": "node",
         "image": spec.image.as_deref().unwrap_or(cluster.default_image),
@@ -177,10 +195,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
         },
         // The status quotes a failed node's last log line.
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        "volumeMounts": [
-            {"name": "data", "mountPath": STORE},
-            {"name": "settings", "mountPath": CONFIG_DIR, "readOnly": true},
-        ],
+        "volumeMounts": mounts,
     })
 }
 

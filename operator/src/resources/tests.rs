@@ -26,6 +26,7 @@ pub(super) fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
         bootstrap_size: 3,
         replicas: spec.replicas(),
         pvc_size: None,
+        wal_size: None,
         security: SecurityPlan::default(),
     }
 }
@@ -120,6 +121,33 @@ fn another_volume_size_leaves_the_statefulset_unchanged() {
         blueprint.manifests().unwrap().pop().unwrap()
     };
     assert_eq!(set(&old), set(&new));
+}
+
+#[test]
+fn a_wal_volume_is_claimed_mounted_and_configured_and_keeps_its_first_size() {
+    let spec = spec("{storage: {storageClassName: fast, wal: {size: 4Gi}}}");
+    let blueprint = Blueprint { wal_size: Some("2Gi"), ..blueprint(&spec) };
+    let set = &blueprint.manifests().unwrap().pop().unwrap().object["spec"];
+    let claim = &set["volumeClaimTemplates"][1];
+    let found = [
+        &claim["metadata"]["name"],
+        &claim["spec"]["storageClassName"],
+        &claim["spec"]["resources"]["requests"]["storage"],
+    ];
+    assert_eq!(found, ["wal", "fast", "2Gi"]);
+    let mounts = set["template"]["spec"]["containers"][0]["volumeMounts"].as_array().unwrap();
+    assert!(mounts.iter().any(|mount| mount["name"] == "wal" && mount["mountPath"] == "/wal"));
+    assert!(config::settings(&blueprint).unwrap().contains("wal-dir = \"/wal\""));
+}
+
+#[test]
+fn only_a_cluster_with_a_wal_volume_reserves_its_name_and_path() {
+    for pod in
+        ["{volumes: [{name: wal}]}", "{containers: [{name: node, volumeMounts: [{name: x, mountPath: /wal/x}]}]}"]
+    {
+        let check = |storage| check_overrides(&spec(&format!("{{storage: {storage}, podTemplate: {{spec: {pod}}}}}")));
+        assert!(check("{}").is_ok() && check("{wal: {}}").is_err(), "{pod}");
+    }
 }
 
 #[test]

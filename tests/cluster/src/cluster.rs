@@ -206,6 +206,20 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Three nodes, each with its WAL on a tmpfs of `bytes`, which is its [disk](Cluster::disk). Needs root.
+    ///
+    /// # Errors
+    /// As [`Cluster::start`], or if one can't be mounted.
+    pub async fn with_wal_volumes(bytes: u64) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::prepare(3)?;
+        for node in &mut cluster.nodes {
+            cluster.disks.push(SmallDisk::mount(&node.wal_volume(), bytes)?);
+            node.env.push(("HEADWATER_WAL_DIR", node.wal_volume().display().to_string()));
+        }
+        cluster.start_all().await?;
+        Ok(cluster)
+    }
+
     /// `count` nodes, each with its store on an image of `bytes` whose power can be cut. Needs root.
     ///
     /// # Errors

@@ -116,6 +116,11 @@ impl Node {
         self.dir.join("store")
     }
 
+    /// Its `--wal-dir`, if it is given one.
+    pub fn wal_volume(&self) -> PathBuf {
+        self.dir.join("wal-volume")
+    }
+
     /// Its log file: standard output and error of every one of its processes.
     pub fn log(&self) -> PathBuf {
         self.dir.join("log")

@@ -86,7 +86,8 @@ def started(world: World) -> Pods:
         "spec": {"type": "NodePort", "ports": [{"name": "client", "nodePort": "3142{ordinal}"}]},
     }
     own = {"advertise": "{pod}.nats.invalid:3142{ordinal}", "service": service}
-    declare("StreamCluster", NAME, space=SPACE, replicas=SIZE, podServices=own, storage={"whenScaled": "Delete"})
+    storage = {"whenScaled": "Delete", "wal": {}}
+    declare("StreamCluster", NAME, space=SPACE, replicas=SIZE, podServices=own, storage=storage)
     return Pods(world, SPACE, NAME)
 
 
@@ -138,6 +139,49 @@ def a_failed_expansion_can_be_rolled_back(world: World) -> None:
     requests("1Gi")
     run(["helm", "uninstall", name, "-n", SPACE])
     kubectl("delete", "-n", SPACE, f"pvc/data-{name}-0", f"pv/{name}", f"storageclass/{name}", "--wait=false")
+
+
+def a_wal_volume_grows_and_is_replaced_with_its_store(world: World) -> None:
+    """storage.wal.size expands only the WAL's PVC; the volume cannot be removed; replace keeps and renews both"""
+    name, sizes = "paired", {"data": "3Gi", "wal": "1Gi"}
+    for kind, size in sizes.items():
+        named = {"metadata": {"name": f"{name}-{kind}"}}
+        driver = {"provisioner": "example.com/none", "allowVolumeExpansion": True}
+        apply({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", **driver, **named})
+        volume = {"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/nowhere"}}
+        spec = {"storageClassName": f"{name}-{kind}", **volume}
+        apply({"apiVersion": "v1", "kind": "PersistentVolume", "spec": spec, **named})
+
+    def install(wal_size: str) -> None:
+        wal = {"size": wal_size, "storageClassName": f"{name}-wal"}
+        storage = {"size": sizes["data"], "storageClassName": f"{name}-data", "wal": wal}
+        values = [f"--set=fullnameOverride={name},cluster.replicas=1", f"--set-json=cluster.storage={json.dumps(storage)}"]
+        run(["helm", "upgrade", "--install", name, ROOT / "charts/headwater", "-n", namespace(), *values])
+
+    def pvcs() -> list[Any]:
+        return [pvc for kind in sizes if (pvc := get("pvc", f"{kind}-{name}-0", SPACE))]
+
+    def requests() -> list[str]:
+        return [pvc["spec"]["resources"]["requests"]["storage"] for pvc in pvcs() if pvc["status"]["phase"] == "Bound"]
+
+    install("1Gi")
+    wait_until(2 * TIMEOUT, "both are bound", lambda: requests() == ["3Gi", "1Gi"])
+    install("2Gi")
+    wait_until(2 * TIMEOUT, "the WAL's PVC grows", lambda: requests() == ["3Gi", "2Gi"])
+    removal = '{"spec": {"storage": {"wal": null}}}'
+    refusal = kubectl("patch", CLUSTERS, name, "-n", SPACE, "--type=merge", "-p", removal, ok=False)[1]
+    expect("storage.wal can neither be added nor removed" in refusal, refusal)
+
+    old = {pvc["metadata"]["uid"] for pvc in pvcs()}
+    said = kubectl("headwater", "replace", f"{name}-0", "-n", SPACE, "--accept-loss")[0]
+    expect(f"{name}-data (with {name}-wal for its WAL) is kept" in said, said)
+    wait_until(2 * TIMEOUT, "both are new", lambda: len({pvc["metadata"]["uid"] for pvc in pvcs()} - old) == 2)
+    kept = get("pv", "", labelSelector=f"headwater.dev/replaced={name}-0")["items"]
+    expect(len(kept) == 2, kept)
+    run(["helm", "uninstall", name, "-n", SPACE])
+    for kind in sizes:
+        objects = [f"pvc/{kind}-{name}-0", f"pv/{name}-{kind}", f"storageclass/{name}-{kind}"]
+        kubectl("delete", "-n", SPACE, *objects, "--wait=false")
 
 
 def a_large_cluster_advertises_each_pod(world: World) -> None:
@@ -195,7 +239,7 @@ def a_scale_in_removes_pvcs_and_services(world: World) -> None:
     kept = [get("pvc", f"data-{NAME}-{n}", SPACE)["metadata"]["uid"] for n in range(3)]
     change(replicas=5)
     pods.until("the chart value is named", lambda: says("VolumeNotDeleted", "True", "Refused", "rbac.deleteVolumes"))
-    expect(ordinals("pvc") == list(range(SIZE)), ordinals("pvc"))
+    expect(ordinals("pvc") == sorted(2 * [*range(SIZE)]), ordinals("pvc"))
     values = [f"watch.namespace={SPACE}", "rbac.deleteVolumes=true"]
     apply(helm_template(ROOT / "charts/headwater-operator", "default", "rbac-delete-volumes.yaml", values=values))
     change(replicas=3)
@@ -203,7 +247,8 @@ def a_scale_in_removes_pvcs_and_services(world: World) -> None:
     # A change to a PVC ends the pause after a refusal.
     kubectl("annotate", "pvc", "--all", "-n", SPACE, "example.com/touched=yes")
     change(rollout={"recoveryTimeout": "20m"})
-    pods.until("their PVCs and Services remain", lambda: ordinals("pvc") == ordinals("service") == [0, 1, 2])
+    pods.until("their PVCs remain", lambda: ordinals("pvc") == [0, 0, 1, 1, 2, 2])
+    pods.until("their Services remain", lambda: ordinals("service") == [0, 1, 2])
     expect([get("pvc", f"data-{NAME}-{n}", SPACE)["metadata"]["uid"] for n in range(3)] == kept, "a PVC was replaced")
     told(NAME, "VolumeDeleted", contains=(f"data-{NAME}-6",), namespace=SPACE)
     pods.until("the warning ends", lambda: says("VolumeNotDeleted", None))
@@ -249,6 +294,7 @@ def pod_services_are_checked_and_can_be_turned_off(world: World) -> None:
 
 shard("nodes")
 case(a_failed_expansion_can_be_rolled_back)
+case(a_wal_volume_grows_and_is_replaced_with_its_store)
 case(a_large_cluster_advertises_each_pod)
 case(a_roll_waits_for_its_window)
 case(a_scale_in_removes_pvcs_and_services)

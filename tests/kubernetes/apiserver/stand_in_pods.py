@@ -1,5 +1,5 @@
 """Stands in for the kubelet of one StreamCluster of any size: each pod's node runs on loopback for as long as the pod
-exists, with a store for each PVC and the advertised address from the pod's environment."""
+exists, with a directory for each PVC and the advertised address from the pod's environment."""
 
 import atexit
 import copy
@@ -73,13 +73,19 @@ class Pods:
                 self._start(node, pod)
 
     def _start(self, node: Any, pod: Any) -> None:
-        pvc = get("pvc", f"data-{node.name}", self.space)
-        if not pvc or "deletionTimestamp" in pvc["metadata"]:
-            return
-        node.store = self._world.dir / "store" / pvc["metadata"]["uid"]
-        peers = tomllib.loads(pod["metadata"]["annotations"]["headwater.dev/config"])["peers"]
-        self._world.nodes = self.nodes[: len(peers.split(","))]
-        node.start(f"--client-advertise={_environment(pod)['HEADWATER_CLIENT_ADVERTISE']}")
+        claims = {volume["name"]: volume.get("persistentVolumeClaim") for volume in pod["spec"]["volumes"]}
+        directories = {}
+        for mount in pod["spec"]["containers"][0]["volumeMounts"]:
+            if claim := claims[mount["name"]]:
+                pvc = get("pvc", claim["claimName"], self.space)
+                if not pvc or "deletionTimestamp" in pvc["metadata"]:
+                    return
+                directories[mount["mountPath"]] = self._world.dir / "store" / pvc["metadata"]["uid"]
+        settings = tomllib.loads(pod["metadata"]["annotations"]["headwater.dev/config"])
+        node.store = directories[settings["store-dir"]]
+        self._world.nodes = self.nodes[: len(settings["peers"].split(","))]
+        wal = [f"--wal-dir={directories[settings['wal-dir']]}"] if "wal-dir" in settings else []
+        node.start(f"--client-advertise={_environment(pod)['HEADWATER_CLIENT_ADVERTISE']}", *wal)
         self.uids[node.name] = pod["metadata"]["uid"]
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         status = {

@@ -98,6 +98,8 @@ impl WalRelease {
     /// A pin must never be the reason that the node rejects a publish, or that its WAL fails.
     fn may_grow(&self) -> bool {
         let (Some(space), Some(capacity)) = (self.space.report(), self.space.capacity()) else { return false };
+        // On a volume of its own, the WAL leaves no share to the messages.
+        let (space, capacity) = self.space.wal_report().map_or((space, capacity), |own| (own, u64::MAX));
         let wal = self.store.wal().stats();
         wal.segment_bytes <= pinned_wal_bytes_max(capacity, space.free_bytes, space.min_free_bytes)
             // Each segment is an open file. The WAL may have as many as the blocks.

@@ -97,6 +97,7 @@ use crate::store::Store;
 use crate::store::memory::Memory;
 use crate::store::repair::StoreOrigin;
 use crate::store::space::Space;
+use crate::store::wal_mark::advance_wal_mark;
 
 /// The parts of an assembled node that the caller still has to start, in this order.
 pub(super) struct Assembled {
@@ -308,6 +309,7 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&probes).shed_clients_when_cut_off(broker.clone(), shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
         Box::pin(scrubber.run()),
+        Box::pin(advance_wal_mark(Arc::clone(&store), shutdown.clone())),
         Box::pin(Arc::clone(&joiner.discovery).run(shutdown.clone())),
         Box::pin(CopySupervisor::new(&config, &copy_api, &streams, &shutdown).run()),
         Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&streams), shutdown.clone())),

@@ -1,6 +1,7 @@
 //! Measures free disk space, reports it to the peers together with the memory usage, and transfers leadership away
 //! while space is low.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,17 +113,21 @@ impl SpaceWatch {
             None => self.memory.set_store_full(false),
         }
         let machine = Arc::clone(self.store.machine());
-        match self.store.with_files(move |_, dir| machine.volume(dir)).await {
-            Ok(volume) => {
+        let wal_dir = self.store.wal_volume().map(Path::to_owned);
+        let measure = move |dir: &Path| {
+            std::io::Result::Ok((machine.volume(dir)?, wal_dir.map(|dir| machine.volume(&dir)).transpose()?))
+        };
+        match self.store.with_files(move |_, dir| measure(dir)).await {
+            Ok((volume, wal_volume)) => {
                 let stored = if self.space.max_store_size().is_some() { self.streams.stored_bytes().await } else { 0 };
-                self.space.observe(volume, stored);
+                self.space.observe(volume, wal_volume, stored);
             }
             Err(error) => tracing::debug!(%error, "cannot measure the free space of the store's file system"),
         }
     }
 
     fn announce_change(&self) {
-        let (free, floor) = self.space.report().map_or((0, 0), |space| (space.free_bytes, space.min_free_bytes));
+        let (free, floor) = self.space.status().map_or((0, 0), |space| (space.free_bytes, space.min_free_bytes));
         if let Some(why) = self.space.why() {
             self.advisories.out_of_storage();
             tracing::error!(

@@ -108,6 +108,10 @@ pub struct NodeArgs {
     /// Data directory. Required with --config, --peers or --cluster-* [default: headwater-data]
     #[arg(long, env = "HEADWATER_STORE_DIR", value_name = "DIR", help_heading = "Storage")]
     pub(crate) store_dir: Option<String>,
+    /// Directory for the write-ahead log, on a volume of its own. It must be outside --store-dir, and belong to this
+    /// node alone [default: in --store-dir]
+    #[arg(long, env = "HEADWATER_WAL_DIR", value_name = "DIR", help_heading = "Storage")]
+    pub(crate) wal_dir: Option<String>,
     /// Reject new messages and streams when the store's file system has fewer free bytes than this; 0 disables the
     /// check [default: 167772160, or a quarter of the file system if that is less]
     #[arg(long, env = "HEADWATER_MIN_FREE_SPACE", value_name = "BYTES", allow_negative_numbers = true)]
@@ -181,7 +185,7 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 44] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 45] {
         let Self {
             config: _,
             name,
@@ -190,6 +194,7 @@ impl NodeArgs {
             cluster_listen,
             peers,
             store_dir,
+            wal_dir,
             client_advertise,
             cluster_advertise,
             admin_token_file,
@@ -236,6 +241,7 @@ impl NodeArgs {
             ("cluster-listen", cluster_listen),
             ("peers", peers),
             ("store-dir", store_dir),
+            ("wal-dir", wal_dir),
             ("client-advertise", client_advertise),
             ("cluster-advertise", cluster_advertise),
             ("admin-token-file", admin_token_file),

@@ -56,6 +56,8 @@ pub struct NodeConfig {
     /// Empty for a cluster of one.
     pub(crate) peers: Vec<Peer>,
     pub(crate) store_dir: PathBuf,
+    /// `None` if the WAL is in the store.
+    pub(crate) wal_dir: Option<PathBuf>,
     pub(crate) client_advertise: String,
     pub(crate) cluster_advertise: String,
     /// The tokens for mutating admin requests.

@@ -10,6 +10,7 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         peers: Some("n2=127.0.0.1:6222,nope,n2=127.0.0.1:7,n3=127.0.0.1:6222".into()),
         client_advertise: Some("x".into()),
         store_dir: Some(String::new()),
+        wal_dir: Some(String::new()),
         max_payload: Some("-5".into()),
         min_free_space: Some("1 lot".into()),
         scrub_rate: Some("-1".into()),
@@ -25,6 +26,7 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         "--listen",
         "--cluster-listen",
         "--store-dir",
+        "--wal-dir",
         "--client-advertise",
         "--max-payload",
         "--min-free-space",
@@ -138,4 +140,13 @@ fn a_negative_number_is_a_value_and_reported_with_the_rest() {
     for flag in ["--max-payload \"-1\"", "--listen \"x\"", "--name"] {
         assert!(problems.iter().any(|p| p.starts_with(flag)), "{flag} in {problems:?}");
     }
+}
+
+#[test]
+fn the_wal_directory_must_be_outside_the_store() {
+    let problems = |dir: &str| {
+        let args = NodeArgs { store_dir: Some("/d".into()), wal_dir: Some(dir.into()), ..NodeArgs::default() };
+        load(args).err().unwrap_or_default().into_iter().filter(|problem| problem.starts_with("--wal-dir")).count()
+    };
+    assert_eq!(["/d", "/d/", "/d/./wal", "/data", "/"].map(problems), [1, 1, 1, 0, 0]);
 }

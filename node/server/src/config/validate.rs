@@ -96,6 +96,14 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         problems.push("--store-dir: missing; name the directory that holds the node's data".to_owned());
         PathBuf::new()
     });
+    let wal_dir = args.wal_dir.map(PathBuf::from);
+    match wal_dir.as_ref().map(std::path::absolute) {
+        Some(Err(error)) => problems.push(format!("--wal-dir: {error}")),
+        Some(Ok(dir)) if std::path::absolute(&store_dir).is_ok_and(|store| dir.starts_with(store)) => {
+            problems.push(format!("--wal-dir {}: must be outside --store-dir", dir.display()));
+        }
+        _ => {}
+    }
     let mut advertise = |flag: &str, given: Option<String>, bound: SocketAddr, default: String| match given {
         Some(a) if !(host_port(&a) || bound.port() == 0 && a.ends_with(":0")) => {
             problems.push(format!("{flag} {a:?}: not HOST:PORT"));
@@ -229,6 +237,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             cluster_listen,
             peers,
             store_dir,
+            wal_dir,
             client_advertise,
             cluster_advertise,
             admin_tokens,

@@ -31,9 +31,16 @@ pub(crate) enum Corruption {
 
 /// Checks for an interrupted repair and a corrupt catalog checkpoint. Runs before the WAL is opened. `incarnation` is
 /// the store's node id, which a repair appends to the names of the parts that it sets aside.
-pub(crate) fn check_store(disk: &dyn Disk, store: &Path, incarnation: NodeId) -> anyhow::Result<()> {
-    if is_interrupted(disk, store, incarnation.get())? {
-        return Err(Corruption::Interrupted.into());
+pub(crate) fn check_store(
+    disk: &dyn Disk,
+    store: &Path,
+    wal_volume: Option<&Path>,
+    incarnation: NodeId,
+) -> anyhow::Result<()> {
+    for dir in [store].into_iter().chain(wal_volume) {
+        if is_interrupted(disk, dir, incarnation.get())? {
+            return Err(Corruption::Interrupted.into());
+        }
     }
     match MetaCheckpoint::load(disk, &layout::meta_dir(store)) {
         Err(damage @ FileError::Damaged { .. }) => Err(Corruption::Checkpoint(damage).into()),

@@ -6,12 +6,13 @@ pub(crate) mod mount;
 pub(crate) mod open;
 pub(crate) mod repair;
 pub(crate) mod space;
+pub(crate) mod wal_mark;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use headwater_core::ids::NodeId;
-use headwater_storage::disk::Disk;
+use headwater_storage::disk::{Disk, LockGuard};
 use headwater_storage::flusher::Flusher;
 use headwater_storage::identity::{Identity, IdentityError};
 use headwater_storage::wal::{LogEnd, Wal};
@@ -23,6 +24,9 @@ use crate::runtime::{Machine, blocking};
 pub(crate) struct Store {
     machine: Arc<dyn Machine>,
     dir: PathBuf,
+    /// `--wal-dir`.
+    wal_volume: Option<PathBuf>,
+    _wal_volume_lock: Option<Box<dyn LockGuard>>,
     disk: Arc<dyn Disk>,
     identity: Arc<Identity>,
     wal: Wal,
@@ -40,6 +44,10 @@ impl Store {
 
     pub(crate) fn dir(&self) -> &std::path::Path {
         &self.dir
+    }
+
+    pub(crate) fn wal_volume(&self) -> Option<&std::path::Path> {
+        self.wal_volume.as_deref()
     }
 
     pub(crate) fn disk(&self) -> &Arc<dyn Disk> {
@@ -79,6 +87,18 @@ impl Store {
     ) -> Result<(), IdentityError> {
         let identity = Arc::clone(&self.identity);
         blocking(move || update(&identity)).await
+    }
+
+    /// As [`with_files`](Self::with_files), in the data directory and then in `--wal-dir`, if that is set.
+    pub(crate) async fn on_each_volume<T: Send + 'static>(
+        &self,
+        work: fn(&dyn Disk, &std::path::Path) -> std::io::Result<T>,
+    ) -> std::io::Result<Vec<T>> {
+        let volume = self.wal_volume.clone();
+        self.with_files(move |disk, dir| {
+            [dir].into_iter().chain(volume.as_deref()).map(|dir| work(disk, dir)).collect()
+        })
+        .await
     }
 
     /// Runs file operations in the data directory off the data thread.

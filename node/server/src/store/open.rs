@@ -24,8 +24,8 @@ use headwater_storage::FileError;
 use headwater_storage::failure_note::FailureNote;
 use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_store};
 use headwater_storage::identity::Identity;
-use headwater_storage::layout;
 use headwater_storage::wal::{LastStop, Wal, WalError, WalFailure, WalOptions};
+use headwater_storage::{layout, wal_volume};
 
 use super::Store;
 use super::corruption::{Corruption, check_store};
@@ -72,18 +72,27 @@ pub(crate) fn open_store(
     let advice = "choose a directory that this user can write to";
     disk.create_dir_all(&store)
         .map_err(|error| anyhow!("--store-dir {shown}: the directory cannot be created: {error}; {advice}"))?;
-    let lock = lock_store(&*disk, &store).map_err(|error| match &error {
-        FileError::Io { source, .. } if source.kind() != std::io::ErrorKind::WouldBlock => {
-            anyhow!("--store-dir {shown}: {error}: {source}; {advice}")
-        }
-        _ => anyhow::Error::new(error)
-            .context(format!("--store-dir {shown}: cannot be locked; is another node using it?")),
-    })?;
+    let lock_dir = |dir, flag: &str| {
+        lock_store(&*disk, dir).map_err(|error| match &error {
+            FileError::Io { source, .. } if source.kind() != std::io::ErrorKind::WouldBlock => {
+                anyhow!("{flag}: {error}: {source}; {advice}")
+            }
+            _ => anyhow::Error::new(error).context(format!("{flag}: cannot be locked; is another node using it?")),
+        })
+    };
+    let lock = lock_dir(&store, &format!("--store-dir {shown}"))?;
+    let volume = config.wal_dir.as_deref();
+    let volume_shown = volume.map_or_else(String::new, |volume| format!("--wal-dir {}", volume.display()));
+    let volume_lock = volume.map(|volume| lock_dir(volume, &volume_shown)).transpose()?;
     let found = HardState::load(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the hard state cannot be read"))?;
     let ban = found.as_ref().and_then(|s| s.refused.as_deref()).map(Ban::decode);
     let found = if ban == Some(Ban::Forgotten) {
         tracing::warn!(store = shown, "the node had left the cluster and was forgotten: its store is emptied");
+        if let Some((volume, state)) = volume.zip(found) {
+            wal_volume::remove(&*disk, volume, state.node_incarnation)
+                .with_context(|| format!("{volume_shown}: the WAL cannot be removed"))?;
+        }
         empty_store(&*disk, &store).with_context(|| format!("--store-dir {shown}: the store cannot be emptied"))?;
         None
     } else {
@@ -109,7 +118,7 @@ pub(crate) fn open_store(
             "--store-dir {shown} belongs to node {owner:?}, not to --name {}; use that name, or another directory",
             config.name
         );
-        check_store(&*disk, &store, NodeId::new(state.node_incarnation))
+        check_store(&*disk, &store, volume, NodeId::new(state.node_incarnation))
             .with_context(|| format!("--store-dir {shown}"))?;
     }
     let (note, log_failure) = FailureNote::open(&*disk, &store)
@@ -117,7 +126,8 @@ pub(crate) fn open_store(
     if let Some(why) = &log_failure {
         tracing::warn!(why, "the WAL failed in the last run: writes that were not fsynced may be lost");
     }
-    let (boot, mount) = (machine.boot_id().unwrap_or_default(), machine.mount_id(&store).unwrap_or_default());
+    let mounts: Option<Vec<String>> = [&*store].into_iter().chain(volume).map(|dir| machine.mount_id(dir)).collect();
+    let (boot, mount) = (machine.boot_id().unwrap_or_default(), mounts.unwrap_or_default().join(","));
     if mount.is_empty() {
         tracing::warn!(store = shown, "cannot identify the store's mount: every crash will count as a power loss");
     }
@@ -174,6 +184,11 @@ pub(crate) fn open_store(
             }
         }
     };
+    let wal_dir = match volume {
+        Some(volume) => wal_volume::locate(&*disk, &store, volume, state.node_incarnation)
+            .map_err(|error| anyhow!("{volume_shown}: {error}"))?,
+        None => layout::wal_dir(&store),
+    };
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
     // The failure note is a file that tells the next start that the page cache cannot be trusted, although the
     // operating system has not rebooted.
@@ -193,14 +208,20 @@ pub(crate) fn open_store(
         })),
         ..WalOptions::default()
     };
-    let wal_dir = layout::wal_dir(&store);
     // Check for missing segments before the WAL is opened. Opening it starts a new segment, which would hide the loss
     // from the next start.
     if was_member {
         let newest = Wal::newest_on_disk(&*disk, &wal_dir)
             .with_context(|| format!("--store-dir {shown}: the WAL's directory cannot be read"))?;
         match newest {
-            None => bail!(lost_wal_message(&shown, "the WAL is gone, and with it this node's votes")),
+            None => {
+                let why = format!(
+                    "the WAL is gone, and with it this node's votes ({} has no segment; is --wal-dir the same as at \
+                     the last start?)",
+                    wal_dir.display()
+                );
+                bail!(lost_wal_message(&shown, &why));
+            }
             Some(newest) if newest.get() < state.log_segment => {
                 let had = state.log_segment;
                 bail!(lost_wal_message(
@@ -241,6 +262,8 @@ pub(crate) fn open_store(
     Ok(Store {
         machine: Arc::clone(machine),
         dir: store,
+        wal_volume: config.wal_dir.clone(),
+        _wal_volume_lock: volume_lock,
         identity,
         disk,
         wal,

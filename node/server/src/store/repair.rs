@@ -19,6 +19,7 @@ use headwater_core::space::FLOOR_BYTES;
 use headwater_host::watched_files::Watched;
 use headwater_storage::hard_state::{HardState, lock_store};
 use headwater_storage::set_aside::set_aside;
+use headwater_storage::wal_volume;
 use headwater_transport::{LocalHello, ask_once};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -55,6 +56,9 @@ pub(crate) enum StoreOrigin {
     Repaired,
 }
 
+/// What a new WAL grows to, and the floor of free space.
+const WAL_VOLUME_BYTES_MIN: u64 = (704 << 20) + FLOOR_BYTES;
+
 /// Why the node may not discard its store.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotPermitted {
@@ -70,6 +74,7 @@ pub(crate) enum NotPermitted {
 pub(crate) async fn run(machine: &dyn Machine, config: &NodeConfig, corruption: &anyhow::Error) -> anyhow::Result<()> {
     let (disk, store) = (machine.disk(), &config.store_dir);
     let _lock = lock_store(&*disk, store)?;
+    let _volume_lock = config.wal_dir.as_ref().map(|volume| lock_store(&*disk, volume)).transpose()?;
     let state = HardState::load(&*disk, store)?.context("the hard state has disappeared")?;
     if super::corruption::may_be_partial_copy(&*disk, store, corruption)? {
         bail!(
@@ -82,14 +87,23 @@ pub(crate) async fn run(machine: &dyn Machine, config: &NodeConfig, corruption: 
         bail!(
             "{corruption:#}. The node cannot repair itself: {why}. Its data is kept, and it checks again at every start. \
              Start any nodes that are down, or restore the damaged file. To give up this node's data instead, run \
-             `kubectl headwater replace {} --accept-loss`, or outside Kubernetes move {} away",
+             `kubectl headwater replace {} --accept-loss`, or outside Kubernetes move {}{} away",
             config.name,
-            store.display()
+            store.display(),
+            config.wal_dir.as_ref().map_or_else(String::new, |volume| format!(" and the WAL in {}", volume.display()))
         );
     }
     let reserve = config.min_free_space.unwrap_or(FLOOR_BYTES);
-    let deleted = set_aside(&*disk, store, state.node_incarnation, reserve)
-        .with_context(|| format!("--store-dir {}: the corrupt store cannot be set aside", store.display()))?;
+    let mut deleted = Vec::new();
+    if let Some(volume) = &config.wal_dir {
+        let is_deleted = wal_volume::set_aside(&*disk, volume, state.node_incarnation, WAL_VOLUME_BYTES_MIN)
+            .with_context(|| format!("--wal-dir {}: the corrupt store's WAL cannot be set aside", volume.display()))?;
+        deleted.extend(is_deleted.then_some("wal"));
+    }
+    deleted.extend(
+        set_aside(&*disk, store, state.node_incarnation, reserve)
+            .with_context(|| format!("--store-dir {}: the corrupt store cannot be set aside", store.display()))?,
+    );
     if !deleted.is_empty() {
         tracing::warn!(?deleted, "the volume cannot hold two copies: parts of the corrupt store were deleted");
     }

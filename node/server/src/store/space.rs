@@ -1,4 +1,4 @@
-//! Free space on this node's volume, and which peers are low on it. [`headwater_core::space`] decides what is low.
+//! Free space on this node's volumes, and which peers are low on it. [`headwater_core::space`] decides what is low.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +16,9 @@ pub(crate) struct Space {
     max_store_size: StoreLimit,
     guard: Mutex<SpaceGuard>,
     measured: Mutex<Option<StoreSpace>>,
+    /// For `--wal-dir`. It keeps the default floor, because `--min-free-space` is chosen for a larger volume.
+    wal_guard: Mutex<SpaceGuard>,
+    wal_measured: Mutex<Option<StoreSpace>>,
     /// A copy of `measured.is_low` that needs no lock, because it is read for every message. It is also set while
     /// `at_cap` is.
     is_low: AtomicBool,
@@ -32,6 +35,8 @@ impl Space {
             max_store_size,
             guard: Mutex::new(SpaceGuard::new(min_free_space)),
             measured: Mutex::default(),
+            wal_guard: Mutex::new(SpaceGuard::new(min_free_space.filter(|floor| *floor == 0))),
+            wal_measured: Mutex::default(),
             is_low: AtomicBool::new(false),
             at_cap: AtomicBool::new(false),
             capacity: Mutex::default(),
@@ -57,6 +62,16 @@ impl Space {
         *self.measured.lock()
     }
 
+    /// The same for `--wal-dir`. `None` without one.
+    pub(crate) fn wal_report(&self) -> Option<StoreSpace> {
+        *self.wal_measured.lock()
+    }
+
+    /// The figures that explain a rejection: those of the WAL's volume while it is low, and otherwise the store's.
+    pub(crate) fn status(&self) -> Option<StoreSpace> {
+        self.wal_report().filter(|wal| wal.is_low).or_else(|| self.report())
+    }
+
     /// The most bytes of messages that the store can hold. `None` before the first measurement.
     pub(crate) fn capacity(&self) -> Option<u64> {
         *self.capacity.lock()
@@ -67,6 +82,9 @@ impl Space {
         if self.at_cap.load(Ordering::Relaxed) {
             return Some("the store has reached --max-store-size: no new messages".to_owned());
         }
+        if let Some(StoreSpace { free_bytes: free, min_free_bytes: floor, is_low: true }) = self.wal_report() {
+            return Some(format!("the WAL's file system has {free} bytes free, and needs {floor}: no new messages"));
+        }
         let StoreSpace { free_bytes: free, min_free_bytes: floor, .. } = self.report().filter(|space| space.is_low)?;
         Some(format!(
             "the store's file system has {free} bytes free, less than --min-free-space {floor}: no new messages"
@@ -74,11 +92,18 @@ impl Space {
     }
 
     /// Records a measurement. `stored_bytes` matters only with a [`Space::max_store_size`].
-    pub(crate) fn observe(&self, volume: Room, stored_bytes: u64) {
+    pub(crate) fn observe(&self, volume: Room, wal_volume: Option<Room>, stored_bytes: u64) {
+        let mut wal_guard = self.wal_guard.lock();
+        let wal = wal_volume.map(|room| StoreSpace {
+            free_bytes: room.free,
+            min_free_bytes: wal_guard.floor(room.total),
+            is_low: wal_guard.observe(room),
+        });
+        *self.wal_measured.lock() = wal;
         let was_at_cap = self.at_cap.load(Ordering::Relaxed);
         let at_cap = self.max_store_size().is_some_and(|cap| is_at_cap(stored_bytes, cap, was_at_cap));
         let mut guard = self.guard.lock();
-        let is_low = guard.observe(volume) || at_cap;
+        let is_low = guard.observe(volume) || at_cap || wal.is_some_and(|wal| wal.is_low);
         let usable = volume.total.saturating_sub(guard.floor(volume.total));
         *self.capacity.lock() = Some(usable.min(self.max_store_size().unwrap_or(u64::MAX)));
         self.at_cap.store(at_cap, Ordering::Relaxed);

@@ -80,8 +80,9 @@ pub fn workload(
 
 fn check(task: &Task<'_>, cluster: &StreamCluster) -> Result<(), Obstacle> {
     if let Some(volume) = &task.storage.persistent_volume_claim
-        && let Some(ordinal) = volume.claim_name.strip_prefix(&format!("data-{}-", task.cluster))
-        && ordinal.parse::<u32>().is_ok()
+        && let Some((name, pod)) = volume.claim_name.split_once('-')
+        && cluster.spec.storage.clone().unwrap_or_default().volumes().any(|(own, _)| own == name)
+        && pod.strip_prefix(&format!("{}-", task.cluster)).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
     {
         let why = format!("spec.storage.persistentVolumeClaim: {} is a node's own volume", volume.claim_name);
         return Err((RunReason::Refused, why));

@@ -9,6 +9,7 @@ use std::fmt;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
+use headwater_crds::cluster::WAL_VOLUME;
 use headwater_crds::conditions::Warning;
 use headwater_crds::{ClusterReason, Condition, StreamCluster};
 
@@ -102,16 +103,21 @@ pub struct VolumePlan {
 
 /// Decides the next step for each PVC.
 pub fn decide(view: &VolumeView<'_>) -> VolumePlan {
-    let prefix = format!("data-{}", view.cluster.metadata.name.as_deref().unwrap_or_default());
-    let pvcs = view.pvcs.iter().filter(|pvc| pvc.metadata.deletion_timestamp.is_none());
-    let numbered: Vec<_> = pvcs.filter_map(|pvc| Some((scale::ordinal(&prefix, name(pvc))?, pvc))).collect();
-    let mut plan = VolumePlan::default();
-    for (ordinal, pvc) in &numbered {
-        removal::decide(view, *ordinal, pvc, &mut plan);
+    let (storage, mut plan) = (view.cluster.spec.storage.clone().unwrap_or_default(), VolumePlan::default());
+    for (volume, wanted) in storage.volumes() {
+        let prefix = format!("{volume}-{}", view.cluster.metadata.name.as_deref().unwrap_or_default());
+        let pvcs = view.pvcs.iter().filter(|pvc| pvc.metadata.deletion_timestamp.is_none());
+        let numbered: Vec<_> = pvcs.filter_map(|pvc| Some((scale::ordinal(&prefix, name(pvc))?, pvc))).collect();
+        for (ordinal, pvc) in &numbered {
+            removal::decide(view, *ordinal, pvc, &mut plan);
+        }
+        // The file system of a volume without a pod cannot grow. It is resized once it has a pod again.
+        let used: Vec<_> = numbered.iter().filter(|(ordinal, _)| *ordinal < view.have).map(|(_, pvc)| *pvc).collect();
+        size::decide(view, wanted, &used, &mut plan);
+        if volume == WAL_VOLUME || storage.wal.is_none() {
+            size::check_wal_fits(volume, wanted, &used, &mut plan);
+        }
     }
-    // The file system of a volume without a pod cannot grow. It is resized once it has a pod again.
-    let used: Vec<_> = numbered.iter().filter(|(ordinal, _)| *ordinal < view.have).map(|(_, pvc)| *pvc).collect();
-    size::decide(view, &used, &mut plan);
     plan
 }
 

@@ -37,6 +37,10 @@ pub fn forecast(
         let description = format!("request {} for each PVC that is smaller; no volume shrinks", size(&new.spec));
         forecast.push("ExpandVolumes", description);
     }
+    let wal_size = |spec: &StreamClusterSpec| Some(spec.storage.as_ref()?.wal.as_ref()?.size().to_owned());
+    if let Some(size) = wal_size(&new.spec).filter(|size| wal_size(old).as_ref() != Some(size)) {
+        forecast.push("ExpandVolumes", format!("request {size} for each WAL PVC that is smaller; no volume shrinks"));
+    }
     let count = |spec: &StreamClusterSpec| usize::try_from(spec.replicas()).unwrap_or_default();
     let (have, want) = (count(old), count(&new.spec));
     let scaling = scaling(new.metadata.name.as_deref().unwrap_or_default(), have, want);

@@ -32,6 +32,7 @@ pub const IN_TEMPLATE: &[&str] = &[
     "replicas",
     "resources",
     "security",
+    "storage",
     "tls",
     "tolerations",
     "topologySpreadConstraints",
@@ -45,7 +46,6 @@ pub const NOT_IN_TEMPLATE: &[&str] = &[
     "networkPolicy",
     "rollout",
     "service",
-    "storage",
     "streamPolicy",
     "topology",
 ];
@@ -129,6 +129,7 @@ fn by_field(spec: &StreamClusterSpec, running: &Running) -> BTreeMap<String, Val
     // With Users, the pods mount a generated file, into which the operator copies that of `auth`.
     all["users"] = json!(spec.enabled_users().is_some());
     all["auth"] = json!(spec.auth.as_ref().filter(|_| spec.enabled_users().is_none()));
+    all["storage"] = json!(spec.storage.as_ref().and_then(|storage| storage.wal.as_ref()).map(|_| "wal"));
     let mut resources = spec.resources.clone().unwrap_or_default();
     for (resource, least) in DEFAULT_REQUESTS {
         if !resources.limits.contains_key(resource) {

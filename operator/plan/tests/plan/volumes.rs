@@ -100,3 +100,18 @@ fn a_refusal_stalls_the_cluster_only_if_the_volume_is_too_small() {
     assert_eq!(refused("20Gi", "10Gi", "20Gi"), "");
     assert!(refused("15Gi", "20Gi", "10Gi").starts_with("ExpansionPending: PVC data-hw-0 still requests 20Gi"));
 }
+
+#[test]
+fn the_wal_volume_has_its_own_size_and_takes_over_the_warning() {
+    let check = |storage: Value| {
+        let mut wal = pvc(0, "512Mi", "512Mi", "");
+        wal.metadata.name = Some("wal-hw-0".into());
+        let (cluster, pvcs) = (cluster(&json!({"storage": storage})), &[pvc(0, "256Mi", "256Mi", ""), wal]);
+        let (sizing, now) = (&ScaleStep::Done, NOW);
+        summary(&decide(&VolumeView { cluster: &cluster, pvcs, have: 3, pods: &[], catalog: None, sizing, now }))
+    };
+    assert_eq!(check(json!({"size": "256Mi", "wal": {"size": "2Gi"}})), "request 2Gi for PVC wal-hw-0");
+    let small = check(json!({"size": "256Mi", "wal": {"size": "512Mi"}}));
+    assert!(small.starts_with("WalExceedsVolume") && small.ends_with("storage.wal.size to at least 1Gi"), "{small}");
+    assert_eq!(check(json!({"size": "1Gi"})), "request 1Gi for PVC data-hw-0");
+}

@@ -32,7 +32,8 @@ impl Pass<'_> {
                 .and_then(bootstrap_size)
                 .map_or(spec.replicas(), |bootstrap_size| grown_bootstrap_size(bootstrap_size, replicas)),
             replicas,
-            pvc_size: set.and_then(resources::pvc_size),
+            pvc_size: set.and_then(|set| resources::pvc_size(set, "data")),
+            wal_size: set.and_then(|set| resources::pvc_size(set, headwater_crds::cluster::WAL_VOLUME)),
             security: self.security,
         }
     }

@@ -99,7 +99,7 @@ impl Pass<'_> {
             Err(error) => return Err(error),
         }
         if step.change == Change::Delete {
-            let node = step.pvc.strip_prefix("data-").unwrap_or(&step.pvc);
+            let node = step.pvc.split_once('-').map_or(&*step.pvc, |(_, node)| node);
             let note = format!("PVC {} is deleted, because {node} has left (storage.whenScaled)", step.pvc);
             self.publish_event(ClusterEvent::of(node, Reason::VolumeDeleted, note)).await;
         }

@@ -657,6 +657,21 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  wal:
+                    description: 'A second volume of each node, for its write-ahead log. It can be neither added nor removed later. Default: none.'
+                    properties:
+                      size:
+                        description: 'Volume size, at least 1Gi. A larger one expands the volumes. Default: 10Gi.'
+                        maxLength: 32
+                        minLength: 1
+                        pattern: ^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$
+                        type: string
+                      storageClassName:
+                        description: 'StorageClass name. Immutable. Default: `storage.storageClassName`.'
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    type: object
                   whenScaled:
                     description: |-
                       What happens to the PVC of a node that a scale-in has removed: `Retain` or `Delete`. `Delete` needs the
@@ -796,6 +811,12 @@ spec:
             - fieldPath: .storage
               message: storage.storageClassName is immutable
               rule: '(has(self.storage) && has(self.storage.storageClassName) ? self.storage.storageClassName : '''') == (has(oldSelf.storage) && has(oldSelf.storage.storageClassName) ? oldSelf.storage.storageClassName : '''')'
+            - fieldPath: .storage
+              message: 'storage.wal can neither be added nor removed: a StatefulSet''s volumes are fixed'
+              rule: (has(self.storage) && has(self.storage.wal)) == (has(oldSelf.storage) && has(oldSelf.storage.wal))
+            - fieldPath: .storage
+              message: storage.wal.storageClassName is immutable
+              rule: '!(has(self.storage) && has(self.storage.wal) && has(oldSelf.storage) && has(oldSelf.storage.wal)) || (has(self.storage.wal.storageClassName) ? self.storage.wal.storageClassName : '''') == (has(oldSelf.storage.wal.storageClassName) ? oldSelf.storage.wal.storageClassName : '''')'
           status:
             default:
               conditions:

@@ -110,7 +110,7 @@ impl Sampler {
     fn usage(&self) -> Usage {
         let stats = self.broker.stats();
         Usage {
-            space: self.space.report(),
+            space: self.space.status(),
             capacity_bytes: self.space.capacity(),
             memory: Some(memory::describe(Reading::of(self.memory.budget()))),
             traffic: Some(Traffic {

@@ -137,7 +137,7 @@ impl Reporter {
             node_id: self.nodes.own_id().get(),
             boot_id: self.nodes.boot_id(),
             groups,
-            space: self.space.report(),
+            space: self.space.status(),
             format_level: self.formats.get().get(),
         }
     }

@@ -100,7 +100,7 @@ impl Repairs {
     }
 
     async fn wait_and_delete(&self) -> io::Result<()> {
-        let bytes = self.store.with_files(set_aside::bytes).await?;
+        let bytes = self.store.on_each_volume(set_aside::bytes).await?.into_iter().sum();
         if bytes == 0 {
             return Ok(());
         }
@@ -114,7 +114,7 @@ impl Repairs {
             }
             pause = if is_due { POLL_MAX.min(pause * 2) } else { POLL };
         }
-        self.store.with_files(set_aside::delete).await?;
+        self.store.on_each_volume(set_aside::delete).await?;
         self.set_aside_bytes.store(0, Ordering::Relaxed);
         tracing::info!(bytes, "deleted the corrupt store that was set aside");
         Ok(())

@@ -100,7 +100,11 @@ fn fault(pod: &PodView, object: &Pod, found: Findings<'_>, now: Now) -> Option<P
             "it is the operator's own image: correct that, or set spec.image or spec.imagePullSecrets".to_owned()
         }
         ClusterReason::ImagePullFailed => "correct spec.image or spec.imagePullSecrets".to_owned(),
-        ClusterReason::VolumeProblem => format!("see kubectl describe pvc data-{}", pod.name),
+        ClusterReason::VolumeProblem => {
+            let storage = found.cluster.spec.storage.clone().unwrap_or_default();
+            let pvcs: Vec<String> = storage.volumes().map(|(volume, _)| format!("{volume}-{}", pod.name)).collect();
+            format!("see kubectl describe pvc {}", pvcs.join(" "))
+        }
         _ if why.contains("volume node affinity") || why.contains("PersistentVolume's node affinity") => {
             format!(
                 "if the Kubernetes node with its volume will not return, run {}",

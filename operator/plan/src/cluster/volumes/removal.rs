@@ -21,7 +21,7 @@ pub const REMOVED_ANNOTATION: &str = "headwater.dev/removed-from";
 
 pub(super) fn decide(view: &VolumeView<'_>, ordinal: usize, pvc: &PersistentVolumeClaim, plan: &mut VolumePlan) {
     let spec = &view.cluster.spec;
-    let Some(node) = name(pvc).strip_prefix("data-") else { return };
+    let Some((_, node)) = name(pvc).split_once('-') else { return };
     let mark = pvc.metadata.annotations.as_ref().and_then(|all| all.get(REMOVED_ANNOTATION)).map(String::as_str);
     let resumed = if let ScaleStep::Resume { to } = view.sizing { *to } else { 0 };
     let needed = usize::try_from(spec.replicas()).unwrap_or_default().max(view.have).max(resumed);

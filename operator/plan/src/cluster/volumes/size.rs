@@ -1,4 +1,4 @@
-//! Compares `storage.size` with what each PVC requests and with what its volume holds.
+//! Compares `storage.size` or `storage.wal.size` with what each PVC requests and with what its volume holds.
 //!
 //! A volume never shrinks, and Kubernetes lowers a request only to a size above the volume's capacity. A smaller
 //! `storage.size` is therefore a warning and not a problem: it must be possible to take back an expansion that failed.
@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
 
 use headwater_crds::ClusterReason;
-use headwater_crds::cluster::Quantity;
+use headwater_crds::cluster::{Quantity, WAL_VOLUME};
 use headwater_crds::conditions::Warning;
 
 use super::{Change, VolumePlan, VolumeStep, VolumeView, name};
@@ -46,20 +46,31 @@ impl<'a> Size<'a> {
     }
 }
 
-pub(super) fn decide(view: &VolumeView<'_>, pvcs: &[&PersistentVolumeClaim], plan: &mut VolumePlan) {
-    let storage = view.cluster.spec.storage.clone().unwrap_or_default();
-    let Some(wanted) = Size::new(storage.size()) else { return };
+/// The field with the size of the volume or the PVC that has this name.
+fn field_of(name: &str) -> &'static str {
+    if name.split('-').next() == Some(WAL_VOLUME) { "storage.wal.size" } else { "storage.size" }
+}
+
+pub(super) fn decide(view: &VolumeView<'_>, wanted: &str, pvcs: &[&PersistentVolumeClaim], plan: &mut VolumePlan) {
+    let Some(wanted) = Size::new(wanted) else { return };
     // The largest volume first, so that a warning names the size that suits all of them.
     let mut pvcs = pvcs.to_vec();
     pvcs.sort_by_key(|pvc| std::cmp::Reverse(Size::requested(pvc).map(|size| size.bytes)));
     for pvc in &pvcs {
         decide_one(pvc, wanted, view.now, plan);
     }
+}
+
+/// Warns if the volume that holds the WAL is too small for it.
+pub(super) fn check_wal_fits(volume: &str, wanted: &str, pvcs: &[&PersistentVolumeClaim], plan: &mut VolumePlan) {
+    let (Some(wanted), field) = (Size::new(wanted), field_of(volume)) else { return };
     let smallest = pvcs.iter().map(|pvc| Size::capacity(pvc).map_or(0, |size| size.bytes)).min();
-    if smallest.unwrap_or(0).max(wanted.bytes) < WAL_BYTES {
+    // Publishes are rejected unless 160 MiB stay free, and on the WAL's own volume no removal frees any.
+    let needed = if volume == WAL_VOLUME { 1 << 30 } else { WAL_BYTES };
+    if smallest.unwrap_or(0).max(wanted.bytes) < needed {
         let why = format!(
-            "storage.size is {}, but the WAL alone grows to 704Mi, so a volume can fill up however few messages it \
-             holds; set storage.size to at least 1Gi",
+            "{field} is {}, but the WAL alone grows to 704Mi, so a volume can fill up however few messages it holds; \
+             set {field} to at least 1Gi",
             wanted.text
         );
         plan.warnings.push((Warning::VolumeTooSmall, "WalExceedsVolume", why));
@@ -68,7 +79,7 @@ pub(super) fn decide(view: &VolumeView<'_>, pvcs: &[&PersistentVolumeClaim], pla
 
 fn decide_one(pvc: &PersistentVolumeClaim, wanted: Size<'_>, now: Now, plan: &mut VolumePlan) {
     let Some(requested) = Size::requested(pvc) else { return };
-    let (name, size) = (name(pvc), wanted.text.to_owned());
+    let (name, size, field) = (name(pvc), wanted.text.to_owned(), field_of(name(pvc)));
     let short_of = |size: Size<'_>| Size::capacity(pvc).filter(|capacity| capacity.bytes < size.bytes);
     match (wanted.bytes.cmp(&requested.bytes), short_of(requested)) {
         // Only a bound PVC can be resized.
@@ -78,7 +89,7 @@ fn decide_one(pvc: &PersistentVolumeClaim, wanted: Size<'_>, now: Now, plan: &mu
         (Ordering::Greater, _) | (Ordering::Equal, None) => {}
         (Ordering::Equal, Some(capacity)) => {
             if let Some(why) = why_not_expanded(pvc, capacity, now) {
-                plan.stall(ClusterReason::VolumeProblem, format!("storage.size: the volume {name} {why}"));
+                plan.stall(ClusterReason::VolumeProblem, format!("{field}: the volume {name} {why}"));
             }
         }
         (Ordering::Less, Some(capacity)) if wanted.bytes > capacity.bytes => {
@@ -87,14 +98,14 @@ fn decide_one(pvc: &PersistentVolumeClaim, wanted: Size<'_>, now: Now, plan: &mu
         (Ordering::Less, Some(capacity)) if wanted.bytes == capacity.bytes => {
             let why = format!(
                 "the volume {name} holds {size}, but its PVC still requests {0}, and Kubernetes cannot withdraw an \
-                 expansion. Nothing waits for it. To request less, set storage.size between {size} and {0}",
+                 expansion. Nothing waits for it. To request less, set {field} between {size} and {0}",
                 requested.text
             );
             plan.warnings.push((Warning::StorageSizeIgnored, "ExpansionPending", why));
         }
         (Ordering::Less, capacity) => {
             let why = format!(
-                "storage.size is {size}, but the volume {name} has {0} and cannot shrink; set storage.size to {0}",
+                "{field} is {size}, but the volume {name} has {0} and cannot shrink; set {field} to {0}",
                 capacity.unwrap_or(requested).text
             );
             plan.warnings.push((Warning::StorageSizeIgnored, "VolumesCannotShrink", why));
@@ -112,7 +123,7 @@ fn why_not_expanded(pvc: &PersistentVolumeClaim, capacity: Size<'_>, now: Now) -
     conditions.iter().filter(|condition| condition.status == "True").find_map(|condition| {
         let why = condition.message.as_deref().unwrap_or(&condition.type_);
         match condition.type_.as_str() {
-            "ControllerResizeError" | "NodeResizeError" => Some(cannot_grow(capacity, why)),
+            "ControllerResizeError" | "NodeResizeError" => Some(cannot_grow(pvc, capacity, why)),
             "FileSystemResizePending" if is_late(condition) => {
                 Some(format!("grows only after its pod is restarted: {why}"))
             }
@@ -121,15 +132,16 @@ fn why_not_expanded(pvc: &PersistentVolumeClaim, capacity: Size<'_>, now: Now) -
     })
 }
 
-fn cannot_grow(capacity: Size<'_>, why: &str) -> String {
-    format!("cannot grow: {}. Correct that, or set storage.size back to {}", why.trim_end_matches('.'), capacity.text)
+fn cannot_grow(pvc: &PersistentVolumeClaim, capacity: Size<'_>, why: &str) -> String {
+    let field = field_of(name(pvc));
+    format!("cannot grow: {}. Correct that, or set {field} back to {}", why.trim_end_matches('.'), capacity.text)
 }
 
 pub(super) fn growth_refused(pvc: &PersistentVolumeClaim, size: &str, why: &str, plan: &mut VolumePlan) {
     // A volume may be larger than its PVC requests.
     let wanted = Size::new(size).map_or(u64::MAX, |size| size.bytes);
     if let Some(capacity) = Size::capacity(pvc).filter(|capacity| capacity.bytes < wanted) {
-        let why = format!("storage.size: the volume {} {}", name(pvc), cannot_grow(capacity, why));
+        let why = format!("{}: the volume {} {}", field_of(name(pvc)), name(pvc), cannot_grow(pvc, capacity, why));
         plan.stall(ClusterReason::VolumeProblem, why);
     }
 }

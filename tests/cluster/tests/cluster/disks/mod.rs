@@ -10,3 +10,4 @@ mod slow_fsync;
 mod storage_resources;
 mod stores;
 mod wal_tail;
+mod wal_volume;

@@ -48,6 +48,9 @@ impl StoreMetrics {
             gauge(registry, "store_min_free_bytes", "Bytes that must be free for new messages", space.min_free_bytes);
             gauge(registry, "store_low", "1 while low free space blocks new messages", i64::from(space.is_low));
         }
+        if let Some(space) = self.space.wal_report().or_else(|| self.space.report()) {
+            gauge(registry, "wal_free_bytes", "Bytes free on the WAL's file system", space.free_bytes);
+        }
 
         let scrub = self.scrubber.stats();
         counter(registry, "scrub_bytes", "Bytes of stored messages verified by the scrubber", scrub.bytes);
