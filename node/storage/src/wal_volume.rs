@@ -39,7 +39,7 @@ pub enum WalVolumeError {
     /// The store is an older copy than its WAL.
     #[error(
         "the store is older than its WAL in {}, so it has forgotten what it acknowledged. Restore both from the same \
-         moment, or move both away so that the node rejoins empty and copies its data from its peers",
+         moment. Otherwise replace both: the node keeps only what it can copy from peers",
         .0.display()
     )]
     StaleStore(PathBuf),
@@ -53,7 +53,8 @@ pub enum WalVolumeError {
     },
     /// There are two WALs, as after a move that was interrupted.
     #[error(
-        "the store has a WAL both in {} and in {}. Keep the complete one in the second place, and delete the other",
+        "the store has a WAL both in {} and in {}. If a move was interrupted, the complete one has every file of the \
+         other, and none shorter. Keep that one in the second place, and move the other away",
         inside.display(),
         wanted.display()
     )]
@@ -90,6 +91,11 @@ pub fn locate(disk: &dyn Disk, store: &Path, volume: &Path, incarnation: u64) ->
         Some(_) if owners.is_empty() => Err(WalVolumeError::Inside { inside, wanted }),
         Some(_) => Err(WalVolumeError::Twice { inside, wanted }),
     }
+}
+
+/// Whether the store has ever run with its WAL elsewhere.
+pub fn was_used(disk: &dyn Disk, store: &Path) -> bool {
+    matches!(read_mark(disk, store), Ok(Some(_)))
 }
 
 /// `None` before the first mark.

@@ -155,7 +155,10 @@ def a_wal_volume_grows_and_is_replaced_with_its_store(world: World) -> None:
     def install(wal_size: str) -> None:
         wal = {"size": wal_size, "storageClassName": f"{name}-wal"}
         storage = {"size": sizes["data"], "storageClassName": f"{name}-data", "wal": wal}
-        values = [f"--set=fullnameOverride={name},cluster.replicas=1", f"--set-json=cluster.storage={json.dumps(storage)}"]
+        values = [
+            f"--set=fullnameOverride={name},cluster.replicas=1",
+            f"--set-json=cluster.storage={json.dumps(storage)}",
+        ]
         run(["helm", "upgrade", "--install", name, ROOT / "charts/headwater", "-n", namespace(), *values])
 
     def pvcs() -> list[Any]:

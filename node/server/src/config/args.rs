@@ -109,7 +109,7 @@ pub struct NodeArgs {
     #[arg(long, env = "HEADWATER_STORE_DIR", value_name = "DIR", help_heading = "Storage")]
     pub(crate) store_dir: Option<String>,
     /// Directory for the write-ahead log, on a volume of its own. It must be outside --store-dir, and belong to this
-    /// node alone [default: in --store-dir]
+    /// node alone. New messages are rejected when its volume has less than 160 MiB free [default: in --store-dir]
     #[arg(long, env = "HEADWATER_WAL_DIR", value_name = "DIR", help_heading = "Storage")]
     pub(crate) wal_dir: Option<String>,
     /// Reject new messages and streams when the store's file system has fewer free bytes than this; 0 disables the

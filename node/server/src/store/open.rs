@@ -214,14 +214,14 @@ pub(crate) fn open_store(
         let newest = Wal::newest_on_disk(&*disk, &wal_dir)
             .with_context(|| format!("--store-dir {shown}: the WAL's directory cannot be read"))?;
         match newest {
-            None => {
-                let why = format!(
-                    "the WAL is gone, and with it this node's votes ({} has no segment; is --wal-dir the same as at \
-                     the last start?)",
-                    wal_dir.display()
-                );
-                bail!(lost_wal_message(&shown, &why));
-            }
+            None if volume.is_some() || wal_volume::was_used(&*disk, &store) => bail!(
+                "--store-dir {shown}: its WAL is not in {}. Set --wal-dir to the directory that holds wal-{}, and check \
+                 that its volume is mounted. If the WAL is lost, replace the store: the node keeps only what it can \
+                 copy from peers",
+                wal_dir.display(),
+                state.node_incarnation
+            ),
+            None => bail!(lost_wal_message(&shown, "the WAL is gone, and with it this node's votes")),
             Some(newest) if newest.get() < state.log_segment => {
                 let had = state.log_segment;
                 bail!(lost_wal_message(

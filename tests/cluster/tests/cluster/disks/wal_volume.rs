@@ -58,7 +58,7 @@ fn a_wal_volume_survives_a_kill_a_move_a_repair_and_a_replaced_store() {
         let (wal, inside) = (wal_of(cluster, 0)?, cluster.nodes()[0].store().join("wal"));
         let away = inside.with_extension("away");
         move_dir(&wal, &away)?;
-        expect_refusal(cluster, 0, "the WAL is gone").await?;
+        expect_refusal(cluster, 0, "its WAL is not in").await?;
         move_dir(&away, &inside)?;
         expect_refusal(cluster, 0, &format!("mv -T {} {}", inside.display(), wal.display())).await?;
         move_dir(&inside, &wal)?;
