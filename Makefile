@@ -12,7 +12,7 @@ BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
 
 help: ## list the main targets
 	@echo "  make demo       run three local nodes through two crashes and a durability change"
@@ -181,6 +181,11 @@ bench-stalls: ## how long one stream waits while another is purged, listed or fl
 	@tests/tools/install nats
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/stalls.py --scale $(SCALE)
+
+bench-history: ## restart time, memory and filtered reads of one stream of 5 and 50 GB, beside nats-server; about 15 minutes; needs Go and 55 GB of disk
+	@tests/tools/install nats
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/history.py
 
 bench-slow-device: ## how long `interval` acknowledgements wait while writes or fsyncs are slow, beside nats-server; needs root and strace
 	@tests/tools/install nats

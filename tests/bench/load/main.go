@@ -65,6 +65,9 @@ var scenarios = map[string]func(*bench){
 	"object":    largeObject,
 	"publish":   publishes,
 
+	"grow-history": growHistory,
+	"read-history": readHistory,
+
 	"bystander":     bystander,
 	"purge":         purges,
 	"cold":          largeStore,
