@@ -93,6 +93,14 @@ fn cold_messages_are_found_removed_and_delivered_across_crashes_and_a_resize() {
         world.run_for(700).await?;
         world.crash_all(how);
         world.start_all();
+        // After a power loss, the client's old connections stay silent for a while before they close.
+        for host in 0..3 {
+            while let Some(old) = stream.client.to(host).await
+                && old.api("INFO", &serde_json::Value::Null).await.is_none()
+            {
+                world.run_for(50).await?;
+            }
+        }
         world.until_healthy(REJOINED_MS).await?;
         until_cold(&stream).await?;
         check_gets(&stream, &published).await?;
