@@ -44,7 +44,7 @@ pub(super) struct SubjectSpan {
     pub(super) last: StreamSeq,
 }
 
-/// See the [module documentation](self).
+/// The live messages of some closed blocks, counted by subject (`docs/formats/block-summary.md`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockSummary {
     stream: StreamId,

@@ -136,7 +136,7 @@ impl std::fmt::Debug for ClosedBlocks {
 impl ClosedBlocks {
     pub(super) fn new(reader: &Arc<Reader>, stream: StreamId, options: &StoreOptions) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
-            this: this.clone(),
+            this: Weak::clone(this),
             reader: Arc::clone(reader),
             stream,
             options: options.clone(),

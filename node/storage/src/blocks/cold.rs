@@ -25,7 +25,7 @@ impl StreamStore {
     #[doc(hidden)]
     #[must_use]
     pub fn history(&self) -> Arc<dyn History> {
-        self.closed.clone()
+        Arc::clone(&self.closed) as _
     }
 
     /// The sequence below which messages may turn cold.

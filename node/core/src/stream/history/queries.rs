@@ -19,6 +19,9 @@ const SURVEY_MAX_IF_LOADED: usize = 64;
 /// Scanning this many entries of an index costs one budget unit.
 const ENTRIES_PER_UNIT: u64 = 32;
 
+/// A summary, and the sequences that it covers.
+type Summarized = (Arc<BlockSummary>, RangeInclusive<StreamSeq>);
+
 /// Why a query has no result yet.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::stream) enum Halt {
@@ -193,7 +196,7 @@ impl StreamState {
         seqs: RangeInclusive<StreamSeq>,
         load: Load,
         budget: &mut Budget,
-    ) -> Result<Option<(Arc<BlockSummary>, RangeInclusive<StreamSeq>)>, Unavailable> {
+    ) -> Result<Option<Summarized>, Unavailable> {
         let is_wanted = |own: RangeInclusive<StreamSeq>, messages| {
             let common = *own.start().max(seqs.start())..=*own.end().min(seqs.end());
             self.live_count(common) == messages
