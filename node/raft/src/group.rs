@@ -181,6 +181,8 @@ where
     };
     let mut log = LogStore::open(wal, group, found.as_ref(), sync, persisted).map_err(|e| fail(e.to_string()))?;
     log.vote_syncs = vote_syncs;
+    let files = Arc::clone(&replica);
+    log.sideload = Arc::new(move |entries, need| files.sideload(entries, need));
     let config = config(kind, group, log_entries_to_keep).validate().map_err(|e| fail(e.to_string()))?;
     let mut machine = Machine::new(replica, closed);
     machine.pins = Some((group, pins));

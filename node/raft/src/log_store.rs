@@ -22,7 +22,9 @@ use bytes::Bytes;
 use headwater_core::codec::SharedReader;
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{GroupId, LogIndex};
-use headwater_storage::wal::{AppendBatch, GroupState as GroupLog, Need, Prefetched, Wal, WalEntry, WalFailure};
+use headwater_storage::wal::{
+    AppendBatch, GroupState as GroupLog, Need, Prefetched, Sideloads, Wal, WalEntry, WalFailure,
+};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
@@ -87,7 +89,11 @@ pub(super) struct LogStore {
     shared: Arc<Mutex<Shared>>,
     persisted: Persisted,
     pub(super) vote_syncs: VoteSyncs,
+    pub(super) sideload: Sideload,
 }
+
+/// See `Replica::sideload`.
+type Sideload = Arc<dyn Fn(&[WalEntry], Need) -> Sideloads + Send + Sync>;
 
 /// Returns the replica's `persisted` index.
 pub(super) type Persisted = Arc<dyn Fn() -> LogIndex + Send + Sync>;
@@ -109,7 +115,8 @@ impl LogStore {
         let last = found.and_then(|f| f.last.map(to_log_id)).or(purged);
         let committed = found.and_then(|f| f.committed.map(to_log_id));
         let shared = Arc::new(Mutex::new(Shared { vote, committed, purged, last, members: None }));
-        Ok(Self { wal, group, sync, shared, persisted, vote_syncs: VoteSyncs::default() })
+        let sideload: Sideload = Arc::new(|_, _| Sideloads::default());
+        Ok(Self { wal, group, sync, shared, persisted, vote_syncs: VoteSyncs::default(), sideload })
     }
 
     /// Reads the range that `wanted` returns. The log can change during a wait for the disk, so `wanted` is called
@@ -316,7 +323,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             need,
             done: Box::new(move |result| callback.io_completed(result.map_err(io::Error::other))),
         };
-        uncontained(|| self.wal.append(batch));
+        uncontained(|| {
+            let sideloads = (self.sideload)(&batch.entries, need);
+            self.wal.append_sideloaded(batch, &sideloads);
+        });
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt};
 use headwater_core::ids::GroupId;
+use headwater_storage::wal::{Need, Sideloads, WalEntry};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
@@ -70,6 +71,12 @@ pub trait Replica: Send + Sync + 'static {
     /// The work that [`apply`](Self::apply) has left unfinished. The entry counts as applied once this resolves.
     fn finish_apply(&self) -> Option<BoxFuture<'_, ()>> {
         None
+    }
+    /// Called just before entries are appended to the log. Returns the places in the replica's files that the WAL is to
+    /// write their payloads to.
+    #[doc(hidden)]
+    fn sideload(&self, _entries: &[WalEntry], _need: Need) -> Sideloads {
+        Sideloads::default()
     }
     /// Called after each batch of entries has been applied.
     fn applied_run(&self);

@@ -18,6 +18,7 @@
 //!
 //! `blocks/flush.rs` issues jobs, `blocks/job.rs` has the order of their writes, `blocks/open.rs` the recovery, and
 //! `blocks/reclaim.rs` frees space. The old blocks of a long history are not in the in-memory index (`blocks/cold.rs`).
+//! The WAL may write a busy stream's frames to its blocks before they are pushed (`blocks/sideload.rs`).
 //! A *tick* is a second on the node's coarse clock, [`Resources::tick`].
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -44,6 +45,7 @@ mod front;
 pub(crate) mod index;
 mod indexer;
 mod job;
+mod layout;
 mod loads;
 mod open;
 mod read;
@@ -54,6 +56,7 @@ mod rewrite;
 mod roll;
 mod scans;
 mod scrub;
+mod sideload;
 pub(crate) mod summaries;
 mod summary;
 mod tail;
@@ -71,6 +74,8 @@ pub use open::{BlockScan, ReplayFrame, TornBlock};
 pub(crate) use reader::Reader;
 pub use remove::remove_stream;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
+#[doc(hidden)]
+pub use sideload::{recall_beyond, truncate_beyond};
 
 use self::closed::ClosedBlocks;
 use self::erasure::Erasure;
@@ -84,13 +89,14 @@ use self::reclaim::Usage;
 pub use self::rewrite::{Replaced, Rewritten};
 use self::roll::DeferredRolls;
 use self::scans::Scans;
+use self::sideload::Sideloading;
 use self::summaries::Groups;
 use self::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, allow_blocking};
 use crate::envelope::FileError;
 use crate::resources::{FilePermit, IDLE_TICKS, Resources};
-use crate::wal::LastStop;
+use crate::wal::{LastStop, Lease};
 
 /// Bytes read at once from a block.
 const READ_AHEAD_BYTES: usize = 256 << 10;
@@ -232,6 +238,8 @@ impl Block {
 struct Pending {
     place: FramePlace,
     frame: Frame,
+    /// Set if the WAL was asked to write the frame.
+    lease: Option<Arc<Lease>>,
 }
 
 /// One stream's blocks. See the [module documentation](self).
@@ -256,6 +264,7 @@ pub struct StreamStore {
     groups: Groups,
     pending: VecDeque<Pending>,
     dirty_bytes: u64,
+    sideloading: Sideloading,
     /// How durable the stream's acknowledgements need its frames to be.
     ack_need: Need,
     /// The job that has not yet reported that its frames are written. No other job starts meanwhile.
@@ -325,6 +334,7 @@ impl StreamStore {
             groups: Groups::default(),
             pending: VecDeque::new(),
             dirty_bytes: 0,
+            sideloading: Sideloading::default(),
             ack_need: Need::StoreSynced,
             writing: None,
             syncing: None,
@@ -373,6 +383,7 @@ impl StreamStore {
         self.current.take();
         self.reader.loads.lock().expire(now);
         self.closed.tick(now);
+        self.tick_sideloading(now);
         self.front.tick(self.reader.resources.budget.is_full(Pool::ReadCache));
         let is_idle = self.is_idle();
         for block in self.blocks.iter_mut().rev().take_while(|block| !block.indexed) {
@@ -418,19 +429,21 @@ impl StreamStore {
         self.accepted = Some(index);
         let header = frame.header();
         if self.options.log == StoreLog::Wal && header.kind != FrameKind::Messages {
+            self.confirm(index, None);
             return self.settle();
         }
-        let len = u64::from(header.len);
-        let place = self.assign(len);
-        self.dirty_bytes += len;
+        let place = self.end().add(header.len, header.count);
+        let lease = self.confirm(index, Some((&frame, place)));
+        self.extend(place, header.len.into());
         self.index(place, &frame);
-        self.pending.push_back(Pending { place, frame });
+        self.pending.push_back(Pending { place, frame, lease });
     }
 
     /// Accepts operation `index`, which has nothing to store: an entry without effect, or one of Raft's own.
     pub fn advance(&mut self, index: LogIndex) {
         if self.accepted.is_none_or(|accepted| accepted < index) {
             self.accepted = Some(index);
+            self.confirm(index, None);
         }
         self.settle();
     }
@@ -442,24 +455,17 @@ impl StreamStore {
         }
     }
 
-    /// Assigns a frame its location: after the last frame, or in a new block.
-    fn assign(&mut self, len: u64) -> FramePlace {
-        let fits = self.blocks.back().is_some_and(|block| {
-            let end = block.len + len;
-            let is_full = end > self.options.block_bytes_max || block.summary.held() >= BLOCK_MESSAGES_MAX;
-            let has_capacity = !is_full || block.len == HEADER_PAGE;
-            has_capacity && end <= u64::from(u32::MAX) && !block.sealed
-        });
-        if !fits {
-            self.add_block(self.next_block, HEADER_PAGE, 0);
+    /// Adds a frame's bytes at `place`, which is at the end of the newest block or begins the next.
+    fn extend(&mut self, place: FramePlace, len: u64) {
+        if self.blocks.back().is_none_or(|block| block.number != place.block) {
+            self.add_block(place.block, HEADER_PAGE, 0);
         }
-        let block = self.blocks.back_mut().expect("a block was added if there was none that fits");
+        let block = self.blocks.back_mut().expect("a block was added if there was none");
         if block.len == HEADER_PAGE {
             block.indexer = Some(Indexer::new(self.stream, block.number.get(), &self.reader.resources));
         }
-        let place = FramePlace { block: block.number, offset: block.len as u32 };
         block.len += len;
-        place
+        self.dirty_bytes += len;
     }
 
     fn add_block(&mut self, number: BlockNumber, len: u64, written: u64) {

@@ -60,7 +60,7 @@ pub trait Disk: Send + Sync {
     /// directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives the file `from`, which MUST never change again, the additional name `to`. `Unsupported` by default.
+    /// Gives the file `from` the additional name `to`. `Unsupported` by default.
     fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -125,6 +125,12 @@ pub trait DiskFile: Send + Sync {
 
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
+
+    /// How many names the file has. `Unsupported` by default.
+    #[doc(hidden)]
+    fn name_count(&self) -> io::Result<u64> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 
     /// Whether the file holds no bytes.
     fn is_empty(&self) -> io::Result<bool> {
@@ -201,7 +207,22 @@ pub(crate) fn remove_durably(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), |dir| ignore_missing(disk.sync_dir(dir)))
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+/// Tries an operation on each path in turn, for as long as it fails with `NotFound`.
+pub(crate) fn first_found<T>(
+    paths: impl Iterator<Item = std::path::PathBuf>,
+    operation: impl Fn(&Path) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut result = Err(io::ErrorKind::NotFound.into());
+    for path in paths {
+        result = operation(&path);
+        if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            break;
+        }
+    }
+    result
+}
+
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

@@ -17,6 +17,7 @@ use crate::failure_note::FAILURE_NOTE_FILE;
 use crate::hard_state::{HARD_STATE_FILE, LOCK_FILE};
 use crate::loss_file;
 use crate::replica_file;
+use crate::wal::link::LinkId;
 use crate::wal::segment::{self, FileName};
 
 mod checkpoint;
@@ -112,6 +113,7 @@ pub fn inspect_sections(disk: &dyn Disk, path: &Path) -> Result<(Dump, Vec<Secti
 enum Kind {
     Segment,
     Spare,
+    Link,
     Block,
     /// A block that still has its temporary name.
     NewBlock,
@@ -139,6 +141,7 @@ impl Kind {
         match segment::parse_name(name) {
             Some(FileName::Live(_)) => return Some(Self::Segment),
             Some(FileName::Spare(_)) => return Some(Self::Spare),
+            None if LinkId::of_file_name(name).is_some() => return Some(Self::Link),
             None if block_format::parse_name(name).is_some() => return Some(Self::Block),
             None if block_format::parse_temporary_name(name).is_some() => return Some(Self::NewBlock),
             None if block_format::parse_index_name(name).is_some() => return Some(Self::BlockIndex),
@@ -307,7 +310,7 @@ fn directory(disk: &dyn Disk, dir: &Path, prefix: &str, page: &mut Page) {
         page.files += 1;
         match kind {
             // Their content is never used, and they may be large.
-            Kind::Spare | Kind::Installed | Kind::Lock | Kind::Leftover => {
+            Kind::Spare | Kind::Link | Kind::Installed | Kind::Lock | Kind::Leftover => {
                 file(disk, &path, kind, Content::default(), page);
             }
             _ => match read(disk, &path) {
@@ -352,6 +355,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::Doubts => files::doubts(path, &bytes, page),
         Kind::Mark => files::mark(&bytes, page),
         Kind::Spare => page.line("  a recycled segment; not read"),
+        Kind::Link => page.line("  a block that holds the payloads of sideloaded entries; the WAL summary checks them"),
         Kind::Installed => {
             page.line("  the state was installed from a peer's snapshot; the Raft log may end before it")
         }

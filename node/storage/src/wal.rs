@@ -18,6 +18,7 @@
 //!   synced. A group that still needs an old segment *pins* it.
 //! * While the disk is idle, the caller writes a few small records itself, because waking the writer would cost more. A
 //!   thread that must not block does so through its [`DirectWriter`].
+//! * The payloads of a busy stream can go straight to its blocks, and the WAL then holds references (`sideload.rs`).
 //!
 //! A [`Wal`] is a handle; clones share the WAL. Appends and votes never wait for a sync, but report through a callback.
 //! Callbacks run on the WAL's threads, or within the call. An *inline* WAL has no threads, and works only when its
@@ -42,14 +43,19 @@ pub(crate) mod erasure;
 mod failure;
 mod index;
 mod keeper;
+pub(crate) mod link;
+mod links;
 mod open;
 mod options;
 mod read;
+mod recall;
 pub(crate) mod record;
+mod references;
 mod roll;
 pub(crate) mod scan;
 pub(crate) mod segment;
 mod shared;
+mod sideload;
 mod state;
 mod tail;
 #[cfg(test)]
@@ -66,8 +72,12 @@ pub use driven::drive_during;
 pub use failure::{Damage, WalError, WalFailure, WalReadError};
 pub use options::{FailureCallback, LastStop, WalOptions};
 pub use read::Prefetched;
+pub(crate) use recall::RecallError;
 pub use scan::{GroupScan, LogEnd, ScanEnd, SegmentScan, WalScan};
 pub use segment::SegmentSeq;
+pub(crate) use sideload::{Lease, Sideloader, Target};
+#[doc(hidden)]
+pub use sideload::{SideloadStats, Sideloads};
 pub use state::Done;
 pub(crate) use threads::wait_for;
 pub use types::{AppendBatch, GroupState, Need, PinnedGroup, WalEntry, WalStats, WalWatermarks};
@@ -121,16 +131,16 @@ impl Wal {
     /// # Errors
     /// Only if the disk fails.
     pub fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<WalScan, WalError> {
-        Ok(scan::scan(disk, dir, last_stop)?.report())
+        Ok(scan::scan(disk, dir, last_stop)?.0.report())
     }
 
     /// Appends entries. They can be read as soon as this returns. Accepts them even if the queue is full, so check
     /// [`has_room`](Self::has_room) first.
     pub fn append(&self, batch: AppendBatch) {
-        self.shared.fail_on_panic(|| self.enqueue(batch));
+        self.shared.fail_on_panic(|| self.enqueue(batch, &[]));
     }
 
-    fn enqueue(&self, AppendBatch { group, entries, need, done }: AppendBatch) {
+    fn enqueue(&self, AppendBatch { group, entries, need, done }: AppendBatch, targets: &[Option<Target>]) {
         let mut state = self.shared.state.lock();
         let refused = state.refusal().or_else(|| {
             let mut expected = entries.first()?.index;
@@ -153,8 +163,11 @@ impl Wal {
         // queue is full. That keeps the queue bounded (I-14).
         let need = if need == Need::Memory && !state.has_capacity() { Need::Written } else { need };
         let (was_idle, was_wanted) = (state.queue.is_empty(), state.write_wanted);
-        for entry in entries {
+        for (nth, entry) in entries.into_iter().enumerate() {
             state.append(group, entry.index, entry.term, entry.kind, entry.payload);
+            if let Some(Some(target)) = targets.get(nth) {
+                state.aim_last(target);
+            }
         }
         if need == Need::Memory {
             // No caller waits for these records, so they do not end the writer's wait for a larger batch.
@@ -353,7 +366,9 @@ impl Wal {
     pub fn release_idle(&self) {
         let mut state = self.shared.state.lock();
         state.release_idle();
-        if state.tick_erasure() {
+        let has_links = state.links.released().next().is_some();
+        state.links.is_check_due = has_links;
+        if state.tick_erasure() || has_links {
             self.shared.nudge_keeper(&mut state);
         }
     }
@@ -395,7 +410,8 @@ impl Wal {
         state.when_capacity(callback);
     }
 
-    /// The groups that pin segments beyond the target count, or that delay an [erasure](Self::erase), largest first.
+    /// The groups that pin segments beyond the target count, too many block files or a deleted one, or that delay an
+    /// [erasure](Self::erase), largest first.
     #[must_use]
     pub fn pinned_groups(&self) -> Vec<PinnedGroup> {
         self.pinned_groups_except(&BTreeSet::new())
@@ -418,6 +434,14 @@ impl Wal {
                 let first = PinnedGroup { group, bytes: 0, segment: segment.header.seq, release_index: None };
                 pinned.entry(group).or_insert(first).bytes += live.entry_bytes;
             }
+        }
+        let oldest = state.segments.front().map_or(SegmentSeq::FIRST, |oldest| oldest.header.seq);
+        let overdue = state.links.overdue(self.shared.options.segments_target, state.resources.now());
+        for tracked in overdue.filter(|tracked| !spares || !spared.contains(&tracked.link.group)) {
+            let group = tracked.link.group;
+            let pinned =
+                pinned.entry(group).or_insert(PinnedGroup { group, bytes: 0, segment: oldest, release_index: None });
+            pinned.release_index = pinned.release_index.max(Some(tracked.last_index));
         }
         let mut pinned: Vec<PinnedGroup> = pinned.into_values().collect();
         let cut = state.segments.get(beyond).map(|segment| segment.header.seq);

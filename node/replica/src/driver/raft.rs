@@ -46,6 +46,7 @@ impl Driver {
             let group = match self.start_member(member, entry).await {
                 Ok(group) => group,
                 Err(error) => {
+                    self.fail_if_log_is_corrupt();
                     // A lack of file descriptors is transient. A fault in the files would only be found again.
                     let is_transient = matches!(error, StartError::Raft { .. });
                     return self.fail(Failure { why: error.to_string(), is_transient });
@@ -56,6 +57,8 @@ impl Driver {
             let why = group.fatal().unwrap_or_else(|| "stopped".to_owned());
             self.turn(|machine, fx| machine.stop_leading(EndReason::LeadershipChange, fx));
             group.shutdown().await;
+            self.turn(|machine, _| machine.stop_sideloading());
+            self.fail_if_log_is_corrupt();
             self.status.set_leader(None);
             // A partly applied entry must be finished before a last checkpoint or the next Raft task can start.
             self.finish_entry().await;
@@ -80,6 +83,13 @@ impl Driver {
                 delay *= 2;
             }
             self.turn(|machine, _| machine.prepare_restart());
+        }
+    }
+
+    /// A sideloaded entry has its only copy in a block. If that is corrupt, the replica needs its peers' data.
+    fn fail_if_log_is_corrupt(self: &Arc<Self>) {
+        if let Some(damage) = self.env.wal.sideload_damage(self.spec.group) {
+            self.fail(Failure::permanent(damage.to_string()));
         }
     }
 

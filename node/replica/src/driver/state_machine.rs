@@ -11,6 +11,7 @@ use headwater_core::replica::overload::DIRTY_BYTES_MAX;
 use headwater_raft::transfer::{Outgoing, Staged};
 use headwater_raft::{Committed, LogPos, Members, SnapshotHead};
 use headwater_storage::FileError;
+use headwater_storage::wal::{Need, Sideloads, WalEntry};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -57,6 +58,10 @@ impl headwater_raft::Replica for StateMachine {
         }
         // The machine answers the proposers itself, so Raft needs no result.
         Bytes::new()
+    }
+
+    fn sideload(&self, entries: &[WalEntry], need: Need) -> Sideloads {
+        self.0.turn(|machine, _| machine.sideload(&self.0.env.wal, entries, need))
     }
 
     fn note_awake(&self) {

@@ -52,7 +52,7 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
         return if spec.is_replicated {
             regroup::bootstrap_group(&env.disk, &env.wal, store, dir, spec, &regrouped)
         } else {
-            regroup::convert_to_r1(disk, store, dir, spec, &regrouped)
+            regroup::convert_to_r1(disk, &env.wal, store, dir, spec, &regrouped)
         };
     }
     // A replica that was placed at the stream's creation has its node's id. Only such a replica keeps files that no

@@ -12,10 +12,10 @@ use headwater_core::frame::Frame;
 use headwater_core::ids::{Generation, LogPosition, StreamSeq, Timestamp};
 use headwater_core::stream::{BlockIndex, BlockSummary, Live, Lost, Rebuild, Settings, StreamState};
 use headwater_raft::SnapshotHead;
-use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore};
+use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore, recall_beyond};
 use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
-use headwater_storage::wal::LastStop;
+use headwater_storage::wal::{LastStop, Wal};
 use tokio::time::Instant;
 
 use super::{OpenError, folders, log_check};
@@ -53,6 +53,8 @@ pub(crate) struct LoadOptions {
     pub(crate) store: StoreOptions,
     /// See [`Host::allows_cold_messages`](crate::ports::Host::allows_cold_messages).
     pub(crate) allows_cold: bool,
+    /// The WAL, if it may have written to these blocks.
+    pub(crate) wal: Option<Wal>,
 }
 
 /// Notes when the store has passed on the last of what its checkpoint covers. It reads the frames to replay after that.
@@ -93,7 +95,7 @@ fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> LoadOptions {
     let log = if spec.is_replicated { StoreLog::Wal } else { StoreLog::Own };
     let last_stop = if unsynced_lost { LastStop::PowerLost } else { LastStop::PageCacheKept };
     let store = StoreOptions { cache_bytes_max: CACHE_BYTES, last_stop, ..StoreOptions::new(log) };
-    LoadOptions { store: env.host.store_options(store), allows_cold: env.host.allows_cold_messages() }
+    LoadOptions { store: env.host.store_options(store), allows_cold: env.host.allows_cold_messages(), wal: None }
 }
 
 /// Completes or rolls back an interrupted snapshot install, and loads the files. `unsynced_lost` says that writes which
@@ -111,7 +113,8 @@ pub(crate) fn recover(
         disk.remove_dir_all(&folders::incoming(dir)).map_err(cleanup_failed)?;
     }
     let has_previous = folders::recover_install(disk, dir).map_err(cleanup_failed)?;
-    let load = || load(&env.disk, options(env, spec, unsynced_lost), spec, dir, created);
+    let options = || LoadOptions { wal: Some(env.wal.clone()), ..options(env, spec, unsynced_lost) };
+    let load = || load(&env.disk, options(), spec, dir, created);
     let mut loaded = match load() {
         Err(error) if has_previous => {
             tracing::error!(stream = spec.name, %error, "an interrupted snapshot cannot be opened; using the state before it");
@@ -166,7 +169,7 @@ fn fresh(spec: &ReplicaSpec, created: Timestamp) -> StreamState {
 
 pub(crate) fn load(
     disk: &Arc<dyn Disk>,
-    LoadOptions { store: options, allows_cold }: LoadOptions,
+    LoadOptions { store: options, allows_cold, wal }: LoadOptions,
     spec: &ReplicaSpec,
     dir: &Path,
     created: Timestamp,
@@ -177,6 +180,9 @@ pub(crate) fn load(
         Some(c) => StreamState::from_image(&c.state.image).map_err(|e| OpenError::Image(name(), e.to_string()))?,
         None => fresh(spec, created),
     };
+    if let Some((wal, checkpoint)) = wal.as_ref().zip(checkpoint.as_ref()) {
+        recall_beyond(wal, dir, checkpoint)?;
+    }
     let mut rebuild = TimedRebuild { state: &mut state, allows_cold, ended: Instant::now() };
     let (mut store, scan) =
         StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut rebuild)?;

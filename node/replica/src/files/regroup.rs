@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use headwater_core::catalog::Regrouped;
 use headwater_core::ids::RaftNodeId;
+use headwater_storage::blocks::truncate_beyond;
 use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
 use headwater_storage::replica_file::ReplicaFile;
@@ -68,6 +69,7 @@ pub(super) fn bootstrap_group(
 /// it stopped, so its log is not needed.
 pub(super) fn convert_to_r1(
     disk: &dyn Disk,
+    wal: &Wal,
     store: &Path,
     dir: &Path,
     spec: &ReplicaSpec,
@@ -81,6 +83,7 @@ pub(super) fn convert_to_r1(
     if let Some(mut checkpoint) = Checkpoint::load(disk, dir)?
         && checkpoint.state.group != spec.group
     {
+        truncate_beyond(disk, wal, dir, &checkpoint)?;
         checkpoint.state.group = spec.group;
         // An empty membership tells `log_check` that there is no log to check.
         checkpoint.state.membership = serde_json::to_vec(&Members::default()).expect("plain data").into();

@@ -35,6 +35,7 @@ use headwater_core::stream::{Live, StorageKind};
 use headwater_raft::SnapshotHead;
 use headwater_storage::blocks::{self, FlushDone, FlushJob, FlushStage, Replaced};
 use headwater_storage::checkpoint::CheckpointImage;
+use headwater_storage::wal::{self, Sideloads, Wal, WalEntry};
 use tokio::time::Instant;
 
 use super::sync_timer::{SyncTimer, TICK};
@@ -379,6 +380,25 @@ impl Machine {
         (mode.sync == SyncMode::Interval).then(|| Duration::from_millis(mode.interval_ms.into()))
     }
 
+    /// Whether blocks are written through the page cache, because consumers are about to read the data, or acks wait for
+    /// the write.
+    fn needs_page_cache(&self) -> bool {
+        (self.leader.is_some() && !self.state.consumers().is_empty()) || self.acting_mode().flush == FlushMode::Sync
+    }
+
+    /// Lets the store choose which of these entries, about to be appended, the WAL writes straight to its blocks.
+    pub(crate) fn sideload(&mut self, wal: &Wal, entries: &[WalEntry], need: wal::Need) -> Sideloads {
+        if self.lifecycle.has_ended() || self.flush.backlog.is_suspended {
+            return Sideloads::default();
+        }
+        let is_cached = self.needs_page_cache();
+        self.store.sideload(wal, self.spec.group, entries, need, is_cached)
+    }
+
+    pub(crate) fn stop_sideloading(&mut self) {
+        self.store.stop_sideloading();
+    }
+
     fn start_job(&mut self, want: FlushWant, now: Instant, fx: &mut Effects) {
         let timer = &self.flush.sync_timer;
         let is_overdue = self.store_sync_interval().is_some_and(|interval| timer.is_overdue(interval, now));
@@ -397,9 +417,7 @@ impl Machine {
             head.is_none() || !(self.state.is_applying() || self.flush.backlog.is_checkpointing),
             "checkpoints are taken one at a time, and between entries"
         );
-        // Write through the page cache if consumers are about to read the data, or acks wait for the write.
-        let has_consumers = self.leader.is_some() && !self.state.consumers().is_empty();
-        let is_cached = has_consumers || self.acting_mode().flush == FlushMode::Sync;
+        let is_cached = self.needs_page_cache();
         self.store.set_ack_need(if is_overdue { Need::StoreSynced } else { self.need(FrameKind::Messages) });
         let Self { flush, state, store, spec, .. } = self;
         let image = head.as_ref().map(|head| CheckpointImage {

@@ -5,7 +5,7 @@
 //! A node that is short of memory breaks pins even if its WAL is short.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use headwater_core::ids::{GroupId, LogIndex};
 use headwater_core::memory::{MemoryBudget, pinned_entries_max};
@@ -26,6 +26,7 @@ pub(crate) struct WalRelease {
     net: RaftNet,
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
+    link_warning: Once,
 }
 
 impl WalRelease {
@@ -44,11 +45,17 @@ impl WalRelease {
             net: net.clone(),
             meta: Arc::clone(meta),
             streams: Arc::clone(streams),
+            link_warning: Once::new(),
         }
     }
 
     /// Call it every second. Entries that no checkpoint covers yet stay until a later call.
     pub(super) async fn run_pass(&self) {
+        if let Some(error) = self.store.wal().sideload_stats().refusal {
+            self.link_warning.call_once(|| {
+                tracing::warn!(error, "no hard links between the WAL and the streams, so bulk data is written twice");
+            });
+        }
         let mut pinned_groups = self.store.wal().pinned_groups_except(&self.spared());
         self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));
         // These are not passed to `release_log`, which would end replication to every follower that is a little behind.
@@ -100,10 +107,10 @@ impl WalRelease {
         let (Some(space), Some(capacity)) = (self.space.report(), self.space.capacity()) else { return false };
         // On a volume of its own, the WAL leaves no share to the messages.
         let (space, capacity) = self.space.wal_report().map_or((space, capacity), |own| (own, u64::MAX));
-        let wal = self.store.wal().stats();
-        wal.segment_bytes <= pinned_wal_bytes_max(capacity, space.free_bytes, space.min_free_bytes)
-            // Each segment is an open file. The WAL may have as many as the blocks.
-            && wal.segment_count <= self.store.wal().resources().stats().open_files_max
+        let (wal, sideloads) = (self.store.wal().stats(), self.store.wal().sideload_stats());
+        wal.segment_bytes + sideloads.orphan_bytes <= pinned_wal_bytes_max(capacity, space.free_bytes, space.min_free_bytes)
+            // Each segment and link is an open file. The WAL may have as many as the blocks.
+            && wal.segment_count + sideloads.links <= self.store.wal().resources().stats().open_files_max
             && self.entries_max().is_none()
     }
 }

@@ -240,6 +240,10 @@ pub(crate) fn open_store(
     }
     let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the WAL cannot be opened"))?;
     tracing::info!(end = ?scan.end, groups = scan.groups.len(), "WAL scanned");
+    // On a volume of its own, the WAL keeps acknowledgements from waiting for the streams' volume.
+    if volume.is_none() {
+        wal.allow_sideloading();
+    }
     let last = |group| wal.group(group).and_then(|g| g.last).map_or(LogIndex::new(0), |p| p.index);
     // If entries may have been acknowledged before their fsync, a later leader may have truncated a stream's log below
     // its checkpoint. Only the catalog and the streams that always fsynced are checked then.

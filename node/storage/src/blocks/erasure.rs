@@ -39,6 +39,8 @@ impl StreamStore {
     /// Entry `index` has removed a message whose bytes must leave the disk.
     pub fn erase(&mut self, index: LogIndex, seq: StreamSeq) {
         self.erasure.last = Some(index);
+        // The WAL's erasure removes its links only if no later entry refers to them.
+        self.stop_sideloading();
         self.mark_erased(seq);
     }
 

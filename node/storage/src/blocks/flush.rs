@@ -3,6 +3,8 @@
 //! One job writes at a time, one syncs, and one publishes a checkpoint. A job keeps the others out until its sync has
 //! ended, unless it *overlaps* (see `job.rs`), which it may if acknowledgements do not wait for that sync.
 
+use std::sync::Arc;
+
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::LogIndex;
@@ -43,6 +45,11 @@ impl StreamStore {
         self.writing.is_some()
     }
 
+    /// Whether the job that is writing creates this block, if it has no file yet.
+    pub(super) fn is_being_written(&self, block: BlockNumber) -> bool {
+        self.writing.and_then(|job| job.block).is_some_and(|(newest, _)| block <= newest)
+    }
+
     /// Whether a job has yet to report its sync, so that only a [`FlushWant::Write`] can start.
     #[doc(hidden)]
     #[must_use]
@@ -74,7 +81,7 @@ impl StreamStore {
         }
         let rewrite = live.and_then(|live| self.sweep(live));
         self.write_permit = self.write_permit.take().or_else(|| self.reader.resources.files.permit());
-        let may_overlap = self.ack_need < Need::StoreSynced && self.write_permit.is_some();
+        let may_overlap = self.ack_need < Need::StoreSynced && self.write_permit.is_some() && !self.has_recall();
         let deferrals = if may_overlap { self.deferrals() } else { None };
         let overlaps = deferrals.is_some();
         if self.is_syncing() && !overlaps {
@@ -111,6 +118,8 @@ impl StreamStore {
             stream: self.stream,
             blocks_dir: self.blocks_dir.clone(),
             stream_dir: self.dir.clone(),
+            recall: self.take_recall(),
+            unlinked: self.unlinked_lease(),
             extents,
             capture: None,
             newest,
@@ -177,17 +186,24 @@ impl StreamStore {
 
     fn extents(&self) -> Vec<Extent> {
         let mut extents: Vec<Extent> = Vec::new();
-        for Pending { place, frame } in &self.pending {
-            match extents.last_mut().filter(|extent| extent.block == place.block) {
-                Some(extent) => extent.frames.push(frame.clone()),
-                None => extents.push(Extent {
-                    block: place.block,
-                    offset: u64::from(place.offset),
-                    create: self.block(place.block).is_some_and(|block| block.written == 0),
-                    deferral: None,
-                    frames: vec![frame.clone()],
-                    indexer: self.block(place.block).and_then(|block| block.indexer.clone()),
-                }),
+        for Pending { place, frame, lease } in &self.pending {
+            let last = extents.last_mut().filter(|extent| extent.block == place.block);
+            let is_same_lease = |last: &Extent| last.lease.as_ref().map(Arc::as_ptr) == lease.as_ref().map(Arc::as_ptr);
+            match last {
+                Some(last) if is_same_lease(last) => last.frames.push(frame.clone()),
+                _ => {
+                    let create = last.is_none() && self.block(place.block).is_some_and(|block| block.written == 0);
+                    extents.push(Extent {
+                        block: place.block,
+                        offset: u64::from(place.offset),
+                        create,
+                        deferral: None,
+                        created_from: create.then(|| self.lease_of_new(place.block)).flatten(),
+                        frames: vec![frame.clone()],
+                        lease: lease.clone(),
+                        indexer: self.block(place.block).and_then(|block| block.indexer.clone()),
+                    });
+                }
             }
         }
         if let Some(empty) = self.blocks.back().filter(|block| block.written == 0 && block.len == HEADER_PAGE) {
@@ -196,7 +212,9 @@ impl StreamStore {
                 offset: HEADER_PAGE,
                 create: true,
                 deferral: None,
+                created_from: self.lease_of_new(empty.number),
                 frames: Vec::new(),
+                lease: None,
                 indexer: None,
             });
         }
@@ -236,7 +254,7 @@ impl StreamStore {
         self.has_unsynced_writes = file.is_some() && !end.syncs;
         self.write_file = file;
         self.stored = stored;
-        for Pending { place, frame } in self.pending.drain(..end.frames) {
+        for Pending { place, frame, .. } in self.pending.drain(..end.frames) {
             self.dirty_bytes -= frame.bytes().len() as u64;
             if frame.header().kind == FrameKind::Messages {
                 self.reader.keep_written(place, frame);

@@ -26,11 +26,12 @@ use headwater_core::stream::ImageCapture;
 use super::format::{index_path, mark, path};
 use super::indexer::Indexer;
 use super::rewrite::{Rewrite, Rewritten};
-use super::roll::{Deferral, DeferredRolls};
+use super::roll::{Deferral, DeferredRolls, names};
+use super::sideload::Recall;
 use super::summaries::{self, Group, Summarize};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskFile};
-use crate::wal::WalFailure;
+use crate::wal::{Lease, WalFailure};
 
 /// Writeback starts at once for an extent of this size. Otherwise all dirty pages would be written when a checkpoint
 /// syncs the file, and would delay the WAL's syncs, which publishers wait for.
@@ -62,7 +63,7 @@ pub enum FlushError {
         /// The error's text.
         message: String,
     },
-    /// The WAL could not be synced, which a checkpoint requires.
+    /// The WAL could not be synced, which a checkpoint requires, or has failed before it wrote sideloaded frames.
     #[error("the WAL could not be synced before the checkpoint")]
     Log(#[source] WalFailure),
 }
@@ -156,7 +157,11 @@ pub(crate) struct Extent {
     pub(crate) create: bool,
     /// Set if it is created without waiting for an fsync.
     pub(crate) deferral: Option<Deferral>,
+    /// Set if the WAL has created the file, or is about to.
+    pub(crate) created_from: Option<Arc<Lease>>,
     pub(crate) frames: Vec<Frame>,
+    /// Set if the WAL was asked to write the frames.
+    pub(crate) lease: Option<Arc<Lease>>,
     pub(crate) indexer: Option<Indexer>,
 }
 
@@ -165,6 +170,9 @@ pub struct FlushJob {
     pub(crate) stream: StreamId,
     pub(crate) blocks_dir: PathBuf,
     pub(crate) stream_dir: PathBuf,
+    pub(crate) recall: Option<Recall>,
+    /// The lease of an existing block, which the WAL can use once the job has linked the file.
+    pub(crate) unlinked: Option<Arc<Lease>>,
     pub(crate) extents: Vec<Extent>,
     /// The newest block, which may have unsynced bytes from earlier jobs.
     pub(crate) newest: Option<BlockNumber>,
@@ -256,11 +264,17 @@ impl FlushJob {
 
     /// Stage 1, first half: writes the extents. A second call for a job that overlaps does nothing.
     pub(crate) fn write(&mut self, disk: &dyn Disk) -> Result<(), FlushError> {
+        if let Some(recall) = self.recall.take() {
+            recall.run()?;
+        }
+        if let Some(lease) = self.unlinked.take() {
+            lease.link_from(disk, names(&self.blocks_dir, lease.block()));
+        }
         for extent in std::mem::take(&mut self.extents) {
             let path = path(&self.blocks_dir, extent.block);
             match extent.deferral {
-                Some(deferral) => self.defer_roll(disk, extent.block, deferral)?,
-                None if extent.create => self.roll(disk, extent.block)?,
+                Some(deferral) => self.defer_roll(disk, extent.block, extent.created_from, deferral)?,
+                None if extent.create => self.roll(disk, extent.block, extent.created_from)?,
                 None => {}
             }
             if extent.frames.is_empty() {
@@ -270,13 +284,16 @@ impl FlushJob {
             let slices: Vec<IoSlice<'_>> = extent.frames.iter().map(|frame| IoSlice::new(frame.bytes())).collect();
             // A block that has to be read back for its index is better off in the cache.
             let is_indexed = extent.indexer.is_some_and(|indexer| indexer.add(extent.offset, &extent.frames));
-            let written = if self.is_uncached && is_indexed {
+            let len = slices.iter().map(|slice| slice.len() as u64).sum();
+            let is_sideloaded = extent.lease.map_or(Ok(false), |lease| lease.holds(extent.offset + len));
+            let written = if is_sideloaded.map_err(FlushError::Log)? {
+                Ok(false)
+            } else if self.is_uncached && is_indexed {
                 file.write_uncached_at(extent.offset, &slices)
             } else {
                 file.write_vectored_at(extent.offset, &slices).map(|()| false)
             };
             let is_on_device = written.map_err(|error| FlushError::io("write", &path, &error))?;
-            let len = slices.iter().map(|slice| slice.len() as u64).sum();
             // Starting writeback waits while the device's queue is full.
             if !self.sync && !self.is_write_urgent && !is_on_device && len >= WRITEBACK_BYTES {
                 file.begin_writeback(extent.offset, len);

@@ -105,6 +105,7 @@ impl StreamStore {
         // An R1 stream's log continues in the last block of the checkpoint, so that block is never left out. A sealed
         // block accepts no more frames, and gets an empty successor so that it can be deleted or compacted.
         if self.blocks.back().is_some_and(|block| block.sealed && block.len > HEADER_PAGE) {
+            self.before_empty_block();
             self.add_block(self.next_block, HEADER_PAGE, 0);
         }
         let block_bytes_max = self.options.block_bytes_max;

@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,10 +21,10 @@ use super::format::{self, HEADER_PAGE, check_header, header, path, temporary_pat
 use super::job::{FlushError, FlushJob, OpenBlock};
 use super::open::frame_at;
 use crate::checkpoint::{BlockExtent, BlockNumber};
-use crate::disk::{Disk, DiskFile, read_file};
+use crate::disk::{Disk, DiskFile, first_found, read_file};
 use crate::envelope::FileError;
 use crate::resources::FilePermit;
-use crate::wal::LastStop;
+use crate::wal::{LastStop, Lease};
 
 /// A store with this many deferred rolls waits for them before it rolls again.
 pub(super) const DEFERRED_MAX: usize = 8;
@@ -61,10 +61,19 @@ impl DeferredRolls {
 
 impl FlushJob {
     /// Creates a block. The earlier blocks are synced first, and the new file's name is durable before it gets frames.
-    pub(super) fn roll(&mut self, disk: &dyn Disk, block: BlockNumber) -> Result<(), FlushError> {
+    /// With a `lease`, it is the file that the WAL writes to.
+    pub(super) fn roll(
+        &mut self,
+        disk: &dyn Disk,
+        block: BlockNumber,
+        lease: Option<Arc<Lease>>,
+    ) -> Result<(), FlushError> {
         self.sync_blocks(disk)?;
         let path = path(&self.blocks_dir, block);
         let create = || {
+            if lease.is_some_and(|lease| lease.link_to(disk, &path, true)) {
+                return disk.sync_dir(&self.blocks_dir).and_then(|()| disk.open(&path));
+            }
             let file = disk.create(&path)?;
             file.write_at(0, &header(self.stream, block))?;
             // The header is synced separately, so an invalid header in a block with frames is corruption and not a torn
@@ -83,11 +92,15 @@ impl FlushJob {
         &mut self,
         disk: &dyn Disk,
         block: BlockNumber,
+        lease: Option<Arc<Lease>>,
         Deferral { previous_len, permit }: Deferral,
     ) -> Result<(), FlushError> {
         let previous = self.newest.map(|newest| self.open(disk, newest)).transpose()?;
         let path = temporary_path(&self.blocks_dir, block);
         let create = || {
+            if lease.is_some_and(|lease| lease.link_to(disk, &path, false)) {
+                return disk.open(&path);
+            }
             let file = disk.create(&path)?;
             file.write_at(0, &format::header_after(self.stream, block, previous_len))?;
             Ok(file)
@@ -122,17 +135,14 @@ impl FlushJob {
     }
 }
 
+/// The names to try for a block, in order. It may be renamed between the first two attempts.
+pub(super) fn names(blocks_dir: &Path, block: BlockNumber) -> impl Iterator<Item = PathBuf> {
+    [path, temporary_path, path].into_iter().map(move |name| name(blocks_dir, block))
+}
+
 /// Opens a block for reading, under either of its names.
 pub(super) fn open_read(disk: &dyn Disk, blocks_dir: &Path, block: BlockNumber) -> io::Result<Arc<dyn DiskFile>> {
-    let or_open = |error: io::Error, path: &Path| match error.kind() {
-        io::ErrorKind::NotFound => disk.open_read(path),
-        _ => Err(error),
-    };
-    let path = path(blocks_dir, block);
-    // The block may be renamed between the first two attempts.
-    disk.open_read(&path)
-        .or_else(|error| or_open(error, &temporary_path(blocks_dir, block)))
-        .or_else(|error| or_open(error, &path))
+    first_found(names(blocks_dir, block), |path| disk.open_read(path))
 }
 
 /// Finishes the rolls that an R1 stream had deferred when it stopped.

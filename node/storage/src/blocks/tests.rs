@@ -29,6 +29,7 @@ mod reclaim;
 mod rewrite;
 mod scrub;
 mod shared;
+mod sideload;
 mod threads;
 mod write_only;
 

@@ -267,6 +267,10 @@ impl DiskFile for FaultyFile {
         self.file.len()
     }
 
+    fn name_count(&self) -> io::Result<u64> {
+        self.file.name_count()
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.faults.before(Op::Write, &self.path)?;
         self.file.set_len(len)

@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::marker::PhantomData;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -248,6 +248,11 @@ impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
         guard::check("len");
         Ok(self.file().metadata()?.len())
+    }
+
+    fn name_count(&self) -> io::Result<u64> {
+        guard::check("name_count");
+        Ok(self.file().metadata()?.nlink())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -2,12 +2,13 @@
 //!
 //! A simulated power loss may do whatever POSIX allows, not only what one file system happens to do: unsynced writes
 //! are kept or lost per 512-byte sector, in any combination, and so are unsynced names. A failed sync drops the dirty
-//! bytes permanently, as Linux does, which catches code that retries it.
+//! bytes permanently, as Linux does, which catches code that retries it. Each handle that was open then reports it once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -44,6 +45,9 @@ pub struct SimDisk {
 struct Inner {
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
+    /// A hard link has a number of its own, so that operations on names can tell it from its source. This maps it to
+    /// the inode.
+    links: BTreeMap<u64, u64>,
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
     pending_names: Vec<NameOp>,
@@ -52,6 +56,7 @@ struct Inner {
     /// Mutating operations so far.
     ops: u64,
     bytes_read: u64,
+    bytes_written: u64,
     stop_at: Option<u64>,
     faults: BTreeMap<u64, Fault>,
     full: bool,
@@ -64,6 +69,7 @@ struct Inode {
     content: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<ByteOp>,
+    failed_syncs: u64,
 }
 
 #[derive(Clone)]
@@ -191,6 +197,13 @@ impl SimDisk {
         self.inner.lock().bytes_read
     }
 
+    /// Bytes written to files so far.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes_written(&self) -> u64 {
+        self.inner.lock().bytes_written
+    }
+
     /// Lets `count` more operations pass; the next one is cut short and everything after it fails, as if the
     /// process had been killed inside that call.
     pub fn stop_after(&self, count: u64) {
@@ -263,7 +276,7 @@ impl SimDisk {
     /// If the file or the byte does not exist.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) {
         let mut inner = self.inner.lock();
-        let inode = *inner.names.get(path).expect("file to damage exists");
+        let inode = inner.resolve(*inner.names.get(path).expect("file to damage exists"));
         let inode = inner.inodes.get_mut(&inode).expect("every name has an inode");
         let at = offset as usize;
         inode.content[at] ^= 1 << bit;
@@ -272,8 +285,10 @@ impl SimDisk {
         }
     }
 
-    fn file(&self, inode: u64, epoch: u64) -> Arc<dyn DiskFile> {
-        Arc::new(SimFile { disk: self.clone(), inode, epoch })
+    fn file(&self, inner: &Inner, inode: u64) -> Arc<dyn DiskFile> {
+        let inode = inner.resolve(inode);
+        let failed_syncs = AtomicU64::new(inner.inodes.get(&inode).map_or(0, |inode| inode.failed_syncs));
+        Arc::new(SimFile { disk: self.clone(), inode, epoch: inner.epoch, failed_syncs })
     }
 }
 
@@ -342,7 +357,28 @@ impl Inner {
                 NameOp::Remove { .. } | NameOp::RemoveTree { .. } => None,
             })
             .collect();
-        self.inodes.retain(|inode, _| used.contains(inode) || pending.contains(inode));
+        let kept: BTreeSet<u64> = used.union(&pending).map(|inode| self.resolve(*inode)).collect();
+        self.inodes.retain(|inode, _| kept.contains(inode));
+    }
+
+    /// Returns the new name's number.
+    fn add_name(&mut self, path: &Path) -> io::Result<u64> {
+        let dir = path.parent().unwrap_or(Path::new(""));
+        if !self.dirs.contains(dir) {
+            return Err(not_found(dir));
+        }
+        if self.names.contains_key(path) {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, path.display().to_string()));
+        }
+        let inode = self.next_inode;
+        self.next_inode += 1;
+        self.names.insert(path.to_owned(), inode);
+        self.pending_names.push(NameOp::Create { path: path.to_owned(), inode });
+        Ok(inode)
+    }
+
+    fn resolve(&self, number: u64) -> u64 {
+        self.links.get(&number).copied().unwrap_or(number)
     }
 
     /// Directories are rarely renamed; here that is atomic and durable at once.
@@ -415,26 +451,16 @@ impl Disk for SimDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let mut inner = self.inner.lock();
         let pass = inner.begin()?;
-        let dir = path.parent().unwrap_or(Path::new(""));
-        if !inner.dirs.contains(dir) {
-            return Err(not_found(dir));
-        }
-        if inner.names.contains_key(path) {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, path.display().to_string()));
-        }
-        let inode = inner.next_inode;
-        inner.next_inode += 1;
+        let inode = inner.add_name(path)?;
         inner.inodes.insert(inode, Inode::default());
-        inner.names.insert(path.to_owned(), inode);
-        inner.pending_names.push(NameOp::Create { path: path.to_owned(), inode });
         done(&pass)?;
-        Ok(self.file(inode, inner.epoch))
+        Ok(self.file(&inner, inode))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let inner = self.inner.lock();
         let inode = *inner.names.get(path).ok_or_else(|| not_found(path))?;
-        Ok(self.file(inode, inner.epoch))
+        Ok(self.file(&inner, inode))
     }
 
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -458,13 +484,12 @@ impl Disk for SimDisk {
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let source = *self.inner.lock().names.get(from).ok_or_else(|| not_found(from))?;
-        self.create(to)?;
-        // The file never changes again, so a copy of its inode behaves like a second name.
         let mut inner = self.inner.lock();
-        let (target, copy) = (inner.names[to], inner.inodes[&source].clone());
-        inner.inodes.insert(target, copy);
-        Ok(())
+        let source = inner.resolve(*inner.names.get(from).ok_or_else(|| not_found(from))?);
+        let pass = inner.begin()?;
+        let number = inner.add_name(to)?;
+        inner.links.insert(number, source);
+        done(&pass)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -515,7 +540,7 @@ impl Disk for SimDisk {
         let mut entries = Vec::new();
         let base_name = |path: &Path| path.file_name().map(|name| name.to_string_lossy().into_owned());
         for (path, inode) in inner.names.iter().filter(|(path, _)| path.parent() == Some(dir)) {
-            let len = inner.inodes.get(inode).map_or(0, |inode| inode.content.len() as u64);
+            let len = inner.inodes.get(&inner.resolve(*inode)).map_or(0, |inode| inode.content.len() as u64);
             entries.extend(base_name(path).map(|name| DiskEntry { name, is_dir: false, len }));
         }
         for path in inner.dirs.iter().filter(|path| path.parent() == Some(dir)) {
@@ -574,6 +599,8 @@ struct SimFile {
     disk: SimDisk,
     inode: u64,
     epoch: u64,
+    /// The inode's failed syncs that this handle knows of.
+    failed_syncs: AtomicU64,
 }
 
 impl SimFile {
@@ -589,8 +616,10 @@ impl SimFile {
         if full && end > inode.content.len() {
             return Err(Fault::Enospc.error());
         }
+        let written = if let ByteOp::Write { bytes, .. } = &op { bytes.len() as u64 } else { 0 };
         op.apply(&mut inode.content);
         inode.pending.push(op);
+        inner.bytes_written += written;
         done(&pass)
     }
 }
@@ -626,13 +655,16 @@ impl DiskFile for SimFile {
                 for op in std::mem::take(&mut inode.pending) {
                     op.apply(&mut inode.durable);
                 }
-                Ok(())
+                let known = self.failed_syncs.swap(inode.failed_syncs, Ordering::Relaxed);
+                if known == inode.failed_syncs { Ok(()) } else { Err(Fault::Eio.error()) }
             }
             Ok(Pass::Last) => Err(stopped()),
             Err(error) => {
                 if error.raw_os_error().is_some() {
                     // The pages count as clean now, though they never reached the device.
                     inode.pending.clear();
+                    inode.failed_syncs += 1;
+                    self.failed_syncs.store(inode.failed_syncs, Ordering::Relaxed);
                 }
                 Err(error)
             }
@@ -641,6 +673,11 @@ impl DiskFile for SimFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.disk.inner.lock().inode(self.inode, self.epoch)?.content.len() as u64)
+    }
+
+    fn name_count(&self) -> io::Result<u64> {
+        let inner = self.disk.inner.lock();
+        Ok(inner.names.values().filter(|number| inner.resolve(**number) == self.inode).count() as u64)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -7,14 +7,15 @@ use headwater_core::ids::LogPosition;
 
 use super::{Page, chain};
 use crate::disk::Disk;
+use crate::wal::link::Reference;
 use crate::wal::record::{ALIGN, Found, HEADER_LEN, Parsed, RecordType, parse, u64_at};
 use crate::wal::segment::SegmentHeader;
-use crate::wal::{LastStop, ScanEnd, Wal, scan};
+use crate::wal::{ScanEnd, scan};
 
 /// A summary of the whole WAL: how it ends, and each group's state.
 pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
-    let scan = match Wal::scan(disk, dir, LastStop::PowerLost) {
-        Ok(scan) => scan,
+    let (scan, corrupt) = match scan::inspect(disk, dir) {
+        Ok(found) => found,
         Err(error) => return page.damage(&format!("the WAL cannot be read: {}", chain(&error))),
     };
     let end = match &scan.end {
@@ -43,6 +44,7 @@ pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
             group.vote.as_deref().map_or("-".to_owned(), vote),
         ));
     }
+    corrupt.iter().for_each(|what| page.damage(what));
 }
 
 /// One segment.
@@ -110,6 +112,12 @@ fn record(found: &Found<'_>) -> String {
                 other => format!("kind {other}"),
             };
             format!("append group {} index {index} term {term} {kind}, {len} bytes{rewritten}", head.group)
+        }
+        RecordType::Reference => {
+            let at = head.reference(found.payload).map_or_else(String::new, |Reference { at, len, stream, block }| {
+                format!("{len} bytes at {} in {} (block {block} of stream {stream})", at.offset, at.link.file_name())
+            });
+            format!("reference group {} index {index} term {}, {at}", head.group, head.term)
         }
         RecordType::Vote => format!("vote group {} {}{rewritten}", head.group, vote(found.payload)),
         RecordType::Committed => format!("committed group {} index {index} term {}", head.group, head.term),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, LogPosition, Term};
 
+use super::link::Location;
 use super::segment::SegmentSeq;
 
 /// A log sequence number: a record's position among all that this process has enqueued. Records found at open have
@@ -34,6 +35,8 @@ pub(crate) struct Slot {
     pub(crate) lsn: Lsn,
     /// `None` until written.
     pub(crate) place: Option<Place>,
+    /// Where the payload is, if the record at `place` is only a reference.
+    pub(crate) sideloaded: Option<Location>,
     /// Held until the entry is written, and after that while it is cached.
     pub(crate) payload: Option<Bytes>,
 }
@@ -173,7 +176,8 @@ mod tests {
     fn log(from: u64, to: u64) -> GroupLog {
         let mut log = GroupLog::default();
         for index in from..=to {
-            let slot = Slot { term: Term::new(1), kind: 0, len: 0, lsn: Lsn(index), place: None, payload: None };
+            let (term, lsn) = (Term::new(1), Lsn(index));
+            let slot = Slot { term, kind: 0, len: 0, lsn, place: None, sideloaded: None, payload: None };
             log.push(LogIndex::new(index), slot);
         }
         log

@@ -15,12 +15,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use headwater_core::ids::GroupId;
 
-use super::failure::WalFailure;
-use super::index::{Lsn, Place};
+use super::failure::{Damage, WalFailure};
+use super::index::{GroupLog, Lsn, Place, Slot};
 use super::options::WalOptions;
+use super::read::Source;
 use super::record::{HEADER_LEN, Head, RecordType};
 use super::segment::{self, Prepared, Segment, SegmentHeader, SegmentSeq};
-use super::shared::{Shared, Source};
+use super::shared::Shared;
 use super::state::{Spare, State};
 use crate::disk::{Disk, DiskFile};
 
@@ -30,7 +31,12 @@ const EVACUATION_BYTES: usize = if cfg!(test) { 2 << 10 } else { 1 << 20 };
 impl Shared {
     /// One piece of housekeeping. Returns whether there was any.
     pub(crate) fn keep_step(&self) -> bool {
-        self.prepare_step() || self.retire_step() || self.erasure_step() || self.rewrite_step()
+        self.prepare_step()
+            || self.retire_step()
+            || self.unlink_step()
+            || self.erasure_step()
+            || self.rewrite_step()
+            || self.orphan_step()
     }
 
     /// Prepares the next segment: preallocates it, writes its header and renames it, all durably.
@@ -145,27 +151,39 @@ impl Shared {
         let Some(picked) = self.pick_rewrites() else {
             return false;
         };
-        let mut payloads = Vec::with_capacity(picked.len());
-        for pick in &picked {
-            match &pick.payload {
-                Some(payload) => payloads.push(payload.clone()),
-                None => match self.read_payload(&pick.source, pick.len) {
-                    Ok(payload) => payloads.push(payload),
-                    Err(damage) => {
-                        // The entries stay in place until their groups purge them, which `pinned_groups` asks for.
-                        self.state.lock().damage = Some(damage);
-                        return true;
+        let rewritten = self.rewrite_all(picked);
+        let mut state = self.state.lock();
+        match rewritten {
+            Ok(()) => state.rewriting_until = state.enqueued,
+            // The entries stay in place until their groups purge them, which `pinned_groups` asks for.
+            Err(damage) => state.damage = Some(damage),
+        }
+        true
+    }
+
+    /// Enqueues copies of those records that are still live, or none if one of them cannot be read.
+    pub(super) fn rewrite_all(&self, picked: Vec<Pick>) -> Result<(), Damage> {
+        let mut copies = Vec::with_capacity(picked.len());
+        for Pick { head, from, payload } in picked {
+            match payload {
+                Payload::Memory(payload) => copies.push((head, from, payload)),
+                Payload::Disk(source) => match self.read_payload(&source) {
+                    Ok(payload) => copies.push((head, from, payload)),
+                    Err(damage) if self.state.lock().is_entry_at(&head, from) => {
+                        source.note_damage(&damage);
+                        return Err(damage);
                     }
+                    // The entry was removed or moved, and its bytes may be gone.
+                    Err(_) => {}
                 },
             }
         }
         let mut state = self.state.lock();
-        for (pick, payload) in picked.into_iter().zip(payloads) {
-            state.rewrite(&pick.head, pick.source.place, payload);
+        if state.refusal().is_none() {
+            copies.into_iter().for_each(|(head, from, payload)| state.rewrite(&head, from, payload));
+            self.work.notify_one();
         }
-        state.rewriting_until = state.enqueued;
-        self.work.notify_one();
-        true
+        Ok(())
     }
 
     /// The records to copy out of the oldest segment now. Requests a sync instead if that is all the segment waits for.
@@ -207,12 +225,15 @@ impl Shared {
 }
 
 /// A record to rewrite.
-pub(crate) struct Pick {
-    pub(crate) head: Head,
-    pub(crate) source: Source,
-    pub(crate) len: u32,
-    /// `None` if the payload has to be read from disk.
-    pub(crate) payload: Option<Bytes>,
+pub(super) struct Pick {
+    head: Head,
+    from: Place,
+    payload: Payload,
+}
+
+enum Payload {
+    Memory(Bytes),
+    Disk(Source),
 }
 
 fn enlarge(small: Prepared, capacity: u64) -> io::Result<Prepared> {
@@ -233,50 +254,67 @@ impl State {
     /// once one of them could not be read.
     fn picks(&self, segment: &Segment, groups: &[GroupId], bytes_max: usize) -> Vec<Pick> {
         let seq = segment.header.seq;
-        let source = |offset| Source {
-            file: Arc::clone(&segment.file),
-            salt: segment.header.salt,
-            place: Place { segment: seq, offset },
-        };
+        // A vote or a purge marker is copied from memory, so its offset is unused and 0.
+        let from = Place { segment: seq, offset: 0 };
         let (mut picks, mut bytes) = (Vec::new(), 0);
         for group in groups {
             let Some(log) = self.groups.get(group) else {
                 continue;
             };
-            // A vote or a purge marker is copied from memory, so its offset and length are unused and 0.
             if log.vote_record.segment == Some(seq)
                 && let Some(vote) = &log.vote
             {
                 let head = Head { rewritten: true, ..Head::plain(RecordType::Vote, *group) };
-                picks.push(Pick { head, source: source(0), len: 0, payload: Some(vote.clone()) });
+                picks.push(Pick { head, from, payload: Payload::Memory(vote.clone()) });
             }
             if log.purge_record.segment == Some(seq)
                 && let Some(purged) = log.purged
             {
                 let plain = Head::plain(RecordType::PurgeUpto, *group);
                 let head = Head { rewritten: true, term: purged.term, index: Some(purged.index), ..plain };
-                picks.push(Pick { head, source: source(0), len: 0, payload: Some(Bytes::new()) });
+                picks.push(Pick { head, from, payload: Payload::Memory(Bytes::new()) });
             }
-            for (index, slot) in log.entries().take_while(|_| self.damage.is_none()) {
-                let Some(place) = slot.place.filter(|place| place.segment == seq) else {
-                    continue;
-                };
-                let head = Head {
-                    record: RecordType::Append,
-                    rewritten: true,
-                    kind: slot.kind,
-                    group: *group,
-                    term: slot.term,
-                    index: Some(index),
-                };
-                picks.push(Pick { head, source: source(place.offset), len: slot.len, payload: slot.payload.clone() });
-                bytes += HEADER_LEN + slot.len as usize;
-                if bytes > bytes_max {
-                    return picks;
-                }
+            if self.damage.is_none() {
+                let is_in_segment = |slot: &Slot| slot.place.is_some_and(|place| place.segment == seq);
+                bytes += self.add_entries(&mut picks, *group, bytes_max - bytes, is_in_segment);
+            }
+            if bytes > bytes_max {
+                break;
             }
         }
         picks
+    }
+
+    /// Adds the group's written entries that are `picked`, until they exceed `bytes_max`. Returns their bytes.
+    pub(super) fn add_entries(
+        &self,
+        picks: &mut Vec<Pick>,
+        group: GroupId,
+        bytes_max: usize,
+        is_picked: impl Fn(&Slot) -> bool,
+    ) -> usize {
+        let mut bytes = 0;
+        let entries = self.groups.get(&group).into_iter().flat_map(GroupLog::entries);
+        for (index, slot) in entries.filter(|(_, slot)| is_picked(slot)) {
+            let (kind, term, source) = (slot.kind, slot.term, self.source(slot));
+            let head = Head { record: RecordType::Append, rewritten: true, kind, group, term, index: Some(index) };
+            let from = source.place;
+            picks.push(Pick {
+                head,
+                from,
+                payload: slot.payload.clone().map_or(Payload::Disk(source), Payload::Memory),
+            });
+            bytes += HEADER_LEN + slot.len as usize;
+            if bytes > bytes_max {
+                break;
+            }
+        }
+        bytes
+    }
+
+    fn is_entry_at(&self, head: &Head, place: Place) -> bool {
+        let slot = self.groups.get(&head.group).zip(head.index).and_then(|(log, index)| log.slot(index));
+        slot.is_some_and(|slot| slot.place == Some(place))
     }
 
     /// Enqueues a record again, if it is still the live one. The check and the enqueue share one lock, so a copy never
@@ -302,8 +340,7 @@ impl State {
                 self.group(head.group).purge_record.lsn = lsn;
             }
             _ => {
-                let slot = head.index.and_then(|index| log.slot(index));
-                if slot.and_then(|slot| slot.place) != Some(from) {
+                if !self.is_entry_at(head, from) {
                     return;
                 }
                 self.enqueue(*head, payload);

@@ -20,6 +20,7 @@ use super::failure::WalError;
 use super::index::{GroupLog, Lsn, Slot, StateRecord};
 use super::options::WalOptions;
 use super::record::{Head, RecordType};
+use super::references::FoundLinks;
 use super::scan::{FoundGroup, FoundLog, FoundSegment, ScanEnd, WalScan, scan};
 use super::segment::{self, HEADER_PAGE, LiveRefs, Prepared, Segment, SegmentSeq};
 use super::shared::Shared;
@@ -38,7 +39,7 @@ pub(super) fn open(
     options.segment_bytes = options.segment_bytes.clamp(SEGMENT_BYTES_MIN, u64::from(u32::MAX)) / 8 * 8;
     options.segments_target = options.segments_target.max(2);
     disk.create_dir_all(dir).map_err(|error| WalError::io("create", dir, error))?;
-    let found = scan(disk.as_ref(), dir, options.last_stop)?;
+    let (found, links) = scan(disk.as_ref(), dir, options.last_stop)?;
     if let ScanEnd::Corrupt(damage) = &found.end {
         return Err(damage.clone().into());
     }
@@ -48,7 +49,7 @@ pub(super) fn open(
     let report = found.report();
     let shared = Shared::new(disk, dir, options, inline, random_seed());
     shared.doubts.open(&*shared.disk, dir, &found)?;
-    start(&shared, found)?;
+    start(&shared, found, links)?;
     Ok((shared, report))
 }
 
@@ -58,7 +59,7 @@ fn random_seed() -> u64 {
 }
 
 /// Seals the newest segment, chooses the *active* one, which gets the next records, and builds the state from the scan.
-fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
+fn start(shared: &Shared, found: FoundLog, links: FoundLinks) -> Result<(), WalError> {
     let FoundLog { end: _, doubts: _, groups, mut segments, newest, spares } = found;
     let dir = &shared.dir;
     // A killed process may have left directory entries unsynced. Make them durable before anything depends on them.
@@ -73,6 +74,7 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
         shared.disk.remove(&path).map_err(|error| WalError::io("remove", &path, error))?;
         shared.disk.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;
     }
+    links.sync_unproven()?;
     if let [.., previous, last] = &segments[..]
         && !last.proves_previous_synced()
     {
@@ -81,6 +83,7 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     if let Some(last) = segments.last() {
         seal(dir, last)?;
     }
+    let last_link = links.remove_unused(&*shared.disk, dir)?;
     let mut spares: Vec<Spare> = spares.into_iter().map(|seq| Spare { path: segment::spare_path(dir, seq) }).collect();
     while segments.len() + spares.len() > shared.options.files_max() {
         let Some(spare) = spares.pop() else { break };
@@ -117,6 +120,11 @@ fn start(shared: &Shared, found: FoundLog) -> Result<(), WalError> {
     state.active_end = HEADER_PAGE;
     state.active_synced = HEADER_PAGE;
     state.active_stated = HEADER_PAGE;
+    state.links.last_id = last_link;
+    for (id, link) in links.links {
+        state.links.insert(link);
+        state.links.release(id, Lsn(0));
+    }
     for (group, found) in groups {
         state.adopt(group, found);
     }
@@ -155,6 +163,9 @@ impl State {
         }
         for (index, entry) in entries {
             self.retain(group, entry.place.segment, entry_refs(entry.len));
+            if let Some(reference) = entry.reference {
+                self.links.retain_entry(reference.at.link, index);
+            }
             log.push(
                 index,
                 Slot {
@@ -163,6 +174,7 @@ impl State {
                     len: entry.len,
                     lsn: Lsn(0),
                     place: Some(entry.place),
+                    sideloaded: entry.reference.map(|reference| reference.at),
                     payload: None,
                 },
             );

@@ -6,9 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex};
 
-use super::index::Place;
-use super::shared::{Shared, Source};
+use super::index::{Place, Slot};
+use super::link::{Link, Location};
+use super::record::{HEADER_LEN, Parsed, parse};
+use super::shared::Shared;
+use super::state::State;
 use super::{Damage, Wal, WalEntry, WalReadError};
+use crate::disk::DiskFile;
 
 /// Payloads that were read for [`Wal::try_read`], in log order. A payload is used only if its entry still has the same
 /// location, so the entries may be truncated, purged or moved to another segment meanwhile.
@@ -19,8 +23,54 @@ pub struct Prefetched(Vec<(LogIndex, Place, Result<Bytes, Damage>)>);
 struct Cold {
     /// Its position in the result.
     nth: usize,
-    len: u32,
     source: Source,
+}
+
+/// Where to read an entry's payload from.
+pub(super) struct Source {
+    /// The entry's record.
+    pub(super) place: Place,
+    len: u32,
+    file: SourceFile,
+}
+
+enum SourceFile {
+    Segment { file: Arc<dyn DiskFile>, salt: u64 },
+    Link(Arc<Link>, Location),
+}
+
+impl Source {
+    /// The payload, if it is intact and in the page cache.
+    fn try_read(&self) -> Option<Bytes> {
+        let (file, salt) = match &self.file {
+            SourceFile::Segment { file, salt } => (file, *salt),
+            SourceFile::Link(link, at) => return link.try_read(*at, self.len),
+        };
+        let mut bytes = vec![0; HEADER_LEN + self.len as usize];
+        let is_intact = file.try_read_at(self.place.offset, &mut bytes)
+            && matches!(parse(&bytes, salt), Parsed::Record(found) if found.payload.len() == self.len as usize);
+        is_intact.then(|| Bytes::from(bytes).slice(HEADER_LEN..))
+    }
+
+    /// The entry is still here, and could not be read.
+    pub(super) fn note_damage(&self, damage: &Damage) {
+        if let SourceFile::Link(link, _) = &self.file {
+            link.damage.get_or_init(|| damage.clone());
+        }
+    }
+}
+
+impl State {
+    /// For an entry that is written.
+    pub(super) fn source(&self, slot: &Slot) -> Source {
+        let place = slot.place.expect("a live entry is in memory or on disk");
+        let segment = self.segment(place.segment);
+        let file = match slot.sideloaded {
+            Some(at) => SourceFile::Link(Arc::clone(&self.links.get(at.link).link), at),
+            None => SourceFile::Segment { file: Arc::clone(&segment.file), salt: segment.header.salt },
+        };
+        Source { place, len: slot.len, file }
+    }
 }
 
 impl Wal {
@@ -55,11 +105,13 @@ impl Wal {
         prefetched: &Prefetched,
     ) -> Result<Option<Vec<WalEntry>>, WalReadError> {
         let (mut entries, cold) = self.shared.locate(group, range, bytes_max)?;
-        for Cold { nth, len, source } in cold {
+        for Cold { nth, source } in cold {
             let found = prefetched.0.binary_search_by_key(&entries[nth].index, |(index, ..)| *index);
             let payload = match found.map(|found| &prefetched.0[found]) {
-                Ok((_, place, payload)) if *place == source.place => Some(payload.clone()?),
-                _ => source.try_read_payload(len),
+                Ok((_, place, payload)) if *place == source.place => {
+                    Some(payload.clone().inspect_err(|damage| source.note_damage(damage))?)
+                }
+                _ => source.try_read(),
             };
             let Some(payload) = payload else { return Ok(None) };
             entries[nth].payload = payload;
@@ -81,10 +133,41 @@ impl Wal {
 }
 
 impl Shared {
+    /// Reads and checks the payload of one entry.
+    pub(super) fn read_payload(&self, Source { place, len, file }: &Source) -> Result<Bytes, Damage> {
+        let (file, salt) = match file {
+            SourceFile::Segment { file, salt } => (file, *salt),
+            SourceFile::Link(link, at) => {
+                let (path, expected) = (link.path.clone(), format!("an entry of {len} bytes"));
+                let damage = |found| Damage { segment: place.segment, path, offset: at.offset.into(), expected, found };
+                return link.read(*at, *len).map_err(damage);
+            }
+        };
+        let damage = |found: String| Damage {
+            segment: place.segment,
+            path: self.path(place.segment),
+            offset: place.offset,
+            expected: format!("record with a payload of {len} bytes"),
+            found,
+        };
+        let mut bytes = vec![0; HEADER_LEN + *len as usize];
+        match file.read_at(place.offset, &mut bytes) {
+            Ok(got) if got == bytes.len() => {}
+            Ok(got) => return Err(damage(format!("{got} bytes"))),
+            Err(error) => return Err(damage(error.to_string())),
+        }
+        match parse(&bytes, salt) {
+            Parsed::Record(found) if found.payload.len() == *len as usize => Ok(Bytes::from(bytes).slice(HEADER_LEN..)),
+            Parsed::Record(found) => Err(damage(format!("payload of {} bytes", found.payload.len()))),
+            Parsed::Nothing => Err(damage("no record".into())),
+            Parsed::Bad { expected, found } => Err(damage(format!("crc {expected:08x} over bytes with {found:08x}"))),
+        }
+    }
+
     fn prefetch(&self, group: GroupId, range: Range<LogIndex>, bytes_max: usize) -> Prefetched {
         // `try_read` reports a purged range.
         let (entries, cold) = self.locate(group, range, bytes_max).unwrap_or_default();
-        let read = |Cold { nth, len, source }| (entries[nth].index, source.place, self.read_payload(&source, len));
+        let read = |Cold { nth, source }| (entries[nth].index, source.place, self.read_payload(&source));
         Prefetched(cold.into_iter().map(read).collect())
     }
 
@@ -104,10 +187,7 @@ impl Shared {
         }
         for (index, slot) in log.entries_from(range.start).take_while(|(index, _)| *index < range.end) {
             if slot.payload.is_none() {
-                let place = slot.place.expect("a live entry is in memory or on disk");
-                let segment = state.segment(place.segment);
-                let source = Source { file: Arc::clone(&segment.file), salt: segment.header.salt, place };
-                cold.push(Cold { nth: entries.len(), len: slot.len, source });
+                cold.push(Cold { nth: entries.len(), source: state.source(slot) });
             }
             let payload = slot.payload.clone().unwrap_or_default();
             entries.push(WalEntry { index, term: slot.term, kind: slot.kind, payload });

@@ -26,6 +26,8 @@ pub(crate) use headwater_core::codec::{u32_at, u64_at};
 use headwater_core::crc::{crc32c, crc32c_append};
 use headwater_core::ids::{GroupId, LogIndex, Term};
 
+use super::link::Reference;
+
 /// Bytes before the payload.
 pub(crate) const HEADER_LEN: usize = 48;
 /// Records start at multiples of this.
@@ -57,6 +59,8 @@ pub(crate) enum RecordType {
     Mark = 7,
     /// The segment ends here; the next one follows.
     End = 8,
+    /// One log entry, whose payload is in a block file. The record's own payload says where (`link.rs`).
+    Reference = 9,
 }
 
 impl RecordType {
@@ -70,8 +74,13 @@ impl RecordType {
             6 => Self::GroupDrop,
             7 => Self::Mark,
             8 => Self::End,
+            9 => Self::Reference,
             _ => return None,
         })
+    }
+
+    pub(crate) const fn is_entry(self) -> bool {
+        matches!(self, Self::Append | Self::Reference)
     }
 }
 
@@ -92,6 +101,11 @@ impl Head {
     /// A header with nothing but a type and a group.
     pub(crate) const fn plain(record: RecordType, group: GroupId) -> Self {
         Self { record, rewritten: false, kind: 0, group, term: Term::new(0), index: None }
+    }
+
+    /// What the payload of a [`RecordType::Reference`] says.
+    pub(crate) fn reference(&self, payload: &[u8]) -> Option<Reference> {
+        (self.record == RecordType::Reference).then(|| Reference::decode(payload))?
     }
 
     /// The 48 bytes in front of `payload`.
@@ -181,6 +195,9 @@ pub(crate) fn parse(bytes: &[u8], salt: u64) -> Parsed<'_> {
     };
     // No Raft log reaches such an index, and computing the next one could overflow.
     if head.index.is_some_and(|index| !index.is_countable()) {
+        return Parsed::Bad { expected, found };
+    }
+    if record == RecordType::Reference && head.reference(payload).is_none() {
         return Parsed::Bad { expected, found };
     }
     let synced_bytes = u64::from(u32_at(bytes, 12)) * ALIGN as u64;

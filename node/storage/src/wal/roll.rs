@@ -62,7 +62,7 @@ impl Shared {
     }
 
     /// Waits until `ready` returns true. An inline WAL runs the sync and prepare steps itself meanwhile.
-    fn wait(&self, mut ready: impl FnMut(&State) -> bool) -> Result<(), WalFailure> {
+    pub(super) fn wait(&self, mut ready: impl FnMut(&State) -> bool) -> Result<(), WalFailure> {
         let mut state = self.state.lock();
         loop {
             if let Some(failure) = &state.failure {

@@ -17,7 +17,8 @@
 //! ```
 //!
 //! A torn tail begins in the newest segment, or in the one before it if nothing proves that that one was fsynced
-//! (`roll.rs`). Any other invalid record is corruption and is never skipped (I-8). Nothing here writes.
+//! (`roll.rs`). Any other invalid record is corruption and is never skipped (I-8). A valid reference with a torn
+//! payload begins a torn tail too (`references.rs`). Nothing here writes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,8 +31,10 @@ use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 use super::doubts::Doubt;
 use super::failure::{Damage, WalError};
 use super::index::Place;
+use super::link::Reference;
 use super::options::LastStop;
 use super::record::{ALIGN, Found, Head, Parsed, RecordType, parse};
+use super::references::FoundLinks;
 use super::segment::{self, FileName, HEADER_PAGE, SegmentHeader, SegmentSeq};
 use super::tail::Tail;
 use super::window::Window;
@@ -119,6 +122,7 @@ pub(crate) struct FoundEntry {
     pub(crate) kind: u8,
     pub(crate) len: u32,
     pub(crate) place: Place,
+    pub(crate) reference: Option<Reference>,
 }
 
 /// A group that the scan found. Each `SegmentSeq` is the segment that holds the record.
@@ -168,6 +172,11 @@ impl FoundSegment {
         self.records > 0 || self.sealed || stopped
     }
 
+    /// The highest `synced` offset in any of its valid records.
+    fn stated_synced(&self) -> u64 {
+        self.stop.as_ref().map_or(self.synced, |stop| stop.synced)
+    }
+
     /// Whether it was written to after the previous segment had been synced to its end.
     pub(super) fn proves_previous_synced(&self) -> bool {
         self.stop.as_ref().is_none_or(|stop| stop.synced > 0)
@@ -215,6 +224,16 @@ impl FoundLog {
             })
             .collect();
         WalScan { end: self.end.clone(), groups, segments }
+    }
+
+    /// Whether a later record proves that the one at `place` was synced.
+    pub(super) fn proves_synced(&self, place: Place) -> bool {
+        let written = &self.segments[..self.newest.map_or(0, |newest| newest + 1)];
+        match &written[written.partition_point(|found| found.header.seq < place.segment)..] {
+            [own] => place.offset < own.stated_synced(),
+            [own, next] => place.offset < own.stated_synced() || next.proves_previous_synced(),
+            _ => true,
+        }
     }
 
     /// The first gap in a group's entries. It can be judged only after the whole scan, because rewritten entries may
@@ -280,9 +299,11 @@ fn apply(groups: &mut BTreeMap<GroupId, FoundGroup>, found: &Found<'_>, place: P
     let head = &found.head;
     let position = head.index.map(|index| LogPosition { index, term: head.term });
     match head.record {
-        RecordType::Append => {
+        RecordType::Append | RecordType::Reference => {
             let Some(index) = head.index else { return };
-            let entry = FoundEntry { term: head.term, kind: head.kind, len: found.payload.len() as u32, place };
+            let reference = head.reference(found.payload);
+            let len = reference.map_or(found.payload.len() as u32, |reference| reference.len);
+            let entry = FoundEntry { term: head.term, kind: head.kind, len, place, reference };
             groups.entry(head.group).or_default().append(head, index, entry);
         }
         RecordType::Vote => {
@@ -332,11 +353,17 @@ pub(crate) struct Walked {
     pub(crate) bad: Option<(u32, u32)>,
 }
 
-/// As [`walk`], for a segment that is not in memory.
-fn walk_file(window: &mut Window<'_>, salt: u64, mut visit: impl FnMut(u64, &Found<'_>)) -> io::Result<Walked> {
+/// As [`walk`], for a segment that is not in memory. The record at the offset `torn` counts as invalid.
+fn walk_file(
+    window: &mut Window<'_>,
+    salt: u64,
+    torn: Option<u64>,
+    mut visit: impl FnMut(u64, &Found<'_>),
+) -> io::Result<Walked> {
     let mut at = HEADER_PAGE;
     loop {
-        if let Some(walked) = step(window.record(at, salt)?, &mut at, &mut visit) {
+        let parsed = if torn == Some(at) { Parsed::Bad { expected: 0, found: 0 } } else { window.record(at, salt)? };
+        if let Some(walked) = step(parsed, &mut at, &mut visit) {
             return Ok(walked);
         }
     }
@@ -391,9 +418,38 @@ pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<SegmentSeq>, 
     Ok((live, spares))
 }
 
-/// Reads the segments, oldest first. Stops early at a segment that is missing, is too short or has an invalid header.
-/// Corruption is reported in `FoundLog::end`; only I/O errors are an `Err`.
-pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<FoundLog, WalError> {
+/// Reads the WAL. Corruption is reported in `FoundLog::end`; only I/O errors are an `Err`.
+pub(super) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<(FoundLog, FoundLinks), WalError> {
+    let mut torn = None;
+    loop {
+        let log = scan_segments(disk, dir, last_stop, torn)?;
+        let links = FoundLinks::open(disk, dir, &log)?;
+        // A killed process has written each payload before its reference.
+        let may_be_torn = last_stop == LastStop::PowerLost && !matches!(log.end, ScanEnd::Corrupt(_));
+        // Without the records from there on, earlier references can be live again, so the scan starts over.
+        torn = if may_be_torn { links.first_torn()? } else { None };
+        if torn.is_none() {
+            return Ok((log, links));
+        }
+    }
+}
+
+/// Reads the WAL as after a power loss, and describes each group's first sideloaded entry that is corrupt.
+pub(crate) fn inspect(disk: &dyn Disk, dir: &Path) -> Result<(WalScan, Vec<String>), WalError> {
+    let (log, links) = scan(disk, dir, LastStop::PowerLost)?;
+    let first_corrupt = |(group, found): (&GroupId, &FoundGroup)| {
+        found.entries.iter().find_map(|(index, entry)| {
+            let Reference { at, len, .. } = entry.reference?;
+            let found = links.links[&at.link].read(at, len).err()?;
+            Some(format!("entry {index} of group {group}, at {} in {}: {found}", at.offset, at.link.file_name()))
+        })
+    };
+    Ok((log.report(), log.groups.iter().filter_map(first_corrupt).collect()))
+}
+
+/// Reads the segments, oldest first, and replays them up to the reference that is `torn`. Stops early at a segment that
+/// is missing, is too short or has an invalid header.
+fn scan_segments(disk: &dyn Disk, dir: &Path, last_stop: LastStop, torn: Option<Place>) -> Result<FoundLog, WalError> {
     let (live, spares) = list(disk, dir).map_err(|error| WalError::io("list", dir, error))?;
     let mut log = FoundLog {
         end: ScanEnd::Clean,
@@ -455,7 +511,8 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         let mut records = 0;
         let is_applied = open_ended.is_none();
         let groups = &mut log.groups;
-        let walked = walk_file(&mut window, header.salt, |offset, found| {
+        let torn = torn.filter(|place| place.segment == *seq).map(|place| place.offset);
+        let walked = walk_file(&mut window, header.salt, torn, |offset, found| {
             synced = synced.max(found.synced_bytes);
             records += u64::from(found.head.record != RecordType::End);
             if is_applied {
@@ -468,7 +525,8 @@ pub(crate) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<F
         if let Some(stop) = stop.as_mut().filter(|_| is_applied) {
             open_ended = Some(nth);
             let tail = Tail::new(&mut window, header, &log.groups);
-            let doubts = tail.doubts(walked.end, synced, last_stop).map_err(unreadable)?;
+            let doubts = if torn.is_some() { Ok(None) } else { tail.doubts(walked.end, synced, last_stop) };
+            let doubts = doubts.map_err(unreadable)?;
             stop.was_complete = doubts.is_some();
             log.doubts = doubts.unwrap_or_default();
         } else if open_ended.and_then(|nth| log.segments[nth].stop.as_ref()).is_some_and(|stop| stop.was_complete) {

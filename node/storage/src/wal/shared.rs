@@ -18,10 +18,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::direct::{self, Written};
 use super::doubts::Doubts;
-use super::failure::{Damage, WalFailure};
+use super::failure::WalFailure;
 use super::index::Place;
 use super::options::WalOptions;
-use super::record::{HEADER_LEN, Parsed, parse};
+use super::record::HEADER_LEN;
 use super::scan::LogEnd;
 use super::segment::{self, END_RESERVE, HEADER_PAGE, SegmentSeq};
 use super::state::{Queued, Ready, State};
@@ -188,6 +188,7 @@ impl Shared {
             // During a sync the file system may be committing its journal, and a write would wait for that.
             && !self.disk.is_syncing()
             && !state.rolls_early()
+            && !self.is_sync_overdue(state)
             && state.active().is_some_and(|active| state.active_end + bytes as u64 + END_RESERVE <= active.capacity)
             && state.write_here_from.is_none_or(|from| from <= Instant::now())
     }
@@ -215,6 +216,10 @@ impl Shared {
             (std::mem::take(&mut state.queue), state.rolls_early())
         };
         let mut ready = Ready::default();
+        if let Err(failure) = self.sideload(&mut batch) {
+            self.fail(failure);
+            return Some(ready);
+        }
         while let Some(next) = batch.front() {
             std::mem::take(&mut ready).run();
             let next_len = next.padded_len() as u64;
@@ -315,12 +320,7 @@ impl Shared {
         );
         let mut delay: Option<Duration> = None;
         for queued in run {
-            state.place(
-                queued.lsn,
-                &queued.head,
-                queued.payload.len() as u32,
-                Place { segment: active.seq, offset: at },
-            );
+            state.place(queued, Place { segment: active.seq, offset: at });
             at += queued.padded_len() as u64;
             if let Some(interval) = state.groups.get(&queued.head.group).and_then(|log| log.interval) {
                 delay = Some(delay.map_or(interval, |delay| delay.min(interval)));
@@ -332,7 +332,8 @@ impl Shared {
         state.counters.written_bytes += bytes as u64;
         let last = run.last().map_or(state.written, |queued| queued.lsn);
         let deadline = state.interval_deadline;
-        let ready = state.note_written(last, bytes, delay.map(|_| Instant::now()), delay);
+        let ready =
+            state.note_written(last, run.iter().map(Queued::queued_len).sum(), delay.map(|_| Instant::now()), delay);
         if state.wants_sync() || state.interval_deadline != deadline {
             self.sync.notify_one();
         }
@@ -353,7 +354,7 @@ impl Shared {
 
     /// Syncs the oldest segment that has unsynced records, if a sync is due or `force` is set. Returns whether it did.
     pub(crate) fn sync_step(&self, force: bool) -> bool {
-        let (seq, file, target, end, is_sealed) = {
+        let (seq, file, target, end, is_sealed, links) = {
             let mut state = self.state.lock();
             let forced = force && state.failure.is_none() && state.written > state.synced;
             if !forced && !state.wants_sync() {
@@ -361,24 +362,26 @@ impl Shared {
             }
             let sealed = state.unsynced_seal;
             if sealed.is_none() {
-                state.interval_deadline = None;
+                state.syncing_deadline = state.interval_deadline.take();
             }
             let Some(segment) = state.segments.iter().nth_back(usize::from(sealed.is_some())) else {
                 return false;
             };
             // The sync is certain to cover only what is written before it starts, so note that now.
             let (target, end) = sealed.unwrap_or((state.written, state.active_end));
-            (segment.header.seq, Arc::clone(&segment.file), target, end, sealed.is_some())
+            (segment.header.seq, Arc::clone(&segment.file), target, end, sealed.is_some(), state.links.begin_sync())
         };
         let begun = Instant::now();
-        if let Err(error) = file.sync_data() {
-            self.fail(WalFailure::io("sync", &self.path(seq), &error));
+        let sync_segment = |()| file.sync_data().map_err(|error| WalFailure::io("sync", &self.path(seq), &error));
+        if let Err(failure) = self.sync_links(links).and_then(sync_segment) {
+            self.fail(failure);
             return true;
         }
         let mut state = self.state.lock();
         if state.failure.is_some() {
             return true;
         }
+        (state.syncing_deadline, state.links.syncing_bytes) = (None, 0);
         state.counters.syncs += 1;
         state.counters.syncing += begun.elapsed();
         if end > HEADER_PAGE {
@@ -392,7 +395,7 @@ impl Shared {
             state.active_synced = state.active_synced.max(end);
         }
         let ready = state.note_synced(target);
-        if state.oldest_is_dead() || state.rolls_early() {
+        if state.oldest_is_dead() || state.rolls_early() || state.links.unused().is_some() {
             self.nudge_keeper(&mut state);
         }
         if state.writer_sleeps {
@@ -403,47 +406,5 @@ impl Shared {
         self.progress.notify_all();
         ready.run();
         true
-    }
-
-    // ---- read ----
-
-    /// Reads and checks the payload of one entry.
-    pub(crate) fn read_payload(&self, source: &Source, len: u32) -> Result<Bytes, Damage> {
-        let damage = |found: String| Damage {
-            segment: source.place.segment,
-            path: self.path(source.place.segment),
-            offset: source.place.offset,
-            expected: format!("record with a payload of {len} bytes"),
-            found,
-        };
-        let mut bytes = vec![0; HEADER_LEN + len as usize];
-        match source.file.read_at(source.place.offset, &mut bytes) {
-            Ok(got) if got == bytes.len() => {}
-            Ok(got) => return Err(damage(format!("{got} bytes"))),
-            Err(error) => return Err(damage(error.to_string())),
-        }
-        match parse(&bytes, source.salt) {
-            Parsed::Record(found) if found.payload.len() == len as usize => Ok(Bytes::from(bytes).slice(HEADER_LEN..)),
-            Parsed::Record(found) => Err(damage(format!("payload of {} bytes", found.payload.len()))),
-            Parsed::Nothing => Err(damage("no record".into())),
-            Parsed::Bad { expected, found } => Err(damage(format!("crc {expected:08x} over bytes with {found:08x}"))),
-        }
-    }
-}
-
-/// Where to read a record from.
-pub(crate) struct Source {
-    pub(crate) file: Arc<dyn DiskFile>,
-    pub(crate) salt: u64,
-    pub(crate) place: Place,
-}
-
-impl Source {
-    /// The payload, if it is intact and in the page cache.
-    pub(super) fn try_read_payload(&self, len: u32) -> Option<Bytes> {
-        let mut bytes = vec![0; HEADER_LEN + len as usize];
-        let is_intact = self.file.try_read_at(self.place.offset, &mut bytes)
-            && matches!(parse(&bytes, self.salt), Parsed::Record(found) if found.payload.len() == len as usize);
-        is_intact.then(|| Bytes::from(bytes).slice(HEADER_LEN..))
     }
 }

@@ -26,10 +26,12 @@ use headwater_core::memory::{Charge, Pool};
 use super::erasure::Erasure;
 use super::failure::{Damage, WalFailure};
 use super::index::{GroupLog, Lsn, Place, Slot};
+use super::links::Links;
 use super::options::WalOptions;
 use super::record::{HEADER_LEN, Head, RecordType, padded};
 use super::scan::LogEnd;
 use super::segment::{LiveRefs, Prepared, Segment, SegmentSeq};
+use super::sideload::Destination;
 use crate::resources::{IDLE_TICKS, Resources};
 
 /// Called with the outcome of a write or sync.
@@ -47,11 +49,19 @@ pub(crate) struct Queued {
     pub(crate) lsn: Lsn,
     pub(crate) head: Head,
     pub(crate) payload: Bytes,
+    /// Where the writer is to sideload the payload.
+    pub(crate) destination: Option<Destination>,
 }
 
 impl Queued {
     pub(crate) fn padded_len(&self) -> usize {
         padded(HEADER_LEN + self.payload.len())
+    }
+
+    /// Its length when it was enqueued, which is before it became a reference.
+    pub(crate) fn queued_len(&self) -> usize {
+        let reference = self.head.reference(&self.payload);
+        reference.map_or_else(|| self.padded_len(), |reference| padded(HEADER_LEN + reference.len as usize))
     }
 }
 
@@ -73,6 +83,7 @@ struct Cached {
 pub(crate) struct Counters {
     pub(crate) writes: u64,
     pub(crate) written_bytes: u64,
+    pub(crate) sideloaded_bytes: u64,
     pub(crate) syncs: u64,
     pub(crate) syncing: Duration,
     pub(crate) rewritten_records: u64,
@@ -101,7 +112,9 @@ pub(crate) struct State {
     pub(crate) write_here_from: Option<Instant>,
     /// When the next sync is due for groups that sync on an interval.
     pub(crate) interval_deadline: Option<Instant>,
-    /// How many groups do.
+    /// That deadline for the records which the running sync covers.
+    pub(crate) syncing_deadline: Option<Instant>,
+    /// How many groups sync on an interval.
     interval_groups: usize,
     pub(crate) groups: HashMap<GroupId, GroupLog>,
     dirty_committed: Vec<GroupId>,
@@ -141,6 +154,7 @@ pub(crate) struct State {
     /// The keeper copies no more records forward until its last copies, which end here, are written.
     pub(crate) rewriting_until: Lsn,
     pub(crate) erasure: Erasure,
+    pub(crate) links: Links,
     options: WalOptions,
     pub(crate) resources: Arc<Resources>,
     queue_charge: Charge,
@@ -165,6 +179,7 @@ impl State {
             writer_sleeps: false,
             write_here_from: None,
             interval_deadline: None,
+            syncing_deadline: None,
             interval_groups: 0,
             groups: HashMap::new(),
             dirty_committed: Vec::new(),
@@ -190,6 +205,7 @@ impl State {
             synced_end: None,
             rewriting_until: Lsn(0),
             erasure: Erasure::default(),
+            links: Links::default(),
             options,
             queue_charge: resources.budget.charge(Pool::WalQueue),
             cache_charge: resources.budget.charge(Pool::LogCache),
@@ -245,7 +261,7 @@ impl State {
     pub(crate) fn enqueue(&mut self, head: Head, payload: Bytes) -> Lsn {
         self.enqueued = Lsn(self.enqueued.0 + 1);
         let lsn = self.enqueued;
-        let queued = Queued { lsn, head, payload };
+        let queued = Queued { lsn, head, payload, destination: None };
         self.queued_bytes += queued.padded_len();
         self.queue.push_back(queued);
         self.write_wanted = true;
@@ -268,7 +284,8 @@ impl State {
         self.groups.entry(group).or_default();
         let head = Head { record: RecordType::Append, rewritten: false, kind, group, term, index: Some(index) };
         let lsn = self.enqueue(head, payload.clone());
-        let slot = Slot { term, kind, len: payload.len() as u32, lsn, place: None, payload: Some(payload) };
+        let len = payload.len() as u32;
+        let slot = Slot { term, kind, len, lsn, place: None, sideloaded: None, payload: Some(payload) };
         self.group(group).push(index, slot);
         lsn
     }
@@ -351,6 +368,7 @@ impl State {
     pub(crate) fn drop_group(&mut self, group: GroupId) -> Lsn {
         let lsn = self.enqueue(Head::plain(RecordType::GroupDrop, group), Bytes::new());
         self.erasure.group_dropped(group);
+        self.links.release_group(group, lsn);
         if let Some(mut log) = self.groups.remove(&group) {
             self.interval_groups -= usize::from(log.interval.is_some());
             let gone = log.truncate_after(None);
@@ -387,6 +405,9 @@ impl State {
                 self.cached_count -= 1;
             }
             self.segment_mut(place.segment).release(group, entry_refs(slot.len), by.0);
+            if let Some(at) = slot.sideloaded {
+                self.links.release_entry(at.link, by);
+            }
         }
     }
 
@@ -398,40 +419,16 @@ impl State {
 
     /// Records the location of a record that was just written, and updates which segments its group pins. A record that
     /// was removed or replaced while it was queued pins nothing.
-    pub(crate) fn place(&mut self, lsn: Lsn, head: &Head, payload_len: u32, place: Place) {
+    pub(crate) fn place(&mut self, queued: &Queued, place: Place) {
+        let Queued { lsn, head, .. } = *queued;
         let group = head.group;
+        if head.record.is_entry() {
+            return self.place_entry(queued, place);
+        }
         let Some(log) = self.groups.get_mut(&group) else {
             return;
         };
         match head.record {
-            RecordType::Append => {
-                let Some(slot) = head.index.and_then(|index| log.slot_mut(index)) else {
-                    return;
-                };
-                // A rewritten record is the keeper's copy of a written entry. It has its own LSN, so the term
-                // identifies the entry. The original's segment is released, but is not retired before the copy is
-                // synced.
-                let old = if head.rewritten {
-                    if slot.term != head.term || slot.place.is_none() {
-                        return;
-                    }
-                    slot.place.replace(place)
-                } else {
-                    if slot.lsn != lsn {
-                        return;
-                    }
-                    slot.place.replace(place)
-                };
-                let refs = entry_refs(payload_len);
-                let first_time = old.is_none();
-                if let Some(old) = old {
-                    self.segment_mut(old.segment).release(group, refs, lsn.0);
-                }
-                self.segment_mut(place.segment).retain(group, refs);
-                if first_time {
-                    self.cache(group, head.index.unwrap_or_default(), lsn, payload_len as usize);
-                }
-            }
             RecordType::Vote | RecordType::PurgeUpto => {
                 let record = if head.record == RecordType::Vote { &mut log.vote_record } else { &mut log.purge_record };
                 if record.lsn != lsn {
@@ -442,7 +439,39 @@ impl State {
                 self.segment_mut(place.segment).retain(group, LiveRefs { states: 1, ..LiveRefs::default() });
             }
             RecordType::Committed => log.committed_segment = Some(place.segment),
-            RecordType::TruncateAfter | RecordType::GroupDrop | RecordType::Mark | RecordType::End => {}
+            _ => {}
+        }
+    }
+
+    fn place_entry(&mut self, Queued { lsn, head, payload, .. }: &Queued, place: Place) {
+        let (group, reference) = (head.group, head.reference(payload));
+        let slot = self.groups.get_mut(&group).zip(head.index).and_then(|(log, index)| log.slot_mut(index));
+        // A rewritten record is a copy of a written entry. It has its own LSN, so the term identifies the entry.
+        let slot = slot.filter(|slot| match head.rewritten {
+            true => slot.term == head.term && slot.place.is_some(),
+            false => slot.lsn == *lsn,
+        });
+        if let Some(reference) = reference {
+            self.counters.sideloaded_bytes += u64::from(reference.len);
+            self.links.note_written(reference.at.link, reference.len);
+            match head.index.filter(|_| slot.is_some()) {
+                Some(index) => self.links.retain_entry(reference.at.link, index),
+                // The record that removed the entry is somewhere in the queue.
+                None => self.links.hold(reference.at.link, self.enqueued),
+            }
+        }
+        let Some(slot) = slot else { return };
+        let (old, len) = (slot.place.replace(place), slot.len);
+        // The original's segment and link are released, but are not removed before the copy is synced.
+        if let Some(at) = std::mem::replace(&mut slot.sideloaded, reference.map(|reference| reference.at)) {
+            self.links.release_entry(at.link, *lsn);
+        }
+        if let Some(old) = old {
+            self.segment_mut(old.segment).release(group, entry_refs(len), lsn.0);
+        }
+        self.segment_mut(place.segment).retain(group, entry_refs(len));
+        if old.is_none() {
+            self.cache(group, head.index.unwrap_or_default(), *lsn, len as usize);
         }
     }
 
@@ -530,7 +559,9 @@ impl State {
             return false;
         }
         let free = self.active().map_or(0, |active| active.capacity.saturating_sub(self.active_end));
-        if self.active_end - self.active_synced >= free.clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX) {
+        if self.active_end - self.active_synced >= free.clamp(UNSYNCED_BYTES_MIN, UNSYNCED_BYTES_MAX)
+            || self.links.unsynced_bytes >= UNSYNCED_BYTES_MAX
+        {
             return true;
         }
         let waits = self.on_synced.keys().next().is_some_and(|(lsn, _)| *lsn <= self.written);
@@ -636,7 +667,8 @@ fn is_cached(groups: &HashMap<GroupId, GroupLog>, cached: &Cached) -> bool {
         .is_some_and(|slot| slot.lsn == cached.lsn && slot.payload.is_some())
 }
 
-/// The reference that an entry with this payload length holds on its segment.
+/// What an entry with this payload length holds of its segment. A sideloaded one counts in full, because moving it to
+/// another segment copies the payload.
 pub(crate) fn entry_refs(payload_len: u32) -> LiveRefs {
     LiveRefs { entries: 1, entry_bytes: padded(HEADER_LEN + payload_len as usize) as u64, states: 0 }
 }

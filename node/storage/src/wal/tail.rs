@@ -112,12 +112,12 @@ impl<'a, 'f> Tail<'a, 'f> {
     fn note(&mut self, head: &Head, doubts: &mut BTreeMap<GroupId, Doubt>) {
         let position = head.index.map(|index| LogPosition { term: head.term, index });
         let lost = match head.record {
-            RecordType::Append => position.unwrap_or_default(),
+            RecordType::Append | RecordType::Reference => position.unwrap_or_default(),
             RecordType::Vote => LogPosition::default(),
             _ => return,
         };
         let end = self.ends.entry(head.group).or_default();
-        *end = (*end).max(position.filter(|_| head.record == RecordType::Append));
+        *end = (*end).max(position.filter(|_| head.record.is_entry()));
         let doubt = doubts.entry(head.group).or_insert(Doubt::Upto(lost));
         *doubt = (*doubt).max(Doubt::Upto(lost));
     }
@@ -137,7 +137,7 @@ impl<'a, 'f> Tail<'a, 'f> {
         let end = self.ends.get(&group).copied().flatten();
         let is_next = end.is_some_and(|end| end.term == term && end.index.next() == index);
         let head = Head { term, index: Some(index), ..Head::plain(RecordType::Append, group) };
-        Ok((is_next && record == Some(RecordType::Append)).then_some(head))
+        Ok((is_next && record.is_some_and(RecordType::is_entry)).then_some(head))
     }
 
     /// The header and the padded length of an invalid record that a wrong salt or a single changed byte explains (in
