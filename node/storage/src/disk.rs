@@ -45,6 +45,10 @@ pub struct DiskEntry {
 /// Holds the lock of a store directory until dropped.
 pub trait LockGuard: Send + Sync {}
 
+/// Syncs a directory that is kept open.
+#[doc(hidden)]
+pub type SyncDir = Box<dyn Fn() -> io::Result<()> + Send + Sync>;
+
 /// Directories and names.
 pub trait Disk: Send + Sync {
     /// Creates `path` for reading and writing. Fails with `AlreadyExists` if it is there.
@@ -79,6 +83,13 @@ pub trait Disk: Send + Sync {
 
     /// Makes the names in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+
+    /// As [`sync_dir`](Self::sync_dir), for a caller that must not fail when the process has run out of descriptors.
+    /// `None` if the disk needs none.
+    #[doc(hidden)]
+    fn hold_dir(&self, _dir: &Path) -> io::Result<Option<SyncDir>> {
+        Ok(None)
+    }
 
     /// Takes the exclusive lock `path`, creating the file. `WouldBlock` if it is already held.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>>;

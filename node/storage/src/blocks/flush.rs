@@ -113,6 +113,7 @@ impl StreamStore {
         let was_read = self.cached_bytes.replace(self.cached_bytes.get().saturating_sub(self.dirty_bytes)) > 0;
         let is_write_urgent = overlaps && (own || self.ack_need == Need::Stored);
         let may_bypass_cache = !own && !is_write_urgent && want != FlushWant::Sync && !was_read;
+        let background = (!own && want == FlushWant::Checkpoint) || self.has_recall();
         Some(FlushJob {
             is_uncached: may_bypass_cache && self.dirty_bytes >= UNCACHED_BYTES_MIN as u64,
             stream: self.stream,
@@ -137,7 +138,7 @@ impl StreamStore {
             dead,
             summarize,
             log,
-            background: !own && want == FlushWant::Checkpoint,
+            background,
         })
     }
 

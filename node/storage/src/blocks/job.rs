@@ -199,7 +199,8 @@ pub struct FlushJob {
     pub(crate) summarize: Option<Summarize>,
     /// The group whose WAL entries must be synced first; `None` for R1 streams, which have one replica and no group.
     pub(crate) log: Option<GroupId>,
-    /// No publisher waits for its sync, which therefore runs on the flusher's checkpoint thread.
+    /// It runs on the flusher's checkpoint thread, because no publisher waits for its sync, or because its recall would
+    /// delay the syncs of other streams.
     pub(crate) background: bool,
     /// The extents may bypass the page cache, because no caller waits for them or is expected to read them soon.
     pub(crate) is_uncached: bool,
@@ -285,7 +286,9 @@ impl FlushJob {
             // A block that has to be read back for its index is better off in the cache.
             let is_indexed = extent.indexer.is_some_and(|indexer| indexer.add(extent.offset, &extent.frames));
             let len = slices.iter().map(|slice| slice.len() as u64).sum();
-            let is_sideloaded = extent.lease.map_or(Ok(false), |lease| lease.holds(extent.offset + len));
+            // The WAL may be waiting for the device. An urgent job then writes the same bytes to the same pages.
+            let (end, may_wait) = (extent.offset + len, !self.is_write_urgent);
+            let is_sideloaded = extent.lease.map_or(Ok(false), |lease| lease.holds(end, may_wait));
             let written = if is_sideloaded.map_err(FlushError::Log)? {
                 Ok(false)
             } else if self.is_uncached && is_indexed {

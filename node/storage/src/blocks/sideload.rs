@@ -15,7 +15,7 @@ use headwater_core::codec::u32_at;
 use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{GroupId, LogIndex};
 
-use super::format::{header, path};
+use super::format::{header, parse_name, parse_temporary_name, path};
 use super::job::FlushError;
 use super::layout::End;
 use super::{FramePlace, StreamStore};
@@ -33,8 +33,8 @@ const IN_FLIGHT_PART: u64 = 256;
 const RUN_PART: u64 = 64;
 /// After a frame that is worth it, this many are sideloaded too. Filling gaps between them would write more pages.
 const STREAK_FRAMES: u32 = 16;
-/// The blocks that a run may be ahead of the store.
-const LEASES_MAX: usize = 8;
+/// A run writes to the store's newest block and at most two later ones.
+const LEASES_MAX: usize = 3;
 /// Each wrong prediction doubles the pause before the next run, up to this many ticks.
 const PAUSE_TICKS_MAX: u64 = 64;
 
@@ -237,8 +237,9 @@ impl StreamStore {
 
     /// Call before the store begins a block without a frame.
     pub(super) fn before_empty_block(&mut self) {
-        if self.sideloading.run.as_ref().is_some_and(|run| !run.expected.is_empty()) {
-            self.stop_sideloading();
+        match &mut self.sideloading.run {
+            Some(run) if run.expected.is_empty() => run.end = None,
+            _ => self.stop_sideloading(),
         }
     }
 
@@ -303,8 +304,8 @@ pub fn recall_beyond(wal: &Wal, dir: &Path, checkpoint: &Checkpoint) -> Result<(
     })
 }
 
-/// As [`recall_beyond`], and truncates the block. A stream needs this before it becomes R1, because it would then
-/// replay what follows the checkpoint.
+/// As [`recall_beyond`], and removes all that follows the checkpoint. A stream needs this before it becomes R1, because
+/// it would then replay those frames.
 ///
 /// # Errors
 /// As for [`recall_beyond`], or if the disk fails.
@@ -312,14 +313,18 @@ pub fn recall_beyond(wal: &Wal, dir: &Path, checkpoint: &Checkpoint) -> Result<(
 pub fn truncate_beyond(disk: &dyn Disk, wal: &Wal, dir: &Path, checkpoint: &Checkpoint) -> Result<(), FileError> {
     recall_beyond(wal, dir, checkpoint)?;
     let Some(&BlockExtent { block, valid_bytes }) = checkpoint.blocks.last() else { return Ok(()) };
-    let path = path(&dir.join("blocks"), block);
+    let blocks_dir = dir.join("blocks");
     let truncate = || {
-        let file = disk.open(&path)?;
+        let is_later = |name: &str| parse_name(name).or_else(|| parse_temporary_name(name)) > Some(block);
+        let mut later = disk.list(&blocks_dir)?.into_iter().filter(|entry| is_later(&entry.name));
+        later.try_for_each(|entry| disk.remove(&blocks_dir.join(entry.name)))?;
+        disk.sync_dir(&blocks_dir)?;
+        let file = disk.open(&path(&blocks_dir, block))?;
         if file.len()? > valid_bytes {
             file.set_len(valid_bytes)?;
         }
         file.sync_data()
     };
     // Opening the store reports a missing block.
-    ignore_missing(truncate()).map_err(|error| FileError::io("truncate", &path, error))
+    ignore_missing(truncate()).map_err(|error| FileError::io("truncate", &blocks_dir, error))
 }

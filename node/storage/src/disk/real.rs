@@ -12,7 +12,7 @@ use headwater_platform::platform;
 use rustix::fs::{FlockOperation, flock, statvfs};
 use rustix::io::Errno;
 
-use super::{Disk, DiskEntry, DiskFile, LockGuard, guard, uncached};
+use super::{Disk, DiskEntry, DiskFile, LockGuard, SyncDir, guard, uncached};
 
 /// Slices per `pwritev` call: the kernel's `IOV_MAX`.
 const SLICES_MAX: usize = 1024;
@@ -164,6 +164,12 @@ impl Disk for RealDisk {
         guard::check("sync_dir");
         let dir = File::open(dir)?;
         counted(|| platform().sync_dir(&dir))
+    }
+
+    fn hold_dir(&self, dir: &Path) -> io::Result<Option<SyncDir>> {
+        guard::check("hold_dir");
+        let dir = File::open(dir)?;
+        Ok(Some(Box::new(move || counted(|| platform().sync_dir(&dir)))))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>> {

@@ -96,7 +96,7 @@ impl Shared {
             // Sync the new header before the rename, because a scan reads every `.wal` file.
             file.sync_data()?;
             self.disk.rename(&from, &path)?;
-            self.disk.sync_dir(&self.dir)?;
+            self.sync_dir()?;
             Ok(len.max(capacity))
         })();
         match result {
@@ -135,7 +135,7 @@ impl Shared {
         let path = self.path(segment.header.seq);
         let spare = segment::spare_path(&self.dir, segment.header.seq);
         let result = if recycle { self.disk.rename(&path, &spare) } else { self.disk.remove(&path) };
-        match result.and_then(|()| self.disk.sync_dir(&self.dir)) {
+        match result.and_then(|()| self.sync_dir()) {
             Ok(()) => {
                 if recycle {
                     self.state.lock().spares.push(Spare { path: spare });

@@ -47,7 +47,8 @@ pub(super) fn open(
         return Err(hole);
     }
     let report = found.report();
-    let shared = Shared::new(disk, dir, options, inline, random_seed());
+    let mut shared = Shared::new(disk, dir, options, inline, random_seed());
+    shared.held_dir = shared.disk.hold_dir(dir).map_err(|error| WalError::io("open", dir, error))?;
     shared.doubts.open(&*shared.disk, dir, &found)?;
     start(&shared, found, links)?;
     Ok((shared, report))

@@ -18,13 +18,22 @@ use super::index::Place;
 use super::link::{Link, LinkId, Reference};
 use super::scan::FoundLog;
 use crate::disk::Disk;
-use crate::tear::has_gap;
+use crate::tear::{changed_byte, has_gap};
 
 /// The links that live references name, with their files open.
 pub(super) struct FoundLinks {
     pub(super) links: BTreeMap<LinkId, Arc<Link>>,
     /// In the order of the WAL.
     unproven: Vec<(Place, Reference)>,
+}
+
+/// A reference at which the torn tail begins.
+#[derive(Clone, Copy)]
+pub(super) struct Torn {
+    pub(super) place: Place,
+    /// One changed byte explains its payload too, whose zeros may thus be its own. It may have been acknowledged, and
+    /// the groups in the tail are in doubt (`doubts.rs`).
+    pub(super) may_be_corrupt: bool,
 }
 
 impl FoundLinks {
@@ -49,40 +58,36 @@ impl FoundLinks {
         Ok(Self { links, unproven })
     }
 
-    /// The first reference whose payload a power loss has interrupted. A payload without a gap was complete and may have
-    /// been acknowledged, so if it is corrupt, its entry stays in the log and fails when it is read.
-    pub(super) fn first_torn(&self) -> Result<Option<Place>, WalError> {
-        for (place, reference) in &self.unproven {
-            let Reference { at, .. } = reference;
-            if self.read(reference)?.is_none_or(|bytes| crc32c(&bytes) != at.crc && has_gap(&bytes, at.offset.into())) {
-                return Ok(Some(*place));
-            }
-        }
-        Ok(None)
+    /// The first reference whose payload a power loss may have interrupted. A payload without a gap was complete and may
+    /// have been acknowledged, so if it is corrupt or unreadable, its entry stays in the log and fails when it is read.
+    pub(super) fn first_torn(&self) -> Option<Torn> {
+        self.unproven.iter().find_map(|&(place, Reference { at, len, .. })| {
+            let bytes = match self.links[&at.link].read_raw(at.offset, len) {
+                Ok(bytes) => bytes,
+                Err(error) => {
+                    let is_missing = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+                    return is_missing.then_some(Torn { place, may_be_corrupt: false });
+                }
+            };
+            let (offset, syndrome) = (at.offset.into(), crc32c(&bytes) ^ at.crc);
+            (syndrome != 0 && has_gap(&bytes, offset))
+                .then(|| Torn { place, may_be_corrupt: changed_byte(&bytes, offset, syndrome).is_some() })
+        })
     }
 
     /// Makes the payloads of unproven references durable. They are written again first, because a failed sync may have
     /// left their pages clean (I-6).
     pub(super) fn sync_unproven(&self) -> Result<(), WalError> {
-        let mut written = BTreeMap::new();
-        for (_, reference) in &self.unproven {
-            let link = &self.links[&reference.at.link];
-            if let Some((file, bytes)) = link.file().zip(self.read(reference)?) {
-                let result = file.write_at(reference.at.offset.into(), &bytes);
-                result.map_err(|error| WalError::io("write", &link.path, error))?;
-                written.insert(&link.path, file);
+        let mut files = BTreeMap::new();
+        for (_, Reference { at, len, .. }) in &self.unproven {
+            let link = &self.links[&at.link];
+            let Some(file) = link.file() else { continue };
+            if let Ok(payload) = link.read(*at, *len) {
+                file.write_at(at.offset.into(), &payload).map_err(|error| WalError::io("write", &link.path, error))?;
             }
+            files.insert(&link.path, file);
         }
-        written.into_iter().try_for_each(|(path, file)| file.sync_data().map_err(|e| WalError::io("sync", path, e)))
-    }
-
-    /// `None` if the file is missing or too short.
-    fn read(&self, reference: &Reference) -> Result<Option<Vec<u8>>, WalError> {
-        let link = &self.links[&reference.at.link];
-        match link.read_raw(reference.at.offset, reference.len) {
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => Ok(None),
-            read => read.map(Some).map_err(|error| WalError::io("read", &link.path, error)),
-        }
+        files.into_iter().try_for_each(|(path, file)| file.sync_data().map_err(|e| WalError::io("sync", path, e)))
     }
 
     /// Removes the links that no live reference names, and returns the highest number that was in use. The records that

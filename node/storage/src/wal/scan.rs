@@ -34,7 +34,7 @@ use super::index::Place;
 use super::link::Reference;
 use super::options::LastStop;
 use super::record::{ALIGN, Found, Head, Parsed, RecordType, parse};
-use super::references::FoundLinks;
+use super::references::{FoundLinks, Torn};
 use super::segment::{self, FileName, HEADER_PAGE, SegmentHeader, SegmentSeq};
 use super::tail::Tail;
 use super::window::Window;
@@ -420,17 +420,16 @@ pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<(Vec<SegmentSeq>, 
 
 /// Reads the WAL. Corruption is reported in `FoundLog::end`; only I/O errors are an `Err`.
 pub(super) fn scan(disk: &dyn Disk, dir: &Path, last_stop: LastStop) -> Result<(FoundLog, FoundLinks), WalError> {
-    let mut torn = None;
+    let mut torn: Option<Torn> = None;
     loop {
         let log = scan_segments(disk, dir, last_stop, torn)?;
         let links = FoundLinks::open(disk, dir, &log)?;
         // A killed process has written each payload before its reference.
         let may_be_torn = last_stop == LastStop::PowerLost && !matches!(log.end, ScanEnd::Corrupt(_));
+        let Some(first) = may_be_torn.then(|| links.first_torn()).flatten() else { return Ok((log, links)) };
         // Without the records from there on, earlier references can be live again, so the scan starts over.
-        torn = if may_be_torn { links.first_torn()? } else { None };
-        if torn.is_none() {
-            return Ok((log, links));
-        }
+        let may_be_corrupt = first.may_be_corrupt || torn.is_some_and(|later| later.may_be_corrupt);
+        torn = Some(Torn { may_be_corrupt, ..first });
     }
 }
 
@@ -449,7 +448,7 @@ pub(crate) fn inspect(disk: &dyn Disk, dir: &Path) -> Result<(WalScan, Vec<Strin
 
 /// Reads the segments, oldest first, and replays them up to the reference that is `torn`. Stops early at a segment that
 /// is missing, is too short or has an invalid header.
-fn scan_segments(disk: &dyn Disk, dir: &Path, last_stop: LastStop, torn: Option<Place>) -> Result<FoundLog, WalError> {
+fn scan_segments(disk: &dyn Disk, dir: &Path, last_stop: LastStop, torn: Option<Torn>) -> Result<FoundLog, WalError> {
     let (live, spares) = list(disk, dir).map_err(|error| WalError::io("list", dir, error))?;
     let mut log = FoundLog {
         end: ScanEnd::Clean,
@@ -511,8 +510,8 @@ fn scan_segments(disk: &dyn Disk, dir: &Path, last_stop: LastStop, torn: Option<
         let mut records = 0;
         let is_applied = open_ended.is_none();
         let groups = &mut log.groups;
-        let torn = torn.filter(|place| place.segment == *seq).map(|place| place.offset);
-        let walked = walk_file(&mut window, header.salt, torn, |offset, found| {
+        let torn = torn.filter(|torn| torn.place.segment == *seq);
+        let walked = walk_file(&mut window, header.salt, torn.map(|torn| torn.place.offset), |offset, found| {
             synced = synced.max(found.synced_bytes);
             records += u64::from(found.head.record != RecordType::End);
             if is_applied {
@@ -525,7 +524,10 @@ fn scan_segments(disk: &dyn Disk, dir: &Path, last_stop: LastStop, torn: Option<
         if let Some(stop) = stop.as_mut().filter(|_| is_applied) {
             open_ended = Some(nth);
             let tail = Tail::new(&mut window, header, &log.groups);
-            let doubts = if torn.is_some() { Ok(None) } else { tail.doubts(walked.end, synced, last_stop) };
+            let doubts = match torn {
+                Some(torn) => torn.may_be_corrupt.then(|| tail.doubts_from(walked.end)).transpose(),
+                None => tail.doubts(walked.end, synced, last_stop),
+            };
             let doubts = doubts.map_err(unreadable)?;
             stop.was_complete = doubts.is_some();
             log.doubts = doubts.unwrap_or_default();

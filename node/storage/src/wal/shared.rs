@@ -25,7 +25,7 @@ use super::record::HEADER_LEN;
 use super::scan::LogEnd;
 use super::segment::{self, END_RESERVE, HEADER_PAGE, SegmentSeq};
 use super::state::{Queued, Ready, State};
-use crate::disk::{Disk, DiskFile, may_block};
+use crate::disk::{Disk, DiskFile, SyncDir, may_block};
 
 /// Payloads up to this many bytes are copied next to their header: a copy costs less than another slice.
 const COPY_BYTES_MAX: usize = 2048;
@@ -60,6 +60,8 @@ pub(crate) struct Shared {
     pub(crate) progress: Condvar,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
+    /// A failed sync stops the node, so one must not need a new descriptor.
+    pub(super) held_dir: Option<SyncDir>,
     pub(crate) options: WalOptions,
     /// No threads are running, so the writer itself performs the steps that it waits for.
     pub(crate) inline: AtomicBool,
@@ -111,6 +113,7 @@ impl Shared {
             progress: Condvar::new(),
             disk,
             dir: dir.to_owned(),
+            held_dir: None,
             options,
             inline: AtomicBool::new(inline),
             salts: Salts::new(seed),
@@ -147,6 +150,10 @@ impl Shared {
 
     pub(super) fn path(&self, seq: SegmentSeq) -> PathBuf {
         segment::path(&self.dir, seq)
+    }
+
+    pub(super) fn sync_dir(&self) -> io::Result<()> {
+        self.held_dir.as_ref().map_or_else(|| self.disk.sync_dir(&self.dir), |sync| sync())
     }
 
     // ---- write ----

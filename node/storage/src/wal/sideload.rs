@@ -140,10 +140,10 @@ impl Lease {
         false
     }
 
-    /// Whether the store's block has the payloads that were appended for it up to the offset `end`. Waits until the WAL
-    /// has written them, or has given up on that.
-    pub(crate) fn holds(&self, end: u64) -> Result<bool, WalFailure> {
-        if self.link.is_shared() && self.link.written() < end {
+    /// Whether the store's block has the payloads that were appended for it up to the offset `end`. If it `may_wait`,
+    /// waits until the WAL has written them or has given up on that.
+    pub(crate) fn holds(&self, end: u64, may_wait: bool) -> Result<bool, WalFailure> {
+        if may_wait && self.link.is_shared() && self.link.written() < end {
             self.wal.wait_for_link(self.link.id, Need::Written)?;
         }
         Ok(self.link.is_shared() && self.link.written() >= end)
@@ -178,8 +178,13 @@ impl Wal {
     #[must_use]
     pub fn sideload_damage(&self, group: GroupId) -> Option<super::Damage> {
         let state = self.shared.state.lock();
-        let mut used = state.links.iter().filter(|tracked| tracked.link.group == group && tracked.entries > 0);
-        used.find_map(|tracked| tracked.link.damage.get().cloned())
+        let log = state.groups.get(&group)?;
+        let live_damage = |link: &Link| {
+            let damage = link.damage.get()?;
+            let mut live = log.entries().filter_map(|(_, slot)| slot.sideloaded);
+            live.any(|at| at.link == link.id && u64::from(at.offset) == damage.offset).then(|| damage.clone())
+        };
+        state.links.iter().find_map(|tracked| live_damage(&tracked.link))
     }
 
     /// Numbers for metrics.
@@ -209,13 +214,13 @@ impl State {
 }
 
 impl Shared {
-    /// Whether sideloading has to wait for a sync. Ordinary records wait once two segments are unsynced (`roll.rs`), which
-    /// limits what a device that cannot keep up adds to a group's sync interval. These wait only if that has passed, too.
+    /// Whether sideloading has to wait for a sync. Ordinary records wait once two segments are unsynced (`roll.rs`),
+    /// which limits how far a slow device falls behind. So do these, unless the groups' sync interval allows more.
     pub(super) fn is_sync_overdue(&self, state: &State) -> bool {
         state.links.unsynced_bytes + state.links.syncing_bytes >= 2 * self.options.segment_bytes
             && !self.inline.load(Ordering::Relaxed)
             && state.written > state.synced
-            && state.syncing_deadline.or(state.interval_deadline).is_some_and(|at| at <= Instant::now())
+            && state.syncing_deadline.or(state.interval_deadline).is_none_or(|at| at <= Instant::now())
     }
 
     /// Writes the payloads that have a destination, and turns their records into references.
@@ -255,7 +260,7 @@ impl Shared {
             file.sync_data().map_err(|error| WalFailure::io("sync", &link.path, &error))?;
         }
         if has_new_names {
-            self.disk.sync_dir(&self.dir).map_err(|error| WalFailure::io("sync", &self.dir, &error))?;
+            self.sync_dir().map_err(|error| WalFailure::io("sync", &self.dir, &error))?;
         }
         Ok(())
     }

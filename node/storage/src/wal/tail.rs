@@ -57,12 +57,13 @@ impl<'a, 'f> Tail<'a, 'f> {
         synced: u64,
         last_stop: LastStop,
     ) -> io::Result<Option<BTreeMap<GroupId, Doubt>>> {
-        if !self.was_complete(at, synced, last_stop)? {
-            return Ok(None);
-        }
+        self.was_complete(at, synced, last_stop)?.then(|| self.doubts_from(at)).transpose()
+    }
+
+    /// What each group may lose if the segment is truncated at `at`, whatever is there.
+    pub(super) fn doubts_from(self, at: u64) -> io::Result<BTreeMap<GroupId, Doubt>> {
         let mut doubts = BTreeMap::new();
-        self.add_doubts(at, None, &mut doubts)?;
-        Ok(Some(doubts))
+        self.add_doubts(at, None, &mut doubts).map(|()| doubts)
     }
 
     /// Adds what each group may lose if this whole segment is deleted, whose valid records end at `end`.

@@ -2,7 +2,10 @@
 
 use std::sync::mpsc::{Receiver, channel};
 
+use headwater_core::ids::StreamId;
+
 use super::*;
+use crate::checkpoint::BlockNumber;
 use crate::disk::RealDisk;
 use crate::disk::faulty::FaultyDisk;
 
@@ -54,6 +57,36 @@ fn a_group_on_an_interval_writes_across_a_roll_while_the_device_hangs() {
     RealDisk.remove(&faulty.rules.path().join("faults")).unwrap();
     assert_eq!(synced.recv_timeout(PATIENCE), Ok(Ok(())));
     assert_eq!(faulty.append(1, 9, Need::Synced).recv_timeout(PATIENCE), Ok(Ok(())));
+}
+
+#[test]
+fn sideloading_waits_for_a_hung_fsync_only_beyond_two_segments_and_the_interval() {
+    for (interval, waits) in [(PATIENCE * 10, false), (Duration::ZERO, true)] {
+        let faulty = Faulty::new("sync wal/ hang\ndirect wal/ hang");
+        let wal = &faulty.wal;
+        wal.allow_sideloading();
+        wal.set_interval(group(1), Some(interval));
+        let lease = wal.sideloader().unwrap().lease((group(1), StreamId::new(1), BlockNumber::FIRST), Some(Vec::new()));
+        let append = |raw: u64| {
+            let (sender, receiver) = channel();
+            let done = Box::new(move |result| drop(sender.send(result)));
+            let batch =
+                AppendBatch { group: group(1), entries: vec![entry(1, raw, 1, 1 << 20)], need: Need::Written, done };
+            let target = Target { lease: Arc::clone(&lease), offset: (raw << 21) as u32, is_uncached: true };
+            wal.append_sideloaded(batch, &Sideloads(vec![Some(target)]));
+            receiver
+        };
+        for raw in 1..=2 {
+            assert_eq!(append(raw).recv_timeout(PATIENCE), Ok(Ok(())), "entry {raw}");
+        }
+        let third = append(3);
+        if waits {
+            assert!(third.recv_timeout(Duration::from_millis(200)).is_err());
+            RealDisk.remove(&faulty.rules.path().join("faults")).unwrap();
+        }
+        assert_eq!(third.recv_timeout(PATIENCE), Ok(Ok(())));
+        assert!(wal.sideload_stats().bytes > 3 << 20);
+    }
 }
 
 #[test]

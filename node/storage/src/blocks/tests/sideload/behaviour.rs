@@ -121,6 +121,31 @@ fn entries_in_flight_survive_every_kind_of_wrong_prediction() {
 }
 
 #[test]
+fn an_empty_block_spoils_no_prediction_while_no_message_is_in_flight() {
+    let mut node = Node::new();
+    node.publish(9);
+    node.apply(u64::MAX);
+    // Entry 10 has no messages.
+    node.append(1);
+    node.store.emptied();
+    node.persist();
+    node.publish(6);
+    node.check();
+    assert_eq!(node.wal.stats().rewritten_record_count, 0);
+}
+
+#[test]
+fn a_write_that_acknowledgements_wait_for_does_not_wait_for_the_wal() {
+    let mut node = busy();
+    node.store.set_ack_need(Need::Stored);
+    node.append_to(GROUP, 1, wal::Need::Written);
+    node.apply(u64::MAX);
+    node.flush(FlushWant::Write);
+    assert_eq!((node.store.stored(), node.wal.watermarks(GROUP).written), (Some(index(6)), Some(index(5))));
+    node.check();
+}
+
+#[test]
 fn wrong_predictions_pause_sideloading_for_longer_each_time() {
     let mut node = busy();
     for pause in [1, 2, 4] {
@@ -165,8 +190,9 @@ fn a_full_disk_stops_the_store_but_not_the_wal() {
 fn a_stream_that_becomes_r1_replays_no_entry_that_was_only_appended() {
     let mut node = busy();
     node.flush(FlushWant::Checkpoint);
+    node.publish(6);
     let replayed = |disk: &SimDisk| open(&disk.fork(), options(StoreLog::Own)).unwrap().1.replay.len();
-    assert_eq!(replayed(&node.disk), 3);
+    assert!(replayed(&node.disk) > 6 && node.store.blocks.len() > 1);
     truncate_beyond(&node.disk, &node.wal, &dir(), &Checkpoint::load(&node.disk, &dir()).unwrap().unwrap()).unwrap();
     node.disk.crash(0);
     assert_eq!(replayed(&node.disk), 0);

@@ -94,7 +94,25 @@ fn a_corrupt_payload_costs_only_its_own_entry() {
         let error = node.check_log(false).unwrap_err();
         assert!(error.contains(&name), "{error}");
         assert!(node.wal.sideload_damage(GROUP).is_some() && node.wal.sideload_damage(OTHER).is_none());
+        node.wal.purge(GROUP, node.wal.position(GROUP, index(victim)).unwrap()).unwrap();
+        assert_eq!(node.wal.sideload_damage(GROUP), None);
     }
+}
+
+#[test]
+fn a_flipped_bit_beside_a_sector_of_zeros_puts_the_groups_of_the_tail_in_doubt() {
+    let mut node = Node::new();
+    // The payload of message 256 is filled with zeros.
+    node.wal.purge(GROUP, LogPosition { index: index(255), term: Term::new(1) }).unwrap();
+    node.store.advance(index(255));
+    node.ledger.lock().term = (1..).find(|term| mix64(256, *term) % 1200 > 600).unwrap();
+    node.append(1);
+    node.append_to(OTHER, 1, wal::Need::Synced);
+    node.wal.drive();
+    node.disk.flip_bit(&wal_dir().join("0000000001.link"), HEADER_PAGE + 70, 0);
+    let node = node.restart(|disk| disk.crash(0), LastStop::PowerLost).unwrap();
+    assert_eq!((node.last(GROUP), node.last(OTHER)), (255, 0));
+    assert!(node.wal.doubt(GROUP).is_some() && node.wal.doubt(OTHER).is_some());
 }
 
 #[test]
