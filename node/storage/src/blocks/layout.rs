@@ -1,5 +1,5 @@
-//! Decides where a store's frames go. The result depends only on the frames, so replicas have equal blocks, and a
-//! place can be predicted before its frame is applied (`sideload.rs`).
+//! Decides where a store's frames go. The result depends only on the frames and on when blocks are sealed, so replicas
+//! have equal blocks, and a place can be predicted before its frame is applied (`sideload.rs`).
 
 use super::format::HEADER_PAGE;
 use super::{BLOCK_MESSAGES_MAX, FramePlace, StreamStore};

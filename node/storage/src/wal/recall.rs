@@ -28,8 +28,7 @@ pub(crate) enum RecallError {
 }
 
 impl Wal {
-    /// Recalls what any of this process's stores, or an earlier one, has sideloaded into a block from `offset` on.
-    /// Blocking.
+    /// Recalls the payloads from `offset` on through every link to a block, including those found at open. Blocking.
     pub(crate) fn recall_block(&self, stream: StreamId, block: BlockNumber, offset: u64) -> Result<(), RecallError> {
         let state = self.shared.state.lock();
         let links = state.links.iter().map(|tracked| &tracked.link);

@@ -4,7 +4,7 @@
 //! The store predicts those places (`blocks/sideload.rs`), and *leases* each block to the WAL. Three rules keep a
 //! reference valid for as long as a crash can leave it live:
 //!
-//! 1. The payload is written before its reference, and synced before it. `references.rs` has the recovery.
+//! 1. The payload is written before its reference, and a sync covers it before the segment (`references.rs`).
 //! 2. The WAL has its own name for the file (`link.rs`), so deleting the block does not delete the payload.
 //! 3. Before the store truncates a block or puts other bytes there, it *recalls* the payloads (`recall.rs`).
 //!
@@ -293,6 +293,7 @@ impl Shared {
         let unknown = state.links.released().filter(|tracked| tracked.orphaned.is_none());
         let mut links: Vec<Arc<Link>> = unknown.map(|tracked| Arc::clone(&tracked.link)).collect();
         drop(state);
+        // If the names cannot be counted, an early purge is better than space that is never freed.
         links.retain(|link| !link.file().is_some_and(|file| file.name_count().is_ok_and(|names| names > 1)));
         let mut state = self.state.lock();
         let now = state.resources.now();

@@ -422,14 +422,9 @@ impl State {
     pub(crate) fn place(&mut self, queued: &Queued, place: Place) {
         let Queued { lsn, head, .. } = *queued;
         let group = head.group;
-        if head.record.is_entry() {
-            return self.place_entry(queued, place);
-        }
-        let Some(log) = self.groups.get_mut(&group) else {
-            return;
-        };
-        match head.record {
-            RecordType::Vote | RecordType::PurgeUpto => {
+        match (head.record, self.groups.get_mut(&group)) {
+            (RecordType::Append | RecordType::Reference, _) => self.place_entry(queued, place),
+            (RecordType::Vote | RecordType::PurgeUpto, Some(log)) => {
                 let record = if head.record == RecordType::Vote { &mut log.vote_record } else { &mut log.purge_record };
                 if record.lsn != lsn {
                     return;
@@ -438,8 +433,9 @@ impl State {
                 self.release_state(group, old, lsn);
                 self.segment_mut(place.segment).retain(group, LiveRefs { states: 1, ..LiveRefs::default() });
             }
-            RecordType::Committed => log.committed_segment = Some(place.segment),
-            _ => {}
+            (RecordType::Committed, Some(log)) => log.committed_segment = Some(place.segment),
+            (_, None) | (RecordType::TruncateAfter | RecordType::GroupDrop | RecordType::Mark | RecordType::End, _) => {
+            }
         }
     }
 

@@ -95,7 +95,8 @@ fn an_fsynced_append_is_sideloaded_only_with_enough_in_flight() {
 
 #[test]
 fn entries_in_flight_survive_every_kind_of_wrong_prediction() {
-    let spoilers: [(&str, fn(&mut Node)); 6] = [
+    type Spoiler = fn(&mut Node);
+    let spoilers: [(&str, Spoiler); 6] = [
         ("truncation", |node| node.truncate(1)),
         ("void frame", Node::void_next),
         ("sealed block", |node| node.store.emptied()),
