@@ -6,14 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use futures::future::{FusedFuture as _, FutureExt as _};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::frame::{FrameBuffer, Role};
+use super::frame::Role;
 use super::hello::{self, HandshakeError, PeerHello, Purpose};
+use super::incoming::Incoming;
 use super::keepalive::Pulse;
+use super::link_threads::{Direction, MovableTcp, Mover};
 use super::outqueue::OutQueue;
 use super::tls::{self, Socket};
 use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response};
@@ -81,7 +84,8 @@ pub(super) async fn run(inner: Arc<Inner>, listener: tokio::net::TcpListener) {
 
 async fn serve(inner: Arc<Inner>, stream: TcpStream) {
     let (stop, addr) = (inner.stop.child_token(), stream.peer_addr().ok());
-    let pending = timeout(inner.timing.handshake_max, handshake(&inner, stream));
+    let mover = Mover::default();
+    let pending = timeout(inner.timing.handshake_max, handshake(&inner, stream, &mover));
     let outcome = tokio::select! {
         () = stop.cancelled() => return,
         outcome = pending => outcome.unwrap_or(Err(HandshakeError::TooSlow)),
@@ -101,13 +105,17 @@ async fn serve(inner: Arc<Inner>, stream: TcpStream) {
     };
     match purpose {
         Purpose::Bulk => serve_bulk(&inner, stream, peer.node_id).await,
-        Purpose::Link => serve_link(&inner, stream, addr, &peer, stop).await,
+        Purpose::Link => serve_link(&inner, stream, &mover, addr, &peer, stop).await,
     }
 }
 
-async fn handshake(inner: &Inner, stream: TcpStream) -> Result<(Socket, Purpose, PeerHello), HandshakeError> {
+async fn handshake(
+    inner: &Inner,
+    stream: TcpStream,
+    mover: &Mover,
+) -> Result<(Socket, Purpose, PeerHello), HandshakeError> {
     stream.set_nodelay(true)?;
-    let mut socket = tls::accept(inner.handler.tls(), stream).await?;
+    let mut socket = tls::accept(inner.handler.tls(), MovableTcp::new(stream, mover)).await?;
     let stream = &mut socket;
     let local = inner.handler.local_hello();
     let (purpose, peer) = hello::receive(stream, local.node_id, inner.handler.secret().as_deref()).await?;
@@ -146,6 +154,7 @@ async fn read_bulk_header(stream: &mut Socket) -> io::Result<Bytes> {
 async fn serve_link(
     inner: &Inner,
     stream: Socket,
+    mover: &Mover,
     addr: Option<SocketAddr>,
     peer: &PeerHello,
     stop: CancellationToken,
@@ -165,20 +174,23 @@ async fn serve_link(
     }
     // Wake the dialers, so that messages to a peer that has returned do not wait for the end of a backoff.
     inner.links_changed.notify_waiters();
-    let (mut read, mut write) = tokio::io::split(stream);
+    let (read, mut write) = tokio::io::split(stream);
     let out = Arc::new(OutQueue::new(QUEUE_BYTES_MAX, &inner.queues));
-    let pulse = Pulse::default();
+    let (pulse, queue) = (Arc::new(Pulse::default()), Arc::clone(&out));
+    let place = inner.link_threads.assign(Direction::Incoming, mover);
+    let incoming = Incoming::new(read, &pulse, &place);
+    let mut writing = std::pin::pin!(place.run(async move { queue.write_to(&mut write).await }).fuse());
     let ended = tokio::select! {
         biased;
         () = stop.cancelled() => Ok(()),
-        ended = receive(inner, &mut read, peer.node_id, &out, &pulse, &stop) => ended,
-        ended = out.write_to(&mut write) => ended,
+        ended = receive(inner, incoming, peer.node_id, &out, &stop) => ended,
+        ended = &mut writing => ended,
         () = pulse.until_silent(&inner.timing, None) => Err(io::Error::new(io::ErrorKind::TimedOut, "peer is silent")),
     };
     out.close();
-    if inner.stop.is_cancelled() {
+    if inner.stop.is_cancelled() && !writing.is_terminated() {
         // Flush the answers that were queued just before the shutdown. The peer may already be gone.
-        let _ = timeout(inner.timing.ping_after, out.write_to(&mut write)).await;
+        let _ = timeout(inner.timing.ping_after, writing).await;
     }
     if let Err(error) = ended {
         tracing::debug!(peer = %peer.node_name, %error, "incoming link ended");
@@ -201,21 +213,14 @@ async fn end_turn(inner: &Inner, from: NodeId) {
 
 async fn receive(
     inner: &Inner,
-    read: &mut (impl AsyncRead + Unpin),
+    mut incoming: Incoming,
     from: NodeId,
     out: &Arc<OutQueue>,
-    pulse: &Pulse,
     stop: &CancellationToken,
 ) -> io::Result<()> {
-    let mut buffer = FrameBuffer::default();
-    loop {
-        let filled = buffer.fill(read).await?;
-        if filled.bytes == 0 {
-            return Ok(());
-        }
-        pulse.note_received();
+    while let Some(has_more) = incoming.fill().await? {
         let mut handled = 0;
-        while let Some(frame) = buffer.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
+        while let Some(frame) = incoming.next()? {
             if stop.is_cancelled() {
                 return Ok(());
             }
@@ -248,8 +253,9 @@ async fn receive(
         if handled > 0 {
             end_turn(inner, from).await;
         }
-        if filled.more {
+        if has_more {
             tokio::task::yield_now().await;
         }
     }
+    Ok(())
 }

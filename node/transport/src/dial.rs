@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::{FusedFuture as _, FutureExt as _};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWriteExt as _};
+use tokio::io::{AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -16,6 +17,7 @@ use super::accept::BULK_HEADER_BYTES_MAX;
 use super::frame::{FrameBuffer, Role};
 use super::hello::{self, HandshakeError, PeerHello, Purpose};
 use super::keepalive::{Pulse, Timing};
+use super::link_threads::{Direction, Mover};
 use super::outqueue::OutQueue;
 use super::pending::PendingRequests;
 use super::tls::{self, Socket};
@@ -143,16 +145,17 @@ impl Dialer {
             // Listen before dialing, so that a peer that returns during this attempt is dialed again without a pause.
             let mut changed = std::pin::pin!(inner.links_changed.notified());
             changed.as_mut().enable();
+            let mover = Mover::default();
             let linked = tokio::select! {
                 () = self.stop.cancelled() => return,
-                linked = self.connect(&inner, &target, is_dial_back) => linked,
+                linked = self.connect(&inner, &target, is_dial_back, &mover) => linked,
             };
             address_failed = linked.is_err() && !is_dial_back;
             match linked {
                 Ok((link, claim, stream)) => {
                     backoff = inner.timing.backoff_min;
                     failing = false;
-                    self.serve(&inner, link, stream).await;
+                    self.serve(&inner, link, stream, &mover).await;
                     drop(claim);
                     inner.links_changed.notify_waiters();
                     changed.set(inner.links_changed.notified());
@@ -189,8 +192,9 @@ impl Dialer {
         inner: &'a Inner,
         target: &Target,
         is_dial_back: bool,
+        mover: &Mover,
     ) -> Result<(Arc<Link>, Claim<'a>, Socket), NoLink> {
-        let mut stream = open(inner, &target.addr).await?;
+        let mut stream = open(inner, &target.addr, mover).await?;
         let handshake = self.handshake(inner, target, is_dial_back, &mut stream);
         let (link, claim) =
             timeout(inner.timing.handshake_max, handshake).await.map_err(|_| HandshakeError::TooSlow)??;
@@ -235,19 +239,22 @@ impl Dialer {
         Ok((Arc::new(link), claim))
     }
 
-    async fn serve(&self, inner: &Inner, link: Arc<Link>, stream: Socket) {
+    async fn serve(&self, inner: &Inner, link: Arc<Link>, stream: Socket, mover: &Mover) {
         let node_id = link.peer.node_id;
         inner.links.lock().insert(node_id, Arc::clone(&link));
         self.linked.store(true, Ordering::Relaxed);
         tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), addr = %link.addr, "peer link up");
         inner.handler.on_up(&link.peer);
-        let (mut read, mut write) = tokio::io::split(stream);
+        let (read, write) = tokio::io::split(stream);
+        let place = inner.link_threads.assign(Direction::Outgoing, mover);
+        let watched = place.is_link_thread().then_some(inner.timing);
+        let mut writing = std::pin::pin!(place.run(send(write, Arc::clone(&link), watched)).fuse());
         let ended = tokio::select! {
             biased;
             () = self.stop.cancelled() => Ok(()),
             () = link.peer_restarted.cancelled() => Err(io::Error::other("the peer has restarted")),
-            ended = receive(inner, &mut read, &link) => ended,
-            ended = link.out.write_to(&mut write) => ended,
+            ended = place.run(receive(read, Arc::clone(&link), inner.stop.clone())) => ended,
+            ended = &mut writing => ended,
             () = link.pulse.until_silent(&inner.timing, Some(&link.out)) => {
                 Err(io::Error::new(io::ErrorKind::TimedOut, "peer is silent"))
             }
@@ -255,9 +262,9 @@ impl Dialer {
         inner.links.lock().remove(&node_id);
         self.linked.store(false, Ordering::Relaxed);
         link.out.close();
-        if inner.stop.is_cancelled() {
+        if inner.stop.is_cancelled() && !writing.is_terminated() {
             // Flush the frames that were queued just before the shutdown. The peer may already be gone.
-            let _ = timeout(inner.timing.ping_after, link.out.write_to(&mut write)).await;
+            let _ = timeout(inner.timing.ping_after, writing).await;
         }
         link.pending.fail_all();
         match ended {
@@ -291,8 +298,8 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-async fn open(inner: &Inner, addr: &str) -> Result<Socket, HandshakeError> {
-    tls::dial(inner.handler.tls(), inner.timing.handshake_max, || connect_tcp(addr, &inner.timing)).await
+async fn open(inner: &Inner, addr: &str, mover: &Mover) -> Result<Socket, HandshakeError> {
+    tls::dial(inner.handler.tls(), inner.timing.handshake_max, mover, || connect_tcp(addr, &inner.timing)).await
 }
 
 /// Resolves `addr` on every call, and connects to the first address that answers.
@@ -314,10 +321,21 @@ async fn connect_tcp(addr: &str, timing: &Timing) -> io::Result<TcpStream> {
     Err(last)
 }
 
-async fn receive(inner: &Inner, read: &mut (impl AsyncRead + Unpin), link: &Link) -> io::Result<()> {
+/// With `watched`, it stops if the transport's own thread hangs. The node then handles no peer's requests, and its
+/// appends must not keep their followers from electing another leader.
+async fn send(mut write: WriteHalf<Socket>, link: Arc<Link>, watched: Option<Timing>) -> io::Result<()> {
+    let Some(timing) = watched else { return link.out.write_to(&mut write).await };
+    tokio::select! {
+        biased;
+        ended = link.out.write_to(&mut write) => ended,
+        () = link.pulse.until_unwatched(&timing) => Err(io::Error::other("this node's first data thread has stalled")),
+    }
+}
+
+async fn receive(mut read: ReadHalf<Socket>, link: Arc<Link>, stop: CancellationToken) -> io::Result<()> {
     let mut buffer = FrameBuffer::default();
     loop {
-        let filled = buffer.fill(read).await?;
+        let filled = buffer.fill(&mut read).await?;
         if filled.bytes == 0 {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"));
         }
@@ -335,7 +353,7 @@ async fn receive(inner: &Inner, read: &mut (impl AsyncRead + Unpin), link: &Link
                 }
             }
         }
-        if inner.stop.is_cancelled() {
+        if stop.is_cancelled() {
             return Ok(());
         }
         if filled.more {
@@ -354,7 +372,7 @@ pub(super) async fn open_bulk(inner: &Inner, node: NodeId, addr: &str, header: &
         HandshakeError::Io(error) => error,
         error => io::Error::other(error),
     };
-    let mut stream = open(inner, addr).await.map_err(as_io)?;
+    let mut stream = open(inner, addr, &Mover::default()).await.map_err(as_io)?;
     let handshake = async {
         let (local, secret) = (inner.handler.local_hello(), inner.handler.secret());
         let peer = hello::introduce(&mut stream, Purpose::Bulk, &local, secret.as_deref()).await?;

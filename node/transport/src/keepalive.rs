@@ -42,6 +42,8 @@ impl Default for Timing {
 pub(super) struct Pulse {
     reads: AtomicU64,
     sent: AtomicBool,
+    /// How often the timer has run.
+    samples: AtomicU64,
 }
 
 impl Pulse {
@@ -58,17 +60,8 @@ impl Pulse {
     /// Silence is counted in timer ticks of this process, not in elapsed time. So a node that was paused reads what has
     /// arrived meanwhile before it declares a peer silent.
     pub(super) async fn until_silent(&self, timing: &Timing, pings: Option<&OutQueue>) {
-        let mut ticks = interval_at(Instant::now() + timing.ping_after, timing.ping_after);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut seen, mut silent_intervals) = (self.reads.load(Ordering::Relaxed), 0);
-        loop {
-            ticks.tick().await;
-            let reads = self.reads.load(Ordering::Relaxed);
-            silent_intervals = if reads == seen { silent_intervals + 1 } else { 0 };
-            seen = reads;
-            if silent_intervals >= timing.silent_intervals_max {
-                return;
-            }
+        until_unchanged(&self.reads, timing, |silent_intervals| {
+            self.samples.fetch_add(1, Ordering::Relaxed);
             let has_sent = self.sent.swap(false, Ordering::Relaxed);
             if let Some(out) = pings
                 && (silent_intervals > 0 || !has_sent)
@@ -76,6 +69,29 @@ impl Pulse {
                 // If the queue is full, its bytes already show the peer that this node is alive.
                 let _ = out.push(Role::Ping, 0, 0, &[]);
             }
+        })
+        .await;
+    }
+
+    /// Returns when [`until_silent`](Self::until_silent) has stopped running, because its thread hangs.
+    pub(super) async fn until_unwatched(&self, timing: &Timing) {
+        until_unchanged(&self.samples, timing, |_| ()).await;
+    }
+}
+
+/// Returns when a counter has stayed the same for too long. Until then, each tick tells `on_tick` for how many it has.
+async fn until_unchanged(counter: &AtomicU64, timing: &Timing, mut on_tick: impl FnMut(u32)) {
+    let mut ticks = interval_at(Instant::now() + timing.ping_after, timing.ping_after);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut seen, mut intervals) = (counter.load(Ordering::Relaxed), 0);
+    loop {
+        ticks.tick().await;
+        let count = counter.load(Ordering::Relaxed);
+        intervals = if count == seen { intervals + 1 } else { 0 };
+        seen = count;
+        if intervals >= timing.silent_intervals_max {
+            return;
         }
+        on_tick(intervals);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every node dials every target. The link a node dialed carries its one-way messages and requests, in the order they
 //! were issued; answers come back on the same link. All that was queued for a peer during one turn of the event loop
-//! leaves in one vectored write.
+//! leaves in one vectored write, unless a link thread starts on it sooner.
 
 mod accept;
 mod decode_any;
@@ -10,8 +10,10 @@ mod dial;
 mod frame;
 mod hello;
 pub mod in_account;
+mod incoming;
 mod keepalive;
 mod kind;
+mod link_threads;
 mod one_shot;
 mod outqueue;
 mod pending;
@@ -54,6 +56,7 @@ use hello::HandshakeError;
 pub use hello::{LocalHello, PeerHello, Refusal};
 pub use keepalive::Timing;
 pub use kind::Kind;
+use link_threads::LinkThreads;
 pub use one_shot::ask_once;
 use outqueue::{NotQueued, QueuePool};
 use pending::Waiting;
@@ -203,6 +206,7 @@ struct Inner {
     timing: Timing,
     queues: Arc<QueuePool>,
     runtime: Handle,
+    link_threads: LinkThreads,
     links: Mutex<HashMap<NodeId, Arc<Link>>>,
     /// Nodes with an outgoing link that is up or being established.
     claimed: Mutex<HashSet<NodeId>>,
@@ -285,6 +289,7 @@ impl Transport {
             handler,
             timing,
             runtime: Handle::current(),
+            link_threads: LinkThreads::default(),
             links: Mutex::default(),
             claimed: Mutex::default(),
             links_changed: Notify::new(),
@@ -300,6 +305,12 @@ impl Transport {
             Err(error) => tracing::error!(%error, "cluster listener cannot be used: peers cannot reach this node"),
         }
         Transport { inner }
+    }
+
+    /// Returns a task for a thread of its own, which then does the I/O of some of the links that come up later.
+    #[doc(hidden)]
+    pub fn add_link_thread(&self) -> futures::future::BoxFuture<'static, ()> {
+        self.inner.link_threads.add()
     }
 
     /// Replaces the nodes to dial. Links to targets that stay, under the same name or address, are kept.

@@ -20,7 +20,8 @@ pub async fn ask_once(
     level: FormatLevel,
     header: &[u8],
 ) -> anyhow::Result<Vec<u8>> {
-    let mut stream = tls::dial(tls, Timing::default().handshake_max, || TcpStream::connect(addr)).await?;
+    let timeout = Timing::default().handshake_max;
+    let mut stream = tls::dial(tls, timeout, &Default::default(), || TcpStream::connect(addr)).await?;
     let peer = hello::introduce(&mut stream, Purpose::Bulk, local, secret).await?;
     if peer.format_level < level {
         hello::decline(&mut stream).await?;

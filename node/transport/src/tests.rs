@@ -133,11 +133,61 @@ fn node(name: &str, node_id: u64) -> Node {
 }
 
 async fn pair() -> (Node, Node) {
-    let (one, two) = (node("one", 1), node("two", 2));
+    link(node("one", 1), node("two", 2)).await
+}
+
+async fn link(one: Node, two: Node) -> (Node, Node) {
     one.transport.set_targets(vec![target("two", two.addr)]);
     two.transport.set_targets(vec![target("one", one.addr)]);
     until("both links up", || one.transport.is_up(NodeId::new(2)) && two.transport.is_up(NodeId::new(1))).await;
     (one, two)
+}
+
+/// Only the first has link threads, and so has one on each end of a link.
+async fn pair_with_link_threads() -> (Node, Node) {
+    let (one, two) = (node("one", 1), node("two", 2));
+    for task in [one.transport.add_link_thread(), one.transport.add_link_thread()] {
+        std::thread::spawn(|| {
+            tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(task)
+        });
+    }
+    link(one, two).await
+}
+
+#[tokio::test]
+async fn link_threads_carry_frames_in_order_in_both_directions_and_up_to_a_shutdown() {
+    let (one, two) = pair_with_link_threads().await;
+    let bodies: Vec<Bytes> = (0..300u32).map(|n| vec![n as u8; n as usize % 4 * 70_000].into()).collect();
+    for (from, to, id) in [(&two, &one, 1), (&one, &two, 2)] {
+        let answer = from.transport.request(NodeId::new(id), Kind::Usage, &bodies[3..4], PATIENCE).await.unwrap();
+        assert_eq!(answer[5..], bodies[3]);
+        bodies.chunks(1).for_each(|body| from.transport.send(NodeId::new(id), Kind::Service, body).unwrap());
+        until("all messages", || to.handler.messages().len() == bodies.len()).await;
+        assert!(to.handler.messages() == bodies);
+    }
+    one.transport.send(NodeId::new(2), Kind::Service, &[]).unwrap();
+    one.transport.shutdown();
+    until("the last message", || two.handler.messages().len() > bodies.len()).await;
+    until("the link is down", || !two.transport.is_up(NodeId::new(1))).await;
+}
+
+/// The test blocks the thread that both transports run on.
+#[tokio::test]
+async fn a_link_thread_sends_while_the_transports_thread_is_blocked_but_not_for_long() {
+    let (one, _two) = pair_with_link_threads().await;
+    let (peer, began) = (NodeId::new(2), std::time::Instant::now());
+    let is_sent = || {
+        one.transport.send(peer, Kind::Service, &[]).unwrap();
+        std::thread::sleep(quick().ping_after);
+        one.transport.queued_bytes(peer) == 0
+    };
+    while !is_sent() {
+        assert!(began.elapsed() < PATIENCE, "it does not send");
+    }
+    while (0..10).any(|_| is_sent()) {
+        assert!(began.elapsed() < PATIENCE, "it still sends");
+    }
+    until("the link is replaced", || one.handler.count(&Event::Down(peer)) > 0 && one.transport.is_up(peer)).await;
 }
 
 #[tokio::test]

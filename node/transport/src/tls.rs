@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::hello::{self, HandshakeError, Refusal};
+use super::link_threads::{MovableTcp, Mover};
 
 /// First byte of a TLS handshake. The plain handshake starts with `H`.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -96,9 +97,10 @@ pub struct PeerTls {
 pub(super) async fn dial<F: Future<Output = io::Result<TcpStream>>>(
     tls: Option<PeerTls>,
     timeout: std::time::Duration,
+    mover: &Mover,
     connect: impl Fn() -> F,
 ) -> Result<Socket, HandshakeError> {
-    let stream = connect().await?;
+    let stream = MovableTcp::new(connect().await?, mover);
     let Some(tls) = tls else { return Ok(Box::new(stream)) };
     let handshake = tls.certificates.connector.connect(tls.name, BufReader::with_capacity(BUFFER_BYTES, stream));
     match tokio::time::timeout(timeout, handshake).await.map_err(|_| HandshakeError::TooSlow)? {
@@ -107,14 +109,14 @@ pub(super) async fn dial<F: Future<Output = io::Result<TcpStream>>>(
         Err(_) if tls.is_optional => {
             let stream = connect().await?;
             tracing::warn!(addr = ?stream.peer_addr().ok(), "a peer did not answer TLS, so it is dialed in the clear");
-            Ok(Box::new(stream))
+            Ok(Box::new(MovableTcp::new(stream, mover)))
         }
         Err(_) => Err(HandshakeError::RefusedHere(TARGET_IS_PLAIN.to_owned().into())),
     }
 }
 
 /// Secures a connection that a peer has opened.
-pub(super) async fn accept(tls: Option<PeerTls>, stream: TcpStream) -> Result<Socket, HandshakeError> {
+pub(super) async fn accept(tls: Option<PeerTls>, stream: MovableTcp) -> Result<Socket, HandshakeError> {
     let Some(tls) = tls else { return Ok(Box::new(stream)) };
     let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
     if stream.fill_buf().await?.first() != Some(&TLS_HANDSHAKE) {
@@ -144,15 +146,25 @@ fn failed(error: &io::Error) -> HandshakeError {
 }
 
 /// Makes a TLS stream behave as the code above it expects of TCP.
-struct Encrypted(TlsStream<BufReader<TcpStream>>);
+struct Encrypted {
+    stream: TlsStream<BufReader<MovableTcp>>,
+    /// A socket wakes only one task when it can be written again. So a reader must not flush while a writer waits.
+    is_writer_waiting: bool,
+}
 
 impl Encrypted {
-    fn boxed(mut stream: TlsStream<BufReader<TcpStream>>) -> Socket {
+    fn boxed(mut stream: TlsStream<BufReader<MovableTcp>>) -> Socket {
         match &mut stream {
             TlsStream::Client(stream) => stream.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES)),
             TlsStream::Server(stream) => stream.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES)),
         }
-        Box::new(Self(stream))
+        Box::new(Self { stream, is_writer_waiting: false })
+    }
+
+    fn as_writer<T>(&mut self, poll: impl FnOnce(Pin<&mut dyn Duplex>) -> Poll<T>) -> Poll<T> {
+        let polled = poll(Pin::new(&mut self.stream));
+        self.is_writer_waiting = polled.is_pending();
+        polled
     }
 }
 
@@ -160,15 +172,16 @@ impl AsyncRead for Encrypted {
     /// Returns all that has arrived, not one record, because the frames of one read are handled as one batch.
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // The peer may be waiting for the end of a request.
-        if self.0.get_ref().1.wants_write()
-            && let Poll::Ready(Err(error)) = Pin::new(&mut self.0).poll_flush(cx)
+        if !self.is_writer_waiting
+            && self.stream.get_ref().1.wants_write()
+            && let Poll::Ready(Err(error)) = Pin::new(&mut self.stream).poll_flush(cx)
         {
             return Poll::Ready(Err(error));
         }
         let start = buf.filled().len();
         loop {
             let before = buf.filled().len();
-            let polled = Pin::new(&mut self.0).poll_read(cx, buf);
+            let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
             if before > start && !matches!(polled, Poll::Ready(Ok(()))) {
                 // An error is reported again by the next read.
                 return Poll::Ready(Ok(()));
@@ -185,7 +198,7 @@ impl AsyncRead for Encrypted {
 
 impl AsyncWrite for Encrypted {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buf)
+        self.as_writer(|stream| stream.poll_write(cx, buf))
     }
 
     fn poll_write_vectored(
@@ -193,7 +206,7 @@ impl AsyncWrite for Encrypted {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, bufs)
+        self.as_writer(|stream| stream.poll_write_vectored(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -201,10 +214,70 @@ impl AsyncWrite for Encrypted {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        self.as_writer(|stream| stream.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        self.as_writer(|stream| stream.poll_shutdown(cx))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::{Wake, Waker};
+    use std::time::{Duration, Instant};
+
+    use futures::FutureExt as _;
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+    use tokio::io::AsyncReadExt as _;
+
+    use super::*;
+
+    async fn pair() -> (Socket, Socket) {
+        let mut authority = CertificateParams::default();
+        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
+        let key = KeyPair::generate().unwrap();
+        let own = CertificateParams::new(["node".to_owned()]).unwrap().signed_by(&key, &authority).unwrap();
+        let certificates =
+            Arc::new(PeerCertificates::parse(&[own.pem(), key.serialize_pem(), authority.pem()]).unwrap());
+        let name = ServerName::try_from("node").unwrap();
+        let tls = || Some(PeerTls { certificates: Arc::clone(&certificates), name: name.clone(), is_optional: false });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (addr, mover) = (listener.local_addr().unwrap(), Mover::default());
+        let accepted = async { accept(tls(), MovableTcp::new(listener.accept().await.unwrap().0, &mover)).await };
+        let dialed = dial(tls(), Duration::from_secs(30), &mover, || TcpStream::connect(addr));
+        let (dialed, accepted) = futures::join!(dialed, accepted);
+        (dialed.unwrap(), accepted.unwrap())
+    }
+
+    #[derive(Default)]
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_waiting_writer_is_woken_although_another_task_has_read_meanwhile() {
+        let (mut near, mut far) = pair().await;
+        let woken = Arc::new(Woken::default());
+        let (writer, mut bytes) = (Waker::from(Arc::clone(&woken)), vec![0; 1 << 20]);
+        loop {
+            while Pin::new(&mut near).poll_write(&mut Context::from_waker(&writer), &bytes).is_ready() {}
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            if !woken.0.swap(false, Ordering::Relaxed) {
+                break;
+            }
+        }
+        assert!(near.read(&mut bytes).now_or_never().is_none());
+        let began = Instant::now();
+        while !woken.0.load(Ordering::Relaxed) {
+            assert!(began.elapsed() < Duration::from_secs(30), "the writer sleeps on");
+            let _ = tokio::time::timeout(Duration::from_millis(50), far.read(&mut bytes)).await;
+        }
     }
 }

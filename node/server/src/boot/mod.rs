@@ -105,6 +105,9 @@ async fn run_node(
     if config.format_level >= FormatLevel::FOUR {
         machine.start_thread("liveness", node.probes).context("no thread for the probes between nodes")?;
     }
+    for (index, task) in node.links.into_iter().enumerate() {
+        machine.start_thread(&format!("link-{index}"), task).context("no thread for the links to other nodes")?;
+    }
     let http = spawn(node.http);
     let clients = spawn(node.clients);
     match node.joiner.start(&shutdown.requested).await {

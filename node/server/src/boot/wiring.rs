@@ -103,12 +103,19 @@ use crate::store::wal_mark::advance_wal_mark;
 pub(super) struct Assembled {
     /// The probes of the peers, for a thread of their own.
     pub(super) probes: BoxFuture<'static, ()>,
+    /// The I/O of the links to peers, each for a thread of its own.
+    pub(super) links: Vec<BoxFuture<'static, ()>>,
     pub(super) http: BoxFuture<'static, ()>,
     pub(super) clients: BoxFuture<'static, ()>,
     pub(super) joiner: Arc<Joiner>,
     /// These run once the node is a member of a cluster.
     pub(super) member_tasks: Vec<BoxFuture<'static, ()>>,
     pub(super) stopper: Arc<Stopper>,
+}
+
+/// A link thread costs each message from a peer one more hop, which pays only where the first shard could be the limit.
+fn link_threads(shards: usize) -> usize {
+    if shards < 4 { 0 } else { (shards / 2).min(8) }
 }
 
 /// Creates and connects every component. It never yields, so no peer is served before they all exist.
@@ -130,6 +137,7 @@ pub(super) fn assemble(
     let peer_router = PeerRouter::new(&admission, &config.budget);
     let transport =
         Transport::start_on_with(listeners.cluster, Arc::<PeerRouter>::clone(&peer_router), config.nats.peer_timing);
+    let links = (0..link_threads(config.threads)).map(|_| transport.add_link_thread()).collect();
     let transport = NodeTransport::new(transport);
     let broker = start_broker(&config, node_id);
     let receiver = Receiver::staging_on(Arc::clone(store.disk()));
@@ -320,6 +328,7 @@ pub(super) fn assemble(
     let probing = receiver.liveness().clone().probe_peers(transport.clone(), store.identity().boot_epoch());
     let assembled = Assembled {
         probes: Box::pin(shutdown.stopped.clone().run_until_cancelled_owned(probing).map(drop)),
+        links,
         http: Box::pin(admin::http::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
         clients: Box::pin(serve_clients(
             listeners.clients,
