@@ -39,11 +39,22 @@ pub(crate) struct Mount {
     disk: SimDisk,
     process: Process,
     rule: Arc<Mutex<Option<Rule>>>,
+    links: Links,
+}
+
+/// What becomes of the WAL's links to blocks.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Links {
+    Work,
+    /// The node may have sideloaded into a new block before it finds out.
+    CannotBeShared,
+    /// The node sideloads nothing.
+    CannotBeCreated,
 }
 
 impl Mount {
-    pub(crate) fn new(disk: SimDisk, process: Process) -> Self {
-        Self { disk, process, rule: Arc::default() }
+    pub(crate) fn new(disk: SimDisk, process: Process, links: Links) -> Self {
+        Self { disk, process, rule: Arc::default(), links }
     }
 
     pub(crate) fn set_rule(&self, rule: Option<Rule>) {
@@ -78,6 +89,9 @@ impl Mount {
 
 impl Disk for Mount {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        if self.links == Links::CannotBeCreated && path.extension().is_some_and(|extension| extension == "link") {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         Ok(self.file(path, self.change(Op::Name, path, || self.disk.create(path))?))
     }
 
@@ -94,6 +108,9 @@ impl Disk for Mount {
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.links != Links::Work && [from, to].iter().any(|path| path.starts_with(store_path("wal"))) {
+            return Err(io::ErrorKind::CrossesDevices.into());
+        }
         self.change(Op::Name, to, || self.disk.hard_link(from, to))
     }
 

@@ -194,7 +194,8 @@ impl Nemesis {
             self.restart_at_ms.remove(&host);
             // A node that starts with a wrong clock may lead before its peers have corrected it (ADR 47).
             self.correct_clock();
-            world.host(host).threads = random::pick(&[1, 1, 2, 3]);
+            // Four shards come with link threads.
+            world.host(host).threads = random::pick(&[1, 1, 2, 4, 4]);
             world.start(host);
         }
     }

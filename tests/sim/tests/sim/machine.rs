@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::io_threads::IoThreads;
 pub(crate) use self::io_threads::SYNC_INTERVAL_MS;
-use crate::disk::{Mount, store_path};
+use crate::disk::{Links, Mount, store_path};
 use crate::world::{World, name_of};
 
 pub(crate) const CLIENT_PORT: u16 = 4222;
@@ -70,11 +70,17 @@ impl Node {
     pub(crate) fn start(world: &Arc<World>, host: usize) -> Arc<Self> {
         let process = Process::new(host);
         process.set_clock(world.host(host).clock_ahead_ms);
+        let links = match (host as u64 + world.host(host).reboots) % 4 {
+            _ if !world.settings.sideloads => Links::CannotBeCreated,
+            // So a WAL holds both kinds of entries, and a group has both kinds of members.
+            3 => Links::CannotBeShared,
+            _ => Links::Work,
+        };
         let node = Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             world: Arc::clone(world),
             host,
-            mount: Mount::new(world.host(host).disk.clone(), process.clone()),
+            mount: Mount::new(world.host(host).disk.clone(), process.clone(), links),
             started: Start::new(process.enter(headwater_host::clock::now)),
             sigterm: CancellationToken::new(),
             io: IoThreads::new(world, &process),

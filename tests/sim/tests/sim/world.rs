@@ -56,6 +56,8 @@ pub(crate) struct Settings {
     pub(crate) skew_ms: u64,
     /// With few entries kept, lagging followers need snapshots.
     pub(crate) log_entries_to_keep: u64,
+    /// Whether nodes can sideload. They then do so with nearly every message, because their blocks are tiny.
+    pub(crate) sideloads: bool,
     /// Further flags of every node.
     pub(crate) flags: &'static [&'static str],
 }
@@ -73,6 +75,7 @@ impl Settings {
             scrub_every_s: 86_400,
             skew_ms: 0,
             log_entries_to_keep: random::pick(&[1, 8, 64, 256]),
+            sideloads: true,
             flags: &[],
         }
     }

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use headwater_admin::wire::replay::RecoveryStage;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::StreamSeq;
-use headwater_core::stream::{Command, DeleteMessage};
+use headwater_core::stream::{Command, DeleteMessage, Purge};
 use headwater_raft::TransferStats;
 use headwater_replica::Replica;
 use headwater_storage::disk::Fault;
@@ -128,16 +128,27 @@ fn one_throttled_snapshot_is_enough_under_load() {
     }
 }
 
-/// The WAL may take a quarter of `--max-store-size`, which is less than four of its segments.
+/// The WAL may take a quarter of `--max-store-size`, which is less than four of its segments. Sideloaded entries
+/// count only once their blocks are deleted.
 #[test]
 fn a_pin_gives_way_to_the_limit_of_the_wal_and_a_second_snapshot_follows() {
-    let small = || settings(&[THROTTLE, "--max-store-size=500000"]);
+    [false, true].into_iter().for_each(pin_gives_way);
+}
+
+fn pin_gives_way(sideloads: bool) {
+    let small = || Settings { sideloads, ..settings(&[THROTTLE, "--max-store-size=500000"]) };
     each_with(small, [Absence::Crash, Absence::Partition], async |world, absence| {
         let behind = Behind::new(world, absence).await?;
         behind.begin_transfer().await?;
         let (leader, installed) = (behind.replica(behind.leader)?, world.journal.count_of("snapshot"));
         let pinned = leader.watermarks().accepted.next();
         behind.publish(80).await?;
+        if sideloads {
+            world.run_for(2_500).await?;
+            ensure!(behind.stats(behind.leader).broken_pins == 0, "the pin broke although it takes no space");
+            ensure!(behind.stream.remove(Command::Purge(Purge::default())).await, "the stream was not purged");
+            leader.persist_all().await;
+        }
         world.until(RECOVERED_MS, "the pinned log is purged", || leader.watermarks().purged > pinned).await?;
         behind.until_recovered().await?;
         let stats = behind.stats(behind.leader);

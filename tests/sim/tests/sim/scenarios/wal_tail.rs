@@ -30,7 +30,8 @@ fn harm_last_entry(stream: &Stream, host: usize, harm: Harm) -> Result<()> {
     let (bytes, file) = (read_file(&disk, &path)?, disk.open(&path)?);
     let len_at = |at: u64| u64::from(u32::from_le_bytes(std::array::from_fn(|n| bytes[at as usize + n])));
     let records = std::iter::successors(Some(4096), |at| Some(at + len_at(*at).next_multiple_of(8)));
-    let entries = records.take(newest.records as usize).filter(|at| bytes[*at as usize + 16] == 1);
+    let entry_type = if stream.world.settings.sideloads { 9 } else { 1 };
+    let entries = records.take(newest.records as usize).filter(|at| bytes[*at as usize + 16] == entry_type);
     let at = entries.last().context("the segment has no entry")?;
     let group = stream.entry().group.get().to_le_bytes();
     ensure!(bytes[at as usize + 24..].starts_with(&group), "the newest entry is the catalog's");
@@ -45,11 +46,16 @@ fn harm_last_entry(stream: &Stream, host: usize, harm: Harm) -> Result<()> {
     Ok(file.sync_data()?)
 }
 
+fn without_sideloading() -> Settings {
+    Settings { sideloads: false, ..Settings::quiet(3) }
+}
+
 /// A stream with a short log, and its leader and followers.
 async fn quiet(world: &Arc<World>) -> Result<(Arc<Stream>, [usize; 3])> {
     let stream = Stream::create(world, config(ALWAYS), 0..3).await?;
     world.until_healthy(RECOVERED_MS).await?;
-    stream.publish_now("a.0", 0).await?;
+    // A stream sideloads once it has seen this much.
+    stream.publish_now("a.0", 300).await?;
     world.run_for(1000).await?;
     let leader = stream.leader()?;
     Ok((stream, [0, 1, 2].map(|offset| (leader + offset) % 3)))
@@ -65,8 +71,17 @@ async fn healthy_without_loss(stream: &Stream) -> Result<()> {
 /// They must not elect a leader, even after another restart.
 #[test]
 fn a_replica_that_cut_a_corrupt_record_elects_no_leader_without_it() {
-    let harms = [Harm::Flip(1), Harm::Flip(9), Harm::Flip(140), Harm::Garble];
-    each(3, pairs(harms, [(Crash::Kill, false), (Crash::Power, true)]), async |world, (harm, (how, hits_leader))| {
+    elects_no_leader(without_sideloading, &[Harm::Flip(1), Harm::Flip(9), Harm::Flip(140), Harm::Garble]);
+}
+
+#[test]
+fn a_replica_that_cut_a_corrupt_reference_elects_no_leader_without_it() {
+    elects_no_leader(|| Settings::quiet(3), &[Harm::Flip(75), Harm::Garble]);
+}
+
+fn elects_no_leader(settings: fn() -> Settings, harms: &[Harm]) {
+    let cases = pairs(harms.iter().copied(), [(Crash::Kill, false), (Crash::Power, true)]);
+    each_with(settings, cases, async |world, (harm, (how, hits_leader))| {
         let (stream, [leader, follower, behind]) = quiet(world).await?;
         let (hit, intact) = if hits_leader { (leader, follower) } else { (follower, leader) };
         world.crash(behind, Crash::Kill);
@@ -94,7 +109,7 @@ fn a_replica_that_cut_a_corrupt_record_elects_no_leader_without_it() {
 /// The other replica that runs has the record, whether it has led throughout or must be elected.
 #[test]
 fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
-    each(3, [false, true], async |world, is_leader_killed| {
+    each_with(without_sideloading, [false, true], async |world, is_leader_killed| {
         let (stream, [leader, hit, down]) = quiet(world).await?;
         world.crash(down, Crash::Kill);
         stream.publish_now("a.1", 100).await?;
@@ -114,7 +129,7 @@ fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
 /// Only the leader had the record. If it is torn, any two replicas continue; if it is corrupt, all three do.
 #[test]
 fn a_record_that_nobody_acknowledged_is_given_up() {
-    each(3, [Harm::Tear, Harm::Flip(140), Harm::Garble], async |world, harm| {
+    each_with(without_sideloading, [Harm::Tear, Harm::Flip(140), Harm::Garble], async |world, harm| {
         let (stream, [hit, second, third]) = quiet(world).await?;
         [second, third].into_iter().for_each(|host| world.crash(host, Crash::Kill));
         let unanswered = tokio::time::timeout(std::time::Duration::from_millis(300), stream.publish_now("a.1", 100));
@@ -135,7 +150,7 @@ fn a_record_that_nobody_acknowledged_is_given_up() {
 fn a_torn_tail_spans_two_segments_only_from_format_level_4() {
     for format_level in [FormatLevel::FOUR, FormatLevel::STREAM_FEATURES] {
         let has_spanned = AtomicBool::new(false);
-        let settings = || Settings { format_level, ..Settings::quiet(3) };
+        let settings = || Settings { format_level, ..without_sideloading() };
         each_with(settings, pairs([1, 3], 0..2), async |world, (cut_hosts, _)| {
             let stream = Stream::create(world, config(INTERVAL), 0..3).await?;
             world.until_healthy(RECOVERED_MS).await?;
