@@ -6,6 +6,7 @@ mod io_faults;
 mod low_space;
 mod reclaim;
 mod self_repair;
+mod sideload;
 mod slow_fsync;
 mod storage_resources;
 mod stores;

@@ -44,7 +44,7 @@ async fn create(client: &Client, name: &str, mut config: Value) -> anyhow::Resul
     expect(client, &format!("$JS.API.STREAM.CREATE.{name}"), &config.to_string(), name).await
 }
 
-async fn metric(cluster: &Cluster, node: usize, name: &str) -> anyhow::Result<f64> {
+pub(super) async fn metric(cluster: &Cluster, node: usize, name: &str) -> anyhow::Result<f64> {
     let text = reqwest::get(format!("{}/metrics", cluster.nodes()[node].http())).await?.text().await?;
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
