@@ -116,6 +116,7 @@ impl StreamStore {
         let background = (!own && want == FlushWant::Checkpoint) || self.has_recall();
         Some(FlushJob {
             is_uncached: may_bypass_cache && self.dirty_bytes >= UNCACHED_BYTES_MIN as u64,
+            writes_back_sideloads: may_bypass_cache && !self.sideloading.is_synced_by_wal,
             stream: self.stream,
             blocks_dir: self.blocks_dir.clone(),
             stream_dir: self.dir.clone(),

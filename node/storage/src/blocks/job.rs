@@ -204,6 +204,8 @@ pub struct FlushJob {
     pub(crate) background: bool,
     /// The extents may bypass the page cache, because no caller waits for them or is expected to read them soon.
     pub(crate) is_uncached: bool,
+    /// It starts the writeback of sideloaded extents, which evicts those of their pages that the WAL has synced.
+    pub(crate) writes_back_sideloads: bool,
 }
 
 /// A sync mark to write. It records in an R1 stream's block how much of the block is synced; see `format.rs`.
@@ -235,7 +237,7 @@ impl FlushJob {
     /// Writes the extents through the page cache, because a caller waits for them or is about to read them.
     #[must_use]
     pub fn cached(mut self) -> Self {
-        self.is_uncached = false;
+        (self.is_uncached, self.writes_back_sideloads) = (false, false);
         self
     }
 
@@ -290,15 +292,15 @@ impl FlushJob {
             let (end, may_wait) = (extent.offset + len, !self.is_write_urgent);
             let is_sideloaded = extent.lease.map_or(Ok(false), |lease| lease.holds(end, may_wait));
             let written = if is_sideloaded.map_err(FlushError::Log)? {
-                Ok(false)
+                Ok(!self.writes_back_sideloads)
             } else if self.is_uncached && is_indexed {
                 file.write_uncached_at(extent.offset, &slices)
             } else {
                 file.write_vectored_at(extent.offset, &slices).map(|()| false)
             };
-            let is_on_device = written.map_err(|error| FlushError::io("write", &path, &error))?;
+            let skips_writeback = written.map_err(|error| FlushError::io("write", &path, &error))?;
             // Starting writeback waits while the device's queue is full.
-            if !self.sync && !self.is_write_urgent && !is_on_device && len >= WRITEBACK_BYTES {
+            if !self.sync && !self.is_write_urgent && !skips_writeback && len >= WRITEBACK_BYTES {
                 file.begin_writeback(extent.offset, len);
             }
         }

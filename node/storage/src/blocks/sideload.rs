@@ -45,6 +45,8 @@ pub(super) struct Sideloading {
     recall: Option<Recall>,
     pause: u64,
     resumes_at: u64,
+    /// The latest entries were appended with an fsync, so their pages are clean when they are applied.
+    pub(super) is_synced_by_wal: bool,
 }
 
 struct Run {
@@ -176,6 +178,7 @@ impl StreamStore {
         };
         let targets = entries.iter().map(&mut target_of).collect();
         self.sideloading.run = Some(run);
+        self.sideloading.is_synced_by_wal = need == Need::Synced;
         Sideloads(targets)
     }
 

@@ -94,6 +94,21 @@ fn an_fsynced_append_is_sideloaded_only_with_enough_in_flight() {
 }
 
 #[test]
+fn sideloaded_frames_stay_in_the_page_cache_if_they_are_synced_or_the_stream_is_read() {
+    let (written, synced) = (wal::Need::Written, wal::Need::Synced);
+    for (need, is_read, may_evict) in [(written, false, true), (written, true, false), (synced, false, false)] {
+        let mut node = busy();
+        node.append_to(GROUP, 2, need);
+        node.wal.drive();
+        node.apply(u64::MAX);
+        node.store.cached_bytes.set(is_read.into());
+        let job = node.store.take_job(FlushWant::Write, None).unwrap();
+        assert_eq!(job.writes_back_sideloads, may_evict, "{need:?}, read: {is_read}");
+        assert!(!job.cached().writes_back_sideloads);
+    }
+}
+
+#[test]
 fn entries_in_flight_survive_every_kind_of_wrong_prediction() {
     type Spoiler = fn(&mut Node);
     let spoilers: [(&str, Spoiler); 6] = [
