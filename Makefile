@@ -12,7 +12,7 @@ BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
 
 help: ## list the main targets
 	@echo "  make demo       run three local nodes through two crashes and a durability change"
@@ -153,6 +153,11 @@ bench-settings: ## what allowAsyncFlush and syncMode gain, on this disk, a throt
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/settings.py
 
+bench-bulk: ## device bytes for each payload byte, and throughput on a volume with limited bandwidth, beside nats-server or BEFORE=an earlier binary; about 15 minutes; needs Go and root
+	@tests/tools/install nats
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/bulk.py $(if $(BEFORE),--before $(BEFORE))
+
 bench-access: ## what permissions and TLS between nodes cost, about 5 minutes; needs Go and openssl
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/access.py
@@ -167,9 +172,10 @@ bench-mirrors: ## how fast mirrors and sources catch up, beside nats-server, abo
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/mirrors.py
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/remotes.py
 
-bench-shards: ## one node with 1, 2, 4 and 8 threads, about 3 minutes; needs Go
+bench-shards: ## one node with 1, 2, 4 and 8 threads, and each thread's share in a cluster, about 5 minutes; needs Go
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/shards.py
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/shards.py --nodes 3 --workload cheap-large --threads 4 8
 
 bench-features: ## filters, consumers, key-value and objects beside nats-server, about 5 minutes; needs Go
 	@tests/tools/install nats

@@ -53,7 +53,11 @@ var scenarios = map[string]func(*bench){
 	"ack-bursts": ackLatency("2,000 msg/s beside bursts of 20 MiB", 1280),
 	"thirty":     singlePublishes("30 such clients, 30 streams", 30, 30),
 	"batches":    batches,
-	"cheap":      cheapPublishes,
+
+	"cheap":       cheapPublishes,
+	"cheap-large": cheapLargePublishes,
+	"bulk-1k":     bulk("256 MiB in 1 KiB", 1<<10),
+	"bulk-16k":    bulk("256 MiB in 16 KiB", 16<<10),
 
 	"subjects":  subjects,
 	"idle":      idleConsumers,

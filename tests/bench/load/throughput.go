@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"sync/atomic"
@@ -24,6 +25,35 @@ func randomBytes(step string, size int) func(*bench) {
 		})
 		clients := b.clients(asyncClients)
 		b.saturate(step, b.stepDuration(), b.fullStream(clients, publish), clients, publish)
+	}
+}
+
+// bulk publishes a fixed amount to a new stream without limits, so that every byte has to reach the device.
+func bulk(step string, size int) func(*bench) {
+	return func(b *bench) {
+		subjects, streams, clients := numbered("s.device.%d", 1000), b.createStreams(b.streamConfig("s")), b.clients(asyncClients)
+		each := b.scaled(streamBytes) / size / len(clients)
+		publish := func(c *client, _ func() bool) int {
+			var inFlight []jetstream.PubAckFuture
+			for acknowledged := 0; acknowledged < each; inFlight = inFlight[1:] {
+				for len(inFlight) < min(clientWindow, each-acknowledged) {
+					inFlight = append(inFlight, must(c.js.PublishAsync(pick(c, subjects), c.payload(size))))
+				}
+				select {
+				case <-inFlight[0].Ok():
+					acknowledged++
+				case err := <-inFlight[0].Err():
+					// A server whose volume falls too far behind rejects publishes.
+					if !errors.As(err, new(*jetstream.APIError)) {
+						check(err)
+					}
+					time.Sleep(time.Millisecond)
+				}
+			}
+			return each
+		}
+		result := b.measureOutcome(step, func() outcome { return outcome{Operations: runFor(0, clients, publish)} })
+		expect("messages stored", b.published(streams), result.Operations)
 	}
 }
 
