@@ -74,7 +74,9 @@ def await_idle(cluster: Cluster) -> float:
 def measure(row: Row, scale: float, client: Path, server: str, binary: str) -> Result:
     options = argparse.Namespace(mode=row.mode, scale=scale)
     with ExitStack() as stack:
-        cluster, command = stack.enter_context(scenario_servers(options, client, 3, server, binary, prepare=own_volumes))
+        cluster, command = stack.enter_context(
+            scenario_servers(options, client, 3, server, binary, prepare=own_volumes)
+        )
         for pid, store in zip(cluster.pids, stores(cluster), strict=True) if row.limit else []:
             stack.enter_context(throttled([pid], store, row.limit << 20))
         starts: list[tuple[int, float]] = []
