@@ -48,6 +48,28 @@ async fn restart_with(cluster: &mut Cluster, node: usize, env: &[(&'static str, 
     cluster.wait_all_recovered(TIMEOUT).await
 }
 
+/// Restarts a node with a limit of which it uses between 70 and 85 %. Its use depends on the machine, so
+/// the limit follows from what it used under the previous one. A clean stop leaves no replay that would add to that.
+async fn restart_under_high_pressure(cluster: &mut Cluster, node: usize) -> anyhow::Result<()> {
+    let (mut limit, mut tried): (u64, _) = (69 << 20, Vec::new());
+    while tried.len() < 8 {
+        cluster.stop(node)?;
+        cluster.set_env("HEADWATER_MEMORY_LIMIT", &limit.to_string());
+        cluster.restart(node)?;
+        cluster.wait_all_recovered(TIMEOUT).await?;
+        // Within this time it returns free pages to the kernel.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let report: Value = serde_json::from_str(&page(cluster, node, "/v1/memory").await?)?;
+        let used = report["nodes"][cluster.nodes()[node].name()]["used_bytes"].as_u64().context("no reading")?;
+        if (71..82).contains(&(100 * used / limit)) {
+            return Ok(());
+        }
+        tried.push((used, limit));
+        limit = (used * 100 / 76).max(64 << 20);
+    }
+    anyhow::bail!("no limit fits these uses and limits: {tried:?}")
+}
+
 /// Long subjects fill the index with few messages.
 fn key(number: u64) -> String {
     format!("M.{number:03000}")
@@ -66,19 +88,18 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
         let (client, follower) = (cluster.client(leader).await?, (leader + 1) % 3);
         expect(0, create_durable(&client, "old").await?)?;
         let mut stored = 0;
-        while stored < 11_000 {
+        while stored < 14_000 {
             let answers = try_join_all((stored..stored + 100).map(|n| publish(&client, key(n), None))).await?;
             answers.into_iter().try_for_each(|answer| expect(0, answer))?;
             stored += 100;
         }
         cluster.wait_replicas("M").await?;
 
-        // An empty node takes 20 MiB and the subjects 32 MiB, so the store is above the threshold when it opens.
-        restart_with(cluster, follower, &[("HEADWATER_MEMORY_LIMIT", "64MiB")]).await?;
+        restart_under_high_pressure(cluster, follower).await?;
         let is_known = async |cluster: &mut Cluster| {
             let report: Value = serde_json::from_str(&page(cluster, leader, "/v1/memory").await?)?;
             let pressure = &report["nodes"][cluster.nodes()[follower].name()]["pressure"];
-            ensure!(pressure == "high" || pressure == "critical", "{report}");
+            ensure!(pressure == "high", "{report}");
             expect(10023, publish(&client, key(0), Some(("Nats-Msg-Id", &rand::random::<u64>().to_string()))).await?)
         };
         cluster.until(TIMEOUT, "the leader heeds its follower", is_known).await?;
