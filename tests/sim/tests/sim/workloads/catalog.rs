@@ -303,15 +303,16 @@ impl Churn {
 
     async fn finish(&self) -> Result<()> {
         self.world.until_healthy(HEAL_MS).await?;
+        let settled = self.names.each_ref().map(|name| self.current(name));
         self.world
             .until(HEAL_MS, "the files of deleted streams are gone", || self.leftover().is_none())
             .await
             .with_context(|| format!("{:?}", self.leftover()))?;
         let client = Client::new(&self.world);
-        for name in &self.names {
+        for (name, settled) in self.names.iter().zip(settled) {
             for host in self.world.hosts() {
                 let connection = client.to(host).await.with_context(|| format!("n{host} accepts no connection"))?;
-                self.read_settled(&connection, name).await?;
+                self.read_settled(&connection, name, settled).await?;
                 self.read_content(&connection, name).await?;
                 self.read_consumer(&connection, name).await?;
             }
@@ -320,13 +321,15 @@ impl Churn {
         Ok(())
     }
 
-    /// No node is cut off any more, so each must answer, and a description counts too.
-    async fn read_settled(&self, connection: &Connection, name: &Name) -> Result<()> {
+    /// No node is cut off any more, so each must answer. A description counts too, while the name belongs to the
+    /// `settled` stream. A deletion whose client has timed out can still take effect, and nodes hear of it one by one.
+    async fn read_settled(&self, connection: &Connection, name: &Name, settled: Option<StreamId>) -> Result<()> {
         for _ in 0..10 {
             let sent = self.tick();
             let info = self.ask(connection, name, "STREAM.INFO", "", &Value::Null).await.unwrap_or_default();
             let tag = tag_in(&info["config"]);
-            name.ops.lock().extend(tag.map(|tag| self.answered(Action::Has(tag), sent)));
+            let counted = tag.filter(|_| self.current(name) == settled);
+            name.ops.lock().extend(counted.map(|tag| self.answered(Action::Has(tag), sent)));
             if tag.is_some() || error_code(&info) == Some(NO_STREAM) {
                 return Ok(());
             }
