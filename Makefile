@@ -246,7 +246,7 @@ fix: ## format and apply what clippy can fix
 generate: ## write the CRDs from their types, docs/reference, and what is new in the interface snapshot
 	@tests/tools/install nats
 	@$(CARGO) build --workspace --bins --locked -q
-	@$(TARGET_DIR)/debug/crdgen
+	@$(TARGET_DIR)/debug/crdgen "$(CURDIR)"
 	@PATH="$(TOOLS_PATH):$$PATH" HEADWATER_BIN=$(TARGET_DIR)/debug/headwater tests/release/surface/generate
 
 tools: ## install everything that the tests run against
