@@ -85,6 +85,13 @@ impl StreamStore {
         self.frames.rotate_left(later);
     }
 
+    /// Whether [`warm`](Self::warm) may have more to do.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_cold_blocks(&self) -> bool {
+        self.has_cold_blocks
+    }
+
     /// The cold block whose range has this sequence.
     pub(super) fn cold_block(&self, seq: StreamSeq) -> Option<&Block> {
         let listed = self.has_cold_blocks.then(|| self.closed.find(seq))??;

@@ -116,7 +116,6 @@ impl StreamStore {
         let background = (!own && want == FlushWant::Checkpoint) || self.has_recall();
         Some(FlushJob {
             is_uncached: may_bypass_cache && self.dirty_bytes >= UNCACHED_BYTES_MIN as u64,
-            writes_back_sideloads: may_bypass_cache && !self.sideloading.is_synced_by_wal,
             stream: self.stream,
             blocks_dir: self.blocks_dir.clone(),
             stream_dir: self.dir.clone(),
@@ -152,7 +151,11 @@ impl StreamStore {
         }
         let (old, is_replayed) = (self.blocks.len() - new, self.options.log == StoreLog::Own);
         // An R1 stream gets its first block when it is created, and its recovery starts from that.
-        if old == 0 && (is_replayed || self.ack_need != Need::Stored) {
+        if old == 0 && is_replayed {
+            return None;
+        }
+        // A deferral takes a file permit until the store syncs, which slow streams do rarely.
+        if old == 0 && self.ack_need != Need::Stored && resources.files.are_permits_scarce() {
             return None;
         }
         // After a crash, an R1 stream holds all frames beyond its checkpoint in memory, and each roll adds a block.

@@ -204,8 +204,6 @@ pub struct FlushJob {
     pub(crate) background: bool,
     /// The extents may bypass the page cache, because no caller waits for them or is expected to read them soon.
     pub(crate) is_uncached: bool,
-    /// It starts the writeback of sideloaded extents, which evicts those of their pages that the WAL has synced.
-    pub(crate) writes_back_sideloads: bool,
 }
 
 /// A sync mark to write. It records in an R1 stream's block how much of the block is synced; see `format.rs`.
@@ -237,7 +235,7 @@ impl FlushJob {
     /// Writes the extents through the page cache, because a caller waits for them or is about to read them.
     #[must_use]
     pub fn cached(mut self) -> Self {
-        (self.is_uncached, self.writes_back_sideloads) = (false, false);
+        self.is_uncached = false;
         self
     }
 
@@ -292,7 +290,8 @@ impl FlushJob {
             let (end, may_wait) = (extent.offset + len, !self.is_write_urgent);
             let is_sideloaded = extent.lease.map_or(Ok(false), |lease| lease.holds(end, may_wait));
             let written = if is_sideloaded.map_err(FlushError::Log)? {
-                Ok(!self.writes_back_sideloads)
+                // The WAL syncs these pages, and starting their writeback would evict those that are clean.
+                Ok(true)
             } else if self.is_uncached && is_indexed {
                 file.write_uncached_at(extent.offset, &slices)
             } else {

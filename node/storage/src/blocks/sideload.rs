@@ -45,8 +45,6 @@ pub(super) struct Sideloading {
     recall: Option<Recall>,
     pause: u64,
     resumes_at: u64,
-    /// The latest entries were appended with an fsync, so their pages are clean when they are applied.
-    pub(super) is_synced_by_wal: bool,
 }
 
 struct Run {
@@ -178,8 +176,15 @@ impl StreamStore {
         };
         let targets = entries.iter().map(&mut target_of).collect();
         self.sideloading.run = Some(run);
-        self.sideloading.is_synced_by_wal = need == Need::Synced;
         Sideloads(targets)
+    }
+
+    /// A batch that has only smaller entries need not be passed to [`sideload`](Self::sideload). Only that call lowers
+    /// this size.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sideload_bytes_min(&self) -> usize {
+        if self.sideloading.run.is_some() { 0 } else { (self.options.block_bytes_max / ENTRY_PART) as usize }
     }
 
     /// The run that these entries continue or start.
@@ -315,13 +320,15 @@ pub fn recall_beyond(wal: &Wal, dir: &Path, checkpoint: &Checkpoint) -> Result<(
 #[doc(hidden)]
 pub fn truncate_beyond(disk: &dyn Disk, wal: &Wal, dir: &Path, checkpoint: &Checkpoint) -> Result<(), FileError> {
     recall_beyond(wal, dir, checkpoint)?;
-    let Some(&BlockExtent { block, valid_bytes }) = checkpoint.blocks.last() else { return Ok(()) };
+    let last = checkpoint.blocks.last();
     let blocks_dir = dir.join("blocks");
     let truncate = || {
-        let is_later = |name: &str| parse_name(name).or_else(|| parse_temporary_name(name)) > Some(block);
+        let is_later =
+            |name: &str| parse_name(name).or_else(|| parse_temporary_name(name)) > last.map(|last| last.block);
         let mut later = disk.list(&blocks_dir)?.into_iter().filter(|entry| is_later(&entry.name));
         later.try_for_each(|entry| disk.remove(&blocks_dir.join(entry.name)))?;
         disk.sync_dir(&blocks_dir)?;
+        let Some(&BlockExtent { block, valid_bytes }) = last else { return Ok(()) };
         let file = disk.open(&path(&blocks_dir, block))?;
         if file.len()? > valid_bytes {
             file.set_len(valid_bytes)?;

@@ -57,6 +57,7 @@ struct Inner {
     ops: u64,
     bytes_read: u64,
     bytes_written: u64,
+    writebacks: u64,
     stop_at: Option<u64>,
     faults: BTreeMap<u64, Fault>,
     full: bool,
@@ -202,6 +203,13 @@ impl SimDisk {
     #[must_use]
     pub fn bytes_written(&self) -> u64 {
         self.inner.lock().bytes_written
+    }
+
+    /// How often writeback was started.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn writebacks(&self) -> u64 {
+        self.inner.lock().writebacks
     }
 
     /// Lets `count` more operations pass; the next one is cut short and everything after it fails, as if the
@@ -673,6 +681,10 @@ impl DiskFile for SimFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.disk.inner.lock().inode(self.inode, self.epoch)?.content.len() as u64)
+    }
+
+    fn begin_writeback(&self, _offset: u64, _len: u64) {
+        self.disk.inner.lock().writebacks += 1;
     }
 
     fn name_count(&self) -> io::Result<u64> {

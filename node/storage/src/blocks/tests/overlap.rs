@@ -91,6 +91,22 @@ fn the_first_message_of_a_replicated_stream_waits_for_no_fsync() {
 }
 
 #[test]
+fn async_flush_creates_the_first_block_without_an_fsync_unless_descriptors_are_scarce() {
+    for (taken_permits, is_deferred) in [(0, true), (20, false)] {
+        let disk = SimDisk::new();
+        let (mut store, ..) = open(&disk, options(StoreLog::Wal)).unwrap();
+        allow(&mut store, FormatLevel::FOUR);
+        store.set_ack_need(Need::Applied);
+        let _taken: Vec<_> = (0..taken_permits).map(|_| store.reader.resources.files.permit().unwrap()).collect();
+        store.push(index(1), messages(1, 1, 1, LEN));
+        let job = store.take_job(FlushWant::Write, None).unwrap();
+        assert_eq!(job.overlaps, is_deferred);
+        finish(&mut store, &disk, job);
+        assert_eq!(temporary_files(&disk).len(), usize::from(is_deferred));
+    }
+}
+
+#[test]
 fn below_level_four_a_roll_waits_for_the_sync_and_uses_no_temporary_name() {
     let (disk, mut store, job) = syncing(StoreLog::Own, FormatLevel::STREAM_FEATURES);
     assert!(append(&mut store, &disk));

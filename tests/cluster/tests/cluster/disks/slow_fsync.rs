@@ -11,13 +11,14 @@ const MESSAGE_BYTES: usize = 1_000_000;
 /// More than one block holds.
 const MESSAGES: u64 = 72;
 
-/// Both streams acknowledge only what is written to a block. The third needs the fsync, and must not hold them up.
+/// Two streams acknowledge only what is written to a block, and one with async flush gets more than it may keep in
+/// memory. The fourth needs the fsync, and must not hold them up.
 #[test]
 fn streams_fill_a_block_while_fsync_hangs_and_a_kill_loses_nothing() {
     run(async |cluster| {
-        let streams = [("ONE", 1), ("THREE", 3)];
+        let streams = [("ONE", 1), ("THREE", 3), ("ASYNC", 3)];
         for (name, replicas) in streams {
-            let durable = Durable { mode: Mode::Interval, async_flush: false, replicas };
+            let durable = Durable { mode: Mode::Interval, async_flush: name == "ASYNC", replicas };
             let mut config = Cluster::durable_config(name, durable);
             config.metadata.insert("headwater.sync_interval".into(), "2m".into());
             cluster.create_stream(config).await?;
@@ -25,7 +26,7 @@ fn streams_fill_a_block_while_fsync_hangs_and_a_kill_loses_nothing() {
         let durable = Durable { mode: Mode::Always, async_flush: false, replicas: 3 };
         cluster.create_stream(Cluster::durable_config("STRICT", durable)).await?;
         let home = cluster.leader_of("ONE").await?;
-        for name in ["THREE", "STRICT"] {
+        for name in ["THREE", "ASYNC", "STRICT"] {
             cluster.wait_replicas(name).await?;
         }
         cluster.lead("STRICT", home).await?;
@@ -48,7 +49,9 @@ fn streams_fill_a_block_while_fsync_hangs_and_a_kill_loses_nothing() {
             cluster.set_faults(node, "sync streams/ hang\nsyncdir streams/ hang\n")?;
         }
         let _unanswered = context.publish("STRICT.x", "waits".into()).await?;
-        publish("THREE", 1).await?;
+        for name in ["THREE", "ASYNC"] {
+            publish(name, 1).await?;
+        }
         for (name, _) in streams {
             for seq in 2..=MESSAGES {
                 publish(name, seq).await?;

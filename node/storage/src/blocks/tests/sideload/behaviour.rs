@@ -94,18 +94,29 @@ fn an_fsynced_append_is_sideloaded_only_with_enough_in_flight() {
 }
 
 #[test]
-fn sideloaded_frames_stay_in_the_page_cache_if_they_are_synced_or_the_stream_is_read() {
-    let (written, synced) = (wal::Need::Written, wal::Need::Synced);
-    for (need, is_read, may_evict) in [(written, false, true), (written, true, false), (synced, false, false)] {
-        let mut node = busy();
-        node.append_to(GROUP, 2, need);
+fn a_flush_starts_no_writeback_that_would_evict_sideloaded_frames() {
+    for (other_sideloaders, is_sideloaded) in [(0, true), (8, false)] {
+        let mut node = Node::new();
+        let _permits: Vec<_> = (0..other_sideloaders).map(|_| node.wal.sideloader().unwrap()).collect();
+        node.store.options.block_bytes_max = 256 << 10;
+        node.publish(10);
+        node.append_to(GROUP, 100, wal::Need::Written);
         node.wal.drive();
         node.apply(u64::MAX);
-        node.store.cached_bytes.set(is_read.into());
-        let job = node.store.take_job(FlushWant::Write, None).unwrap();
-        assert_eq!(job.writes_back_sideloads, may_evict, "{need:?}, read: {is_read}");
-        assert!(!job.cached().writes_back_sideloads);
+        let before = node.disk.writebacks();
+        node.flush(FlushWant::Write);
+        assert_eq!((node.sideloaded() > 0, node.disk.writebacks() == before), (is_sideloaded, is_sideloaded));
     }
+}
+
+#[test]
+fn the_store_needs_to_see_small_entries_only_during_a_run() {
+    let mut node = Node::new();
+    assert!(node.store.sideload_bytes_min() > 0);
+    node.publish(5);
+    assert_eq!(node.store.sideload_bytes_min(), 0);
+    node.store.stop_sideloading();
+    assert!(node.store.sideload_bytes_min() > 0);
 }
 
 #[test]
@@ -200,6 +211,18 @@ fn a_full_disk_stops_the_store_but_not_the_wal() {
     node.disk.set_full(false);
     node.store = Node::open_store(&node.disk, &node.wal).unwrap();
     node.check();
+}
+
+#[test]
+fn truncating_beyond_a_checkpoint_without_blocks_removes_the_first_one() {
+    let mut node = Node::new();
+    node.flush(FlushWant::Checkpoint);
+    node.store.set_ack_need(Need::Applied);
+    node.publish(5);
+    let blocks = |disk: &SimDisk| disk.list(&dir().join("blocks")).unwrap().len();
+    assert_eq!(blocks(&node.disk), 1);
+    truncate_beyond(&node.disk, &node.wal, &dir(), &Checkpoint::load(&node.disk, &dir()).unwrap().unwrap()).unwrap();
+    assert_eq!(blocks(&node.disk), 0);
 }
 
 #[test]
