@@ -277,6 +277,8 @@ impl RaftGroup {
             let members = (*m.membership_config.log_id(), *m.committed_membership_config.log_id());
             (m.vote, m.state, m.current_leader, members)
         });
+        // These repeat a part of the full metrics, and would be compared and copied several times for each entry.
+        raft.data_metrics().freeze();
         let (incoming, net) = (Incoming::new(staging, own_files), Arc::new(net));
         receiver.add(
             group,
@@ -373,7 +375,7 @@ impl RaftGroup {
 
     /// Makes this leader tell its followers of commits at once, for as long as they may serve reads.
     pub fn expect_follower_reads(&self, time: Duration) {
-        *self.shared.followers_read_until.lock() = Some(tokio::time::Instant::now() + time);
+        self.shared.follower_reads.expect(time);
     }
 
     /// Whether keepalives stand in for the group's heartbeats, because it is idle.

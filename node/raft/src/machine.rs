@@ -98,7 +98,7 @@ pub trait Replica: Send + Sync + 'static {
     /// can find this after the voters crashed in a weak sync mode (`interval` or `noWait`), which acknowledges entries
     /// before they are fsynced.
     fn diverged(&self) {}
-    /// Called about ten times a second, except while the group sleeps because it is idle.
+    /// Called at least once in each heartbeat interval, except while the group sleeps because it is idle.
     fn note_awake(&self) {}
     /// Applies backpressure: resolves when the replica can take more entries. `None` if it can already.
     fn room(&self) -> Option<BoxFuture<'_, ()>>;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use openraft::rt::watch::{Watch as _, WatchSender as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -15,6 +16,28 @@ use super::sleep_state::Sleep;
 use super::timing::{ELECTION_TIMER_AFTER, UNFIT_ELECTION_TIMER_AFTER};
 use super::transfer::Failures;
 use super::types::{GroupKind, Members, StoredMembership, from_stored};
+use super::watch::{self, Watch};
+
+/// At a leader: until when its followers may be serving reads.
+pub(super) struct FollowerReads(watch::Sender<Option<Instant>>);
+
+impl Default for FollowerReads {
+    fn default() -> Self {
+        Self(Watch::channel(None).0)
+    }
+}
+
+impl FollowerReads {
+    pub(super) fn expect(&self, time: Duration) {
+        let now = Instant::now();
+        // Watchers are woken only when reads begin.
+        self.0.send_if_modified(|until| until.replace(now + time).is_none_or(|until| until <= now));
+    }
+
+    pub(super) fn watch(&self) -> watch::Receiver<Option<Instant>> {
+        self.0.subscribe()
+    }
+}
 
 /// The state that a member keeps outside openraft, shared by its handle, its senders and the receiver. It is not
 /// persisted.
@@ -36,8 +59,7 @@ pub(super) struct MemberState {
     pub(super) vote_syncs: VoteSyncs,
     pub(super) floor: Floor,
     pub(super) failed_transfers: Failures,
-    /// At a leader: until when its followers may be serving reads.
-    pub(super) followers_read_until: Mutex<Option<Instant>>,
+    pub(super) follower_reads: FollowerReads,
     /// The last term in which this member has sent a leadership transfer.
     pub(super) transferred_term: AtomicU64,
     is_removed: AtomicBool,

@@ -130,12 +130,12 @@ impl Receiver {
         }
     }
 
-    /// Every member here that does not sleep, by its group.
-    pub(super) fn waking_members(&self) -> Vec<(GroupId, Member)> {
+    /// The members here that `is_due` selects and that do not sleep, by their groups.
+    pub(super) fn waking_members(&self, is_due: impl Fn(GroupId, GroupKind) -> bool) -> Vec<(GroupId, Member)> {
         let members = self.members.lock();
         members
             .iter()
-            .filter(|(_, member)| !member.shared.sleep.is_asleep())
+            .filter(|(group, member)| is_due(**group, member.kind) && !member.shared.sleep.is_asleep())
             .map(|(group, member)| (*group, member.clone()))
             .collect()
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::time::Duration;
 
 use headwater_core::ids::{NodeId, RaftNodeId, Term};
 use openraft::raft::AppendEntriesRequest;
@@ -9,6 +10,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::types::TypeConfig;
+
+/// A group sleeps when its log has not grown for this long.
+const IDLE: Duration = Duration::from_secs(3);
 
 const AWAKE: u8 = 0;
 const ASLEEP: u8 = 1;
@@ -65,6 +69,13 @@ impl Sleep {
 
     pub(super) fn is_urgent(&self) -> bool {
         self.is_urgent.load(Ordering::Relaxed)
+    }
+
+    /// Whether the log has ended at `log_end` for long enough to sleep. It counts from the first call with that end.
+    pub(super) fn is_idle(&self, log_end: Option<u64>) -> bool {
+        let (idle, now) = (&mut self.state.lock().idle, Instant::now());
+        idle.take_if(|(end, _)| *end != log_end);
+        now >= idle.get_or_insert((log_end, now + IDLE)).1
     }
 
     pub(super) fn contact(&self) -> Contact {

@@ -20,7 +20,7 @@ pub const ROUND_TRIP_MS: RangeInclusive<u64> = 200..=500;
 pub(super) const TURNS: u64 = 4;
 pub(super) const TURN_MS: u64 = 100;
 /// A stream's member enables its election timer when it has heard no leader for this long. That is one and a half
-/// default heartbeat intervals, so the timer is running well before an election may begin.
+/// default heartbeat intervals. `pace` notices it within another interval, which is before an election may begin.
 pub(super) const ELECTION_TIMER_AFTER: Duration = Duration::from_millis(TURNS * TURN_MS * 3 / 2);
 
 /// A member on a node that is unfit to lead campaigns only after this long without a leader. It may have the only log
@@ -95,6 +95,8 @@ mod tests {
             for round_trip in ROUND_TRIP_MS {
                 let t = Timing::with(kind, round_trip - ROUND_TRIP_MS.start());
                 assert!(t.lease < Timing::with(kind, 0).election_max);
+                let timer_on = ELECTION_TIMER_AFTER + Duration::from_millis(t.heartbeat_every);
+                assert!(kind == GroupKind::Meta || timer_on <= Duration::from_millis(t.election_min));
                 assert!(t.lease > 2 * round_trip + t.heartbeat_every);
                 // openraft's configuration check requires this.
                 assert!(t.heartbeat_timeout * 77 / 64 + t.heartbeat_min_interval < t.election_min);

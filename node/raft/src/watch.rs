@@ -6,7 +6,7 @@
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::task::{Poll, Waker, ready};
 
@@ -32,6 +32,7 @@ struct Shared<T> {
     wakes: WakeCount,
     /// Whether a new value counts as a change. Without it, all do.
     is_change: OnceLock<Mutex<Filter<T>>>,
+    is_frozen: AtomicBool,
 }
 
 type Filter<T> = Box<dyn FnMut(&T) -> bool + Send>;
@@ -73,6 +74,7 @@ impl watch::Watch for Watch {
             waiting: Mutex::default(),
             wakes: WakeCount::default(),
             is_change: OnceLock::new(),
+            is_frozen: AtomicBool::new(false),
         });
         let receiver = Receiver::new(&shared, 0);
         (Sender(shared), receiver)
@@ -92,6 +94,9 @@ impl<T: OptionalSend + OptionalSync> watch::WatchSender<Watch, T> for Sender<T> 
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
+        if self.0.is_frozen.load(SeqCst) {
+            return false;
+        }
         let mut value = self.0.value.write();
         if !modify(&mut value) {
             return false;
@@ -175,6 +180,11 @@ impl<T> Receiver<T> {
         Self { shared: Arc::clone(shared), id: shared.next_receiver.fetch_add(1, SeqCst), seen, registered: None }
     }
 
+    /// Discards all further values, which saves computing them for a channel that nobody reads.
+    pub(super) fn freeze(&self) {
+        self.shared.is_frozen.store(true, SeqCst);
+    }
+
     /// From now on, a new value wakes the channel's receivers only if its `key` differs. They always read the newest
     /// value. A channel keeps the first key that it is given.
     pub(super) fn wake_only_for<K: PartialEq + Send + 'static>(&self, key: impl Fn(&T) -> K + Send + 'static) {
@@ -232,6 +242,13 @@ mod tests {
             assert_eq!(receiver.changed().now_or_never().is_some(), is_change, "{value:?}");
             assert_eq!(*receiver.borrow_watched(), value);
         }
+    }
+
+    #[test]
+    fn a_frozen_channel_computes_no_values() {
+        let (sender, receiver) = Watch::channel(0);
+        receiver.freeze();
+        assert!(!sender.send_if_modified(|_| unreachable!("nobody reads the value")));
     }
 
     #[test]

@@ -27,8 +27,6 @@ use crate::sleep_state::{Follower, Pulse, Sleeper, SleepingLeader};
 use crate::timing::Timing;
 use crate::types::{GroupKind, TypeConfig, spawn};
 
-/// A group sleeps when its log has not grown for this long.
-const IDLE: Duration = Duration::from_secs(3);
 /// A group that has woken stays awake this long. After a session has failed, its peer gets no new one for as long.
 const AWAKE_MIN: Duration = Duration::from_secs(1);
 /// The most groups that one keepalive puts to sleep. The peer's answer waits for all of them.
@@ -220,13 +218,10 @@ fn has_woken(metrics: &RaftMetrics<TypeConfig>) -> bool {
 
 /// The heartbeat that puts a leader's followers to sleep, and their ids. `None` unless the group is idle, has applied
 /// its whole log and has no learner or joint membership, and every follower holds that log and has answered within the
-/// lease. Also tracks since when the group is idle.
+/// lease.
 fn last_heartbeat(member: &Member) -> Option<(AppendEntriesRequest<TypeConfig>, Vec<RaftNodeId>)> {
-    let (watch, now) = (member.raft.metrics(), Instant::now());
-    let metrics = watch.borrow_watched().clone();
-    let idle = &mut member.shared.sleep.state.lock().idle;
-    idle.take_if(|(end, _)| *end != metrics.last_log_index);
-    if now < idle.get_or_insert((metrics.last_log_index, now + IDLE)).1 || metrics.state != ServerState::Leader {
+    let metrics = member.raft.metrics().borrow_watched().clone();
+    if !member.shared.sleep.is_idle(metrics.last_log_index) || metrics.state != ServerState::Leader {
         return None;
     }
     let last = metrics.last_applied.filter(|id| Some(id.index()) == metrics.last_log_index)?;
