@@ -94,8 +94,10 @@ pub(crate) struct Driver {
     log_task_soon: Notify,
     waiters: Notify,
     ticks: Arc<Ticks>,
-    /// The replica has not requested the next tick, because its group sleeps and nothing is due.
-    is_idle: AtomicBool,
+    /// The replica has not requested the next tick, because nothing is due.
+    skips_ticks: AtomicBool,
+    /// Its group slept at the last tick.
+    was_asleep: AtomicBool,
     /// Held by the publisher that is next when the replica stops being full.
     pub(crate) next_publisher: tokio::sync::Mutex<()>,
     /// Why the catalog's configuration cannot be adopted on this node.
@@ -132,7 +134,8 @@ impl Driver {
             log_task_soon: Notify::new(),
             waiters: Notify::new(),
             ticks,
-            is_idle: AtomicBool::new(false),
+            skips_ticks: AtomicBool::new(false),
+            was_asleep: AtomicBool::new(false),
             next_publisher: tokio::sync::Mutex::default(),
             unreadable_config: Mutex::default(),
             adopting: Arc::default(),
@@ -143,10 +146,17 @@ impl Driver {
         driver
     }
 
-    /// The only way to change the machine.
+    /// Changes the machine, and includes the replica in the next tick.
     pub(crate) fn turn<T>(self: &Arc<Self>, handler: impl FnOnce(&mut Machine, &mut Effects) -> T) -> T {
+        self.turn_without_tick(|machine, fx| {
+            self.resume_ticks();
+            handler(machine, fx)
+        })
+    }
+
+    /// A turn whose handler pushes [`RequestTick`](crate::machine::Effect::RequestTick) if it leaves work for a tick.
+    fn turn_without_tick<T>(self: &Arc<Self>, handler: impl FnOnce(&mut Machine, &mut Effects) -> T) -> T {
         let (machine, fx) = &mut *self.machine.lock();
-        self.resume_ticks();
         let result = handler(machine, fx);
         self.perform(machine, fx);
         result

@@ -56,6 +56,7 @@ pub(crate) use self::log::{LOCAL_TERM, Log};
 pub(crate) use self::publish::{Capacity, PublishFacts};
 pub(crate) use self::settle::Shown;
 use self::slices::Slices;
+pub(crate) use self::sync_timer::TICK;
 use crate::ReplicaSpec;
 use crate::files::load::Loaded;
 use crate::files::snapshot::SnapshotMark;
@@ -78,6 +79,8 @@ pub(crate) struct Machine {
     weakest_mode: WeakestMode,
     health: Health,
     allows_direct: bool,
+    /// The last tick has not finished moving messages out of the in-memory indexes, or back in.
+    is_reindexing: bool,
     pub(crate) slices: Slices,
     pub(crate) reads: FollowerReads,
 }
@@ -152,6 +155,7 @@ impl Machine {
             health,
             cold_reads: ColdReads::default(),
             allows_direct: false,
+            is_reindexing: false,
             slices: Slices::default(),
             reads: FollowerReads::default(),
         }

@@ -15,6 +15,7 @@ impl Driver {
                 Effect::WakeLogSoon => self.log_task_soon.notify_one(),
                 Effect::WakeConsumers => self.consumers.wake(),
                 Effect::WakeWaiters => self.waiters.notify_waiters(),
+                Effect::RequestTick => self.resume_ticks(),
                 Effect::Ack(ack) => self.acks.send([ack]),
                 Effect::Acks(acks) => self.acks.send(acks),
                 Effect::BatchProgress(message, progress) => self.acks.send_batch_progress(&message, &progress),

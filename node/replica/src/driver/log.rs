@@ -51,6 +51,11 @@ impl LogDriver {
         matches!(self, Self::Raft(member) if member.group.lock().as_ref().is_some_and(RaftGroup::is_asleep))
     }
 
+    pub(super) fn leader_heard(&self) -> Option<Duration> {
+        let Self::Raft(member) = self else { return None };
+        member.group.lock().as_ref()?.leader_heard()
+    }
+
     pub(crate) fn state(&self) -> Option<GroupState> {
         self.group().map(|group| group.state())
     }
@@ -63,6 +68,11 @@ impl LogDriver {
 
 fn lease_ms() -> u64 {
     Timing::of(GroupKind::Stream).lease
+}
+
+/// Whether to hold proposals back for a quorum that has only just fallen silent. Raft would reject them.
+pub(super) fn delays_proposals(group: &RaftGroup) -> bool {
+    !group.has_raft_lease() && group.state().quorum_contact().delays_proposals(lease_ms())
 }
 
 impl Driver {
@@ -90,12 +100,6 @@ impl Driver {
             *member.lease.lock() = (term, until);
         }
         now < until && member.group.lock().as_ref().is_some_and(|group| !group.has_given_up_lease(term))
-    }
-
-    /// Whether to hold proposals back for a quorum that has only just fallen silent. Raft would reject them.
-    pub(super) fn delays_proposals(&self) -> bool {
-        !self.has_leader_lease()
-            && self.log.state().is_some_and(|state| state.quorum_contact().delays_proposals(lease_ms()))
     }
 
     pub(super) fn set_log_mode(&self, mode: Durability) {

@@ -20,7 +20,7 @@ use headwater_raft::{GroupKind, GroupParams, RaftGroup, Role, RoleState, StartEr
 use tokio::time::{Instant, sleep};
 
 use super::Driver;
-use super::log::Member;
+use super::log::{Member, delays_proposals};
 use super::state_machine::StateMachine;
 use crate::folders;
 
@@ -237,7 +237,7 @@ impl Driver {
 
     /// Proposes all sealed frames. False if the rest must wait for the quorum to answer again.
     async fn propose_sealed(self: &Arc<Self>, group: &RaftGroup) -> bool {
-        while !self.delays_proposals() {
+        while !delays_proposals(group) {
             let Some((term, ordinal, frame)) = self.turn(|machine, fx| machine.seal_for_raft(fx)) else { return true };
             let this = Arc::clone(self);
             let decided = move |verdict| this.turn(|machine, fx| machine.proposal_decided(term, ordinal, &verdict, fx));

@@ -52,7 +52,7 @@ impl headwater_raft::Replica for StateMachine {
     }
 
     fn apply(&self, at: LogPos, entry: Committed<'_>) -> Bytes {
-        let pause = self.0.turn(|machine, fx| self.0.apply(machine, at, entry, fx));
+        let pause = self.0.turn_without_tick(|machine, fx| self.0.apply(machine, at, entry, fx));
         if pause.is_some() {
             *self.1.lock() = pause;
         }
@@ -61,11 +61,15 @@ impl headwater_raft::Replica for StateMachine {
     }
 
     fn sideload(&self, entries: &[WalEntry], need: Need) -> Sideloads {
-        self.0.turn(|machine, _| machine.sideload(&self.0.env.wal, entries, need))
+        let bytes_min = self.0.status.sideload_bytes_min();
+        if entries.iter().all(|entry| entry.payload.len() < bytes_min) {
+            return Sideloads::default();
+        }
+        self.0.turn_without_tick(|machine, _| machine.sideload(&self.0.env.wal, entries, need))
     }
 
     fn note_awake(&self) {
-        self.0.resume_ticks();
+        self.0.note_awake();
     }
 
     fn finish_apply(&self) -> Option<BoxFuture<'_, ()>> {
@@ -74,7 +78,7 @@ impl headwater_raft::Replica for StateMachine {
     }
 
     fn applied_run(&self) {
-        self.0.turn(|machine, fx| {
+        self.0.turn_without_tick(|machine, fx| {
             self.0.poll_flush(machine, fx);
             machine.wake_consumers_with_work(fx);
         });

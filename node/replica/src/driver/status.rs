@@ -1,6 +1,6 @@
-//! A copy of the few facts that routing reads on every message, so that it needs no lock.
+//! A copy of the few facts that are read for every message, so that they need no lock.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 
 use headwater_core::ids::NodeId;
 
@@ -18,13 +18,14 @@ const NEVER_HAD_ONE: u64 = u64::MAX;
 pub(crate) struct Status {
     /// Copied from the machine after each handler, before its effects are performed.
     flags: AtomicU8,
+    sideload_bytes_min: AtomicUsize,
     leader: AtomicU64,
 }
 
 impl Status {
     pub(super) fn new(machine: &Machine) -> Self {
         let leader = if machine.flush().head().is_some() { NO_LEADER } else { NEVER_HAD_ONE };
-        Self { flags: AtomicU8::new(0), leader: AtomicU64::new(leader) }
+        Self { flags: AtomicU8::new(0), sideload_bytes_min: AtomicUsize::new(0), leader: AtomicU64::new(leader) }
     }
 
     pub(super) fn update(&self, machine: &Machine) {
@@ -37,6 +38,15 @@ impl Status {
         if self.flags.load(Ordering::Relaxed) != flags {
             self.flags.store(flags, Ordering::Release);
         }
+        let bytes_min = machine.store().sideload_bytes_min();
+        if self.sideload_bytes_min() != bytes_min {
+            self.sideload_bytes_min.store(bytes_min, Ordering::Release);
+        }
+    }
+
+    /// The store need not see an append that has only smaller entries.
+    pub(super) fn sideload_bytes_min(&self) -> usize {
+        self.sideload_bytes_min.load(Ordering::Acquire)
     }
 
     fn has(&self, flag: u8) -> bool {

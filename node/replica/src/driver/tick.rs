@@ -1,8 +1,10 @@
-//! The periodic work of a replica. It runs ten times a second, or about every two seconds while the replica is *idle*:
-//! nothing is due, and its group *sleeps*, which means that it has no traffic and exchanges no heartbeats.
+//! The periodic work of a replica. It runs ten times a second while something is due or changing. Otherwise a member of
+//! a Raft group gets a tick once a second, or about every two seconds while it is *idle*: its group *sleeps*, which
+//! means that it has no traffic and exchanges no heartbeats. A follower that only stores messages needs no more ticks.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use headwater_admin::RecoveryCause;
 use headwater_admin::wire::replay::PastRecovery;
@@ -10,26 +12,43 @@ use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Timestamp;
 use headwater_core::read_lease;
 use headwater_core::recovery::Phase;
+use headwater_raft::{LogState, QUORUM_SILENT_MS};
 use tokio::time::Instant;
 
 use super::Driver;
-use crate::machine::{FlushFacts, Machine};
+use crate::machine::{FlushFacts, Machine, TICK};
 use crate::recorder::Start;
+use crate::ticks::LATER_TICKS;
 
 /// Ticks are skipped only if nothing is due within this time, which exceeds the pause between an idle replica's ticks.
 const IDLE_NS: u64 = 3_000_000_000;
 
 impl Driver {
-    /// Makes an idle replica take part in the next tick. Every turn calls this.
+    /// Makes a replica that skips ticks take part in the next one.
     pub(crate) fn resume_ticks(&self) {
-        if self.is_idle.load(Relaxed) && self.is_idle.swap(false, Relaxed) {
+        if self.skips_ticks.load(Relaxed) && self.skips_ticks.swap(false, Relaxed) {
             self.ticks.request(self.spec.stream);
         }
     }
 
+    /// The group does not sleep, so the replica must not stay idle.
+    pub(super) fn note_awake(&self) {
+        if self.was_asleep.load(Relaxed) {
+            self.resume_ticks();
+        }
+    }
+
+    /// Whether the member lacks no committed entry, and will not find its leader silent before a later tick.
+    fn is_in_touch(&self, group: &LogState) -> bool {
+        let silence_max = Duration::from_millis(QUORUM_SILENT_MS).saturating_sub(TICK * LATER_TICKS as u32);
+        group.committed <= group.accepted
+            && (group.leader == Some(self.spec.raft_id) || self.log.leader_heard().is_some_and(|ago| ago < silence_max))
+    }
+
     pub(crate) fn tick(self: &Arc<Self>) {
-        self.is_idle.store(false, Relaxed);
+        self.skips_ticks.store(false, Relaxed);
         let is_asleep = self.log.is_asleep();
+        self.was_asleep.store(is_asleep, Relaxed);
         let (env, group, now) = (&self.env, self.log.log_state(), self.now());
         // Raft signals a new leader, but not that a known one has fallen silent or is back.
         if group.as_ref().is_some_and(|group| group.leader.map(|id| env.node_of(id)) != self.status.leader()) {
@@ -37,6 +56,7 @@ impl Driver {
         }
         let is_receiving = self.recovery.meter.lock().is_receiving();
         let is_stalled = group.as_ref().is_some_and(|group| self.stall.lock().observe(group));
+        let may_skip = is_asleep || group.as_ref().is_some_and(|group| self.is_in_touch(group));
         let (has_recovered, drained, has_losses) = self.turn(|machine, fx| {
             if is_receiving || (is_stalled && machine.health().phase.is_recovered()) {
                 machine.note_snapshot();
@@ -67,8 +87,11 @@ impl Driver {
             machine.tick_flush(facts, env.host.free_bytes(), fx);
             // An idle replica's membership is checked only rarely, so one with a change in progress stays busy.
             let is_awaited = drained.is_some() || self.verification.lock().is_valid();
-            if is_asleep && !is_awaited && machine.is_idle_until(now.plus_ns(IDLE_NS)) {
-                self.is_idle.store(true, Relaxed);
+            if may_skip && !is_awaited && machine.is_idle_until(now.plus_ns(IDLE_NS)) {
+                self.skips_ticks.store(true, Relaxed);
+                if !is_asleep {
+                    self.ticks.request_later(self.spec.stream);
+                }
             } else {
                 self.ticks.request(self.spec.stream);
             }

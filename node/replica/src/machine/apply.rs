@@ -46,8 +46,10 @@ impl Machine {
                 self.store.advance(at.index);
                 // A leader's term begins with a blank entry. If this member wrote it, it can start to lead.
                 fx.push(Effect::WakeLog);
+                fx.push(Effect::RequestTick);
             }
             Committed::Members(members) => {
+                fx.push(Effect::RequestTick);
                 self.members = members.clone();
                 self.state.members_changed(at, |replica| members.nodes.contains(&replica));
                 self.store.advance(at.index);
@@ -79,6 +81,9 @@ impl Machine {
         let frame = Frame::parse_trusted(bytes.clone())
             .map_err(|error| Failure::permanent(format!("entry {} does not parse: {error}", at.index)))?;
         let header = frame.header();
+        if !matches!(header.kind, FrameKind::Messages | FrameKind::Consumers) {
+            fx.push(Effect::RequestTick);
+        }
         let bytes_before = self.state.bytes();
         let Progress::Done(applied) = self.apply_to_state(at, &frame, budget, now)? else {
             self.slices.unfinished = Some((at, bytes.clone()));

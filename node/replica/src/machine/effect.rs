@@ -24,6 +24,8 @@ pub(crate) enum Effect {
     WakeConsumers,
     /// Wake callers that wait for capacity, a flush or an applied entry.
     WakeWaiters,
+    /// Include the replica in the next tick.
+    RequestTick,
     Ack(PendingAck),
     Acks(Vec<PendingAck>),
     /// Send flow control to the publisher of a fast-ingest batch.

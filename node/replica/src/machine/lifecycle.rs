@@ -95,6 +95,7 @@ impl Machine {
         if self.lifecycle.stop(failure) {
             tracing::error!(stream = self.spec.name, group = %self.spec.group, why, "replica stopped");
             self.health.phase.failed(why);
+            fx.push(Effect::RequestTick);
             self.abandon_everything(fx);
         }
     }

@@ -21,7 +21,7 @@ use super::{Effect, Effects, Leader, Machine};
 use crate::acks::{PendingAck, Recipient};
 use crate::{AckTo, PublishOutcome};
 
-/// Load outside the replica, sampled on each tick.
+/// Load outside the replica, sampled on each tick. A stream without traffic skips ticks.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Capacity {
     pub(crate) is_wal_stalled: bool,

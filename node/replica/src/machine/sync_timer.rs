@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The period of ticks. Without traffic the timer is checked only that often, so no shorter interval is promised.
-pub(super) const TICK: Duration = Duration::from_millis(100);
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 pub(super) struct SyncTimer {
     sync_started: Instant,

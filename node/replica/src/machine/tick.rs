@@ -78,6 +78,7 @@ impl Machine {
         self.health.phase.is_recovered()
             && self.health.integrity.corruption().is_none()
             && !self.health.has_unsaved_losses
+            && !self.is_reindexing
             && self.weakest_mode.lagging().is_none()
             && !self.flush.are_files_in_use()
             && self.leader.as_ref().is_none_or(|leader| {
@@ -105,21 +106,25 @@ impl Machine {
         if self.health.has_unsaved_losses && !self.lifecycle.has_ended() {
             fx.push(Effect::SaveLosses);
         }
-        self.cool_history();
+        self.is_reindexing = self.cool_history();
         self.store.release_idle();
         self.gate.shrink();
         fx.shrink();
     }
 
     /// Moves old messages out of the in-memory indexes, or the store's back in if the settings need that (ADR 66).
-    fn cool_history(&mut self) {
+    /// Returns whether work may be left.
+    fn cool_history(&mut self) -> bool {
         let Self { state, store, .. } = self;
         if state.needs_whole_index() {
-            return store.warm();
+            store.warm();
+            return store.has_cold_blocks();
         }
-        state.cool(store.coolable_end().unwrap_or_default(), &mut Budget::slice());
+        let mut budget = Budget::slice();
+        state.cool(store.coolable_end().unwrap_or_default(), &mut budget);
         if let Some(end) = state.cold_end() {
             store.cool(end, state);
         }
+        budget.is_spent()
     }
 }

@@ -58,15 +58,19 @@ impl Replicas {
 
     /// The replicas to [tick](Replica::tick) now. Must be called about ten times a second.
     pub fn begin_tick(&self) -> Vec<Replica> {
-        self.busy_or(self.ticks.begin())
+        self.matching(self.ticks.begin())
     }
 
     /// The open replicas that `is_due` selects, and all that are not idle. An idle one has a group that exchanges no
     /// heartbeats, has nothing due, and has not changed since its last tick.
     pub fn busy_or(&self, is_due: impl Fn(StreamId) -> bool) -> Vec<Replica> {
-        let (busy, slots) = (self.ticks.busy(), self.slots.lock());
-        let chosen = slots.by_stream.iter().filter(|(id, _)| is_due(**id) || busy.binary_search(id).is_ok());
-        chosen.filter_map(|(_, slot)| slot.replica.clone()).collect()
+        let busy = self.ticks.busy();
+        self.matching(|id| is_due(id) || busy.binary_search(&id).is_ok())
+    }
+
+    fn matching(&self, is_wanted: impl Fn(StreamId) -> bool) -> Vec<Replica> {
+        let slots = self.slots.lock();
+        slots.by_stream.iter().filter(|(id, _)| is_wanted(**id)).filter_map(|(_, slot)| slot.replica.clone()).collect()
     }
 
     /// Every stream that was reconciled and not closed, wherever it is placed.

@@ -22,6 +22,7 @@ mod removals;
 mod resize;
 mod sleep;
 mod slow_disks;
+mod slow_streams;
 mod steady_load;
 mod transfers;
 mod unreadable_config;

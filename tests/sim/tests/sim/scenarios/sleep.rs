@@ -1,6 +1,7 @@
 //! Faults in a sleeping Raft group: one that is idle and has stopped its own heartbeats.
 
 use anyhow::ensure;
+use headwater_core::read_lease::ReadFrom;
 
 use super::*;
 use crate::stream::{ALWAYS, set_max_age};
@@ -57,6 +58,25 @@ fn a_sleeping_group_keeps_its_leader_and_lease_and_takes_the_first_publish() {
             world.run_for(2000).await?;
         }
         ensure!(term() == before);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_read_at_a_follower_does_not_wake_its_group() {
+    each(3, [()], async |world, ()| {
+        let stream = sleeping(world).await?;
+        stream.publish_now("a", 16).await?;
+        until_asleep(&stream).await?;
+        world.run_for(1000).await?;
+        let host = (stream.leader()? + 1) % 3;
+        let (node, follower) = (world.node(host).expect("it runs"), stream.replica(host).expect("open"));
+        for _ in 0..50 {
+            node.process.enter(|| follower.read_from());
+            world.run_for(10).await?;
+            ensure!(stream.replicas().all(|(_, replica)| replica.is_asleep()));
+        }
+        ensure!(node.process.enter(|| follower.read_from()) == ReadFrom::Replica);
         Ok(())
     });
 }
