@@ -16,6 +16,14 @@ use crate::shard::LocalStreams;
 const POLL: Duration = Duration::from_millis(POLL_MS as u64);
 /// The pause before the groups that are still led here are tried again.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(1);
+/// From this delay of a peer's disk on, this node tests its own. The result is out before that peer counts as slow.
+const TEST_DISK_FROM_MS: u16 = 100;
+
+/// Whether this node's disk looks faster than a slow peer's. In a weak sync mode, that may only mean that nothing has
+/// waited for an fsync here. Nodes with similar delays do not test, so that they cannot keep each other at it.
+fn needs_disk_test(own: Condition, peer: Condition) -> bool {
+    peer.disk_delay_ms >= TEST_DISK_FROM_MS && own.disk_delay_ms <= peer.disk_delay_ms / 2
+}
 
 /// Keeps this node's [`Condition`] current, and acts on it.
 pub(crate) struct FitnessWatch {
@@ -43,12 +51,17 @@ impl FitnessWatch {
             tokio::time::sleep(POLL).await;
             let members = self.meta.current_nodes();
             let links = members.iter().filter(|node| liveness.is_two_way(**node)).count();
+            let outstanding = self.wal.outstanding();
             let own = Condition {
-                disk_delay_ms: delay.poll(self.wal.outstanding()),
+                disk_delay_ms: delay.poll(outstanding),
                 links: u16::try_from(links).unwrap_or(u16::MAX),
                 ..liveness.own()
             };
             let peers: Vec<_> = members.iter().filter_map(|node| liveness.condition_of(*node)).collect();
+            if outstanding[1].is_none() && peers.iter().any(|peer| needs_disk_test(own, *peer)) {
+                // The next polls time this fsync. If it fails, the WAL stops the node.
+                self.wal.sync_all(Box::new(drop));
+            }
             let fault = verdict.poll(own, &peers, members.len());
             liveness.set_own(Condition { is_unfit: fault.is_some(), ..own });
             self.nodes.set_fault(fault);

@@ -150,6 +150,10 @@ impl Node {
         output
     }
 
+    pub(crate) fn wal(&self) -> Option<Wal> {
+        self.io.wal()
+    }
+
     pub(crate) fn replica(&self, stream: StreamId) -> Option<Replica> {
         self.replicas.lock().get(&stream).cloned()
     }

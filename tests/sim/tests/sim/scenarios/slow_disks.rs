@@ -1,9 +1,9 @@
 //! Disks whose every fsync outlasts Raft's timeouts.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 use super::*;
-use crate::stream::ALWAYS;
+use crate::stream::{ALWAYS, INTERVAL};
 
 #[test]
 fn a_leader_is_elected_although_an_fsync_outlasts_the_election_timeout() {
@@ -30,6 +30,26 @@ fn a_leader_keeps_its_lease_while_publishes_wait_for_slow_disks() {
             world.run_for(50).await?;
             ensure!(stream.replica(leader).is_some_and(|replica| replica.has_leader_lease()), "reads wait");
         }
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        Ok(())
+    });
+}
+
+/// In `interval`, only checkpoints wait for an fsync, and each node takes its own at another time.
+#[test]
+fn a_leader_that_alone_waits_for_fsyncs_moves_only_if_other_disks_are_faster() {
+    each(3, pairs([1500, 3000], [true, false]), async |world, (sync_ms, is_shared)| {
+        let stream = loaded(world, INTERVAL, 3).await?;
+        let leader = stream.leader()?;
+        let slow = world.hosts().filter(|host| is_shared || *host == leader);
+        slow.for_each(|host| world.host(host).sync_ms = sync_ms);
+        let mut has_moved = false;
+        for _ in 0..150 {
+            world.node(leader).and_then(|node| node.wal()).context("no WAL")?.sync_all(Box::new(drop));
+            world.run_for(100).await?;
+            has_moved |= !stream.replica(leader).is_some_and(|replica| replica.leads());
+        }
+        ensure!(has_moved != is_shared, "has the leadership moved? {has_moved}");
         world.hosts().for_each(|host| world.host(host).sync_ms = 0);
         Ok(())
     });
