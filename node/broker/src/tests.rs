@@ -50,6 +50,10 @@ impl PeerHandler for Glue {
     fn is_behind(&self) -> bool {
         self.broker.is_behind()
     }
+    /// A slow machine must not make links give up waiting.
+    fn behind_wait_max(&self) -> Duration {
+        Duration::from_secs(60)
+    }
     fn on_bulk(&self, _: NodeId, _: BulkStream) {}
 }
 

@@ -25,8 +25,6 @@ use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Respons
 pub(super) const BULK_HEADER_BYTES_MAX: usize = 1 << 20;
 /// Frames handled before other tasks run. One read can hold 50,000.
 const TURN_FRAMES_MAX: usize = 2048;
-/// The longest wait for a handler that is behind, because Raft's heartbeats arrive on the same link.
-const BEHIND_WAIT_MAX: Duration = Duration::from_millis(250);
 const BEHIND_POLL: Duration = Duration::from_millis(1);
 
 /// The one answer to a request; dropping it answers with an error.
@@ -204,7 +202,7 @@ async fn serve_link(
 async fn end_turn(inner: &Inner, from: NodeId) {
     inner.handler.on_turn_end(from);
     if inner.handler.is_behind() {
-        let deadline = Instant::now() + BEHIND_WAIT_MAX;
+        let deadline = Instant::now() + inner.handler.behind_wait_max();
         while inner.handler.is_behind() && Instant::now() < deadline {
             sleep(BEHIND_POLL).await;
         }

@@ -115,6 +115,11 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn is_behind(&self) -> bool {
         false
     }
+    /// How long a link pauses for that at a time. It is short, because Raft's heartbeats arrive on the same link.
+    #[doc(hidden)]
+    fn behind_wait_max(&self) -> Duration {
+        Duration::from_millis(250)
+    }
     /// A peer opened a bulk connection.
     fn on_bulk(&self, from: NodeId, stream: BulkStream);
 }
