@@ -383,8 +383,11 @@ impl BlockIndex {
                 count: count as u32,
             });
         }
-        let mut subjects = Subjects::default();
-        for _ in 0..read.count()? {
+        // Long subjects can be as large as the block, and growing their buffer would copy them.
+        let (count, mut ahead) = (read.count()?, Reader::new(&body[read.offset()..]));
+        let text_len = (0..count).map(|_| ahead.bytes().map(<[u8]>::len)).sum::<Result<_, _>>()?;
+        let mut subjects = Subjects::with_capacity(count, text_len);
+        for _ in 0..count {
             subjects.push(read.bytes()?);
         }
         const RECORD: DecodeError = DecodeError::Unknown("block index: record");

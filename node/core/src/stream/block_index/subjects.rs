@@ -9,6 +9,10 @@ pub(in crate::stream) struct Subjects {
 }
 
 impl Subjects {
+    pub(in crate::stream) fn with_capacity(count: usize, text_len: usize) -> Self {
+        Self { text: Vec::with_capacity(text_len), ends: Vec::with_capacity(count) }
+    }
+
     pub(in crate::stream) fn len(&self) -> usize {
         self.ends.len()
     }
