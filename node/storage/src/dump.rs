@@ -132,6 +132,7 @@ enum Kind {
     Installed,
     Lock,
     WalMark,
+    WalOwner,
     /// A temporary file that was never renamed.
     Leftover,
 }
@@ -153,6 +154,7 @@ impl Kind {
             HARD_STATE_FILE => Some(Self::HardState),
             LOCK_FILE => Some(Self::Lock),
             crate::wal_volume::MARK_FILE => Some(Self::WalMark),
+            crate::wal_owner::FILE => Some(Self::WalOwner),
             FAILURE_NOTE_FILE => Some(Self::FailureNote),
             ARRIVALS_FILE => Some(Self::Arrivals),
             crate::recovery_file::FILE => Some(Self::Recoveries),
@@ -164,14 +166,14 @@ impl Kind {
             _ if name.ends_with(loss_file::SUFFIX) => Some(Self::Losses),
             _ if name.ends_with(".replica.tmp") || name.ends_with(".losses.tmp") => Some(Self::Leftover),
             "checkpoint.tmp" | "hard-state.tmp" | "arrived.tmp" | "erased.tmp" | "doubts.tmp" | "recoveries.tmp"
-            | "snapshot.new" | "wal-mark.tmp" => Some(Self::Leftover),
+            | "snapshot.new" | "wal-mark.tmp" | "owner.tmp" => Some(Self::Leftover),
             _ => None,
         }
     }
 
     /// Identifies a file by its first bytes, for when it was renamed.
     fn of_bytes(bytes: &[u8]) -> Option<Self> {
-        let kinds: [(&[u8], Self); 14] = [
+        let kinds: [(&[u8], Self); 15] = [
             (b"HWWALSEG", Self::Segment),
             (b"HWSBLOCK", Self::Block),
             (b"HWBI", Self::BlockIndex),
@@ -185,6 +187,7 @@ impl Kind {
             (b"headwater-arrived ", Self::Arrivals),
             (b"headwater-doubts ", Self::Doubts),
             (b"headwater-erased ", Self::Erased),
+            (b"headwater-wal-owner ", Self::WalOwner),
             (b"HWSM", Self::Mark),
         ];
         kinds.iter().find(|(magic, _)| bytes.starts_with(magic)).map(|(_, kind)| *kind)
@@ -353,6 +356,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::Arrivals => files::arrivals(path, &bytes, page),
         Kind::Erased => files::erased(path, &bytes, page),
         Kind::Doubts => files::doubts(path, &bytes, page),
+        Kind::WalOwner => files::wal_owner(path, &bytes, page),
         Kind::Mark => files::mark(&bytes, page),
         Kind::Spare => page.line("  a recycled segment; not read"),
         Kind::Link => page.line("  a block that holds the payloads of sideloaded entries; the WAL summary checks them"),

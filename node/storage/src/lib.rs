@@ -29,6 +29,8 @@ mod signed_json;
 mod tear;
 pub mod wal;
 #[doc(hidden)]
+pub mod wal_owner;
+#[doc(hidden)]
 pub mod wal_volume;
 
 pub use envelope::FileError;

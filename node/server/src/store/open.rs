@@ -25,6 +25,7 @@ use headwater_storage::failure_note::FailureNote;
 use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_store};
 use headwater_storage::identity::Identity;
 use headwater_storage::wal::{LastStop, Wal, WalError, WalFailure, WalOptions};
+use headwater_storage::wal_owner::{Owner, WalOwnerError};
 use headwater_storage::{layout, wal_volume};
 
 use super::Store;
@@ -189,6 +190,14 @@ pub(crate) fn open_store(
             .map_err(|error| anyhow!("{volume_shown}: {error}"))?,
         None => layout::wal_dir(&store),
     };
+    let owner = Owner { node_name: state.node_name.clone(), node_incarnation: state.node_incarnation };
+    let is_owner_recorded = match owner.check(&*disk, &wal_dir) {
+        Err(WalOwnerError::File(error @ FileError::Damaged { .. })) => {
+            tracing::warn!(%error, "the WAL's owner is unknown: it is assumed to be this store");
+            false
+        }
+        checked => checked.with_context(|| format!("--store-dir {shown}"))?,
+    };
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
     // The failure note is a file that tells the next start that the page cache cannot be trusted, although the
     // operating system has not rebooted.
@@ -251,6 +260,10 @@ pub(crate) fn open_store(
         // The WAL's threads must end before a repair moves its files.
         wal.shutdown()?;
         return Err(anyhow::Error::new(Corruption::EntriesLost(lost)).context(format!("--store-dir {shown}")));
+    }
+    if !is_owner_recorded {
+        let recorded = owner.record(&*disk, &wal_dir);
+        recorded.with_context(|| format!("--store-dir {shown}: the WAL's owner cannot be written"))?;
     }
     // After an unclean stop, the current OS boot and mount are recorded only once the WAL is recovered. If this start
     // crashes before this point, the next one still sees the old ids, and assumes a power loss if this one had to.

@@ -233,6 +233,15 @@ pub(super) fn doubts(path: &Path, bytes: &[u8], page: &mut Page) {
     }
 }
 
+pub(super) fn wal_owner(path: &Path, bytes: &[u8], page: &mut Page) {
+    match crate::wal_owner::Owner::decode(path, bytes) {
+        Ok(owner) => {
+            page.line(&format!("  the WAL of node {:?}, incarnation {}", owner.node_name, owner.node_incarnation))
+        }
+        Err(error) => page.damage(&chain(&error)),
+    }
+}
+
 /// The note that the WAL has failed.
 pub(super) fn failure_note(bytes: &[u8], page: &mut Page) {
     page.line(&match failure_note::noted(bytes) {

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use headwater_audit::Ledger;
 use headwater_cluster_tests::{Cluster, Load, LoadOptions};
 
-use crate::{RECOVERED, run_on};
+use crate::{RECOVERED, run, run_on};
 
 const VOLUME_BYTES: u64 = 1 << 30;
 
@@ -104,6 +104,32 @@ fn an_older_copy_of_the_store_does_not_start_beside_the_current_wal() {
         cluster.wipe(0)?;
         move_dir(&copy, &store)?;
         expect_refusal(cluster, 0, "the store is older than its WAL").await
+    });
+}
+
+#[test]
+fn a_node_does_not_start_with_the_wal_of_another_and_changes_neither() {
+    run(async |cluster| {
+        let ledger = Ledger::new();
+        cluster.create_stream(Cluster::stream_config("R3", 3)).await?;
+        let load = Load::start(cluster, "R3", &ledger, LoadOptions::on("R3").rate(20.0)).await?;
+        cluster.wait_replicas_under_load("R3").await?;
+        load.finish().await?;
+        let [first, second] = [0, 1].map(|node| cluster.nodes()[node].store().join("wal"));
+        let away = first.with_extension("away");
+        let swap =
+            || [(&first, &away), (&second, &first), (&away, &second)].iter().try_for_each(|(a, b)| move_dir(a, b));
+        (0..2).try_for_each(|node| cluster.stop(node))?;
+        swap()?;
+        for node in 0..2 {
+            expect_refusal(cluster, node, "is the WAL of another store, that of node").await?;
+        }
+        swap()?;
+        (0..2).try_for_each(|node| cluster.restart(node))?;
+        cluster.wait_all_recovered(RECOVERED).await?;
+        cluster.wait_replicas("R3").await?;
+        ensure!(entries(&cluster.nodes()[0].store(), "wal.corrupt-")?.is_empty());
+        cluster.audit_each_leader("R3", &ledger).await
     });
 }
 
