@@ -11,7 +11,7 @@
 //! header:     "headwater-liveness 1 " | boot epoch u64
 //! probe:      promise in ms u64 | condition
 //! answer:     epoch u64 | condition           The epoch changes with each withdrawal.
-//! condition:  disk delay in ms u16 | links u16 | is unfit u8
+//! condition:  disk delay in ms u16 | links u16 | is unfit u8 | disk test in ms u16
 //! ```
 
 mod probes;
@@ -31,7 +31,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::Instant;
 
 const HEADER: &[u8] = b"headwater-liveness 1 ";
-const MESSAGE_BYTES: usize = 13;
+const MESSAGE_BYTES: usize = 15;
+/// Stands for a disk that has not been tested.
+const UNTESTED: u16 = u16::MAX;
 /// A connection that has been silent for this long beyond a promise is closed. By default, the link to a dead peer has
 /// timed out by then, so that the peer does not seem to answer again.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -105,12 +107,15 @@ fn encode(number: u64, condition: Condition) -> [u8; MESSAGE_BYTES] {
     out.put_u16_le(condition.disk_delay_ms);
     out.put_u16_le(condition.links);
     out.put_u8(condition.is_unfit.into());
+    out.put_u16_le(condition.disk_test_ms.unwrap_or(UNTESTED));
     message
 }
 
 fn decode(message: &[u8; MESSAGE_BYTES]) -> (u64, Condition) {
     let mut r = &message[..];
-    (r.get_u64_le(), Condition { disk_delay_ms: r.get_u16_le(), links: r.get_u16_le(), is_unfit: r.get_u8() != 0 })
+    let (number, disk_delay_ms, links, is_unfit) = (r.get_u64_le(), r.get_u16_le(), r.get_u16_le(), r.get_u8() != 0);
+    let disk_test_ms = Some(r.get_u16_le()).filter(|ms| *ms != UNTESTED);
+    (number, Condition { disk_delay_ms, disk_test_ms, links, is_unfit })
 }
 
 #[cfg(test)]
@@ -119,9 +124,11 @@ mod tests {
 
     #[test]
     fn a_probe_matches_its_golden_bytes() {
-        let (condition, golden) =
-            (Condition { disk_delay_ms: 800, links: 2, is_unfit: true }, [0x90, 1, 0, 0, 0, 0, 0, 0, 0x20, 3, 2, 0, 1]);
-        assert_eq!((encode(400, condition), decode(&golden)), (golden, (400, condition)));
+        for (disk_test_ms, [low, high]) in [(Some(300), [0x2c, 1]), (None, [0xff, 0xff])] {
+            let condition = Condition { disk_delay_ms: 800, disk_test_ms, links: 2, is_unfit: true };
+            let golden = [0x90, 1, 0, 0, 0, 0, 0, 0, 0x20, 3, 2, 0, 1, low, high];
+            assert_eq!((encode(400, condition), decode(&golden)), (golden, (400, condition)));
+        }
         assert!(Liveness::is_header(b"headwater-liveness 1 \x07\0\0\0\0\0\0\0"));
     }
 }

@@ -184,11 +184,7 @@ impl Wal {
 
     /// Calls `done` once the record at `lsn` is written or synced, as `need` requires.
     fn complete_when(&self, mut state: parking_lot::MutexGuard<'_, state::State>, lsn: Lsn, need: Need, done: Done) {
-        let reached = match need {
-            Need::Memory | Need::Written => lsn <= state.written,
-            Need::Synced => lsn <= state.synced,
-        };
-        if reached {
+        if state.has_reached(lsn, need) {
             drop(state);
             return done(Ok(()));
         }
@@ -300,6 +296,18 @@ impl Wal {
             return done(Err(failure));
         }
         let lsn = state.enqueued;
+        self.complete_when(state, lsn, Need::Synced, done);
+    }
+
+    /// As [`sync_all`](Self::sync_all), but adds an empty record first, so that even an idle WAL needs an fsync.
+    #[doc(hidden)]
+    pub fn test_disk(&self, done: Done) {
+        let mut state = self.shared.state.lock();
+        if let Some(failure) = state.refusal() {
+            drop(state);
+            return done(Err(failure));
+        }
+        let lsn = state.enqueue(Head::plain(RecordType::Mark, GroupId::new(0)), Bytes::new());
         self.complete_when(state, lsn, Need::Synced, done);
     }
 

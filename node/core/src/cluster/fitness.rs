@@ -14,12 +14,19 @@ const HUNG_DISK_MS: u16 = 4_000;
 const WAIT_MS_MAX: u32 = 5_000;
 /// The delay is a moving average over about this many polls.
 const AVERAGED_POLLS: u32 = 20;
+/// From this delay of a peer's disk on, a node tests its own. A later result only delays that peer's verdict.
+const TEST_FROM_MS: u16 = 200;
+/// The pause between tests once there is a result, and how long that counts if no test follows.
+const TEST_PAUSE_MS: u64 = 500;
+const TEST_AGE_MAX_MS: u64 = 2_000;
 
 /// What a node reports of itself to its peers.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Condition {
     /// See [`DiskDelay`].
     pub disk_delay_ms: u16,
+    /// See [`DiskTest`]. `None` without a recent one.
+    pub disk_test_ms: Option<u16>,
     /// The other members of the cluster that it can exchange messages with in both directions.
     pub links: u16,
     /// Whether it has found itself unfit.
@@ -31,7 +38,7 @@ pub struct Condition {
 pub enum Fault {
     /// A peer reaches more nodes.
     MissingLinks,
-    /// Its WAL hangs, or is much slower than a peer's.
+    /// Its WAL hangs, or is much slower than a peer's has proved to be.
     SlowDisk,
     /// A peer reaches a majority of the cluster, and this node does not.
     CutOff,
@@ -42,7 +49,8 @@ impl Condition {
     ///
     /// Leadership cannot circle: a move either lowers a slow disk's delay, or gains links without raising that delay.
     pub fn fault_beside(self, peer: Self) -> Option<Fault> {
-        if self.disk_delay_ms >= SLOW_DISK_MS && peer.disk_delay_ms <= self.disk_delay_ms / SLOW_DISK_RATIO {
+        let is_faster = |test_ms: u16| test_ms.max(peer.disk_delay_ms) <= self.disk_delay_ms / SLOW_DISK_RATIO;
+        if self.disk_delay_ms >= SLOW_DISK_MS && peer.disk_test_ms.is_some_and(is_faster) {
             return Some(Fault::SlowDisk);
         }
         let is_no_slower = peer.disk_delay_ms < SLOW_DISK_MS || peer.disk_delay_ms <= self.disk_delay_ms;
@@ -81,6 +89,46 @@ impl DiskDelay {
     }
 }
 
+/// Decides when a node times an fsync of its WAL, to show a slow peer whether this disk is faster.
+///
+/// A low [`DiskDelay`] does not show that. An idle node waits for no fsync, and in a weak sync mode a busy one seldom
+/// does. A result takes two tests, because even a slow disk answers quickly now and then. They are timed by the clock,
+/// because counting late polls would make an overloaded node look fast.
+#[derive(Debug, Default)]
+pub struct DiskTest {
+    running_since_ms: Option<u64>,
+    last_ended_ms: u64,
+    /// How long the last two tests took, the older one first.
+    took_ms: [Option<u64>; 2],
+}
+
+impl DiskTest {
+    /// Takes whether the fsync is still outstanding. Returns the longest time of the last two tests and a running one.
+    pub fn poll(&mut self, now_ms: u64, is_running: bool) -> Option<u16> {
+        if let Some(since_ms) = self.running_since_ms.take_if(|_| !is_running) {
+            (self.last_ended_ms, self.took_ms) = (now_ms, [self.took_ms[1], Some(now_ms - since_ms)]);
+        }
+        let since_ms = self.running_since_ms.unwrap_or(now_ms);
+        if since_ms > self.last_ended_ms + TEST_AGE_MAX_MS {
+            self.took_ms = [None; 2];
+        }
+        u16::try_from(self.took_ms[0]?.max(self.took_ms[1]?).max(now_ms - since_ms)).ok()
+    }
+
+    /// Whether the caller must start a test now. Nodes with similar delays do not, so they cannot keep each other at it.
+    pub fn start(&mut self, now_ms: u64, own_delay_ms: u16, peers: &[Condition]) -> bool {
+        let is_slower = |peer: &Condition| {
+            peer.disk_delay_ms >= TEST_FROM_MS && own_delay_ms <= peer.disk_delay_ms / SLOW_DISK_RATIO
+        };
+        let is_paused = self.took_ms[0].is_some() && now_ms < self.last_ended_ms + TEST_PAUSE_MS;
+        let is_due = self.running_since_ms.is_none() && !is_paused && peers.iter().any(is_slower);
+        if is_due {
+            self.running_since_ms = Some(now_ms);
+        }
+        is_due
+    }
+}
+
 /// Whether this node is unfit. It changes only after the evidence has lasted, because nodes notice a change of their
 /// links, or of a shared disk, at different times.
 #[derive(Debug, Default)]
@@ -115,7 +163,7 @@ mod tests {
     use super::*;
 
     fn node(disk_delay_ms: u16, links: u16) -> Condition {
-        Condition { disk_delay_ms, links, is_unfit: false }
+        Condition { disk_delay_ms, disk_test_ms: Some(disk_delay_ms), links, is_unfit: false }
     }
 
     /// When a node beside a sound peer first becomes unfit, if its fsyncs take `sync_ms` each for `lasting_ms`.
@@ -133,6 +181,49 @@ mod tests {
         assert!(matches!(unfit_after_ms(1_100, u32::MAX), Some(..=5_000)));
         assert_eq!(unfit_after_ms(500, u32::MAX), None);
         assert_eq!(unfit_after_ms(1_400, 1_400), None);
+    }
+
+    /// Whether a node that always waits for fsyncs of `own_ms` becomes unfit beside an idle peer, whose fsyncs take
+    /// `peer_ms` and which is polled only every `peer_poll_ms`.
+    fn is_unfit_beside_idle_peer(own_ms: u64, peer_ms: u64, peer_poll_ms: u64) -> bool {
+        let (mut delay, mut verdict, mut test) = (DiskDelay::default(), Verdict::default(), DiskTest::default());
+        let (mut peer, mut test_end_ms) = (Condition { links: 2, ..Condition::default() }, 0);
+        (0..60_000).step_by(POLL_MS as usize).any(|now_ms| {
+            let own = node(delay.poll([None, Some(now_ms / own_ms)]), 2);
+            if now_ms % peer_poll_ms == 0 {
+                peer.disk_test_ms = test.poll(now_ms, now_ms < test_end_ms);
+                if test.start(now_ms, 0, &[own]) {
+                    test_end_ms = now_ms + peer_ms;
+                }
+            }
+            verdict.poll(own, &[peer], 3).is_some()
+        })
+    }
+
+    #[test]
+    fn a_peer_counts_as_faster_only_once_it_has_proved_it_however_late_that_is() {
+        for peer_poll_ms in [100, 300, 1_000, 2_000] {
+            for shared_ms in [1_100, 1_500, 3_000, 10_000, 100_000] {
+                assert!(!is_unfit_beside_idle_peer(shared_ms, shared_ms, peer_poll_ms), "{shared_ms} {peer_poll_ms}");
+            }
+            assert!(is_unfit_beside_idle_peer(100_000, 1, peer_poll_ms), "{peer_poll_ms}");
+        }
+        assert!(is_unfit_beside_idle_peer(1_500, 1, 100) && is_unfit_beside_idle_peer(100_000, 2_200, 100));
+    }
+
+    #[test]
+    fn a_disk_is_tested_twice_beside_a_much_slower_one_and_the_result_expires() {
+        let (mut test, slow) = (DiskTest::default(), [node(800, 2)]);
+        assert!(!test.start(0, 0, &[node(199, 2)]) && !test.start(0, 201, &slow));
+        assert!(test.start(0, 0, &slow) && !test.start(100, 0, &slow));
+        assert_eq!([test.poll(100, true), test.poll(100, false)], [None; 2], "one quick fsync proves nothing");
+        assert!(test.start(100, 0, &slow));
+        assert_eq!(test.poll(300, false), Some(200));
+        assert!(!test.start(700, 0, &slow) && test.start(800, 0, &slow));
+        assert_eq!([test.poll(900, true), test.poll(3_700, true)], [Some(200), Some(2_900)]);
+        assert_eq!([3_800, 5_800, 5_900].map(|now_ms| test.poll(now_ms, false)), [Some(3_000), Some(3_000), None]);
+        assert!(test.start(6_000, 0, &slow));
+        assert_eq!(test.poll(6_100, false), None);
     }
 
     #[test]

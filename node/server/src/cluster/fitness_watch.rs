@@ -2,11 +2,13 @@
 //! [`headwater_core::cluster::fitness`] decides that.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use headwater_core::cluster::fitness::{Condition, DiskDelay, Fault, POLL_MS, Verdict};
+use headwater_core::cluster::fitness::{Condition, DiskDelay, DiskTest, Fault, POLL_MS, Verdict};
 use headwater_core::ids::NodeId;
 use headwater_storage::wal::Wal;
+use tokio::time::Instant;
 
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
@@ -16,14 +18,6 @@ use crate::shard::LocalStreams;
 const POLL: Duration = Duration::from_millis(POLL_MS as u64);
 /// The pause before the groups that are still led here are tried again.
 const HANDOVER_PAUSE: Duration = Duration::from_secs(1);
-/// From this delay of a peer's disk on, this node tests its own. The result is out before that peer counts as slow.
-const TEST_DISK_FROM_MS: u16 = 100;
-
-/// Whether this node's disk looks faster than a slow peer's. In a weak sync mode, that may only mean that nothing has
-/// waited for an fsync here. Nodes with similar delays do not test, so that they cannot keep each other at it.
-fn needs_disk_test(own: Condition, peer: Condition) -> bool {
-    peer.disk_delay_ms >= TEST_DISK_FROM_MS && own.disk_delay_ms <= peer.disk_delay_ms / 2
-}
 
 /// Keeps this node's [`Condition`] current, and acts on it.
 pub(crate) struct FitnessWatch {
@@ -47,20 +41,24 @@ impl FitnessWatch {
 
     async fn measure(&self) {
         let (liveness, mut delay, mut verdict) = (self.nodes.liveness(), DiskDelay::default(), Verdict::default());
+        let (mut test, is_testing, began) = (DiskTest::default(), Arc::new(AtomicBool::new(false)), Instant::now());
         loop {
             tokio::time::sleep(POLL).await;
+            let now_ms = began.elapsed().as_millis() as u64;
             let members = self.meta.current_nodes();
             let links = members.iter().filter(|node| liveness.is_two_way(**node)).count();
-            let outstanding = self.wal.outstanding();
             let own = Condition {
-                disk_delay_ms: delay.poll(outstanding),
+                disk_delay_ms: delay.poll(self.wal.outstanding()),
+                disk_test_ms: test.poll(now_ms, is_testing.load(Ordering::Relaxed)),
                 links: u16::try_from(links).unwrap_or(u16::MAX),
                 ..liveness.own()
             };
             let peers: Vec<_> = members.iter().filter_map(|node| liveness.condition_of(*node)).collect();
-            if outstanding[1].is_none() && peers.iter().any(|peer| needs_disk_test(own, *peer)) {
-                // The next polls time this fsync. If it fails, the WAL stops the node.
-                self.wal.sync_all(Box::new(drop));
+            if test.start(now_ms, own.disk_delay_ms, &peers) {
+                is_testing.store(true, Ordering::Relaxed);
+                let is_testing = Arc::clone(&is_testing);
+                // A test that fails never ends, so that a failed WAL does not look fast.
+                self.wal.test_disk(Box::new(move |result| is_testing.store(result.is_err(), Ordering::Relaxed)));
             }
             let fault = verdict.poll(own, &peers, members.len());
             liveness.set_own(Condition { is_unfit: fault.is_some(), ..own });

@@ -64,7 +64,7 @@ impl Wal {
                 return done(Err(failure));
             }
             let newest = state.links.find(id).map(|tracked| tracked.newest).unwrap_or_default();
-            let is_reached = newest <= if need == Need::Synced { state.synced } else { state.written };
+            let is_reached = state.has_reached(newest, need);
             self.complete_when(state, newest, need, done);
             if !is_reached && self.shared.inline.load(Ordering::Relaxed) {
                 self.drive_write();

@@ -23,6 +23,7 @@ use hashbrown::HashMap;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, Term};
 use headwater_core::memory::{Charge, Pool};
 
+use super::Need;
 use super::erasure::Erasure;
 use super::failure::{Damage, WalFailure};
 use super::index::{GroupLog, Lsn, Place, Slot};
@@ -567,6 +568,10 @@ impl State {
     /// Whether an idle writer has a sync to state: of all records, or of the previous segment.
     pub(crate) fn needs_mark(&self) -> bool {
         self.active_synced > self.active_stated && (self.active_end == self.active_synced || self.active_stated == 0)
+    }
+
+    pub(super) fn has_reached(&self, lsn: Lsn, need: Need) -> bool {
+        lsn <= if need == Need::Synced { self.synced } else { self.written }
     }
 
     pub(crate) fn when_written(&mut self, lsn: Lsn, done: Done) {

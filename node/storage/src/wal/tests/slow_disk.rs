@@ -100,3 +100,14 @@ fn writes_bypass_the_page_cache_again_once_no_group_has_an_interval() {
     wal.drop_group(group(2)).unwrap();
     assert!(!is_cached(2));
 }
+
+#[test]
+fn a_disk_test_needs_an_fsync_although_the_wal_is_idle() {
+    let (wal, _) = open(&SimDisk::new());
+    let (done, results) = channel();
+    wal.test_disk(Box::new(move |result| done.send(result).unwrap()));
+    wal.drive_write();
+    assert!(results.try_recv().is_err());
+    wal.drive();
+    assert!(matches!(results.try_recv(), Ok(Ok(()))));
+}

@@ -116,7 +116,16 @@ impl IoThreads {
         let mut interval_end = self.world.now_ms() + SYNC_INTERVAL_MS;
         loop {
             let _written_or_idle = timeout(Duration::from_millis(200), self.wal_written.notified()).await;
-            self.wait_for_disk(self.sync_ms()).await;
+            let is_awaited = || self.wal().is_some_and(|wal| matches!(wal.outstanding(), [_, Some(_)]));
+            let until_awaited = async {
+                while !is_awaited() {
+                    self.wal_written.notified().await;
+                }
+            };
+            // A caller gains nothing from the time that passed before it began to wait.
+            let sync_ms = self.sync_ms();
+            let has_caller = timeout(Duration::from_millis(sync_ms), until_awaited).await.is_ok();
+            self.wait_for_disk(if has_caller { sync_ms } else { 0 }).await;
             let Some(wal) = self.wal() else { continue };
             wal.drive();
             if self.world.now_ms() >= interval_end {

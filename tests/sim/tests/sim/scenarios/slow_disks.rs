@@ -35,17 +35,25 @@ fn a_leader_keeps_its_lease_while_publishes_wait_for_slow_disks() {
     });
 }
 
-/// In `interval`, only checkpoints wait for an fsync, and each node takes its own at another time.
+/// In `interval`, only checkpoints wait for an fsync, and each node takes its own at another time. An idle node
+/// waits for none.
 #[test]
 fn a_leader_that_alone_waits_for_fsyncs_moves_only_if_other_disks_are_faster() {
-    each(3, pairs([1500, 3000], [true, false]), async |world, (sync_ms, is_shared)| {
-        let stream = loaded(world, INTERVAL, 3).await?;
+    let disks = [(1500, true), (1500, false), (3000, true), (3000, false)];
+    each(3, pairs(disks, [true, false]), async |world, ((sync_ms, is_shared), is_idle)| {
+        let stream = if is_idle {
+            Stream::create(world, config(INTERVAL), 0..3).await?
+        } else {
+            loaded(world, INTERVAL, 3).await?
+        };
+        world.until_healthy(RECOVERED_MS).await?;
+        world.run_for(5_000).await?;
         let leader = stream.leader()?;
         let slow = world.hosts().filter(|host| is_shared || *host == leader);
         slow.for_each(|host| world.host(host).sync_ms = sync_ms);
         let mut has_moved = false;
         for _ in 0..150 {
-            world.node(leader).and_then(|node| node.wal()).context("no WAL")?.sync_all(Box::new(drop));
+            world.node(leader).and_then(|node| node.wal()).context("no WAL")?.test_disk(Box::new(drop));
             world.run_for(100).await?;
             has_moved |= !stream.replica(leader).is_some_and(|replica| replica.leads());
         }
