@@ -19,15 +19,15 @@ use super::types::{GroupKind, Members, StoredMembership, from_stored};
 use super::watch::{self, Watch};
 
 /// At a leader: until when its followers may be serving reads.
-pub(super) struct FollowerReads(watch::Sender<Option<Instant>>);
+pub(super) struct ExpectedReads(watch::Sender<Option<Instant>>);
 
-impl Default for FollowerReads {
+impl Default for ExpectedReads {
     fn default() -> Self {
         Self(Watch::channel(None).0)
     }
 }
 
-impl FollowerReads {
+impl ExpectedReads {
     pub(super) fn expect(&self, time: Duration) {
         let now = Instant::now();
         // Watchers are woken only when reads begin.
@@ -59,7 +59,7 @@ pub(super) struct MemberState {
     pub(super) vote_syncs: VoteSyncs,
     pub(super) floor: Floor,
     pub(super) failed_transfers: Failures,
-    pub(super) follower_reads: FollowerReads,
+    pub(super) follower_reads: ExpectedReads,
     /// The last term in which this member has sent a leadership transfer.
     pub(super) transferred_term: AtomicU64,
     is_removed: AtomicBool,

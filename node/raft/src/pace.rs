@@ -73,7 +73,7 @@ fn visit(sleepers: &Sleepers, group: GroupId, member: &Member, turns_since_due: 
             // Never waits: a group whose queue is full has other messages on their way to its followers.
             let _stopped = poll_once(member.raft.trigger().heartbeat());
         }
-        return is_stream && sleep.is_idle(log_end);
+        return is_stream && sleep.observe_idle(log_end);
     }
     if turns_since_due == 1 && is_stream && sleep.is_awake() {
         sleepers.try_sleep(group, member);

@@ -72,7 +72,7 @@ impl Sleep {
     }
 
     /// Whether the log has ended at `log_end` for long enough to sleep. It counts from the first call with that end.
-    pub(super) fn is_idle(&self, log_end: Option<u64>) -> bool {
+    pub(super) fn observe_idle(&self, log_end: Option<u64>) -> bool {
         let (idle, now) = (&mut self.state.lock().idle, Instant::now());
         idle.take_if(|(end, _)| *end != log_end);
         now >= idle.get_or_insert((log_end, now + IDLE)).1

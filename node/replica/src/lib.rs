@@ -65,6 +65,8 @@ pub use handle::CarriedPulls;
 pub use handle::{Parked, Replica};
 pub use machine::{CommandError, Receipt, View};
 pub use set::{Replicas, ServeError};
+#[doc(hidden)]
+pub use ticks::TICK;
 
 /// Identifies a replica. It does not change while the replica is open.
 #[derive(Clone, Debug)]

@@ -56,7 +56,6 @@ pub(crate) use self::log::{LOCAL_TERM, Log};
 pub(crate) use self::publish::{Capacity, PublishFacts};
 pub(crate) use self::settle::Shown;
 use self::slices::Slices;
-pub(crate) use self::sync_timer::TICK;
 use crate::ReplicaSpec;
 use crate::files::load::Loaded;
 use crate::files::snapshot::SnapshotMark;

@@ -1,10 +1,13 @@
 //! Tracks when each replica needs its next tick, so that periodic work can skip those with nothing due.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use headwater_core::ids::StreamId;
 use parking_lot::Mutex;
 
+/// The period of ticks. Without traffic a sync interval is checked only that often, so no shorter one is promised.
+pub const TICK: Duration = Duration::from_millis(100);
 /// A replica that requests no tick still gets one in this many, which is enough for upkeep that is due every 2 s.
 const IDLE_TICKS: u64 = 21;
 /// A replica that requests a later tick gets one within this many.

@@ -221,7 +221,7 @@ fn has_woken(metrics: &RaftMetrics<TypeConfig>) -> bool {
 /// lease.
 fn last_heartbeat(member: &Member) -> Option<(AppendEntriesRequest<TypeConfig>, Vec<RaftNodeId>)> {
     let metrics = member.raft.metrics().borrow_watched().clone();
-    if !member.shared.sleep.is_idle(metrics.last_log_index) || metrics.state != ServerState::Leader {
+    if !member.shared.sleep.observe_idle(metrics.last_log_index) || metrics.state != ServerState::Leader {
         return None;
     }
     let last = metrics.last_applied.filter(|id| Some(id.index()) == metrics.last_log_index)?;

@@ -16,7 +16,8 @@ use headwater_raft::{LogState, QUORUM_SILENT_MS};
 use tokio::time::Instant;
 
 use super::Driver;
-use crate::machine::{FlushFacts, Machine, TICK};
+use crate::TICK;
+use crate::machine::{FlushFacts, Machine};
 use crate::recorder::Start;
 use crate::ticks::LATER_TICKS;
 

@@ -38,8 +38,9 @@ use headwater_storage::checkpoint::CheckpointImage;
 use headwater_storage::wal::{self, Sideloads, Wal, WalEntry};
 use tokio::time::Instant;
 
-use super::sync_timer::{SyncTimer, TICK};
+use super::sync_timer::SyncTimer;
 use super::{Effect, Effects, Log, Machine};
+use crate::TICK;
 use crate::files::snapshot::SnapshotMark;
 
 /// No job starts while this many results of [`FlushState::use_files`] are held, which bounds the flusher's queues

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The period of ticks. Without traffic the timer is checked only that often, so no shorter interval is promised.
-pub(crate) const TICK: Duration = Duration::from_millis(100);
+use crate::TICK;
 
 pub(super) struct SyncTimer {
     sync_started: Instant,

@@ -1,10 +1,10 @@
 //! The node's periodic work.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use headwater_core::cluster::admission::WalSynced;
-use headwater_replica::Replica;
+use headwater_replica::{Replica, TICK};
 use headwater_transport::NodeTransport;
 
 use super::wal_release::WalRelease;
@@ -15,7 +15,6 @@ use crate::runtime::{Shutdown, spawn};
 use crate::shard::LocalStreams;
 use crate::store::Store;
 
-const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
 const TICKS_PER_CHECKPOINT: u64 = 50;
 

@@ -56,7 +56,7 @@ pub(crate) enum StoreOrigin {
     Repaired,
 }
 
-/// What a new WAL grows to, and the floor of free space.
+/// What a new WAL grows to, which is eleven segments of 64 MiB, and the floor of free space.
 const WAL_VOLUME_BYTES_MIN: u64 = (704 << 20) + FLOOR_BYTES;
 
 /// Why the node may not discard its store.

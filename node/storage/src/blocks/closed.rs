@@ -336,9 +336,8 @@ impl ClosedBlocks {
     /// Without a valid index file, reads the block.
     fn read_index(&self, extent: BlockExtent) -> Result<LoadedIndex, FileError> {
         let (disk, dir, stream) = (&*self.reader.disk, &self.reader.blocks_dir, self.stream);
-        let stored = index::load_any(disk, dir, stream, extent.block);
-        let stored = stored.filter(|index| index.is_of(stream, extent.block.get(), extent.valid_bytes));
-        let (index, damage) = match stored.ok_or(()).or_else(|()| self.rebuild_index(extent)) {
+        let stored = index::load_of(disk, dir, stream, extent);
+        let (index, damage) = match stored.map_or_else(|| self.rebuild_index(extent), Ok) {
             Ok(index) => (index, None),
             Err(damage @ FileError::Damaged { .. }) => {
                 // Without the summary, the next open reads the block and finds which messages are lost.

@@ -32,7 +32,7 @@ impl StreamStore {
     #[doc(hidden)]
     #[must_use]
     pub fn coolable_end(&self) -> Option<StreamSeq> {
-        let newest = self.blocks.len().checked_sub(CLOSED_MIN + 1).map(|_| self.blocks.len() - 2 - HOT_CLOSED)?;
+        let newest = (self.blocks.len() > CLOSED_MIN).then(|| self.blocks.len() - 2 - HOT_CLOSED)?;
         let (_, last) =
             self.blocks.range(..=newest).rev().filter(|block| block.may_have_index).find_map(|b| b.messages)?;
         Some(last.next())

@@ -70,8 +70,7 @@ impl StreamStore {
         let (loading, mut charge) = (Loading::default(), self.reader.resources.budget.charge(Pool::ReadCache));
         let slot = Arc::clone(&loading);
         self.reader.resources.pool.submit(move || {
-            let index = index::load_any(&*disk, &dir, stream, extent.block);
-            let index = index.filter(|index| index.is_of(stream, extent.block.get(), extent.valid_bytes));
+            let index = index::load_of(&*disk, &dir, stream, extent);
             slot.get_or_init(|| {
                 let index = index?;
                 charge.set(index.heap_bytes());

@@ -14,15 +14,12 @@ use super::format::{HEADER_PAGE, INDEX_EXTENSION, check_header, index_path, pars
 use super::open::{frame_at, next_frame_after};
 use super::scrub::{check_block, read_frames};
 use crate::checkpoint::{BlockExtent, BlockNumber};
-use crate::disk::{Disk, read_exact_at, read_file};
+use crate::disk::{Disk, ignore_missing, read_exact_at, read_file};
 use crate::envelope::FileError;
 
 /// Removes a file. A missing file is not an error.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    match disk.remove(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    ignore_missing(disk.remove(path))
 }
 
 /// Writes an index. It is not synced, because a torn index fails its checksum and is then rebuilt.
@@ -125,14 +122,19 @@ pub(super) fn load_any(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, blo
     BlockIndex::decode(&bytes).ok().filter(|index| index.block() == (stream, block.get()))
 }
 
+/// As [`load_any`], if the index was built for this length of the block.
+pub(super) fn load_of(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
+    let index = load_any(disk, blocks_dir, stream, extent.block);
+    index.filter(|index| index.is_of(stream, extent.block.get(), extent.valid_bytes))
+}
+
 /// A block's index, if the block file exists, has a valid header and is as long as the checkpoint says. The block's
 /// frames are not verified.
 pub(super) fn load(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
-    let index = load_any(disk, blocks_dir, stream, extent.block)?;
+    let index = load_of(disk, blocks_dir, stream, extent)?;
     let file = disk.open_read(&path(blocks_dir, extent.block)).ok()?;
     let mut page = vec![0; HEADER_PAGE as usize];
     read_exact_at(file.as_ref(), 0, &mut page).ok()?;
     check_header(&page, stream, extent.block).ok()?;
-    let is_whole = file.len().ok()? >= extent.valid_bytes;
-    (is_whole && index.is_of(stream, extent.block.get(), extent.valid_bytes)).then_some(index)
+    (file.len().ok()? >= extent.valid_bytes).then_some(index)
 }
