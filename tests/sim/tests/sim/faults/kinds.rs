@@ -63,7 +63,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     always("disk-slow", 1, |nemesis, at| nemesis.world.host(at.host).sync_ms = random::pick(&[10, 40, 150, 1500])),
     maybe("disk-hung", 2, |nemesis, at| nemesis.world.node(at.host).map(|node| node.process.set_disk_hung(true))),
     maybe("wiped", 2, |nemesis, at| nemesis.damage.aim_at(at.host).wipe()),
-    maybe("block-bit-flipped", 3, |nemesis, at| nemesis.damage.aim_at(at.host).flip_block_bit(&at.stream)),
+    maybe("block-bit-flipped", 3, Nemesis::flip_block_bit),
     maybe("wal-bit-flipped", 3, |nemesis, at| nemesis.damage.aim_at(at.host).flip_wal_bit()),
     // Administrators
     always("step-down", 3, |nemesis, at| {
@@ -124,10 +124,26 @@ impl Nemesis {
         self.send(format!("STREAM.UPDATE.{}", config.name), json!(config));
     }
 
+    fn may_resize(&self, at: &Target, replicas: usize) -> bool {
+        at.stream.changes().replicas
+            && replicas >= self.world.settings.replicas_min.min(self.world.hosts().len())
+            && (replicas >= 3 || self.damage.allows_shrinking())
+    }
+
     fn resize(&mut self, at: Target) -> Option<()> {
         let replicas = random::pick(&[1, 1, 2, 3, 3, 5]).max(self.world.settings.replicas_min);
-        let replicas = replicas.min(self.world.hosts().len()) as i64;
-        let is_allowed = at.stream.changes().replicas && (replicas >= 3 || self.damage.allows_shrinking());
-        is_allowed.then(|| self.update(&at, |config| config.num_replicas = replicas))
+        let replicas = replicas.min(self.world.hosts().len());
+        self.may_resize(&at, replicas).then(|| self.update(&at, |config| config.num_replicas = replicas as i64))
+    }
+
+    /// Sometimes shrinks the stream to the corrupt replica, before the scrubber can find the corruption.
+    fn flip_block_bit(&mut self, at: Target) -> Option<()> {
+        self.damage.aim_at(at.host).flip_block_bit(&at.stream)?;
+        let would_stay = at.stream.leader().is_ok_and(|leader| leader == self.damage.victim());
+        if would_stay && self.may_resize(&at, 1) && random::one_in(2) {
+            self.world.journal.event("shrunk-while-corrupt", &at.stream.name);
+            self.update(&at, |config| config.num_replicas = 1);
+        }
+        Some(())
     }
 }

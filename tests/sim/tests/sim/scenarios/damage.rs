@@ -36,9 +36,10 @@ async fn fill(stream: &Arc<Stream>, messages: usize) -> Result<()> {
     stream.world.run_for(1000).await
 }
 
+/// Spares the first message, which every answer about the stream reads for its timestamp.
 fn corrupt_first_block(stream: &Stream, host: usize) {
     let block = store_path(&format!("streams/{}/blocks/0000000001.blk", stream.id));
-    stream.world.host(host).disk.flip_bit(&block, 4096 + 500, 0);
+    stream.world.host(host).disk.flip_bit(&block, 4096 + 5000, 0);
     stream.world.witness.on_corrupted(host, stream.id);
 }
 
@@ -56,6 +57,10 @@ fn a_stream_does_not_shrink_to_a_corrupt_replica() {
     each(5, [(3, 1), (3, 2), (2, 1), (5, 3)], async |world, (from, to)| {
         let stream = filled(world, from).await?;
         corrupt_first_block(&stream, stream.leader()?);
+        // The test shows nothing if any update finds the corruption.
+        stream.update(|config| config.max_msgs = 1000).await?;
+        world.run_for(2000).await?;
+        ensure!(stream.replicas().all(|(_, replica)| replica.corruption().is_none()), "another read has found it");
         stream.resize(to).await?;
         world.until_healthy(2 * REJOINED_MS).await?;
         check_first_blocks(&stream)
