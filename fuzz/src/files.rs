@@ -11,12 +11,13 @@ use headwater_storage::dump;
 use headwater_storage::hard_state::HardState;
 use headwater_storage::loss_file;
 use headwater_storage::replica_file::ReplicaFile;
+use headwater_storage::wal_owner::Owner;
 
 use crate::frame::sealed as sealed_frame;
 use crate::input::{Input, put_part};
 use crate::sample;
 
-const KINDS: usize = 6;
+const KINDS: usize = 7;
 
 fn originals() -> [Vec<u8>; KINDS] {
     let disk = sample::store();
@@ -25,7 +26,13 @@ fn originals() -> [Vec<u8>; KINDS] {
     let (meta, hard_state) = (sample::meta_checkpoint().encode(), sample::hard_state().encode());
     let arrived = FileEntry { name: "blocks/0000000001.blk".to_owned(), bytes: 7, identity: Some(9) };
     let arrivals = arrivals::encode(&[arrived]);
-    [checkpoint, meta, hard_state, sample::replica_file().encode(), losses, arrivals]
+    wal_owner().record(&disk, Path::new("/store")).expect("a simulated disk");
+    let owner = read_file(&disk, Path::new("/store/owner")).expect("it was just written");
+    [checkpoint, meta, hard_state, sample::replica_file().encode(), losses, arrivals, owner]
+}
+
+fn wal_owner() -> Owner {
+    Owner { node_name: "n1".to_owned(), node_incarnation: 77 }
 }
 
 /// A kind, whether to put in a right checksum, and the bytes.
@@ -56,7 +63,8 @@ fn sealed(kind: usize, bytes: &[u8]) -> Vec<u8> {
                 2 => b"headwater-hard-state 1 ",
                 3 => b"headwater-replica 1 ",
                 4 => b"headwater-losses 1 ",
-                _ => b"headwater-arrived 1 ",
+                5 => b"headwater-arrived 1 ",
+                _ => b"headwater-wal-owner 1 ",
             };
             signed(prefix, bytes.get(prefix.len() + 9..).unwrap_or_default())
         }
@@ -103,10 +111,16 @@ pub(crate) fn run(data: &[u8]) {
                 }
             }
         }
-        _ => {
+        5 => {
             if let Ok(found) = arrivals::decode(path, &bytes) {
                 assert_eq!(arrivals::decode(path, &arrivals::encode(&found)).ok(), Some(found));
             }
+        }
+        _ => {
+            let disk = SimDisk::new();
+            put(&disk, Path::new("/wal/owner"), &bytes);
+            let accepts = |node_incarnation| Owner { node_incarnation, ..wal_owner() }.check(&disk, Path::new("/wal"));
+            assert!(accepts(77).is_err() || accepts(78).is_err(), "a WAL has one owner");
         }
     }
 }

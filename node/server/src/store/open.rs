@@ -87,6 +87,13 @@ pub(crate) fn open_store(
     let volume_lock = volume.map(|volume| lock_dir(volume, &volume_shown)).transpose()?;
     let found = HardState::load(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the hard state cannot be read"))?;
+    let owner_of = |s: &HardState| Owner { node_name: s.node_name.clone(), node_incarnation: s.node_incarnation };
+    // Emptying or repairing the store would discard the other store's WAL.
+    if let Some(state) = &found
+        && let Err(error @ WalOwnerError::OtherStore { .. }) = owner_of(state).check(&*disk, &layout::wal_dir(&store))
+    {
+        return Err(anyhow::Error::new(error).context(format!("--store-dir {shown}")));
+    }
     let ban = found.as_ref().and_then(|s| s.refused.as_deref()).map(Ban::decode);
     let found = if ban == Some(Ban::Forgotten) {
         tracing::warn!(store = shown, "the node had left the cluster and was forgotten: its store is emptied");
@@ -190,7 +197,7 @@ pub(crate) fn open_store(
             .map_err(|error| anyhow!("{volume_shown}: {error}"))?,
         None => layout::wal_dir(&store),
     };
-    let owner = Owner { node_name: state.node_name.clone(), node_incarnation: state.node_incarnation };
+    let owner = owner_of(&state);
     let is_owner_recorded = match owner.check(&*disk, &wal_dir) {
         Err(WalOwnerError::File(error @ FileError::Damaged { .. })) => {
             tracing::warn!(%error, "the WAL's owner is unknown: it is assumed to be this store");

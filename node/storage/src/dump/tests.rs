@@ -253,6 +253,17 @@ wal/0000000002.spare (0 bytes)
 }
 
 #[test]
+fn the_owner_of_a_wal_is_shown_unless_it_is_corrupt() {
+    let (disk, path) = (store(), Path::new("/store/wal/owner"));
+    let owner = crate::wal_owner::Owner { node_name: "n1".into(), node_incarnation: 8 };
+    owner.record(&disk, Path::new("/store/wal")).unwrap();
+    assert!(text(&disk, "/store").contains("\n  the WAL of node \"n1\", incarnation 8\n"));
+    disk.flip_bit(path, 40, 0);
+    let Dump { text, is_damaged } = inspect(&disk, path).unwrap();
+    assert!(is_damaged && !text.contains("incarnation"), "{text}");
+}
+
+#[test]
 fn a_single_file_is_shown_as_in_its_directory() {
     let disk = store();
     catalog_checkpoint().publish(&disk, Path::new("/store/meta")).unwrap();

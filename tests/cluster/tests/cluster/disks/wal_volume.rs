@@ -1,5 +1,6 @@
 //! Nodes whose WAL is on a file system of its own.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,17 @@ fn entries(dir: &Path, prefix: &str) -> anyhow::Result<Vec<PathBuf>> {
 
 fn wal_of(cluster: &Cluster, node: usize) -> anyhow::Result<PathBuf> {
     entries(&cluster.nodes()[node].wal_volume(), "wal-")?.pop().context("the volume has no WAL")
+}
+
+fn contents(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
+    entries(dir, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
+}
+
+/// A second call undoes it.
+fn flip_last_byte(path: &Path) -> anyhow::Result<()> {
+    let bytes = fs::read(path)?;
+    let (last, before) = bytes.split_last().context("the file is empty")?;
+    Ok(fs::OpenOptions::new().write(true).open(path)?.write_all_at(&[!last], before.len() as u64)?)
 }
 
 fn move_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -121,15 +133,38 @@ fn a_node_does_not_start_with_the_wal_of_another_and_changes_neither() {
             || [(&first, &away), (&second, &first), (&away, &second)].iter().try_for_each(|(a, b)| move_dir(a, b));
         (0..2).try_for_each(|node| cluster.stop(node))?;
         swap()?;
-        for node in 0..2 {
+        // This alone would make the node set its WAL aside.
+        let checkpoint = cluster.nodes()[0].store().join("meta/checkpoint");
+        flip_last_byte(&checkpoint)?;
+        for (node, wal) in [&first, &second].into_iter().enumerate() {
+            let before = contents(wal)?;
             expect_refusal(cluster, node, "is the WAL of another store, that of node").await?;
+            ensure!(contents(wal)? == before, "node {node} has changed the other's WAL");
         }
+        flip_last_byte(&checkpoint)?;
         swap()?;
         (0..2).try_for_each(|node| cluster.restart(node))?;
         cluster.wait_all_recovered(RECOVERED).await?;
         cluster.wait_replicas("R3").await?;
-        ensure!(entries(&cluster.nodes()[0].store(), "wal.corrupt-")?.is_empty());
+        for node in cluster.nodes() {
+            ensure!(entries(&node.store(), "wal.corrupt-")?.is_empty());
+        }
         cluster.audit_each_leader("R3", &ledger).await
+    });
+}
+
+#[test]
+fn a_corrupt_record_of_the_wals_owner_is_replaced_with_a_warning() {
+    run(async |cluster| {
+        cluster.stop(0)?;
+        let path = cluster.nodes()[0].store().join("wal/owner");
+        let intact = fs::read(&path)?;
+        flip_last_byte(&path)?;
+        cluster.restart(0)?;
+        cluster.wait_all_recovered(RECOVERED).await?;
+        ensure!(cluster.nodes()[0].log_text().contains("the WAL's owner is unknown"));
+        ensure!(fs::read(&path)? == intact);
+        Ok(())
     });
 }
 
