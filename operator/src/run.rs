@@ -96,7 +96,6 @@ async fn lead(
     };
     info!(namespace, transitions = held.transitions(), "leading");
     metrics.leading(held.transitions());
-    definitions::follow(quick.clone()).await;
 
     let nodes = AdminClient::new(None).context("cannot build the client of the nodes' admin API")?;
     let context = Context::new(
@@ -112,6 +111,7 @@ async fn lead(
         Duration::from_secs(settings.resync_s),
     );
     let context = Arc::new(context.with_deadline(settings.reconcile_timeout_s.map(Duration::from_secs)));
+    // Whatever waits for the API server belongs in this race, so that the Lease is renewed meanwhile.
     let mut controllers = std::pin::pin!(controllers(Arc::clone(&context), stop.clone()));
     let lost = tokio::select! {
         ended = &mut controllers => {
@@ -139,6 +139,10 @@ async fn lead(
 }
 
 async fn controllers(context: Arc<Context>, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
+    tokio::select! {
+        () = definitions::follow(context.quick.clone()) => {}
+        () = until_stopped(stop.clone()) => return Ok(()),
+    }
     let streams = reconciler::controller::run(Arc::clone(&context), stop.clone());
     let access = Box::pin(access::controller::run(Arc::clone(&context), stop.clone()));
     let backups = Box::pin(backup::controller::run(Arc::clone(&context), stop.clone()));

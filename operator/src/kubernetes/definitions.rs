@@ -6,10 +6,11 @@ use std::time::Duration;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube_client::api::GetParams;
 use kube_client::core::Request;
-use kube_client::{Api, Client, Error, Resource};
+use kube_client::{Api, Client, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::warn;
 
@@ -58,13 +59,16 @@ pub(crate) async fn follow(client: Client) {
     });
 }
 
+async fn find_unknown_fields(client: &Client) -> anyhow::Result<Vec<String>> {
+    let request = Request::new(format!("/openapi/v3/apis/{GROUP}")).get(VERSION, &GetParams::default())?;
+    let served = client.request_text(request).await?;
+    // With little CPU this takes seconds, and the runtime's only thread has the Lease to renew.
+    spawn_blocking(move || Ok(unknown_fields(&serde_json::from_str(&served)?))).await?
+}
+
 async fn compare(client: &Client) -> bool {
-    let served = match Request::new(format!("/openapi/v3/apis/{GROUP}")).get(VERSION, &GetParams::default()) {
-        Ok(request) => client.request::<Value>(request).await,
-        Err(error) => Err(Error::BuildRequest(error)),
-    };
-    let unknown = match served {
-        Ok(served) => unknown_fields(&served),
+    let unknown = match find_unknown_fields(client).await {
+        Ok(unknown) => unknown,
         Err(error) => {
             warn!(%error, "cannot tell whether the installed CRDs are those of this operator");
             return false;

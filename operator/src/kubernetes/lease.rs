@@ -13,7 +13,7 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube_client::api::{Api, PostParams};
 use thiserror::Error;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 
 /// The three intervals of an election.
@@ -223,9 +223,11 @@ impl Held {
     /// Renews the Lease until it is lost, and returns why it was.
     pub(crate) async fn renew_until_lost(&mut self) -> Lost {
         let timing = self.elector.timing;
+        let mut started = self.renewed;
         loop {
-            sleep(timing.retry).await;
-            let started = Instant::now();
+            // A slow call, including the one that took the Lease, has used up its pause.
+            sleep_until(started + timing.retry).await;
+            started = Instant::now();
             let left = timing.renew_deadline.saturating_sub(started.duration_since(self.renewed));
             match timeout(left, self.renew()).await {
                 Ok(Ok(None)) => {

@@ -59,8 +59,10 @@ def other_operator(world: Any, config: Path, *flags: str, **env: str) -> Iterato
 
 
 @contextlib.contextmanager
-def relayed_operator(world: World, drops_lists: bool = False) -> Iterator[tuple[ApiRelay, Process]]:
-    relay = ApiRelay(api_port(world), drops_lists)
+def relayed_operator(
+    world: World, drops_lists: bool = False, trickles_schemas: bool = False
+) -> Iterator[tuple[ApiRelay, Process]]:
+    relay = ApiRelay(api_port(world), drops_lists, trickles_schemas)
     with serving(relay.handle) as port:
         config = kubeconfig(world, server=f"http://127.0.0.1:{port}")
         with other_operator(world, config, "--http=127.0.0.1:0", "--lease-namespace=default") as operator:
@@ -234,6 +236,20 @@ def an_operator_stops_before_its_caches_are_synced(world: World) -> None:
         expect(code == 0 and "controllers stopped" in log and "lease released" in log, f"exit code {code}")
 
 
+def an_operator_keeps_its_lease_while_it_reads_the_crds(world: World) -> None:
+    """an operator that waits for the schemas of its CRDs renews its Lease, and releases it on SIGTERM"""
+
+    def renewed() -> str:
+        return str(get("lease", "headwater-operator")["spec"]["renewTime"])
+
+    with relayed_operator(world, trickles_schemas=True) as (relay, operator):
+        wait_until(TIMEOUT, "it asks for the schemas", lambda: relay.is_trickling)
+        first = renewed()
+        wait_until(TIMEOUT, "the Lease is renewed", lambda: renewed() != first)
+        code = operator.stop()
+        expect(code == 0 and "lease released" in operator.tail(), f"exit code {code}")
+
+
 shard("durability")
 case(the_plugin_uses_a_proxy_where_kubectl_would)
 case(nodes_replicate_over_ipv6)
@@ -241,6 +257,7 @@ case(an_operator_of_one_namespace_leads)
 # These run before the other cases of their shards, which change the CRDs and RBAC.
 shard("kinds")
 case(an_operator_stops_before_its_caches_are_synced)
+case(an_operator_keeps_its_lease_while_it_reads_the_crds)
 case(an_eviction_spares_the_pods_successor)
 case(openshift_and_ipv6_are_detected)
 shard("security")

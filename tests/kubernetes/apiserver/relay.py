@@ -6,6 +6,7 @@ import socket
 import socketserver
 import ssl
 import threading
+import time
 from collections.abc import Callable, Iterator
 
 CHUNK = 1 << 16  # more than a TLS record, so no decrypted bytes stay behind unseen by select
@@ -44,9 +45,12 @@ def chunks(client: socket.socket, server: socket.socket) -> Iterator[tuple[socke
 class ApiRelay:
     """Takes plain HTTP from the operator, so that it can tell watches and evictions from other requests."""
 
-    def __init__(self, api_port: int, drops_lists: bool) -> None:
+    def __init__(self, api_port: int, drops_lists: bool, trickles_schemas: bool) -> None:
         self.api_port = api_port
         self.drops_lists = drops_lists
+        # Answers about OpenAPI schemas arrive one byte at a time, so that they neither end nor time out.
+        self.trickles_schemas = trickles_schemas
+        self.is_trickling = False
         self.dropped_lists: list[bytes] = []
         self.watches: set[socket.socket] = set()
         self.dropped: set[socket.socket] = set()
@@ -71,6 +75,13 @@ class ApiRelay:
                 if self.drops_lists and b"limit=500" in line:
                     self.dropped_lists.append(line)
                     continue
+                if self.trickles_schemas and line.startswith(b"GET /openapi/"):
+                    server.sendall(data)
+                    self.is_trickling = True
+                    for byte in server.recv(CHUNK):
+                        client.sendall(bytes([byte]))
+                        time.sleep(1)
+                    return
                 if line.startswith(b"GET ") and b"watch=true" in line:
                     self.watches.add(client)
                 elif line.startswith(b"POST ") and b"/eviction" in line:
