@@ -11,7 +11,7 @@ use headwater_storage::dump;
 use headwater_storage::hard_state::HardState;
 use headwater_storage::loss_file;
 use headwater_storage::replica_file::ReplicaFile;
-use headwater_storage::wal_owner::Owner;
+use headwater_storage::wal_owner::{Owner, WalOwnerError};
 
 use crate::frame::sealed as sealed_frame;
 use crate::input::{Input, put_part};
@@ -119,8 +119,17 @@ pub(crate) fn run(data: &[u8]) {
         _ => {
             let disk = SimDisk::new();
             put(&disk, Path::new("/wal/owner"), &bytes);
-            let accepts = |node_incarnation| Owner { node_incarnation, ..wal_owner() }.check(&disk, Path::new("/wal"));
-            assert!(accepts(77).is_err() || accepts(78).is_err(), "a WAL has one owner");
+            match wal_owner().check(&disk, Path::new("/wal")) {
+                Ok(is_recorded) => assert!(is_recorded, "a file that is there is never taken for a missing one"),
+                Err(WalOwnerError::OtherStore { owner, .. }) => {
+                    assert_eq!(
+                        owner.check(&disk, Path::new("/wal")).ok(),
+                        Some(true),
+                        "the store that it names opens it"
+                    );
+                }
+                Err(_) => {}
+            }
         }
     }
 }

@@ -66,7 +66,9 @@ pub enum WalVolumeError {
     },
 }
 
-fn dir(volume: &Path, incarnation: u64) -> PathBuf {
+/// The directory of a store's WAL, unchecked.
+#[must_use]
+pub fn dir(volume: &Path, incarnation: u64) -> PathBuf {
     volume.join(format!("{PREFIX}{incarnation}"))
 }
 

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -21,6 +22,7 @@ use headwater_core::ids::{LogIndex, NodeId};
 use headwater_core::recovery::{Doubts, Stop};
 use headwater_replica::log_check;
 use headwater_storage::FileError;
+use headwater_storage::disk::Disk;
 use headwater_storage::failure_note::FailureNote;
 use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_store};
 use headwater_storage::identity::Identity;
@@ -87,13 +89,9 @@ pub(crate) fn open_store(
     let volume_lock = volume.map(|volume| lock_dir(volume, &volume_shown)).transpose()?;
     let found = HardState::load(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the hard state cannot be read"))?;
-    let owner_of = |s: &HardState| Owner { node_name: s.node_name.clone(), node_incarnation: s.node_incarnation };
-    // Emptying or repairing the store would discard the other store's WAL.
-    if let Some(state) = &found
-        && let Err(error @ WalOwnerError::OtherStore { .. }) = owner_of(state).check(&*disk, &layout::wal_dir(&store))
-    {
-        return Err(anyhow::Error::new(error).context(format!("--store-dir {shown}")));
-    }
+    // This comes first, because emptying or repairing the store would discard another store's WAL.
+    let is_owner_recorded = found.as_ref().map_or(Ok(false), |state| check_wal_owner(&*disk, &store, volume, state));
+    let is_owner_recorded = is_owner_recorded.with_context(|| format!("--store-dir {shown}"))?;
     let ban = found.as_ref().and_then(|s| s.refused.as_deref()).map(Ban::decode);
     let found = if ban == Some(Ban::Forgotten) {
         tracing::warn!(store = shown, "the node had left the cluster and was forgotten: its store is emptied");
@@ -150,6 +148,8 @@ pub(crate) fn open_store(
         stop: found.as_ref().map_or(Stop { clean: true, same_boot_and_mount: false, log_failed: false }, stop_of),
         weak_since: found.as_ref().is_some_and(|s| s.weak_since.is_some()),
     });
+    // An emptied store gets a new incarnation.
+    let is_owner_recorded = is_owner_recorded && found.is_some();
     let was_member = found.as_ref().is_some_and(|s| s.cluster_id.is_some());
     let state = match found {
         Some(s) => {
@@ -196,14 +196,6 @@ pub(crate) fn open_store(
         Some(volume) => wal_volume::locate(&*disk, &store, volume, state.node_incarnation)
             .map_err(|error| anyhow!("{volume_shown}: {error}"))?,
         None => layout::wal_dir(&store),
-    };
-    let owner = owner_of(&state);
-    let is_owner_recorded = match owner.check(&*disk, &wal_dir) {
-        Err(WalOwnerError::File(error @ FileError::Damaged { .. })) => {
-            tracing::warn!(%error, "the WAL's owner is unknown: it is assumed to be this store");
-            false
-        }
-        checked => checked.with_context(|| format!("--store-dir {shown}"))?,
     };
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
     // The failure note is a file that tells the next start that the page cache cannot be trusted, although the
@@ -269,7 +261,7 @@ pub(crate) fn open_store(
         return Err(anyhow::Error::new(Corruption::EntriesLost(lost)).context(format!("--store-dir {shown}")));
     }
     if !is_owner_recorded {
-        let recorded = owner.record(&*disk, &wal_dir);
+        let recorded = owner_of(&state).record(&*disk, &wal_dir);
         recorded.with_context(|| format!("--store-dir {shown}: the WAL's owner cannot be written"))?;
     }
     // After an unclean stop, the current OS boot and mount are recorded only once the WAL is recovered. If this start
@@ -295,6 +287,29 @@ pub(crate) fn open_store(
         last_run,
         log_end: scan.end_of_records(),
     })
+}
+
+fn owner_of(state: &HardState) -> Owner {
+    Owner { node_name: state.node_name.clone(), node_incarnation: state.node_incarnation }
+}
+
+/// Fails if a WAL in the store, or under the store's name on its volume, belongs to another store. Returns whether the
+/// one in use names its owner.
+fn check_wal_owner(
+    disk: &dyn Disk,
+    store: &Path,
+    volume: Option<&Path>,
+    state: &HardState,
+) -> Result<bool, WalOwnerError> {
+    let check = |dir: PathBuf| match owner_of(state).check(disk, &dir) {
+        Err(WalOwnerError::File(error @ FileError::Damaged { .. })) => {
+            tracing::warn!(%error, "the WAL's owner is unknown: it is assumed to be this store");
+            Ok(false)
+        }
+        checked => checked,
+    };
+    let inside = check(layout::wal_dir(store))?;
+    volume.map_or(Ok(inside), |volume| check(wal_volume::dir(volume, state.node_incarnation)))
 }
 
 /// Records for the next start that writes which were not fsynced may be lost. A disk that fails this write too must be

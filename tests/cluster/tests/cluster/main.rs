@@ -7,6 +7,8 @@
 //! here too: the cases behind [`is_long`] and [`permutations`], and the tests that `.config/nextest.toml` leaves out,
 //! which are a few whole files and every test whose name ends in `_long`.
 
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use headwater_cluster_tests::is_long;
@@ -71,6 +73,14 @@ fn nobody_panicked(cluster: &headwater_cluster_tests::Cluster) -> anyhow::Result
 /// The first `short` of `all`, or all of them in the long form.
 fn permutations<T, const N: usize>(short: usize, all: [T; N]) -> impl Iterator<Item = T> {
     all.into_iter().take(if is_long() { N } else { short })
+}
+
+/// Corrupts a byte of a file. A second call undoes it.
+fn flip_bit(path: &Path, at: u64) -> anyhow::Result<()> {
+    let file = std::fs::File::options().read(true).write(true).open(path)?;
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, at)?;
+    Ok(file.write_all_at(&[byte[0] ^ 1], at)?)
 }
 
 async fn sleep(ms: u64) {

@@ -15,7 +15,7 @@ use headwater_audit::{Ledger, Verifier, Way};
 use headwater_cluster_tests::{Cluster, Load, LoadOptions, api, noise};
 use serde_json::json;
 
-use crate::{RECOVERED, run};
+use crate::{RECOVERED, flip_bit, run};
 
 /// Payload bytes of a message.
 const SIZE: usize = 512 << 10;
@@ -398,11 +398,7 @@ impl Damage {
         let at = if path.extension().is_some_and(|ext| ext == "wal") { 70 } else { file.metadata()?.len() / 2 };
         match self {
             Damage::Truncate => Ok(file.set_len(at)?),
-            Damage::Flip => {
-                let mut byte = [0];
-                file.read_exact_at(&mut byte, at)?;
-                Ok(file.write_all_at(&[byte[0] ^ 1], at)?)
-            }
+            Damage::Flip => flip_bit(path, at),
         }
     }
 }

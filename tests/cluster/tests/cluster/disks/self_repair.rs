@@ -10,7 +10,7 @@ use async_nats::jetstream::stream::{Config, StorageType};
 use headwater_audit::Ledger;
 use headwater_cluster_tests::{Cluster, Load, LoadOptions};
 
-use crate::{run, run_on};
+use crate::{flip_bit, run, run_on};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -21,11 +21,7 @@ fn first_segment(cluster: &Cluster, node: usize) -> anyhow::Result<PathBuf> {
 
 /// Flips a bit in the first record of a WAL segment, or in a checkpoint. A second call undoes it.
 fn flip(path: &Path) -> anyhow::Result<()> {
-    let at = if path.ends_with("checkpoint") { 70 } else { 4096 + 20 };
-    let file = fs::File::options().read(true).write(true).open(path)?;
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at)?;
-    Ok(file.write_all_at(&[byte[0] ^ 1], at)?)
+    flip_bit(path, if path.ends_with("checkpoint") { 70 } else { 4096 + 20 })
 }
 
 /// How many copies of a part of the store have been set aside.

@@ -10,7 +10,7 @@ use anyhow::{Context as _, ensure};
 use headwater_audit::Ledger;
 use headwater_cluster_tests::{Cluster, Load, LoadOptions};
 
-use crate::{RECOVERED, run, run_on};
+use crate::{RECOVERED, flip_bit, run, run_on};
 
 const VOLUME_BYTES: u64 = 1 << 30;
 
@@ -25,13 +25,6 @@ fn wal_of(cluster: &Cluster, node: usize) -> anyhow::Result<PathBuf> {
 
 fn contents(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
     entries(dir, "")?.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
-}
-
-/// A second call undoes it.
-fn flip_last_byte(path: &Path) -> anyhow::Result<()> {
-    let bytes = fs::read(path)?;
-    let (last, before) = bytes.split_last().context("the file is empty")?;
-    Ok(fs::OpenOptions::new().write(true).open(path)?.write_all_at(&[!last], before.len() as u64)?)
 }
 
 fn move_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -135,13 +128,13 @@ fn a_node_does_not_start_with_the_wal_of_another_and_changes_neither() {
         swap()?;
         // This alone would make the node set its WAL aside.
         let checkpoint = cluster.nodes()[0].store().join("meta/checkpoint");
-        flip_last_byte(&checkpoint)?;
+        flip_bit(&checkpoint, 70)?;
         for (node, wal) in [&first, &second].into_iter().enumerate() {
             let before = contents(wal)?;
             expect_refusal(cluster, node, "is the WAL of another store, that of node").await?;
             ensure!(contents(wal)? == before, "node {node} has changed the other's WAL");
         }
-        flip_last_byte(&checkpoint)?;
+        flip_bit(&checkpoint, 70)?;
         swap()?;
         (0..2).try_for_each(|node| cluster.restart(node))?;
         cluster.wait_all_recovered(RECOVERED).await?;
@@ -154,12 +147,27 @@ fn a_node_does_not_start_with_the_wal_of_another_and_changes_neither() {
 }
 
 #[test]
+fn a_repair_spares_the_wal_of_another_that_has_this_stores_name_on_the_volume() {
+    run_on(Cluster::with_wal_volumes(VOLUME_BYTES), async |cluster| {
+        (0..2).try_for_each(|node| cluster.stop(node))?;
+        let wal = wal_of(cluster, 0)?;
+        fs::remove_dir_all(&wal)?;
+        move_dir(&wal_of(cluster, 1)?, &wal)?;
+        flip_bit(&cluster.nodes()[0].store().join("meta/checkpoint"), 70)?;
+        let before = contents(&wal)?;
+        expect_refusal(cluster, 0, "is the WAL of another store, that of node").await?;
+        ensure!(contents(&wal)? == before);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_corrupt_record_of_the_wals_owner_is_replaced_with_a_warning() {
     run(async |cluster| {
         cluster.stop(0)?;
         let path = cluster.nodes()[0].store().join("wal/owner");
         let intact = fs::read(&path)?;
-        flip_last_byte(&path)?;
+        flip_bit(&path, 40)?;
         cluster.restart(0)?;
         cluster.wait_all_recovered(RECOVERED).await?;
         ensure!(cluster.nodes()[0].log_text().contains("the WAL's owner is unknown"));

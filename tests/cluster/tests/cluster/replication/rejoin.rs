@@ -2,7 +2,6 @@
 //! Raft ids. If their peers have the data, they rejoin by themselves as new members.
 
 use std::fs;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions};
 
-use crate::{RECOVERED, run, sleep};
+use crate::{RECOVERED, flip_bit, run, sleep};
 
 /// Time for a replica to refetch the stream, or for a group to hear from all its members before it resumes.
 const REJOINED: Duration = Duration::from_secs(30);
@@ -26,14 +25,6 @@ fn newest(dir: &Path, ending: &str) -> anyhow::Result<PathBuf> {
     let names = fs::read_dir(dir).with_context(|| dir.display().to_string())?;
     let files = names.filter_map(Result::ok).map(|entry| entry.path());
     files.filter(|path| path.to_string_lossy().ends_with(ending)).max().with_context(|| format!("no {ending} file"))
-}
-
-fn flip(path: &Path, at: u64) -> anyhow::Result<()> {
-    let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at)?;
-    file.write_all_at(&[byte[0] ^ 0x40], at)?;
-    Ok(())
 }
 
 #[expect(clippy::disallowed_methods, reason = "the node is down, and nothing here survives a crash")]
@@ -112,7 +103,7 @@ fn a_replica_with_a_corrupt_checkpoint_is_repaired_from_its_peers_long() {
         let node = (cluster.leader_of("HEAL").await? + 1) % 3;
         // A clean stop leaves a checkpoint of everything.
         cluster.stop(node)?;
-        flip(&newest(&stream_dir(&cluster.nodes()[node].store())?, "checkpoint")?, 40)?;
+        flip_bit(&newest(&stream_dir(&cluster.nodes()[node].store())?, "checkpoint")?, 40)?;
         cluster.restart(node)?;
         cluster.wait_recovered(node, REJOINED).await?;
         load.finish().await?;
@@ -139,7 +130,7 @@ fn another_replica_may_fail_as_soon_as_the_previous_one_has_recovered_long() {
             if turn % 2 == 0 {
                 cluster.wipe(node)?;
             } else {
-                flip(&newest(&stream_dir(&cluster.nodes()[node].store())?.join("blocks"), ".blk")?, 300)?;
+                flip_bit(&newest(&stream_dir(&cluster.nodes()[node].store())?.join("blocks"), ".blk")?, 300)?;
             }
             cluster.restart(node)?;
             cluster.wait_recovered(node, REJOINED).await?;

@@ -36,7 +36,7 @@ async fn fill(stream: &Arc<Stream>, messages: usize) -> Result<()> {
     stream.world.run_for(1000).await
 }
 
-/// Spares the first message, which every answer about the stream reads for its timestamp.
+/// Spares the first message, which stream info reads for its timestamp.
 fn corrupt_first_block(stream: &Stream, host: usize) {
     let block = store_path(&format!("streams/{}/blocks/0000000001.blk", stream.id));
     stream.world.host(host).disk.flip_bit(&block, 4096 + 5000, 0);
