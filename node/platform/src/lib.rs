@@ -32,6 +32,11 @@ pub trait Platform {
     fn sync_dir(&self, dir: &File) -> io::Result<()>;
     /// Extends a file with zeros to at least `len`, and allocates its blocks if possible.
     fn preallocate(&self, file: &File, len: u64) -> io::Result<()>;
+    /// Allocates blocks for the first `len` bytes, and keeps the file's length. Truncating the file frees them.
+    #[doc(hidden)]
+    fn preallocate_beyond_end(&self, _file: &File, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Hints that a range that was just written should start on its way to the device.
     fn begin_writeback(&self, file: &File, offset: u64, len: u64);
     /// Fills `buf` if that is certain not to wait for the device.

@@ -46,6 +46,10 @@ impl Platform for Linux {
         }
     }
 
+    fn preallocate_beyond_end(&self, file: &File, len: u64) -> io::Result<()> {
+        Ok(fallocate(file, FallocateFlags::KEEP_SIZE, 0, len)?)
+    }
+
     fn begin_writeback(&self, file: &File, offset: u64, len: u64) {
         // Linux starts to write the dirty pages of the range, and drops only the clean ones.
         let _hint = fadvise(file, offset, NonZeroU64::new(len), Advice::DontNeed);

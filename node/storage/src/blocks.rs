@@ -400,10 +400,12 @@ impl StreamStore {
         }
     }
 
-    /// Whether the store has had no job for a while, and holds enough unwritten frames to be worth one.
+    /// Whether the store has had no job for a while and holds enough unwritten frames to be worth one, or a job would
+    /// free preallocated disk space.
     #[must_use]
     pub fn wants_idle_write(&self) -> bool {
-        self.is_idle() && self.dirty_bytes + (self.pending.len() * size_of::<Pending>()) as u64 >= IDLE_DIRTY_BYTES_MAX
+        let held_bytes = self.dirty_bytes + (self.pending.len() * size_of::<Pending>()) as u64;
+        (self.is_idle() && held_bytes >= IDLE_DIRTY_BYTES_MAX) || self.is_trim_due()
     }
 
     /// Whether a [`FlushWant::Sync`] job would let an idle store close its file, while descriptors are scarce.

@@ -54,6 +54,19 @@ pub trait Disk: Send + Sync {
     /// Creates `path` for reading and writing. Fails with `AlreadyExists` if it is there.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
+    /// Creates an empty file with space for `len` bytes, so that appends need not wait for the file system's allocator.
+    /// After an error the file may exist. `Unsupported` by default.
+    #[doc(hidden)]
+    fn create_preallocated(&self, _path: &Path, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Frees the space that a file has beyond its end. Nothing may append to it meanwhile.
+    #[doc(hidden)]
+    fn trim(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 

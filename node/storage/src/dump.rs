@@ -359,7 +359,7 @@ fn file(disk: &dyn Disk, path: &Path, kind: Kind, content: Content, page: &mut P
         Kind::WalOwner => files::wal_owner(path, &bytes, page),
         Kind::Mark => files::mark(&bytes, page),
         Kind::Spare => page.line("  a recycled segment; not read"),
-        Kind::Link => page.line("  a block that holds the payloads of sideloaded entries; the WAL summary checks them"),
+        Kind::Link => page.line("  a block for the payloads of sideloaded entries; the WAL summary checks them"),
         Kind::Installed => {
             page.line("  the state was installed from a peer's snapshot; the Raft log may end before it")
         }

@@ -56,6 +56,7 @@ pub(crate) mod scan;
 pub(crate) mod segment;
 mod shared;
 mod sideload;
+mod spare_blocks;
 mod state;
 mod tail;
 #[cfg(test)]
@@ -376,6 +377,7 @@ impl Wal {
         state.release_idle();
         let has_links = state.links.released().next().is_some();
         state.links.is_check_due = has_links;
+        self.shared.check_spare_blocks(&mut state);
         if state.tick_erasure() || has_links {
             self.shared.nudge_keeper(&mut state);
         }

@@ -68,7 +68,7 @@ impl StreamStore {
         }
         let (image, live) = state.filter(|_| want == FlushWant::Checkpoint).unzip();
         match want {
-            FlushWant::Write if self.pending.is_empty() => return None,
+            FlushWant::Write if self.pending.is_empty() && !self.is_trim_due() => return None,
             FlushWant::Sync if self.synced == self.accepted => return None,
             FlushWant::Checkpoint if self.checkpointing => return None,
             _ => {}
@@ -99,6 +99,7 @@ impl StreamStore {
         for (extent, deferral) in extents.iter_mut().filter(|extent| extent.create).zip(deferrals.unwrap_or_default()) {
             extent.deferral = Some(deferral);
         }
+        let newly_closed = checkpoint.as_ref().map_or_else(Vec::new, |checkpoint| self.newly_closed(checkpoint));
         let closed = checkpoint.as_ref().map_or_else(Vec::new, |checkpoint| self.take_closed(checkpoint));
         let rewritten = rewrite.as_ref().map_or_else(Vec::new, Rewrite::blocks);
         let summarize = live.and_then(|live| self.next_summary(live, &rewritten));
@@ -111,7 +112,9 @@ impl StreamStore {
         self.flushed_at = self.reader.resources.now();
         self.checkpointing |= checkpoint.is_some();
         let was_read = self.cached_bytes.replace(self.cached_bytes.get().saturating_sub(self.dirty_bytes)) > 0;
-        let is_write_urgent = overlaps && (own || self.ack_need == Need::Stored);
+        // A trim can wait for the file system's journal, so it needs a job that no acknowledgement waits for.
+        let only_trims = self.pending.is_empty() && self.is_trim_due();
+        let is_write_urgent = overlaps && (own || self.ack_need == Need::Stored) && !only_trims;
         let may_bypass_cache = !own && !is_write_urgent && want != FlushWant::Sync && !was_read;
         let background = (!own && want == FlushWant::Checkpoint) || self.has_recall();
         Some(FlushJob {
@@ -121,6 +124,7 @@ impl StreamStore {
             stream_dir: self.dir.clone(),
             recall: self.take_recall(),
             unlinked: self.unlinked_lease(),
+            trims: !is_write_urgent && self.take_trim(),
             extents,
             capture: None,
             newest,
@@ -133,6 +137,7 @@ impl StreamStore {
             mark,
             upto: self.accepted,
             checkpoint,
+            newly_closed,
             closed,
             rewrite,
             dead,
@@ -169,6 +174,13 @@ impl StreamStore {
             Some(Deferral { previous_len, permit: resources.files.permit()? })
         };
         (old..self.blocks.len()).map(defer).collect()
+    }
+
+    /// The blocks that no earlier checkpoint lists as closed.
+    fn newly_closed(&self, checkpoint: &Checkpoint) -> Vec<BlockNumber> {
+        let newest = checkpoint.blocks.last().map(|extent| extent.block);
+        let blocks = self.blocks.iter().filter(|block| !block.dead && !block.indexed).map(|block| block.number);
+        blocks.filter(|number| Some(*number) < newest).collect()
     }
 
     /// The closed blocks whose indexes the job of this checkpoint writes.

@@ -26,7 +26,7 @@ use headwater_core::stream::ImageCapture;
 use super::format::{index_path, mark, path};
 use super::indexer::Indexer;
 use super::rewrite::{Rewrite, Rewritten};
-use super::roll::{Deferral, DeferredRolls, names};
+use super::roll::{Deferral, DeferredRolls, names, trim};
 use super::sideload::Recall;
 use super::summaries::{self, Group, Summarize};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
@@ -173,6 +173,8 @@ pub struct FlushJob {
     pub(crate) recall: Option<Recall>,
     /// The lease of an existing block, which the WAL can use once the job has linked the file.
     pub(crate) unlinked: Option<Arc<Lease>>,
+    /// It frees the space beyond the end of the newest block.
+    pub(crate) trims: bool,
     pub(crate) extents: Vec<Extent>,
     /// The newest block, which may have unsynced bytes from earlier jobs.
     pub(crate) newest: Option<BlockNumber>,
@@ -191,6 +193,8 @@ pub struct FlushJob {
     pub(crate) checkpoint: Option<Checkpoint>,
     /// The checkpoint's image if it is not encoded yet, and where its size is reported.
     pub(crate) capture: Option<(Box<ImageCapture>, Arc<AtomicU64>)>,
+    /// Blocks that may have space beyond their end, and that nothing appends to any more.
+    pub(crate) newly_closed: Vec<BlockNumber>,
     /// Closed blocks that the checkpoint covers and that have no index yet.
     pub(crate) closed: Vec<(BlockExtent, Option<Indexer>)>,
     /// Blocks to compact or merge.
@@ -310,6 +314,9 @@ impl FlushJob {
             let result = open.file.write_at(at, &bytes);
             result.map_err(|error| FlushError::io("write", &path(&self.blocks_dir, block), &error))?;
         }
+        if let Some(newest) = self.newest.filter(|_| std::mem::take(&mut self.trims)) {
+            trim(disk, &self.blocks_dir, newest);
+        }
         if !self.keeps_file {
             // The kernel may forget a writeback error of a file that nobody has open (I-6), so it is synced first.
             self.sync_blocks(disk)?;
@@ -373,6 +380,7 @@ impl FlushJob {
         if let Some(group) = self.log {
             barrier(group, checkpoint.state.applied.index).map_err(FlushError::Log)?;
         }
+        self.newly_closed.iter().for_each(|block| trim(disk, &self.blocks_dir, *block));
         let rewritten = self.rewrite.as_ref().map(|rewrite| rewrite.run(disk, &self.blocks_dir, self.stream));
         if let Some(rewritten) = &rewritten {
             rewritten.update(&mut checkpoint.blocks);

@@ -17,6 +17,11 @@ pub(super) struct End {
 }
 
 impl End {
+    /// Whether the newest block has no space for a frame of `len` bytes.
+    pub(super) fn is_filled_by(&self, len: u32) -> bool {
+        self.len + u64::from(len) > self.block_bytes_max
+    }
+
     /// Adds a frame of `len` bytes and `count` messages: after the last frame, or in a new block.
     pub(super) fn add(&mut self, len: u32, count: u32) -> FramePlace {
         let end = self.len + u64::from(len);

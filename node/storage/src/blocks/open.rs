@@ -149,6 +149,7 @@ impl StreamStore {
             store.disk.sync_dir(dir).map_err(|error| FileError::io("sync", dir, error))?;
         }
         store.apply_changes(&changes, &entries)?;
+        last.into_iter().for_each(|newest| super::roll::trim(&*store.disk, &blocks_dir, newest));
         let reached = scan.replay.last().map(|frame| frame.index).or(applied);
         store.accepted = reached;
         store.stored = reached;

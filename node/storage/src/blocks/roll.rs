@@ -145,6 +145,11 @@ pub(super) fn open_read(disk: &dyn Disk, blocks_dir: &Path, block: BlockNumber) 
     first_found(names(blocks_dir, block), |path| disk.open_read(path))
 }
 
+/// Frees the preallocated space that a block has not used. Nothing may append to it meanwhile.
+pub(super) fn trim(disk: &dyn Disk, blocks_dir: &Path, block: BlockNumber) {
+    let _only_costs_space = first_found(names(blocks_dir, block), |path| disk.trim(path));
+}
+
 /// Finishes the rolls that an R1 stream had deferred when it stopped.
 pub(super) struct Recovery<'a> {
     pub(super) disk: &'a dyn Disk,

@@ -43,6 +43,8 @@ pub(super) struct Sideloading {
     run: Option<Box<Run>>,
     /// For the next job.
     recall: Option<Recall>,
+    /// A run has taken a spare block (`wal/spare_blocks.rs`), so the newest block may have space beyond its end.
+    has_preallocated: bool,
     pause: u64,
     resumes_at: u64,
 }
@@ -168,13 +170,16 @@ impl StreamStore {
             let header = Some(frame.header()).filter(|header| header.kind == FrameKind::Messages)?;
             let (index, len, count) = (entry.index, header.len, header.count);
             let is_worth_it = run.weigh(len.into(), need, self.options.block_bytes_max);
+            let has_filled = run.end.is_some_and(|end| end.is_filled_by(len));
             let place = run.end.as_mut().map(|end| end.add(len, count));
-            let lease = place.filter(|_| is_worth_it).and_then(|place| self.lease(&mut run, wal, group, place.block));
+            let block = place.filter(|_| is_worth_it).map(|place| place.block);
+            let lease = block.and_then(|block| self.lease(&mut run, wal, group, block, has_filled));
             run.period.has_sideloaded |= lease.is_some();
             run.expected.push_back(Expected { index, len, count, crc: crc_of(&frame), place, lease: lease.clone() });
             Some(Target { lease: lease?, offset: place?.offset, is_uncached })
         };
         let targets = entries.iter().map(&mut target_of).collect();
+        self.sideloading.has_preallocated |= run.leases.iter().any(|lease| lease.is_preallocated());
         self.sideloading.run = Some(run);
         Sideloads(targets)
     }
@@ -201,18 +206,26 @@ impl StreamStore {
         })
     }
 
-    /// The lease of a block, if the WAL can write to it now.
-    fn lease(&self, run: &mut Run, wal: &Wal, group: GroupId, number: BlockNumber) -> Option<Arc<Lease>> {
+    /// The lease of a block, if the WAL can write to it now. A stream that `has_filled` the block before is expected to
+    /// fill this one too.
+    fn lease(
+        &self,
+        run: &mut Run,
+        wal: &Wal,
+        group: GroupId,
+        number: BlockNumber,
+        has_filled: bool,
+    ) -> Option<Arc<Lease>> {
         if run.leases.back().is_none_or(|lease| lease.block() != number) {
             let block = self.block(number);
             // The link would keep the erased message after the block is compacted.
             if block.is_some_and(|block| block.erased.is_some()) || run.leases.len() >= LEASES_MAX {
                 return None;
             }
-            run.permit = run.permit.take().or_else(|| wal.sideloader());
+            run.permit = run.permit.take().or_else(|| wal.sideloader(self.options.block_bytes_max));
             let has_file = block.is_some_and(|block| block.written > 0) || self.is_being_written(number);
             let owner = (group, self.stream, number);
-            let lease = run.permit.as_ref()?.lease(owner, (!has_file).then(|| header(self.stream, number)));
+            let lease = run.permit.as_ref()?.lease(owner, (!has_file).then(|| header(self.stream, number)), has_filled);
             run.leases.push_back(lease);
         }
         run.leases.back().filter(|lease| lease.is_open()).cloned()
@@ -283,6 +296,16 @@ impl StreamStore {
 
     pub(super) fn take_recall(&mut self) -> Option<Recall> {
         self.sideloading.recall.take()
+    }
+
+    /// Whether a job is to free the space beyond the end of the newest block. Without a run, nothing can append
+    /// to the block meanwhile: a new run writes to it only after a later job has linked it.
+    pub(super) fn is_trim_due(&self) -> bool {
+        self.sideloading.has_preallocated && self.sideloading.run.is_none()
+    }
+
+    pub(super) fn take_trim(&mut self) -> bool {
+        self.is_trim_due() && std::mem::take(&mut self.sideloading.has_preallocated)
     }
 
     /// The lease that the next job has to link an existing block to.

@@ -170,6 +170,15 @@ impl Disk for FaultyDisk {
         Ok(self.wrap(self.disk.create(path)?, path))
     }
 
+    fn create_preallocated(&self, path: &Path, len: u64) -> io::Result<()> {
+        self.faults.before(Op::Name, path)?;
+        self.disk.create_preallocated(path, len)
+    }
+
+    fn trim(&self, path: &Path) -> io::Result<()> {
+        self.disk.trim(path)
+    }
+
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(self.wrap(self.disk.open(path)?, path))
     }

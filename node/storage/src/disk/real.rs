@@ -16,6 +16,8 @@ use super::{Disk, DiskEntry, DiskFile, LockGuard, SyncDir, guard, uncached};
 
 /// Slices per `pwritev` call: the kernel's `IOV_MAX`.
 const SLICES_MAX: usize = 1024;
+/// A file may take less than this beyond its length for the file system's own metadata.
+const TRIM_BYTES_MIN: u64 = 64 << 10;
 
 /// Syncs under way in this process.
 static SYNCS: AtomicUsize = AtomicUsize::new(0);
@@ -78,11 +80,28 @@ struct FileLock {
 
 impl LockGuard for FileLock {}
 
+fn create_new(path: &Path) -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).create_new(true).mode(0o640).open(path)
+}
+
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         guard::check("create");
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o640).open(path)?;
-        Ok(Arc::new(RealFile::new(file)))
+        Ok(Arc::new(RealFile::new(create_new(path)?)))
+    }
+
+    fn create_preallocated(&self, path: &Path, len: u64) -> io::Result<()> {
+        guard::check("create_preallocated");
+        platform().preallocate_beyond_end(&create_new(path)?, len)
+    }
+
+    fn trim(&self, path: &Path) -> io::Result<()> {
+        guard::check("trim");
+        let metadata = fs::metadata(path)?;
+        if metadata.blocks() * 512 < metadata.len() + TRIM_BYTES_MIN {
+            return Ok(());
+        }
+        OpenOptions::new().write(true).open(path)?.set_len(metadata.len())
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -341,6 +360,20 @@ mod tests {
         assert_eq!(read_file(&RealDisk, &path).unwrap(), b"two");
         let names: Vec<String> = RealDisk.list(&nested).unwrap().into_iter().map(|entry| entry.name).collect();
         assert_eq!(names, ["file"]);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn trimming_frees_preallocated_space_and_keeps_the_content() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let allocated = || fs::metadata(&path).unwrap().blocks() * 512;
+        RealDisk.create_preallocated(&path, 4 << 20).unwrap();
+        RealDisk.open(&path).unwrap().write_at(0, &[7; 5000]).unwrap();
+        assert!(allocated() >= 4 << 20);
+        RealDisk.trim(&path).unwrap();
+        assert!(allocated() < TRIM_BYTES_MIN, "{}", allocated());
+        assert_eq!(read_file(&RealDisk, &path).unwrap(), [7; 5000]);
     }
 
     #[test]

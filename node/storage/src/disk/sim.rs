@@ -71,6 +71,7 @@ struct Inode {
     durable: Vec<u8>,
     pending: Vec<ByteOp>,
     failed_syncs: u64,
+    preallocated: u64,
 }
 
 #[derive(Clone)]
@@ -210,6 +211,14 @@ impl SimDisk {
     #[must_use]
     pub fn writebacks(&self) -> u64 {
         self.inner.lock().writebacks
+    }
+
+    /// The space that a file has beyond its end.
+    #[cfg(test)]
+    pub(crate) fn unused_bytes(&self, path: &Path) -> u64 {
+        let mut inner = self.inner.lock();
+        let inode = inner.named(path).expect("the file exists");
+        inode.preallocated.saturating_sub(inode.content.len() as u64)
     }
 
     /// Lets `count` more operations pass; the next one is cut short and everything after it fails, as if the
@@ -385,6 +394,11 @@ impl Inner {
         Ok(inode)
     }
 
+    fn named(&mut self, path: &Path) -> io::Result<&mut Inode> {
+        let inode = self.resolve(*self.names.get(path).ok_or_else(|| not_found(path))?);
+        self.inode(inode, self.epoch)
+    }
+
     fn resolve(&self, number: u64) -> u64 {
         self.links.get(&number).copied().unwrap_or(number)
     }
@@ -463,6 +477,17 @@ impl Disk for SimDisk {
         inner.inodes.insert(inode, Inode::default());
         done(&pass)?;
         Ok(self.file(&inner, inode))
+    }
+
+    fn create_preallocated(&self, path: &Path, len: u64) -> io::Result<()> {
+        self.create(path)?;
+        self.inner.lock().named(path)?.preallocated = len;
+        Ok(())
+    }
+
+    fn trim(&self, path: &Path) -> io::Result<()> {
+        self.inner.lock().named(path)?.preallocated = 0;
+        Ok(())
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {

@@ -32,6 +32,7 @@ impl Shared {
     /// One piece of housekeeping. Returns whether there was any.
     pub(crate) fn keep_step(&self) -> bool {
         self.prepare_step()
+            || self.spare_block_step()
             || self.retire_step()
             || self.unlink_step()
             || self.erasure_step()
@@ -124,14 +125,10 @@ impl Shared {
             (state.erasure.deletes(segment.header.seq), segment, state.segments.len(), state.spares.len())
         };
         let WalOptions { segment_bytes, spares_max, .. } = self.options;
-        let files_max = self.options.files_max();
-        // When disk space is short, the streams need it more than the spare files do.
-        let is_tight =
-            || self.disk.available_bytes(&self.dir).is_ok_and(|free| free < files_max as u64 * segment_bytes);
         let recycle = !is_erased
             && segment.capacity == segment_bytes
-            && segments + spares < files_max
-            && (spares < spares_max || !is_tight());
+            && segments + spares < self.options.files_max()
+            && (spares < spares_max || self.surplus_bytes().is_some());
         let path = self.path(segment.header.seq);
         let spare = segment::spare_path(&self.dir, segment.header.seq);
         let result = if recycle { self.disk.rename(&path, &spare) } else { self.disk.remove(&path) };
@@ -144,6 +141,12 @@ impl Shared {
             Err(error) => self.fail(WalFailure::io("retire", &path, &error)),
         }
         true
+    }
+
+    /// The free space beyond a whole WAL's. If there is none, the streams need the space more than spare files do.
+    pub(super) fn surplus_bytes(&self) -> Option<u64> {
+        let wal_bytes_max = self.options.files_max() as u64 * self.options.segment_bytes;
+        self.disk.available_bytes(&self.dir).unwrap_or(u64::MAX).checked_sub(wal_bytes_max)
     }
 
     /// Moves the few live records of idle groups out of the oldest segment.

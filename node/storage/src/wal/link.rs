@@ -107,6 +107,8 @@ pub(crate) struct Link {
     pub(super) path: PathBuf,
     /// Whether the file is created under this name. Otherwise the store's existing block is linked to it.
     pub(super) is_new: bool,
+    /// The new file exists already, as a spare block.
+    pub(super) is_preallocated: bool,
     /// The header of a file that has yet to be created. The lock is held while the name is created or removed.
     header: Mutex<Option<Vec<u8>>>,
     file: OnceLock<Arc<dyn DiskFile>>,
@@ -134,6 +136,7 @@ impl Link {
             block,
             path: dir.join(id.file_name()),
             is_new: header.is_some(),
+            is_preallocated: false,
             header: Mutex::new(header),
             file: OnceLock::new(),
             written: AtomicU64::new(0),
@@ -184,7 +187,7 @@ impl Link {
             return Ok(file);
         }
         let header = header.take().ok_or(io::ErrorKind::NotFound)?;
-        let file = disk.create(&self.path)?;
+        let file = if self.is_preallocated { disk.open(&self.path) } else { disk.create(&self.path) }?;
         file.write_at(0, &header)?;
         Ok(self.file.get_or_init(|| file))
     }

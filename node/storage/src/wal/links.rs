@@ -10,6 +10,7 @@ use headwater_core::ids::{GroupId, LogIndex};
 
 use super::index::Lsn;
 use super::link::{Link, LinkId};
+use super::spare_blocks::SpareBlocks;
 
 /// A group has this many ticks (seconds) to purge the entries in an orphan, which is how far a follower may lag.
 pub(super) const ORPHAN_TICKS: u64 = 10;
@@ -48,6 +49,7 @@ pub(crate) struct Links {
     /// Whether the node lets streams sideload, and how many do.
     pub(super) is_allowed: bool,
     pub(super) sideloaders: usize,
+    pub(super) spares: SpareBlocks,
     /// Why the file system rules it out.
     pub(super) refusal: Option<String>,
     /// The keeper is to look for orphans.

@@ -79,11 +79,21 @@ impl Drop for Sideloader {
 
 impl Sideloader {
     /// With a `header`, the block has no file yet. Otherwise the lease is not open before [`Lease::link_from`].
-    pub(crate) fn lease(&self, owner: (GroupId, StreamId, BlockNumber), header: Option<Vec<u8>>) -> Arc<Lease> {
+    /// A new block that `may_fill` is a spare block, if one is ready.
+    pub(crate) fn lease(
+        &self,
+        owner: (GroupId, StreamId, BlockNumber),
+        header: Option<Vec<u8>>,
+        may_fill: bool,
+    ) -> Arc<Lease> {
         let shared = &self.0.shared;
         let mut state = shared.state.lock();
-        let link = Arc::new(Link::new(&shared.dir, state.links.next_id(), owner, header));
+        let spare = if header.is_some() && may_fill { state.links.spares.take() } else { None };
+        let mut link = Link::new(&shared.dir, spare.unwrap_or_else(|| state.links.next_id()), owner, header);
+        link.is_preallocated = spare.is_some();
+        let link = Arc::new(link);
         state.links.insert(Arc::clone(&link));
+        shared.check_spare_blocks(&mut state);
         Arc::new(Lease { wal: self.0.clone(), link })
     }
 }
@@ -107,6 +117,11 @@ impl Drop for Lease {
 impl Lease {
     pub(crate) fn block(&self) -> BlockNumber {
         self.link.block
+    }
+
+    /// Whether its file has space beyond its end, which the store has to free.
+    pub(crate) fn is_preallocated(&self) -> bool {
+        self.link.is_preallocated
     }
 
     /// Whether the WAL takes payloads for it.
@@ -157,12 +172,13 @@ impl Wal {
         self.shared.state.lock().links.is_allowed = true;
     }
 
-    /// A permit, unless too many streams have one or sideloading is not allowed.
-    pub(crate) fn sideloader(&self) -> Option<Sideloader> {
+    /// A permit for a store whose full blocks have this size, unless too many have one or sideloading is not allowed.
+    pub(crate) fn sideloader(&self, block_bytes: u64) -> Option<Sideloader> {
         let State { links, resources, .. } = &mut *self.shared.state.lock();
         let is_allowed = links.is_allowed && links.refusal.is_none() && resources.allows(FormatLevel::FOUR);
         (is_allowed && links.sideloaders < SIDELOADERS_MAX).then(|| {
             links.sideloaders += 1;
+            links.spares.bytes = block_bytes;
             Sideloader(self.clone())
         })
     }

@@ -95,6 +95,10 @@ impl Disk for Mount {
         Ok(self.file(path, self.change(Op::Name, path, || self.disk.create(path))?))
     }
 
+    fn create_preallocated(&self, path: &Path, _: u64) -> io::Result<()> {
+        self.create(path).map(drop)
+    }
+
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(self.file(path, self.disk.open(path)?))
     }

@@ -1,6 +1,7 @@
 //! A store and its WAL together, while the WAL writes the store's frames.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use headwater_core::hash::mix64;
 use headwater_core::memory::MemoryBudget;
@@ -14,6 +15,7 @@ use crate::wal::{self, AppendBatch, Wal, WalEntry, WalOptions, wait_for};
 mod behaviour;
 mod crash;
 mod links;
+mod spare_blocks;
 
 const GROUP: GroupId = GroupId::new(9);
 /// A group with small entries, which shares the WAL.
@@ -91,6 +93,10 @@ impl Node {
         let (disk, ledger) = (self.disk.fork(), self.ledger.lock().clone());
         stop(&disk);
         Self::open(&disk, ledger, last_stop)
+    }
+
+    fn sync_on_interval(&self) {
+        self.wal.set_interval(GROUP, Some(Duration::from_secs(3600)));
     }
 
     fn last(&self, group: GroupId) -> u64 {
@@ -257,6 +263,12 @@ impl Node {
     fn files(&self, dir: &Path, ending: &str) -> BTreeMap<String, Vec<u8>> {
         let names = self.disk.list(dir).unwrap().into_iter().map(|entry| entry.name).filter(|n| n.ends_with(ending));
         names.map(|name| (name.clone(), read_file(&self.disk, &dir.join(name)).unwrap())).collect()
+    }
+
+    /// The space that each block has beyond its end, oldest first.
+    fn unused_bytes(&self) -> Vec<u64> {
+        let blocks = self.store.blocks.iter().filter(|block| block.written > 0);
+        blocks.map(|block| self.disk.unused_bytes(&dir().join(block.number.file_name()))).collect()
     }
 
     fn links(&self) -> usize {

@@ -66,7 +66,8 @@ fn sideloading_waits_for_a_hung_fsync_only_beyond_two_segments_and_the_interval(
         let wal = &faulty.wal;
         wal.allow_sideloading();
         wal.set_interval(group(1), Some(interval));
-        let lease = wal.sideloader().unwrap().lease((group(1), StreamId::new(1), BlockNumber::FIRST), Some(Vec::new()));
+        let lease =
+            wal.sideloader(0).unwrap().lease((group(1), StreamId::new(1), BlockNumber::FIRST), Some(Vec::new()), false);
         let append = |raw: u64| {
             let (sender, receiver) = channel();
             let done = Box::new(move |result| drop(sender.send(result)));

@@ -1,6 +1,7 @@
 //! Busy streams, whose log entries the WAL writes straight to their blocks.
 
-use std::os::unix::fs::FileExt as _;
+use std::collections::BTreeMap;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -101,6 +102,41 @@ fn a_busy_stream_loses_nothing_to_a_failover_and_resizes_and_leaves_no_link() {
 fn links(cluster: &Cluster, node: usize) -> anyhow::Result<Vec<std::path::PathBuf>> {
     let paths = std::fs::read_dir(cluster.nodes()[node].store().join("wal"))?.flatten().map(|entry| entry.path());
     Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "link")).collect())
+}
+
+/// The space that the node's links and blocks have beyond their ends.
+fn unused_mebibytes(cluster: &Cluster, node: usize) -> anyhow::Result<Vec<u64>> {
+    let mut paths = links(cluster, node)?;
+    for stream in std::fs::read_dir(cluster.nodes()[node].store().join("streams"))? {
+        paths.extend(std::fs::read_dir(stream?.path().join("blocks"))?.flatten().map(|entry| entry.path()));
+    }
+    let files = paths.iter().filter_map(|path| path.metadata().ok()).map(|file| (file.ino(), file));
+    let unused = BTreeMap::from_iter(files).into_values().map(|file| (file.blocks() * 512).saturating_sub(file.len()));
+    Ok(unused.map(|bytes| bytes >> 20).filter(|mebibytes| *mebibytes > 0).collect())
+}
+
+#[test]
+fn a_busy_interval_stream_gets_preallocated_blocks_and_keeps_no_unused_space_once_it_is_idle() {
+    run(async |cluster| {
+        let durable = Durable { mode: Mode::Interval, async_flush: true, replicas: 3 };
+        cluster.create_stream(Cluster::durable_config("BULK", durable)).await?;
+        let ledger = Ledger::new();
+        let load = Load::start(cluster, "BULK", &ledger, bulk("BULK")).await?;
+        let is_preallocated = async |cluster: &mut Cluster| {
+            let unused = unused_mebibytes(cluster, 0)?;
+            ensure!(unused.contains(&64) && unused.iter().any(|mebibytes| (32..63).contains(mebibytes)), "{unused:?}");
+            Ok(())
+        };
+        cluster.until(TIMEOUT, "one spare block is in use, and another is ready", is_preallocated).await?;
+        load.finish().await?;
+        let is_freed = async |cluster: &mut Cluster| {
+            let unused = (0..3).map(|node| unused_mebibytes(cluster, node)).collect::<Result<Vec<_>, _>>()?;
+            ensure!(unused.iter().all(Vec::is_empty), "{unused:?}");
+            Ok(())
+        };
+        cluster.until(TIMEOUT, "the space is freed", is_freed).await?;
+        cluster.audit_with(Verifier::new().ways(&[Way::DirectBatch]), "BULK", &ledger).await.map(drop)
+    });
 }
 
 /// No checkpoint covers the entry, so the replica needs it for its replay.

@@ -32,7 +32,7 @@ fn a_busy_stream_writes_each_frame_once() {
 fn the_blocks_equal_those_of_a_replica_that_does_not_sideload() {
     let blocks = |is_allowed: bool| {
         let mut node = Node::new();
-        let _permits: Vec<_> = std::iter::from_fn(|| node.wal.sideloader().filter(|_| !is_allowed)).collect();
+        let _permits: Vec<_> = std::iter::from_fn(|| node.wal.sideloader(0).filter(|_| !is_allowed)).collect();
         for round in 0..12 {
             node.publish(7);
             match round % 4 {
@@ -54,7 +54,7 @@ fn the_blocks_equal_those_of_a_replica_that_does_not_sideload() {
 #[test]
 fn a_stream_begins_to_sideload_in_the_middle_of_a_block() {
     let mut node = Node::new();
-    let permits: Vec<_> = std::iter::from_fn(|| node.wal.sideloader()).collect();
+    let permits: Vec<_> = std::iter::from_fn(|| node.wal.sideloader(0)).collect();
     node.publish(4);
     assert_eq!((permits.len(), node.sideloaded()), (8, 0));
     drop(permits);
@@ -71,7 +71,7 @@ fn nothing_is_sideloaded_below_format_level_4_or_unless_the_node_allows_it() {
         if is_allowed {
             wal.allow_sideloading();
         }
-        assert!(wal.sideloader().is_none());
+        assert!(wal.sideloader(0).is_none());
     }
 }
 
@@ -97,7 +97,7 @@ fn an_fsynced_append_is_sideloaded_only_with_enough_in_flight() {
 fn a_flush_starts_no_writeback_that_would_evict_sideloaded_frames() {
     for (other_sideloaders, is_sideloaded) in [(0, true), (8, false)] {
         let mut node = Node::new();
-        let _permits: Vec<_> = (0..other_sideloaders).map(|_| node.wal.sideloader().unwrap()).collect();
+        let _permits: Vec<_> = (0..other_sideloaders).map(|_| node.wal.sideloader(0).unwrap()).collect();
         node.store.options.block_bytes_max = 256 << 10;
         node.publish(10);
         node.append_to(GROUP, 100, wal::Need::Written);
@@ -193,7 +193,7 @@ fn wrong_predictions_pause_sideloading_for_longer_each_time() {
 #[test]
 fn an_idle_stream_gives_its_permit_back() {
     let mut node = busy();
-    let free = |node: &Node| std::iter::from_fn(|| node.wal.sideloader()).collect::<Vec<_>>().len();
+    let free = |node: &Node| std::iter::from_fn(|| node.wal.sideloader(0)).collect::<Vec<_>>().len();
     node.tick(2 * IDLE_TICKS);
     assert_eq!(free(&node), 7, "entries are in flight");
     node.persist();

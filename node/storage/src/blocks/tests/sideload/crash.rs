@@ -5,6 +5,10 @@ use super::*;
 /// Takes random steps until the WAL or the store has failed.
 fn play(node: &mut Node, seed: u64, steps: u64) {
     let need = [wal::Need::Synced, wal::Need::Written][seed as usize % 2];
+    if need == wal::Need::Written {
+        // Blocks are preallocated.
+        node.sync_on_interval();
+    }
     if seed % 4 > 1 {
         // Rolls are deferred.
         node.store.set_ack_need(Need::Applied);
@@ -54,6 +58,9 @@ fn operations(seed: u64) -> u64 {
 fn check(disk: &SimDisk, ledger: Ledger, last_stop: LastStop, seed: u64) -> Result<(), String> {
     let mut node = Node::open(disk, ledger, last_stop)?;
     node.check_log(last_stop == LastStop::PowerLost)?;
+    if node.unused_bytes().iter().any(|bytes| *bytes > 0) {
+        return Err(format!("the blocks keep {:?} unused bytes", node.unused_bytes()));
+    }
     if node.applied() < node.ledger.lock().persisted {
         return Err("the checkpoint is lost".to_owned());
     }
