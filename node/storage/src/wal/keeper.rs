@@ -32,12 +32,13 @@ impl Shared {
     /// One piece of housekeeping. Returns whether there was any.
     pub(crate) fn keep_step(&self) -> bool {
         self.prepare_step()
-            || self.spare_block_step()
             || self.retire_step()
             || self.unlink_step()
             || self.erasure_step()
             || self.rewrite_step()
             || self.orphan_step()
+            // This comes last, because streams can take spare blocks as fast as they are made.
+            || self.spare_block_step()
     }
 
     /// Prepares the next segment: preallocates it, writes its header and renames it, all durably.

@@ -493,6 +493,30 @@ fn a_segment_is_retired_only_once_the_purge_marker_is_synced() {
 }
 
 #[test]
+fn segments_are_retired_while_spare_blocks_are_taken_as_fast_as_they_are_made() {
+    let (wal, _) = open(&SimDisk::new());
+    wal.allow_sideloading();
+    for raw in 1..=40 {
+        append(&wal, 1, vec![entry(1, raw, 1, 2000)], Need::Synced);
+        wal.drive();
+    }
+    wal.purge(group(1), at(39, 1)).unwrap();
+    assert!(wal.drive_write() && wal.shared.sync_written());
+    let before = wal.stats().segment_count;
+    wal.set_interval(group(1), Some(std::time::Duration::from_secs(3600)));
+    let _permit = wal.sideloader(12 << 10).unwrap();
+    let mut taken = 0;
+    for _ in 0..20 {
+        wal.shared.check_spare_blocks(&mut wal.shared.state.lock());
+        assert!(wal.shared.keep_step());
+        taken += usize::from(wal.shared.state.lock().links.spares.take().is_some());
+    }
+    let after = wal.stats().segment_count;
+    assert!(before > 4 && after <= 3, "{after} of {before} segments are left");
+    assert!(taken > 0);
+}
+
+#[test]
 fn little_is_left_to_sync_when_a_segment_is_full() {
     const ENTRY_BYTES: usize = 16 << 10;
     let options = WalOptions { segment_bytes: 6 << 20, ..WalOptions::default() };
