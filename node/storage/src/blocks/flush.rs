@@ -20,6 +20,9 @@ use super::{Block, Pending, StoreLog, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint, CheckpointImage};
 use crate::disk::UNCACHED_BYTES_MIN;
 
+/// A closed block, and its indexer if the store still has that.
+type ToIndex = (BlockExtent, Option<Indexer>);
+
 /// How far a job reaches.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct JobEnd {
@@ -99,8 +102,8 @@ impl StreamStore {
         for (extent, deferral) in extents.iter_mut().filter(|extent| extent.create).zip(deferrals.unwrap_or_default()) {
             extent.deferral = Some(deferral);
         }
-        let newly_closed = checkpoint.as_ref().map_or_else(Vec::new, |checkpoint| self.newly_closed(checkpoint));
-        let closed = checkpoint.as_ref().map_or_else(Vec::new, |checkpoint| self.take_closed(checkpoint));
+        let (newly_closed, closed) =
+            checkpoint.as_ref().map(|checkpoint| self.take_closed(checkpoint)).unwrap_or_default();
         let rewritten = rewrite.as_ref().map_or_else(Vec::new, Rewrite::blocks);
         let summarize = live.and_then(|live| self.next_summary(live, &rewritten));
         let own = self.options.log == StoreLog::Own;
@@ -112,7 +115,7 @@ impl StreamStore {
         self.flushed_at = self.reader.resources.now();
         self.checkpointing |= checkpoint.is_some();
         let was_read = self.cached_bytes.replace(self.cached_bytes.get().saturating_sub(self.dirty_bytes)) > 0;
-        // A trim can wait for the file system's journal, so it needs a job that no acknowledgement waits for.
+        // A trim can wait for the file system's journal, so it stays out of urgent writes.
         let only_trims = self.pending.is_empty() && self.is_trim_due();
         let is_write_urgent = overlaps && (own || self.ack_need == Need::Stored) && !only_trims;
         let may_bypass_cache = !own && !is_write_urgent && want != FlushWant::Sync && !was_read;
@@ -176,20 +179,16 @@ impl StreamStore {
         (old..self.blocks.len()).map(defer).collect()
     }
 
-    /// The blocks that no earlier checkpoint lists as closed.
-    fn newly_closed(&self, checkpoint: &Checkpoint) -> Vec<BlockNumber> {
-        let newest = checkpoint.blocks.last().map(|extent| extent.block);
-        let blocks = self.blocks.iter().filter(|block| !block.dead && !block.indexed).map(|block| block.number);
-        blocks.filter(|number| Some(*number) < newest).collect()
-    }
-
-    /// The closed blocks whose indexes the job of this checkpoint writes.
-    fn take_closed(&mut self, checkpoint: &Checkpoint) -> Vec<(BlockExtent, Option<Indexer>)> {
+    /// The blocks that no earlier checkpoint lists as closed, and the closed blocks whose indexes the job of this
+    /// checkpoint writes.
+    fn take_closed(&mut self, checkpoint: &Checkpoint) -> (Vec<BlockNumber>, Vec<ToIndex>) {
         let newest = checkpoint.blocks.last().map(|extent| extent.block);
         let unindexed = self.closed.take_unindexed().into_iter().filter(|extent| checkpoint.blocks.contains(extent));
         let mut closed: Vec<_> = unindexed.map(|extent| (extent, None)).collect();
+        let mut newly_closed = Vec::new();
         for block in self.blocks.iter_mut().filter(|block| !block.dead && !block.indexed) {
             if newest.is_some_and(|newest| block.number < newest) {
+                newly_closed.push(block.number);
                 block.indexed = true;
                 let indexer = block.indexer.take();
                 // Compaction writes its own index.
@@ -198,7 +197,7 @@ impl StreamStore {
                 }
             }
         }
-        closed
+        (newly_closed, closed)
     }
 
     fn extents(&self) -> Vec<Extent> {

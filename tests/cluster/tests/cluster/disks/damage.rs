@@ -46,12 +46,7 @@ fn flip(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
     for stream in streams {
         let block = stream?.path().join("blocks/0000000001.blk");
         if block.exists() && block.with_extension("idx").exists() {
-            let file = std::fs::File::options().read(true).write(true).open(&block)?;
-            let at = DAMAGED * SIZE as u64 - SIZE as u64 / 2;
-            let mut byte = [0];
-            file.read_exact_at(&mut byte, at)?;
-            file.write_all_at(&[byte[0] ^ 1], at)?;
-            file.sync_all()?;
+            flip_bit(&block, DAMAGED * SIZE as u64 - SIZE as u64 / 2)?;
             flipped += 1;
         }
     }
