@@ -1,9 +1,13 @@
 """The programs under test, and the tools that check them."""
 
+import atexit
 import contextlib
+import functools
 import os
 import shutil
 import subprocess
+import tempfile
+import tomllib
 import unittest
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -16,6 +20,7 @@ BINARIES = Path(find_headwater()).resolve().parent
 HEADWATER = BINARIES / "headwater"
 PACKAGING = ROOT / "packaging"
 PATH = f"{tools_path()}:{os.environ['PATH']}"
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 
 
 def tool(name: str) -> str:
@@ -23,6 +28,20 @@ def tool(name: str) -> str:
     if not found:
         raise unittest.SkipTest(f"{name} is missing: run tests/tools/install all")
     return found
+
+
+def package(binaries: Path, out: Path, code: int = 0) -> str:
+    return run(["env", f"PATH={PATH}", "GZIP_LEVEL=1", PACKAGING / "package", binaries, out], code)
+
+
+@functools.cache
+def release_files() -> Path:
+    """What `make dist` writes for the programs under test."""
+    directory = tempfile.mkdtemp(prefix="headwater-dist-")
+    atexit.register(shutil.rmtree, directory)
+    out = Path(directory, "with space")
+    package(BINARIES, out)
+    return out
 
 
 @contextlib.contextmanager
