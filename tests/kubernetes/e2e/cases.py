@@ -20,6 +20,7 @@ from pathlib import Path
 import bad_changes
 import disaster
 import encryption
+import like_nats
 import remotes
 import scheduled_backups
 import spreading
@@ -65,6 +66,12 @@ def long_only(function):
 def on_our_own(function):
     """Marks a case that breaks what belongs to the cluster itself, so that it runs only where we have started that."""
     function.on_our_own = True
+    return function
+
+
+def in_background(function):
+    """Marks a case that has a namespace of its own, and runs beside the later cases of its shard. Those must leave the machines alone."""
+    function.in_background = True
     return function
 
 
@@ -559,6 +566,8 @@ def canary_that_rejects_writes(world):
 
 
 shard("scale")
+
+case(in_background(on_our_own(like_nats.a_statefulset_like_the_nats_chart_restarts_and_reloads)))
 
 if os.environ.get("HEADWATER_LONG") == "1":
     @under_load

@@ -136,15 +136,15 @@ class Ledgers:
         "KEYS": ["--subject", "keys.{n}", "--rate", f"{4 * RATE_FACTOR:g}", "--history", "1"],
     }
 
-    def __init__(self, space=SPACE, ca=None):
+    def __init__(self, space=SPACE, ca=None, streams=tuple(STREAMS)):
         """For the cluster in `space`; with the file of a CA, over TLS."""
         self.space, home = space, LEDGER_SPACE if space == SPACE else space
         machine = json.loads(kubectl("get", "nodes", "-o", "json")[0])["items"][0]["metadata"]["labels"]["kubernetes.io/hostname"]
         labels = {"app": "ledger"}
         server = f"nats://headwater.{space}.svc:4222"
         containers = [{"name": stream.lower(), "image": AUDIT_IMAGE, "imagePullPolicy": "Never", "stdin": True,
-                       "args": ["keep", "--servers", server, "--stream", stream, *flags]}
-                      for stream, flags in self.STREAMS.items()]
+                       "args": ["keep", "--servers", server, "--stream", stream, *self.STREAMS[stream]]}
+                      for stream in streams]
         if home != space:
             kubectl("create", "namespace", home)
         volumes = []
@@ -162,10 +162,10 @@ class Ledgers:
         pod = json.loads(kubectl("get", "pods", "-n", home, "-l", "app=ledger", "-o", "json")[0])["items"][0]["metadata"]["name"]
         attach = ["kubectl", "attach", "--quiet", "-i", "-n", home, pod, "-c"]
         self.attached = {stream: subprocess.Popen([*attach, stream.lower()], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-                         for stream in self.STREAMS}
+                         for stream in streams}
         self.machine = machine
         self.publishing = False
-        self.confirmed = dict.fromkeys(self.STREAMS, 0)
+        self.confirmed = dict.fromkeys(streams, 0)
 
     def order(self, text, seconds=90):
         """Gives one order to all ledgers at once and returns their answers by stream."""
