@@ -38,6 +38,9 @@ pub mod name {
         /// Where a sourced message came from.
         #[doc(hidden)]
         STREAM_SOURCE = "Nats-Stream-Source";
+        /// What each source has contributed to a counter.
+        #[doc(hidden)]
+        COUNTER_SOURCES = "Nats-Counter-Sources";
     }
 }
 

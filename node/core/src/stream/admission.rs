@@ -12,6 +12,7 @@ mod outlook;
 mod reads;
 mod rewind;
 mod scheduling;
+mod size;
 mod timers;
 
 use std::collections::VecDeque;
@@ -26,6 +27,7 @@ pub use timers::TimerRound;
 use super::Records;
 use super::apply::Rejection;
 use super::command::{BeginBody, Command};
+use super::counter::Counter;
 use super::headers::{FeatureHeaders, PublishHeaders};
 use super::in_flight::{InFlight, Net, Pending, Removal};
 use super::limits::{Retention, Settings};
@@ -496,10 +498,10 @@ impl Admission {
         {
             self.in_flight.ended_schedules.push(ended, seq, ());
         }
-        if let Some(total) = &plan.total {
-            self.in_flight.counters.push(stored.subject, seq, total.clone());
+        if let Some(counter) = &plan.counter {
+            self.in_flight.counters.push(stored.subject, seq, counter.clone());
         }
-        self.last_total = plan.total;
+        self.last_total = plan.counter.map(|counter| counter.total);
         Ok(Admitted { seq, ordinal: Some(ordinal), duplicate_of: None, batch: None })
     }
 
@@ -617,7 +619,7 @@ struct Plan {
     /// Replaces the published payload.
     payload: Option<Vec<u8>>,
     /// The new value of a counter.
-    total: Option<IBig>,
+    counter: Option<Counter>,
 }
 
 impl Plan {

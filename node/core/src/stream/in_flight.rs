@@ -6,15 +6,16 @@ mod notes;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use dashu_int::IBig;
 use notes::SubjectNotes;
 
 use super::command::Purge;
+use super::counter::Counter;
 use super::dedup::DedupWindow;
 use super::limits::Settings;
 use crate::consumer::Filters;
 use crate::frame::{Frame, FrameBuilder, FrameKind};
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
+use crate::message_size::excess;
 use crate::subject_index::SubjectIndex;
 
 /// A sealed frame that is not applied yet.
@@ -66,6 +67,8 @@ pub(super) enum Removal {
 pub(super) struct InFlight {
     pub(super) pending: VecDeque<Pending>,
     pub(super) pending_bytes: usize,
+    /// The part of those that is the [`excess`] of large frames.
+    pub(super) excess_bytes: usize,
     pub(super) net: Net,
     /// Ids of messages in flight.
     pub(super) ids: DedupWindow,
@@ -80,7 +83,7 @@ pub(super) struct InFlight {
     /// Filters that may gain a consumer, in log order.
     pub(super) interest: VecDeque<(Ordinal, Filters)>,
     /// New values of counters.
-    pub(super) counters: SubjectNotes<IBig>,
+    pub(super) counters: SubjectNotes<Counter>,
     /// New schedules.
     pub(super) schedules: SubjectNotes<()>,
     /// Subjects whose schedule is removed.
@@ -119,6 +122,7 @@ impl InFlight {
 
     pub(super) fn push(&mut self, pending: Pending) {
         self.pending_bytes += pending.frame.len();
+        self.excess_bytes += excess(pending.frame.len());
         self.pending.push_back(pending);
     }
 
@@ -129,6 +133,7 @@ impl InFlight {
                 break;
             };
             self.pending_bytes -= pending.frame.len();
+            self.excess_bytes -= excess(pending.frame.len());
             self.net.subtract(pending.net);
             if pending.kind != FrameKind::Messages {
                 continue;

@@ -28,6 +28,7 @@ mod block_index;
 mod block_summary;
 mod command;
 mod consumers;
+mod counter;
 mod dedup;
 mod digest;
 mod headers;

@@ -6,6 +6,7 @@
 
 mod replaced;
 
+use bytes::Bytes;
 use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
 use headwater_protocol::copy::Message;
 use headwater_protocol::headers::name::STREAM_SOURCE;
@@ -14,7 +15,7 @@ use headwater_protocol::mapping::Mapping;
 pub use replaced::ReplacedSource;
 use serde::{Deserialize, Serialize};
 
-use super::{FeatureError, Rejection, StreamState};
+use super::{FeatureError, Rejection, StreamState, counter};
 use crate::frame::Frame;
 use crate::hash;
 use crate::ids::StreamSeq;
@@ -60,6 +61,8 @@ pub struct Origin {
     mappings: Vec<Mapping>,
     /// The filters and destinations, as the source header shows them.
     label: String,
+    /// The name of its shares, if the copying stream sums counters.
+    pub(super) counter_name: Option<String>,
 }
 
 impl Origin {
@@ -74,6 +77,7 @@ impl Origin {
             // A validated transform fails to parse only if it has no destination, and then it only filters.
             mappings: source.subject_transforms.iter().flat_map(|each| Mapping::new(&each.src, &each.dest)).collect(),
             label: source.label(),
+            counter_name: (config.allow_msg_counter && config.mirror.is_none()).then(|| counter::origin_name(source)),
         })
     }
 
@@ -99,11 +103,19 @@ impl Origin {
         position_in(&stored.headers).filter(|(id, _)| *id == self.id).map(|(_, seq)| seq.get())
     }
 
+    /// The payload that a message which came from this origin has there.
+    #[doc(hidden)]
+    pub fn payload_of(&self, stored: &Message) -> Bytes {
+        let share = self.counter_name.as_deref().and_then(|name| {
+            let subject = stored.headers.trim_ascii_end().rsplit(|byte| *byte == b' ').nth(1)?;
+            counter::payload_of_share(&stored.headers, name, subject)
+        });
+        share.map_or_else(|| stored.payload.clone(), Bytes::from)
+    }
+
     /// The subject after this origin's transforms; `None` if it is unchanged.
     pub(super) fn transformed(&self, message: &Message) -> Result<Option<Vec<u8>>, FeatureError> {
-        let entropy = hash::mix64(message.time_ns, message.seq);
-        let mapped = self.mappings.iter().find_map(|mapping| mapping.apply(&message.subject, entropy).transpose());
-        mapped.transpose().map_err(|_| FeatureError::TransformResult)
+        transform(&self.mappings, message)
     }
 
     /// The headers of a sourced message. The last header names the origin, and headers that were instructions for the
@@ -120,6 +132,12 @@ impl Origin {
         headers.add(STREAM_SOURCE, format!("{name} {} {} {subject} {:x}", message.seq, self.label, self.id.0));
         headers.finish()
     }
+}
+
+fn transform(mappings: &[Mapping], message: &Message) -> Result<Option<Vec<u8>>, FeatureError> {
+    let entropy = hash::mix64(message.time_ns, message.seq);
+    let mapped = mappings.iter().find_map(|mapping| mapping.apply(&message.subject, entropy).transpose());
+    mapped.transpose().map_err(|_| FeatureError::TransformResult)
 }
 
 /// A message's size without the header that a source has added, so that streams with equal limits can form a chain.

@@ -15,13 +15,16 @@ use super::super::limits::Settings;
 use super::super::refusal::{FeatureError, PubRefusal};
 use super::super::state::StreamState;
 use super::{Admission, Admitted, BatchPart, Decision, Publish, Refused};
+use crate::format_level::FormatLevel;
 use crate::frame::RecordFlags;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::memory::Growth;
+use crate::message_size::excess;
 
 /// The most messages in a batch, as in nats-server.
 pub const BATCH_MESSAGES_MAX: u64 = 1_000;
-/// The most bytes in a batch, which must fit in one Raft entry.
+/// The most bytes in a batch, which must fit in one Raft entry. From format level 4, its largest message counts for at
+/// most 4 MiB.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 /// The most open batches per stream, as in nats-server.
 const OPEN_MAX: usize = 50;
@@ -62,6 +65,8 @@ struct BufferedBatch {
     bytes: Vec<u8>,
     /// Where subject, headers and payload of each message end.
     ends: Vec<[usize; 3]>,
+    /// The [`excess`] of its largest message, which does not count against the limits.
+    excess: usize,
     last_activity: Timestamp,
 }
 
@@ -114,6 +119,7 @@ impl OpenBatches {
         publish: &Publish<'_>,
         found: &PublishHeaders<'_>,
         id: &[u8],
+        level: FormatLevel,
     ) -> Result<Option<BufferedBatch>, PubRefusal> {
         let len = publish.subject.len() + publish.headers.len() + publish.payload.len();
         if settings.sealed {
@@ -156,17 +162,21 @@ impl OpenBatches {
             return Err(PubRefusal::BatchTooLarge(BATCH_MESSAGES_MAX));
         }
         if !is_end_marker {
-            if buffered.bytes.len() + len > BATCH_BYTES_MAX {
+            if level >= FormatLevel::FOUR {
+                buffered.excess = buffered.excess.max(excess(len));
+            }
+            if buffered.bytes.len() + len > BATCH_BYTES_MAX + buffered.excess {
                 self.abandon(id, AbandonReason::Large);
                 return Err(PubRefusal::BatchTooLong);
-            }
-            if self.bytes + len > OPEN_BYTES_MAX {
-                self.abandon(id, AbandonReason::Large);
-                return Err(PubRefusal::TooManyBatches);
             }
             buffered.push(publish);
             buffered.last_activity = publish.now;
             self.bytes += len;
+            let over = self.bytes.saturating_sub(OPEN_BYTES_MAX);
+            if over > 0 && self.open.values().all(|open| open.excess < over) {
+                self.abandon(id, AbandonReason::Large);
+                return Err(PubRefusal::TooManyBatches);
+            }
         }
         Ok(if found.batch_commit.is_some() { self.take(id) } else { None })
     }
@@ -190,7 +200,8 @@ impl Admission {
             self.batches.abandon(id, AbandonReason::Incomplete);
             return Err(self.refuse(FeatureError::MemoryLimit.into()));
         }
-        let buffered = self.batches.add(settings, publish, found, id).map_err(|why| self.refuse(why))?;
+        let added = self.batches.add(settings, publish, found, id, self.format_level);
+        let buffered = added.map_err(|why| self.refuse(why))?;
         let Some(buffered) = buffered else {
             let seq = StreamSeq::ZERO;
             return Ok(Admitted { seq, ordinal: None, duplicate_of: None, batch: Some(BatchPart::Kept) });
@@ -223,7 +234,7 @@ impl Admission {
         let now = now.max(self.last_ts);
         let count = buffered.ends.len();
         let mut written = Written::new();
-        let mut last = None;
+        let (mut last, mut bytes) = (None, buffered.bytes.len());
         for (i, [subject, headers, payload]) in buffered.messages().enumerate() {
             let committing;
             let headers = if is_end_marker && i + 1 == count {
@@ -249,7 +260,13 @@ impl Admission {
                 Decision::Store(plan) if plan.flags.has(RecordFlags::SCHEDULE) && written.contains(publish.subject) => {
                     return Err(PubRefusal::Rollup("batch rollup sub invalid".to_owned()));
                 }
-                Decision::Store(plan) => last = Some(self.store(state, records, &publish, found.msg_id, plan)?),
+                Decision::Store(plan) => {
+                    bytes += plan.counter.as_ref().map_or(0, |counter| counter.shares_len());
+                    if bytes > BATCH_BYTES_MAX {
+                        return Err(PubRefusal::BatchTooLong);
+                    }
+                    last = Some(self.store(state, records, &publish, found.msg_id, plan)?);
+                }
             }
             written.insert(subject);
         }

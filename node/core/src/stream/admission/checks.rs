@@ -23,6 +23,7 @@ impl Admission {
             return Err(PubRefusal::NotReady);
         }
         check_size(settings, publish)?;
+        self.check_payload(publish.payload)?;
         let mut plan = Plan::default();
         let mut increment = None;
         if !publish.headers.is_empty() {
@@ -70,10 +71,12 @@ impl Admission {
             }
         }
         if self.settings(state).allow_msg_counter {
-            let total =
-                increment.ok_or(FeatureError::IncrementMissing)? + self.counter(state, records, publish.subject)?;
-            plan.payload = Some(counter::payload(&total));
-            plan.total = Some(total);
+            let increment = increment.ok_or(FeatureError::IncrementMissing)?;
+            let mut counter = self.counter(state, records, publish.subject)?;
+            counter.total += increment;
+            // A counter stream has no schedules or TTLs, so nothing above has changed the headers.
+            (plan.headers, plan.payload) = (counter.headers(publish.headers), Some(counter.payload()));
+            plan.counter = Some(counter);
         }
         let stored = plan.rewritten(publish);
         check_size(self.settings(state), &stored)?;

@@ -20,6 +20,9 @@ use crate::stream::{Advance, Command, Cursor, Origin, OriginId, PubRefusal, Reco
 const ENTRIES_MAX: usize = 512;
 /// A source logs its cursor after this many sequences without a match, so that a new leader need not search them.
 const UNLOGGED_MAX: u64 = 1 << 20;
+/// One call sums counters until it has written this many bytes. Each message repeats all shares of its counter, so the
+/// size of a batch does not bound that work (I-14).
+const SUMMED_BYTES_MAX: usize = 256 << 10;
 
 /// The progress of copying, including the entries in flight.
 #[derive(Debug)]
@@ -31,11 +34,14 @@ pub(super) struct Copies {
     first_seq: StreamSeq,
     /// Whether the open frame holds copies.
     pub(super) is_open: bool,
+    /// The bytes of counters that the current call has written.
+    summed_bytes: usize,
 }
 
 impl Copies {
     pub(super) fn new(state: &StreamState) -> Self {
-        Self { cursors: BTreeMap::new(), last_ts: state.last_ts(), first_seq: state.first_seq(), is_open: false }
+        let (last_ts, first_seq) = (state.last_ts(), state.first_seq());
+        Self { cursors: BTreeMap::new(), last_ts, first_seq, is_open: false, summed_bytes: 0 }
     }
 
     pub(super) fn rewind(&mut self, to: Timestamp) {
@@ -162,11 +168,11 @@ impl Admission {
         let mut stop = (new.len() > FRAME_COUNT_MAX as usize).then_some(Ok(Copied::Part));
         self.seal_open();
         self.copies.cursors.insert(origin.id, cursor);
-        self.copies.is_open = true;
+        (self.copies.is_open, self.copies.summed_bytes) = (true, 0);
         let copied_before = state.copied_before(origin, cursor);
         for message in new.iter().take(FRAME_COUNT_MAX as usize) {
             let is_repeat =
-                copied_before.iter().any(|(source, last)| message.seq <= last.get() && source.covers(message));
+                copied_before.iter().any(|(source, last)| message.seq <= last.get() && source.covers(origin, message));
             match if is_repeat { Ok(Some(false)) } else { self.copy(state, records, origin, message, now) } {
                 Ok(Some(is_stored)) => (cursor.seq, is_covered) = (StreamSeq::new(message.seq), is_stored),
                 other => {
@@ -258,7 +264,7 @@ impl Admission {
     }
 
     /// Returns whether the message was stored, which is false for a duplicate. `None` if it must wait for backpressure
-    /// to ease or for a disk read.
+    /// to ease, for a disk read or for the next call.
     fn copy(
         &mut self,
         state: &StreamState,
@@ -270,22 +276,31 @@ impl Admission {
         let rejected = |why: PubRefusal| CopyError::Message(message.seq, why);
         let own = origin.transformed(message).map_err(|why| rejected(why.into()))?;
         let subject = own.as_deref().unwrap_or(&message.subject);
-        if !self.has_room() || !self.is_ready(state, records, &Publish { subject, headers: &[], payload: &[], now }) {
+        if self.copies.summed_bytes >= SUMMED_BYTES_MAX
+            || !self.has_room()
+            || !self.is_ready(state, records, &Publish { subject, headers: &[], payload: &[], now })
+        {
             return Ok(None);
         }
         let mapped = self.transformed(state, subject, now).map_err(rejected)?;
+        let subject = mapped.as_deref().unwrap_or(subject);
+        let (summed, counter) = self.sum(state, records, origin, subject, message).map_err(rejected)?.unzip();
+        self.copies.summed_bytes += summed.as_ref().map_or(0, Message::encoded_len);
+        let message = summed.as_ref().unwrap_or(message);
         let (found, settings) = (PublishHeaders::scan(&message.headers), self.settings(state));
         if settings.limits.max_msg_size.is_some_and(|max| published_len(message) as u64 > max) {
             return Err(rejected(PubRefusal::MessageTooLarge));
         }
+        self.check_payload(&message.payload).map_err(rejected)?;
         // A header that this stream does not allow stays plain text.
-        let rollup = rollup_flags(settings, &found).unwrap_or_default();
+        let rollup = rollup_flags(settings, &found).ok().filter(|_| counter.is_none()).unwrap_or_default();
         let mut flags = rollup.with(ttl_flags(settings, &found).unwrap_or_default());
         if settings.allow_msg_ttl && FeatureHeaders::scan(&message.headers).is_marker() {
             flags = flags.with(RecordFlags::MARKER);
         }
         if let Some(id) = found.msg_id {
-            let window_ns = if origin.is_mirror() { 0 } else { settings.duplicate_window_ns };
+            // Two origins may use the same id, and a sum must not miss either's value.
+            let window_ns = if origin.is_mirror() || counter.is_some() { 0 } else { settings.duplicate_window_ns };
             if window_ns > 0 && self.duplicate(state, id, now.max(self.last_ts), window_ns).is_some() {
                 return Ok(Some(false));
             }
@@ -301,14 +316,15 @@ impl Admission {
         } else {
             (Some(origin.sourced_headers(message)), now.max(self.last_ts))
         };
-        let (subject, headers) = (mapped.as_deref().unwrap_or(subject), headers.as_deref().unwrap_or(&message.headers));
+        let headers = headers.as_deref().unwrap_or(&message.headers);
         let publish = Publish { subject, headers, payload: &message.payload, now: ts };
         let net = self.check_capacity(state, records, &publish, flags).map_err(rejected)?;
         let (last_seq, last_ts) = (self.last_seq, self.last_ts);
         if origin.is_mirror() {
             self.skip_through(state, StreamSeq::new(message.seq - 1))?;
         }
-        if let Err(why) = self.store(state, records, &publish, found.msg_id, Plan { flags, net, ..Plan::default() }) {
+        let plan = Plan { flags, net, counter, ..Plan::default() };
+        if let Err(why) = self.store(state, records, &publish, found.msg_id, plan) {
             self.last_seq = last_seq;
             return Err(rejected(why));
         }

@@ -3,10 +3,11 @@
 
 use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
 use headwater_protocol::copy::Message;
+use headwater_protocol::mapping::Mapping;
 use headwater_protocol::rfc3339::ApiTime;
 use serde::{Deserialize, Serialize};
 
-use super::{Cursor, Origin, OriginId};
+use super::{Cursor, Origin, OriginId, transform};
 use crate::consumer::Filters;
 use crate::ids::StreamSeq;
 use crate::stream::{Settings, StreamState};
@@ -24,6 +25,9 @@ pub struct ReplacedSource {
     filters: Filters,
     start_seq: u64,
     start_ns: u64,
+    /// Kept only by a stream that sums counters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    transforms: Vec<Mapping>,
 }
 
 fn api_of(source: &StreamSource) -> &str {
@@ -35,16 +39,30 @@ impl ReplacedSource {
         let Origin { id, source, .. } = origin;
         let filters = Filters::new(source.filters());
         let (start_seq, start_ns) = (source.opt_start_seq, source.opt_start_time.and_then(ApiTime::ns).unwrap_or(0));
-        Self { id: *id, name: source.name.clone(), api: api_of(source).to_owned(), filters, start_seq, start_ns }
+        let transforms = if origin.counter_name.is_some() { origin.mappings.clone() } else { Vec::new() };
+        let (name, api) = (source.name.clone(), api_of(source).to_owned());
+        Self { id: *id, name, api, filters, start_seq, start_ns, transforms }
     }
 
-    /// Whether this source would have copied the message, provided that its cursor got that far.
-    pub(in crate::stream) fn covers(&self, message: &Message) -> bool {
-        message.seq >= self.start_seq && message.time_ns >= self.start_ns && self.filters.matches(&message.subject)
+    /// Whether `successor` may skip the message, provided that this source's cursor got that far.
+    pub(in crate::stream) fn covers(&self, successor: &Origin, message: &Message) -> bool {
+        let is_selected =
+            message.seq >= self.start_seq && message.time_ns >= self.start_ns && self.filters.matches(&message.subject);
+        is_selected && (successor.counter_name.is_none() || self.has_summed(successor, message))
+    }
+
+    /// Whether the message and all before it on its subject went into the counter that `successor` gives them to. An
+    /// earlier one that is copied now sets the share back, and only the later ones restore it.
+    fn has_summed(&self, successor: &Origin, message: &Message) -> bool {
+        self.start_seq <= 1
+            && self.start_ns == 0
+            && transform(&self.transforms, message) == successor.transformed(message)
     }
 
     fn bytes(&self) -> usize {
-        128 + self.name.len() + self.api.len() + self.filters.as_slice().iter().map(|f| f.len() + 3).sum::<usize>()
+        let filters: usize = self.filters.as_slice().iter().map(|f| f.len() + 3).sum();
+        let transforms: usize = self.transforms.iter().flat_map(serde_json::to_vec).map(|json| json.len()).sum();
+        128 + self.name.len() + self.api.len() + filters + transforms
     }
 }
 

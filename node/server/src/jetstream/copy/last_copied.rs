@@ -2,6 +2,7 @@
 
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Origin, Records};
+use headwater_protocol::copy::Message;
 use headwater_remote::Landmark;
 use headwater_replica::Replica;
 use parking_lot::Mutex;
@@ -52,7 +53,10 @@ impl LastCopied {
                 let copy = record.to_message();
                 match self.origin.seq_of(&copy) {
                     Some(_) if self.origin.is_mirror() => return Some(Some(Landmark::mirrored(&copy))),
-                    Some(seq) => return Some(Some(Landmark::sourced(seq, &copy))),
+                    Some(seq) => {
+                        let payload = self.origin.payload_of(&copy);
+                        return Some(Some(Landmark::sourced(seq, &Message { payload, ..copy })));
+                    }
                     None => budget.spend(READ_COST + copy.encoded_len() as u64 / 256),
                 }
                 (up_to, count, bytes) = (StreamSeq::new(seq.get() - 1), count + 1, bytes + copy.encoded_len());
