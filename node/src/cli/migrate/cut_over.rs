@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use headwater_host::clock;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
 use headwater_protocol::count::counted;
@@ -40,6 +40,10 @@ impl Migration {
         .await?;
         if let Some(name) = self.select(args).await?.iter().find(|name| !ends.contains_key(*name)) {
             bail!("stream {name} was created at the source during the cut-over; run it again");
+        }
+        // A target that rejects these streams must do so before any other is promoted.
+        for plan in plans.iter_mut().filter(|plan| plan.sums_counters() && plan.report.stage != Stage::Promoted) {
+            Box::pin(self.promote(plan, &ends)).await.with_context(|| format!("stream {}", plan.name()))?;
         }
         self.each("promote", plans, async |plan| self.promote(plan, &ends).await).await
     }

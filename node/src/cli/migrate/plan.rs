@@ -85,6 +85,11 @@ impl Plan {
         &self.report.name
     }
 
+    /// Whether a target below format level 4 rejects the promotion.
+    pub(super) fn sums_counters(&self) -> bool {
+        self.config.allow_msg_counter && !self.config.sources.is_empty()
+    }
+
     /// Whether messages may have expired at the source between the start of the run and `now_ns`.
     pub(super) fn expires(&self, now_ns: u64) -> bool {
         let age = (now_ns + SKEW_NS).saturating_sub(self.source.state.first_ts.ns().unwrap_or(0));
@@ -150,6 +155,9 @@ impl Plan {
         self.config = StreamConfig::deserialize(&self.source.config).map_err(Blocker::Unsupported)?;
         self.config.num_replicas = replicas.unwrap_or(self.config.num_replicas);
         self.report.notes = notes(&self.config, setting);
+        if self.sums_counters() {
+            self.report.notes.push("a counter stream with sources needs format level 4 at the cut-over".to_owned());
+        }
         let usage = self.usage();
         let config = &mut self.config;
         config.placement = None;
