@@ -23,6 +23,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt};
 use headwater_protocol::count::counted;
+use tokio::sync::OnceCell;
 
 pub(crate) use self::args::MigrateArgs;
 use self::plan::Plan;
@@ -38,6 +39,8 @@ struct Migration {
     source: Side,
     target: Side,
     progress: Progress,
+    /// Whether the source's JetStream is clustered, once that was needed.
+    is_source_clustered: OnceCell<bool>,
 }
 
 pub(crate) async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
@@ -50,7 +53,8 @@ pub(crate) async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
     };
     let progress = Progress::default();
     let side = |label, endpoint| Side::new(label, endpoint, args.retry_for, &progress);
-    let migration = Migration { source: side("source", from), target: side("target", to), progress };
+    let (source, target) = (side("source", from), side("target", to));
+    let migration = Migration { source, target, progress, is_source_clustered: OnceCell::new() };
     let mut plans = Vec::new();
     let outcome = Box::pin(migration.run(&args, &mut plans)).await;
     let reports: Vec<_> = plans.into_iter().map(|plan| plan.report).collect();

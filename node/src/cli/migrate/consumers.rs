@@ -97,17 +97,39 @@ impl Migration {
     async fn consumer(&self, stream: &str, name: &str) -> anyhow::Result<Option<Consumer>> {
         let api = format!("CONSUMER.INFO.{stream}.{name}");
         let attempt = async || {
-            let is_clustered = self.source.connection.server().await?.cluster.is_some();
+            let info = match self.source.connection.request::<Consumer>(&api, "").await {
+                Err(error) if error.is(&CONSUMER_NOT_FOUND) => return Ok(None),
+                outcome => outcome?,
+            };
             // Without a leader, nats-server answers with a stale or an empty state.
-            let has_leader =
-                |info: &Consumer| info.cluster.as_ref().map_or(!is_clustered, |own| own["leader"].is_string());
-            match self.source.connection.request::<Consumer>(&api, "").await {
-                Ok(info) if info.is_durable() && !has_leader(&info) => Err(Error::Unavailable("no leader".to_owned())),
-                Err(error) if error.is(&CONSUMER_NOT_FOUND) => Ok(None),
-                outcome => outcome.map(Some),
-            }
+            let is_usable = match &info.cluster {
+                _ if !info.is_durable() => true,
+                Some(own) => own["leader"].is_string(),
+                None => !Box::pin(self.is_clustered(stream)).await?,
+            };
+            if is_usable { Ok(Some(info)) } else { Err(Error::Unavailable("no leader".to_owned())) }
         };
         self.source.retry(attempt).await.with_context(|| format!("consumer {name}"))
+    }
+
+    /// Whether the source's JetStream is clustered. `stream` must have a consumer.
+    ///
+    /// A leaf node or a standalone server can have a cluster name too. A consumer's info does not tell either, because a
+    /// member that has not started the consumer yet omits `cluster`. Only leaders contribute to a list.
+    async fn is_clustered(&self, stream: &str) -> Result<bool, Error> {
+        let connection = &self.source.connection;
+        if connection.server().await?.cluster.is_none() {
+            return Ok(false);
+        }
+        let ask = || async move {
+            let api = format!("CONSUMER.LIST.{stream}");
+            let page = Box::pin(connection.request::<Value>(&api, "")).await.map_err(|why| {
+                Error::Unavailable(format!("no leader, or a standalone server that does not answer {api}: {why}"))
+            })?;
+            let first = page["consumers"].get(0).ok_or_else(|| Error::Unavailable("no leader".to_owned()))?;
+            Ok::<_, Error>(first["cluster"].is_object())
+        };
+        self.is_source_clustered.get_or_try_init(ask).await.copied()
     }
 
     /// Replaces the copy's consumers, since an interrupted cut-over may have left some that the source has changed since.
