@@ -15,15 +15,19 @@ def tools_path() -> str:
     return subprocess.check_output([ROOT / "tests/tools/install", "path"], text=True).strip()
 
 
-def _tool(name: str, variable: str) -> str:
+def _tool(name: str, variable: str, group: str = "nats") -> str:
     found = os.environ.get(variable) or shutil.which(name, path=tools_path())
     if not found:
-        sys.exit(f"{name} is not installed: run tests/tools/install nats, or set {variable}")
+        sys.exit(f"{name} is not installed: run tests/tools/install {group}, or set {variable}")
     return found
 
 
 def find_nats_server() -> str:
     return _tool("nats-server", "NATS_SERVER_BIN")
+
+
+def find_old_nats_server() -> str:
+    return _tool("old-nats-server", "OLD_NATS_SERVER_BIN", "old-nats")
 
 
 def find_nats_cli() -> str:

@@ -114,9 +114,10 @@ def until_same(client: Streams, stream: str, expected: dict[int, tuple[Record, s
 
 
 @contextlib.contextmanager
-def cluster(kind: str, count: int = 1, *flags: str, auth: str = "") -> Iterator[Nodes]:
+def cluster(kind: str, count: int = 1, *flags: str, auth: str = "", binary: str = "") -> Iterator[Nodes]:
     with scratch() as directory:
         nodes = Nodes(directory, count, auth, *flags, kind=kind)
+        nodes.binary = binary or nodes.binary
         if not auth:
             nodes.flags = [list(flags)] * count
         with nodes:
