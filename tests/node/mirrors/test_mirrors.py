@@ -28,9 +28,9 @@ class Nodes(unittest.TestCase):
         ports = [port for port, up in zip(self.cluster.client_ports, self.cluster.processes, strict=True) if up]
         return contextlib.closing(Conn(("127.0.0.1", random.choice(ports or self.cluster.client_ports))))
 
-    def request(self, subject, payload=b""):
+    def request(self, subject, payload=b"", headers=None):
         """Retries until the stream has a leader."""
-        deadline, headers = time.monotonic() + 60, {"Nats-Msg-Id": os.urandom(8).hex()}
+        deadline, headers = time.monotonic() + 60, {"Nats-Msg-Id": os.urandom(8).hex(), **(headers or {})}
         while time.monotonic() < deadline:
             with contextlib.suppress(*LOST), self.connect() as conn:
                 body = conn.request(subject, payload, headers, timeout=20)[5]
@@ -129,6 +129,35 @@ class Kills(Nodes):
         self.assertEqual([row[2:] for row in merged if row[2].startswith("log")], [row[2:] for row in log])
         for rows, origin in ((merged, "log"), (merged, "jobs"), (merged, "events"), (self.ledger("lone"), "events")):
             self.assertEqual(sorted(int(row[3]) for row in rows if row[2].startswith(origin)), acknowledged)
+
+    def test_a_sum_of_counters_is_exact_after_kills(self):
+        def counters(name, *origins):
+            sources = [{"name": own, "subject_transforms": [{"src": own, "dest": name}]} for own in origins]
+            self.stream(name, subjects=[name], allow_msg_counter=True, sources=sources, duplicate_window=600 * 10**9)
+
+        def increment():
+            while not stop.is_set():
+                acks.extend(self.request(name, headers={"Nats-Incr": "1"}) for name in ("eu", "us", "sum", "top"))
+
+        for names in (["eu"], ["us"], ["sum", "eu", "us"], ["top", "sum"]):
+            counters(*names)
+        stop, acks = threading.Event(), []
+        publisher = threading.Thread(target=increment, daemon=True)
+        publisher.start()
+        self.addCleanup(stop.set)
+        for n in range(KILLS - 1):
+            goal = len(acks) + 40
+            self.until(lambda goal=goal: len(acks) >= goal, True)
+            victims = range(3) if n % 2 else [int(self.info("sum")["cluster"]["leader"][1:]) - 1]
+            for step in (self.cluster.kill, self.cluster.start):
+                for victim in victims:
+                    step(victim)
+        stop.set()
+        self.until(publisher.is_alive, False)
+        self.assertEqual([ack for ack in acks if "error" in ack], [])
+        self.holds("top", len(acks))
+        for name, count in (("sum", len(acks) * 3 // 4), ("top", len(acks))):
+            self.assertEqual([int(json.loads(row[3])["val"]) for row in self.ledger(name)], list(range(1, count + 1)))
 
     def test_a_mirror_answers_direct_gets_while_its_origin_is_down(self):
         node = int(self.stream("single", num_replicas=1)["cluster"]["leader"][1:]) - 1
