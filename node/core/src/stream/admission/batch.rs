@@ -262,7 +262,7 @@ impl Admission {
                 }
                 Decision::Store(plan) => {
                     bytes += plan.counter.as_ref().map_or(0, |counter| counter.shares_len());
-                    if bytes > BATCH_BYTES_MAX {
+                    if bytes > BATCH_BYTES_MAX + buffered.excess {
                         return Err(PubRefusal::BatchTooLong);
                     }
                     last = Some(self.store(state, records, &publish, found.msg_id, plan)?);
