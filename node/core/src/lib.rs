@@ -28,6 +28,8 @@ pub mod ids;
 pub mod interest;
 pub mod loss;
 pub mod memory;
+#[doc(hidden)]
+pub mod message_size;
 pub mod read_lease;
 pub mod recovery;
 pub mod regroup;

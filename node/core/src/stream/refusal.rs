@@ -104,6 +104,12 @@ pub enum FeatureError {
     /// A node that holds a replica has no memory for the message.
     #[error("insufficient resources: a node of this stream is near its memory limit")]
     MemoryLimit = 10_023,
+    /// The payload is larger than builds without format level 4 can replicate.
+    #[error(
+        "message size exceeds maximum allowed: more than 32 MiB needs format level 4, so upgrade and start every node, \
+         without a lower --format-level"
+    )]
+    PayloadLevel = 10_054,
     /// The duplicate window holds as many ids as the node allows.
     #[error("maximum message ids in the duplicate window exceeded")]
     MessageIdLimit = 10_077,

@@ -45,7 +45,7 @@ pub(crate) struct PublishFacts<'a> {
 impl Leader {
     pub(super) fn load(&self, store: &StreamStore, is_low_on_space: bool) -> Load {
         Load {
-            in_flight_bytes: self.admission.in_flight_bytes(),
+            in_flight_bytes: self.admission.counted_in_flight_bytes(),
             dirty_bytes: store.dirty_bytes(),
             is_wal_stalled: self.capacity.is_wal_stalled,
             is_out_of_space: is_low_on_space || self.capacity.quorum_lacks_space,

@@ -18,6 +18,8 @@ use super::{Backups, Caller, META_RESTORE, Operation};
 /// The share of the memory limit that an archive's image, or one of its frames, may take.
 const ADMIN_MEMORY_DIVISOR: u64 = 4;
 const CLIENT_MEMORY_DIVISOR: u64 = 64;
+/// A frame with a large message may take this share instead.
+const LARGE_FRAME_MEMORY_DIVISOR: u64 = 8;
 
 impl Backups {
     pub(super) async fn plan(
@@ -44,6 +46,7 @@ impl Backups {
         let limits = Limits {
             item_bytes: self.budget.limit()
                 / if caller.is_admin { ADMIN_MEMORY_DIVISOR } else { CLIENT_MEMORY_DIVISOR },
+            large_frame_bytes: self.budget.limit() / LARGE_FRAME_MEMORY_DIVISOR,
             consumers: in_account.unwrap_or(u64::MAX).min(self.budget.limits().max(Limit::Consumers) as u64),
             format_level: self.formats.get(),
         };

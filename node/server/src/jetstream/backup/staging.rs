@@ -11,6 +11,7 @@ use headwater_core::consumer::{ConsumerSet, ConsumerState, UpdateConsumer};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::Frame;
 use headwater_core::ids::{GroupId, StreamId, StreamSeq, Timestamp};
+use headwater_core::message_size::{PAYLOAD_BYTES_MAX, exceeds_level};
 use headwater_core::stream::{BATCH_BYTES_MAX, Restoration, RestorePoint};
 use headwater_protocol::api::backup::{RestoreOptions, WRITE_BYTES_MAX, bad_archive, rejected, unavailable};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
@@ -36,6 +37,8 @@ use crate::store::Store;
 pub(super) struct Limits {
     /// The size limit for the image, and for a frame that is larger than any atomic batch.
     pub(super) item_bytes: u64,
+    /// The size limit for a frame with a large message, if that is higher.
+    pub(super) large_frame_bytes: u64,
     pub(super) consumers: u64,
     pub(super) format_level: FormatLevel,
 }
@@ -83,7 +86,8 @@ impl Staging {
         let path = folders::restoring(&layout::stream_dir(store.dir(), stream));
         let dir = StagedDir { disk: Arc::clone(store.disk()), path, is_sealed: false };
         let blocks = BlockWriter::create(Arc::clone(&dir.disk), &dir.path, stream).map_err(not_written)?;
-        let decoder = Decoder::new(limits.item_bytes.max(2 * BATCH_BYTES_MAX as u64));
+        let large_frame_bytes = limits.large_frame_bytes.min((PAYLOAD_BYTES_MAX + BATCH_BYTES_MAX) as u64);
+        let decoder = Decoder::new(limits.item_bytes.max(large_frame_bytes).max(2 * BATCH_BYTES_MAX as u64));
         Ok(Self {
             stream,
             group,
@@ -135,6 +139,11 @@ impl Staging {
             return Err(unreadable(ArchiveError::Message(frame.record(nth).seq)));
         }
         let kept = self.restoration.as_mut().expect("the image comes first").add(frame).map_err(unreadable)?;
+        if let Some(frame) = &kept
+            && let Some(large) = frame.records().find(|it| exceeds_level(it.payload_len(), self.limits.format_level))
+        {
+            return Err(rejected(format_args!("message {} is above 32 MiB, which needs format level 4", large.seq)));
+        }
         kept.map_or(Ok(()), |frame| self.blocks.push(&frame).map_err(not_written))
     }
 
