@@ -42,6 +42,8 @@ use headwater_transport::{Asked, Kind, NodeTransport, Rejection, RequestError, T
 /// A replication stream fails after waiting this long for an answer, or for space in the window that it shares with
 /// other streams (see `window`).
 const STREAM_IDLE: Duration = Duration::from_secs(10);
+/// The answer to an append gets one more second for each of these, so that a large entry can cross a slow link.
+const SLOW_LINK_BYTES_PER_SECOND: usize = 2 << 20;
 /// A vote is answered after an fsync, and counts for as long as its election lasts.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Retries of a vote request in term 1. The pauses between them double from 2 ms, and add up to a quarter of a second.
@@ -521,10 +523,12 @@ where
 
     fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RequestError>>> {
         while self.idle.as_mut().poll(cx).is_ready() {
-            if self.answered.elapsed() >= STREAM_IDLE {
+            let bytes = self.asked.front().map_or(0, |(_, bytes)| *bytes);
+            let timeout = STREAM_IDLE + Duration::from_secs((bytes / SLOW_LINK_BYTES_PER_SECOND) as u64);
+            if self.answered.elapsed() >= timeout {
                 return Poll::Ready(Some(Err(RequestError::Timeout)));
             }
-            self.idle.as_mut().reset(self.answered + STREAM_IDLE);
+            self.idle.as_mut().reset(self.answered + timeout);
         }
         Poll::Pending
     }

@@ -19,6 +19,7 @@ use super::keepalive::Pulse;
 use super::link_threads::{Direction, MovableTcp, Mover};
 use super::outqueue::OutQueue;
 use super::tls::{self, Socket};
+use super::traffic::Tally;
 use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response};
 
 /// Longest header in front of a bulk stream.
@@ -173,7 +174,8 @@ async fn serve_link(
     // Wake the dialers, so that messages to a peer that has returned do not wait for the end of a backoff.
     inner.links_changed.notify_waiters();
     let (read, mut write) = tokio::io::split(stream);
-    let out = Arc::new(OutQueue::new(QUEUE_BYTES_MAX, &inner.queues));
+    let meter = inner.meters.lock().for_link(peer.node_id);
+    let out = Arc::new(OutQueue::new(QUEUE_BYTES_MAX, &inner.queues).with_meter(meter).for_peer_at(peer.format_level));
     let (pulse, queue) = (Arc::new(Pulse::default()), Arc::clone(&out));
     let place = inner.link_threads.assign(Direction::Incoming, mover);
     let incoming = Incoming::new(read, &pulse, &place);
@@ -217,11 +219,12 @@ async fn receive(
     stop: &CancellationToken,
 ) -> io::Result<()> {
     while let Some(has_more) = incoming.fill().await? {
-        let mut handled = 0;
+        let (mut handled, mut received) = (0, Tally::default());
         while let Some(frame) = incoming.next()? {
             if stop.is_cancelled() {
                 return Ok(());
             }
+            received.count_frame(frame.role, frame.body.len());
             match frame.role {
                 Role::OneWay => match Kind::from_byte(frame.kind) {
                     Some(kind) => inner.handler.on_message(from, kind, frame.body),
@@ -239,7 +242,7 @@ async fn receive(
                     let _ = out.push(Role::Pong, 0, frame.id, &[]);
                     continue;
                 }
-                Role::Pong | Role::Response | Role::ResponseError => continue,
+                Role::Pong | Role::Response | Role::ResponseError | Role::Piece => continue,
             }
             handled += 1;
             if handled == TURN_FRAMES_MAX {
@@ -248,6 +251,7 @@ async fn receive(
                 handled = 0;
             }
         }
+        out.meter.add_received(received);
         if handled > 0 {
             end_turn(inner, from).await;
         }

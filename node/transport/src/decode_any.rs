@@ -13,7 +13,7 @@ fn decode<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Decoded {
     for piece in pieces {
         buffer.push(piece);
         loop {
-            match buffer.next() {
+            match buffer.next_unjoined() {
                 Ok(Some(frame)) => frames.push((frame.role, frame.kind, frame.id, frame.body)),
                 Ok(None) => break,
                 Err(error) => return (frames, Some(error)),
@@ -43,6 +43,11 @@ pub fn decode_any(bytes: &[u8]) {
     }
     assert!(wire.starts_with(&written), "frames have one encoding");
     assert!(ended.is_none() || wire.len() >= written.len() + HEADER_BYTES, "an error needs a complete header");
+    let mut joining = FrameBuffer::default();
+    joining.push(wire);
+    while let Ok(Some(frame)) = joining.next() {
+        assert_ne!(frame.role, frame::Role::Piece, "pieces are joined");
+    }
     hello::decode_any(wire);
     super::in_account::decode_any(wire);
 }

@@ -10,7 +10,7 @@ use futures::future::{FusedFuture as _, FutureExt as _};
 use parking_lot::Mutex;
 use tokio::io::{AsyncWriteExt as _, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::accept::BULK_HEADER_BYTES_MAX;
@@ -21,6 +21,7 @@ use super::link_threads::{Direction, Mover};
 use super::outqueue::OutQueue;
 use super::pending::PendingRequests;
 use super::tls::{self, Socket};
+use super::traffic::Tally;
 use super::{Inner, NodeId, QUEUE_BYTES_MAX, Rejection, RequestError, Target};
 
 /// Resolved addresses of one target tried per dial.
@@ -35,6 +36,7 @@ pub(super) struct Link {
     pub(super) peer: PeerHello,
     /// Address the link was dialed at; bulk connections go there too.
     pub(super) addr: String,
+    pub(super) since: Instant,
     pub(super) out: OutQueue,
     pub(super) pending: PendingRequests,
     /// Cancelled when the peer is found to have restarted since this link came up.
@@ -228,10 +230,12 @@ impl Dialer {
             return Err(HandshakeError::RefusedHere(refusal).into());
         }
         hello::confirm(stream).await?;
+        let meter = inner.meters.lock().for_link(peer.node_id);
         let link = Link {
+            out: OutQueue::new(QUEUE_BYTES_MAX, &inner.queues).with_meter(meter).for_peer_at(peer.format_level),
             peer,
             addr: target.addr.clone(),
-            out: OutQueue::new(QUEUE_BYTES_MAX, &inner.queues),
+            since: Instant::now(),
             pending: PendingRequests::default(),
             peer_restarted: CancellationToken::new(),
             pulse: Pulse::default(),
@@ -340,7 +344,9 @@ async fn receive(mut read: ReadHalf<Socket>, link: Arc<Link>, stop: Cancellation
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"));
         }
         link.pulse.note_received();
+        let mut received = Tally::default();
         while let Some(frame) = buffer.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
+            received.count_frame(frame.role, frame.body.len());
             match frame.role {
                 // A keepalive has id 0, which no request has.
                 Role::Response | Role::Pong => link.pending.answer(frame.id, Ok(frame.body)),
@@ -348,11 +354,12 @@ async fn receive(mut read: ReadHalf<Socket>, link: Arc<Link>, stop: Cancellation
                     let why = Rejection::decode(&frame.body);
                     link.pending.answer(frame.id, Err(RequestError::Remote(why)));
                 }
-                Role::OneWay | Role::Request | Role::Ping => {
+                Role::OneWay | Role::Request | Role::Ping | Role::Piece => {
                     return Err(io::Error::new(io::ErrorKind::InvalidData, "request on a link dialed by this node"));
                 }
             }
         }
+        link.out.meter.add_received(received);
         if stop.is_cancelled() {
             return Ok(());
         }

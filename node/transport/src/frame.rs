@@ -8,6 +8,9 @@
 //!
 //! All numbers are little endian. `len` counts the whole frame, header included, and is at most [`FRAME_BYTES_MAX`].
 //! `flags` holds the [`Role`]; the request id is zero on one-way frames.
+//!
+//! A peer with format level 4 gets a large frame in *pieces*, between which other frames can pass. The bodies of
+//! consecutive pieces add up to that frame, header included, which may be as long as [`JOINED_BYTES_MAX`].
 
 use std::io;
 
@@ -18,6 +21,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 pub(super) const HEADER_BYTES: usize = 16;
 /// Longest frame a peer may send, header included.
 pub(super) const FRAME_BYTES_MAX: usize = 64 << 20;
+/// Longest frame that a peer may send in pieces. It holds the largest message in base64.
+pub(super) const JOINED_BYTES_MAX: usize = 128 << 20;
 /// Reads start with this much free space and grow with what the socket delivers.
 const READ_BYTES_MIN: usize = 64 << 10;
 /// Free space one read may offer at most.
@@ -32,6 +37,8 @@ pub(super) enum Role {
     ResponseError,
     Ping,
     Pong,
+    /// Format level 4.
+    Piece,
 }
 
 impl Role {
@@ -43,6 +50,7 @@ impl Role {
             Role::ResponseError => 3,
             Role::Ping => 4,
             Role::Pong => 5,
+            Role::Piece => 6,
         }
     }
 
@@ -54,6 +62,7 @@ impl Role {
             3 => Role::ResponseError,
             4 => Role::Ping,
             5 => Role::Pong,
+            6 => Role::Piece,
             _ => return None,
         })
     }
@@ -79,11 +88,24 @@ pub(super) enum FrameError {
     UnknownFlags(u8),
     #[error("reserved bytes of the frame header are {0:#x}, not zero")]
     Reserved(u16),
+    #[error("the pieces of a frame do not add up to one frame")]
+    Pieces,
 }
 
 /// The header in front of a body of `body_bytes` bytes; `None` when the frame would be too long.
 pub(super) fn header(role: Role, kind: u8, id: u64, body_bytes: usize) -> Option<[u8; HEADER_BYTES]> {
-    let len = body_bytes.checked_add(HEADER_BYTES).filter(|len| *len <= FRAME_BYTES_MAX)?;
+    header_within(FRAME_BYTES_MAX, role, kind, id, body_bytes)
+}
+
+/// As [`header`], for a frame of at most `bytes_max`.
+pub(super) fn header_within(
+    bytes_max: usize,
+    role: Role,
+    kind: u8,
+    id: u64,
+    body_bytes: usize,
+) -> Option<[u8; HEADER_BYTES]> {
+    let len = body_bytes.checked_add(HEADER_BYTES).filter(|len| *len <= bytes_max)?;
     let len = u32::try_from(len).ok()?;
     let mut header = [0; HEADER_BYTES];
     header[0..4].copy_from_slice(&len.to_le_bytes());
@@ -98,6 +120,8 @@ pub(super) fn header(role: Role, kind: u8, id: u64, body_bytes: usize) -> Option
 pub(super) struct FrameBuffer {
     bytes: BytesMut,
     read_bytes: usize,
+    /// The pieces so far of a frame that is not complete.
+    joined: BytesMut,
 }
 
 /// The result of one read.
@@ -110,6 +134,7 @@ pub(super) struct Filled {
 impl FrameBuffer {
     /// Reads once. Cancel safe: bytes are either in the buffer or still in the socket.
     pub(super) async fn fill(&mut self, from: &mut (impl AsyncRead + Unpin)) -> io::Result<Filled> {
+        self.joined.reserve(missing_bytes(&self.joined).min(JOINED_BYTES_MAX));
         let missing = self.missing().clamp(READ_BYTES_MIN, FRAME_BYTES_MAX);
         let wanted = self.read_bytes.max(missing);
         let free = self.bytes.capacity() - self.bytes.len();
@@ -124,43 +149,65 @@ impl FrameBuffer {
         Ok(Filled { bytes, more })
     }
 
-    /// Bytes still missing to the end of the frame that has begun; zero when its length is not known yet.
     fn missing(&self) -> usize {
-        match self.bytes.first_chunk::<4>() {
-            Some(len) => (u32::from_le_bytes(*len) as usize).saturating_sub(self.bytes.len()).min(FRAME_BYTES_MAX),
-            None => 0,
-        }
+        missing_bytes(&self.bytes).min(FRAME_BYTES_MAX)
     }
 
-    /// The next complete frame, `None` when more bytes are needed.
+    /// The next complete frame, `None` when more bytes are needed. It joins pieces, and never returns one.
     pub(super) fn next(&mut self) -> Result<Option<Frame>, FrameError> {
-        let Some(head) = self.bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
-        let [l0, l1, l2, l3, kind, flags, r0, r1, id @ ..] = *head;
-        let len = u32::from_le_bytes([l0, l1, l2, l3]);
-        let frame_bytes = len as usize;
-        if frame_bytes < HEADER_BYTES {
-            return Err(FrameError::TooShort(len));
+        while let Some(frame) = self.next_unjoined()? {
+            if frame.role != Role::Piece {
+                return Ok(Some(frame));
+            }
+            self.joined.extend_from_slice(&frame.body);
+            if let Some(whole) = split_frame(&mut self.joined, JOINED_BYTES_MAX)? {
+                let rest = std::mem::take(&mut self.joined);
+                let is_one_frame = rest.is_empty() && whole.role != Role::Piece;
+                return if is_one_frame { Ok(Some(whole)) } else { Err(FrameError::Pieces) };
+            }
         }
-        if frame_bytes > FRAME_BYTES_MAX {
-            return Err(FrameError::TooLong(len));
-        }
-        let reserved = u16::from_le_bytes([r0, r1]);
-        if reserved != 0 {
-            return Err(FrameError::Reserved(reserved));
-        }
-        let role = Role::from_flags(flags).ok_or(FrameError::UnknownFlags(flags))?;
-        if self.bytes.len() < frame_bytes {
-            return Ok(None);
-        }
-        let mut frame = self.bytes.split_to(frame_bytes);
-        frame.advance(HEADER_BYTES);
-        Ok(Some(Frame { role, kind, id: u64::from_le_bytes(id), body: frame.freeze() }))
+        Ok(None)
+    }
+
+    /// The next frame as it was sent, which may be a piece.
+    pub(super) fn next_unjoined(&mut self) -> Result<Option<Frame>, FrameError> {
+        split_frame(&mut self.bytes, FRAME_BYTES_MAX)
     }
 
     /// Appends bytes without reading a socket, for tests and fuzzing.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
+}
+
+/// Bytes still missing to the end of the frame that has begun; zero when its length is not known yet.
+fn missing_bytes(bytes: &[u8]) -> usize {
+    bytes.first_chunk::<4>().map_or(0, |len| (u32::from_le_bytes(*len) as usize).saturating_sub(bytes.len()))
+}
+
+/// Removes the first frame from `bytes`, if it is complete.
+fn split_frame(bytes: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, FrameError> {
+    let Some(head) = bytes.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+    let [l0, l1, l2, l3, kind, flags, r0, r1, id @ ..] = *head;
+    let len = u32::from_le_bytes([l0, l1, l2, l3]);
+    let frame_bytes = len as usize;
+    if frame_bytes < HEADER_BYTES {
+        return Err(FrameError::TooShort(len));
+    }
+    if frame_bytes > bytes_max {
+        return Err(FrameError::TooLong(len));
+    }
+    let reserved = u16::from_le_bytes([r0, r1]);
+    if reserved != 0 {
+        return Err(FrameError::Reserved(reserved));
+    }
+    let role = Role::from_flags(flags).ok_or(FrameError::UnknownFlags(flags))?;
+    if bytes.len() < frame_bytes {
+        return Ok(None);
+    }
+    let mut frame = bytes.split_to(frame_bytes);
+    frame.advance(HEADER_BYTES);
+    Ok(Some(Frame { role, kind, id: u64::from_le_bytes(id), body: frame.freeze() }))
 }
 
 #[cfg(test)]
@@ -199,12 +246,40 @@ mod tests {
     }
 
     #[test]
+    fn pieces_are_joined_wherever_they_were_cut_and_other_frames_pass_between_them() {
+        let whole = encoded(Role::Request, 7, 42, b"hello");
+        for cut in 0..whole.len() {
+            let mut buffer = FrameBuffer::default();
+            buffer.push(&encoded(Role::Piece, 0, 0, &whole[..cut]));
+            buffer.push(&encoded(Role::Ping, 0, 0, b""));
+            buffer.push(&encoded(Role::Piece, 0, 0, &whole[cut..]));
+            let frames = std::iter::from_fn(|| buffer.next().unwrap());
+            let seen: Vec<_> = frames.map(|frame| (frame.role, frame.kind, frame.id, frame.body)).collect();
+            assert_eq!(seen, [(Role::Ping, 0, 0, Bytes::new()), (Role::Request, 7, 42, Bytes::from("hello"))]);
+        }
+    }
+
+    #[test]
+    fn pieces_must_add_up_to_one_frame_within_the_limit() {
+        let next_of = |piece: &[u8]| {
+            let mut buffer = FrameBuffer::default();
+            buffer.push(&encoded(Role::Piece, 0, 0, piece));
+            buffer.next().map(|frame| frame.is_some())
+        };
+        let announce = |len: usize| header_within(usize::MAX, Role::OneWay, 1, 0, len - HEADER_BYTES).unwrap();
+        assert_eq!(next_of(&announce(JOINED_BYTES_MAX)), Ok(false));
+        assert_eq!(next_of(&announce(JOINED_BYTES_MAX + 1)), Err(FrameError::TooLong((128 << 20) + 1)));
+        assert_eq!(next_of(&encoded(Role::Piece, 0, 0, b"x")), Err(FrameError::Pieces));
+        assert_eq!(next_of(&[encoded(Role::OneWay, 1, 0, b"x"), vec![0]].concat()), Err(FrameError::Pieces));
+    }
+
+    #[test]
     fn bad_headers_are_refused_before_their_body_arrives() {
         let good = encoded(Role::OneWay, 1, 0, b"x");
         let cases: [(usize, u8, FrameError); 4] = [
             (0, 3, FrameError::TooShort(3)),
             (3, 0xff, FrameError::TooLong(0xff00_0011)),
-            (5, 6, FrameError::UnknownFlags(6)),
+            (5, 7, FrameError::UnknownFlags(7)),
             (6, 1, FrameError::Reserved(1)),
         ];
         for (at, value, expected) in cases {

@@ -3,6 +3,8 @@
 //! Every node dials every target. The link a node dialed carries its one-way messages and requests, in the order they
 //! were issued; answers come back on the same link. All that was queued for a peer during one turn of the event loop
 //! leaves in one vectored write, unless a link thread starts on it sooner.
+//!
+//! The exception to that order is a large frame, which heartbeats, votes and answers overtake (see `outqueue`).
 
 mod accept;
 mod decode_any;
@@ -24,6 +26,7 @@ mod test_support;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod traffic;
 mod typed;
 
 #[cfg(test)]
@@ -42,6 +45,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_core::ban::Ban;
 use headwater_core::memory::{MemoryBudget, Pool};
+use headwater_core::message_size::{OLDER_PAYLOAD_BYTES_MAX, exceeds_level};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
@@ -64,6 +68,9 @@ pub use rejection::{Rejection, Response};
 pub use rustls::pki_types::ServerName;
 pub use secret::{ClusterSecret, InvalidSecret};
 pub use tls::{Duplex, PeerCertificates, PeerTls, Socket};
+use traffic::Meters;
+#[doc(hidden)]
+pub use traffic::{Tally, Traffic};
 #[doc(hidden)]
 pub use typed::NodeTransport;
 
@@ -71,7 +78,7 @@ pub use typed::NodeTransport;
 /// Raft group. Code that also handles Raft ids uses the distinct type `headwater_core::ids::NodeId`.
 pub type NodeId = headwater_core::ids::RaftNodeId;
 
-/// Bytes that may wait for one peer.
+/// Bytes that may wait for one peer, besides large frames.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// How many logged refusals are remembered, so that a refused peer does not fill the log.
 const REFUSALS_REMEMBERED: usize = 256;
@@ -219,6 +226,7 @@ struct Inner {
     dialers: Mutex<Vec<Arc<Dialer>>>,
     /// Links that peers opened to this node: the hello, a token that closes the link, and the source address.
     incoming: Mutex<HashMap<NodeId, Caller>>,
+    meters: Mutex<Meters>,
     /// When each refusal was last logged, by host and reason.
     refusals: Mutex<HashMap<(String, String), Instant>>,
     stop: CancellationToken,
@@ -300,6 +308,7 @@ impl Transport {
             links_changed: Notify::new(),
             dialers: Mutex::default(),
             incoming: Mutex::default(),
+            meters: Mutex::default(),
             refusals: Mutex::default(),
             stop: CancellationToken::new(),
         });
@@ -407,6 +416,14 @@ impl Transport {
         self.inner.links.lock().contains_key(&node)
     }
 
+    /// Whether `node` is linked, and lacks the format level for a client's message of this size.
+    #[doc(hidden)]
+    pub fn is_too_large_for(&self, node: NodeId, bytes: usize) -> bool {
+        // The first condition saves the lock.
+        bytes > OLDER_PAYLOAD_BYTES_MAX
+            && self.inner.link(node).is_ok_and(|link| exceeds_level(bytes, link.peer.format_level))
+    }
+
     /// The hellos of the nodes to which an outgoing link is up, sorted by node name.
     pub fn peers(&self) -> Vec<PeerHello> {
         let mut peers: Vec<_> = self.inner.links.lock().values().map(|link| link.peer.clone()).collect();
@@ -434,6 +451,24 @@ impl Transport {
     /// Bytes waiting for `to`; zero if there is no link.
     pub fn queued_bytes(&self, to: NodeId) -> usize {
         self.inner.links.lock().get(&to).map_or(0, |link| link.out.bytes())
+    }
+
+    /// The traffic with a peer, and a small number that identifies the peer until this node restarts.
+    #[doc(hidden)]
+    pub fn traffic_with(&self, peer: NodeId) -> Option<(u64, Traffic)> {
+        self.inner.meters.lock().of(peer)
+    }
+
+    /// The traffic with all peers, including those that are gone.
+    #[doc(hidden)]
+    pub fn traffic(&self) -> Traffic {
+        self.inner.meters.lock().total()
+    }
+
+    /// How long the outgoing link to a node has been up.
+    #[doc(hidden)]
+    pub fn link_age(&self, to: NodeId) -> Option<Duration> {
+        self.inner.links.lock().get(&to).map(|link| link.since.elapsed())
     }
 
     /// The bytes that may wait for all peers together.

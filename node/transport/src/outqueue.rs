@@ -1,4 +1,8 @@
 //! Frames waiting to be written to one connection.
+//!
+//! A large frame can occupy the link for longer than an election timeout. It therefore has a bound of its own, so that
+//! it neither waits for an empty queue nor keeps other frames out. A peer with format level 4 gets it in pieces, and
+//! the frames that prove a node alive overtake it.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -8,13 +12,16 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use headwater_core::format_level::FormatLevel;
 use headwater_core::memory::{Charge, MemoryBudget, Pool};
+use headwater_core::message_size::{LARGE_BYTES, OLDER_PAYLOAD_BYTES_MAX};
 use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Notify;
 
 use super::Kind;
 use super::frame::{self, Role};
+use super::traffic::{Meter, Tally};
 
 /// Parts of at least this size are queued by reference; smaller ones are cheaper to copy than to count.
 const SHARE_BYTES_MIN: usize = 4 << 10;
@@ -29,6 +36,29 @@ const TAIL_BYTES_MAX: usize = 112 << 10;
 const WRITE_BYTES_MAX: usize = 2 << 20;
 /// A growing queue updates its charge in steps of this size.
 const CHARGE_STEP_BYTES: usize = 64 << 10;
+/// The bytes of large frames that may wait for one peer.
+const LARGE_QUEUED_BYTES_MAX: usize = 192 << 20;
+/// The writer takes this much of a large frame at a time.
+const PIECE_BYTES: usize = 256 << 10;
+/// A client's message for a peer below format level 4, with its subjects and the rest of its batch.
+const OLDER_CLIENT_FRAME_BYTES_MAX: usize = OLDER_PAYLOAD_BYTES_MAX + (512 << 10);
+
+fn is_one_of(kind: u8, kinds: &[Kind]) -> bool {
+    Kind::from_byte(kind).is_some_and(|kind| kinds.contains(&kind))
+}
+
+/// Whether nothing depends on a frame's place among the others. Answers are matched by id, and Raft's single requests
+/// may arrive in any order. A ping with an id is a barrier.
+fn may_overtake(role: Role, kind: u8, id: u64) -> bool {
+    match role {
+        Role::Response | Role::ResponseError | Role::Pong => true,
+        Role::Ping => id == 0,
+        Role::Request => {
+            is_one_of(kind, &[Kind::Heartbeats, Kind::Keepalive, Kind::AppendUnary, Kind::PreVote, Kind::Vote])
+        }
+        Role::OneWay | Role::Piece => false,
+    }
+}
 
 /// The memory that all send queues of a node share.
 #[derive(Debug)]
@@ -66,55 +96,134 @@ pub(super) struct OutQueue {
     /// Bytes that are queued or held by the writer, and that the kernel has not accepted yet.
     bytes: AtomicUsize,
     bytes_max: usize,
+    /// Whether the peer reads frames in pieces.
+    splits: bool,
     pool: Arc<QueuePool>,
     wake: Notify,
+    pub(super) meter: Arc<Meter>,
 }
 
 #[derive(Debug)]
 struct State {
     charge: Charge,
-    chunks: VecDeque<Bytes>,
+    chunks: VecDeque<Chunk>,
     tail: BytesMut,
+    /// The bytes of large frames that the writer has not taken.
+    large_bytes: usize,
+    /// Whole frames that are written before the next piece.
+    overtaking: Vec<Bytes>,
     closed: bool,
+    /// The frames that were queued since the writer last took any.
+    unmetered: Tally,
+}
+
+#[derive(Debug)]
+enum Chunk {
+    Bytes(Bytes),
+    /// What is left of a large frame. No part is empty.
+    Large(VecDeque<Bytes>),
+}
+
+impl State {
+    fn push_small(&mut self, header: &[u8], parts: &[Bytes]) {
+        if self.tail.len() >= TAIL_BYTES_MAX {
+            self.chunks.push_back(Chunk::Bytes(std::mem::take(&mut self.tail).freeze()));
+        }
+        self.tail.extend_from_slice(header);
+        for part in parts {
+            if part.len() < SHARE_BYTES_MIN {
+                self.tail.extend_from_slice(part);
+            } else {
+                self.chunks.push_back(Chunk::Bytes(self.tail.split().freeze()));
+                self.chunks.push_back(Chunk::Bytes(part.clone()));
+            }
+        }
+    }
 }
 
 impl OutQueue {
     pub(super) fn new(bytes_max: usize, pool: &Arc<QueuePool>) -> OutQueue {
         let charge = pool.budget.charge(Pool::Peers);
-        let state = Mutex::new(State { charge, chunks: VecDeque::new(), tail: BytesMut::new(), closed: false });
-        OutQueue { state, pool: Arc::clone(pool), bytes: AtomicUsize::new(0), bytes_max, wake: Notify::new() }
+        let state = Mutex::new(State {
+            charge,
+            chunks: VecDeque::new(),
+            tail: BytesMut::new(),
+            large_bytes: 0,
+            overtaking: Vec::new(),
+            closed: false,
+            unmetered: Tally::default(),
+        });
+        OutQueue {
+            state,
+            pool: Arc::clone(pool),
+            bytes: AtomicUsize::new(0),
+            bytes_max,
+            splits: false,
+            wake: Notify::new(),
+            meter: Arc::default(),
+        }
     }
 
-    /// Queues one frame. A frame larger than the bound passes when nothing else is queued.
+    /// Makes the queue count its frames on a peer's meter.
+    pub(super) fn with_meter(self, meter: Arc<Meter>) -> OutQueue {
+        OutQueue { meter, ..self }
+    }
+
+    /// Sets the format level that the peer's hello announces.
+    pub(super) fn for_peer_at(self, level: FormatLevel) -> OutQueue {
+        OutQueue { splits: level >= FormatLevel::FOUR, ..self }
+    }
+
+    /// The longest frame of this kind that the peer can handle. An older build would store any message that reaches it,
+    /// and could then fail to replicate it.
+    fn frame_bytes_max(&self, kind: u8) -> usize {
+        if self.splits {
+            frame::JOINED_BYTES_MAX
+        } else if is_one_of(kind, &[Kind::PublishBatch, Kind::Service, Kind::ApiCall, Kind::Copy, Kind::InAccount]) {
+            OLDER_CLIENT_FRAME_BYTES_MAX
+        } else {
+            frame::FRAME_BYTES_MAX
+        }
+    }
+
+    /// Queues one frame. Large frames and others are bounded separately, and one that exceeds its bound passes when
+    /// nothing else counts against that.
     pub(super) fn push(&self, role: Role, kind: u8, id: u64, parts: &[Bytes]) -> Result<(), NotQueued> {
         let body_bytes = parts.iter().map(Bytes::len).sum();
-        let header = frame::header(role, kind, id, body_bytes).ok_or(NotQueued::TooLong)?;
+        let header =
+            frame::header_within(self.frame_bytes_max(kind), role, kind, id, body_bytes).ok_or(NotQueued::TooLong)?;
         let frame_bytes = body_bytes + header.len();
         let mut state = self.state.lock();
         if state.closed {
             return Err(NotQueued::Closed);
         }
         let queued = self.bytes.load(Ordering::Relaxed);
-        if queued != 0 && (queued + frame_bytes > self.bytes_max || !self.pool.admits(kind, queued)) {
+        let is_large = frame_bytes > LARGE_BYTES;
+        let (alike, bytes_max) = if is_large {
+            (state.large_bytes, LARGE_QUEUED_BYTES_MAX)
+        } else {
+            (queued.saturating_sub(state.large_bytes), self.bytes_max)
+        };
+        if alike != 0 && (alike + frame_bytes > bytes_max || !self.pool.admits(kind, alike)) {
             return Err(NotQueued::Full);
         }
         self.bytes.fetch_add(frame_bytes, Ordering::Relaxed);
+        state.unmetered.count_frame(role, body_bytes);
         if queued + frame_bytes >= state.charge.bytes() + CHARGE_STEP_BYTES {
             state.charge.set(queued + frame_bytes);
         }
-        if state.tail.len() >= TAIL_BYTES_MAX {
-            let full = std::mem::take(&mut state.tail).freeze();
-            state.chunks.push_back(full);
-        }
-        state.tail.extend_from_slice(&header);
-        for part in parts {
-            if part.len() < SHARE_BYTES_MIN {
-                state.tail.extend_from_slice(part);
-            } else {
-                let before = state.tail.split().freeze();
-                state.chunks.push_back(before);
-                state.chunks.push_back(part.clone());
-            }
+        let shared = || {
+            let parts = parts.iter().filter(|part| !part.is_empty()).cloned();
+            std::iter::once(Bytes::copy_from_slice(&header)).chain(parts)
+        };
+        if is_large {
+            let before = state.tail.split().freeze();
+            state.chunks.extend([Chunk::Bytes(before), Chunk::Large(shared().collect())]);
+            state.large_bytes += frame_bytes;
+        } else if state.large_bytes > 0 && self.splits && may_overtake(role, kind, id) {
+            state.overtaking.extend(shared());
+        } else {
+            state.push_small(&header, parts);
         }
         drop(state);
         self.wake.notify_one();
@@ -134,17 +243,50 @@ impl OutQueue {
     /// Moves what one write can carry into `chunks`; false when the queue is closed and empty.
     fn take(&self, chunks: &mut Vec<Bytes>) -> bool {
         let mut state = self.state.lock();
+        self.meter.add_sent(std::mem::take(&mut state.unmetered));
         let charged = state.charge.bytes().min(self.bytes());
         state.charge.set(charged);
         let mut bytes = 0;
         while let Some(chunk) = state.chunks.pop_front_if(|_| bytes < WRITE_BYTES_MAX) {
-            bytes += chunk.len();
-            chunks.push(chunk);
+            match chunk {
+                Chunk::Bytes(chunk) => {
+                    bytes += chunk.len();
+                    chunks.push(chunk);
+                }
+                Chunk::Large(rest) => {
+                    self.take_piece(&mut state, rest, chunks);
+                    break;
+                }
+            }
         }
         if state.chunks.is_empty() && !state.tail.is_empty() {
             chunks.push(state.tail.split().freeze());
         }
         !(state.closed && chunks.is_empty())
+    }
+
+    /// Moves the overtaking frames and the next piece of a large frame into `chunks`, and puts its `rest` back.
+    fn take_piece(&self, state: &mut State, mut rest: VecDeque<Bytes>, chunks: &mut Vec<Bytes>) {
+        chunks.append(&mut state.overtaking);
+        let mut left = rest.iter().map(Bytes::len).sum::<usize>().min(PIECE_BYTES);
+        state.large_bytes -= left;
+        if self.splits {
+            let header = frame::header(Role::Piece, 0, 0, left).expect("a piece is within the limit");
+            self.bytes.fetch_add(header.len(), Ordering::Relaxed);
+            chunks.push(Bytes::copy_from_slice(&header));
+        }
+        while left > 0
+            && let Some(mut part) = rest.pop_front()
+        {
+            if part.len() > left {
+                rest.push_front(part.split_off(left));
+            }
+            left -= part.len();
+            chunks.push(part);
+        }
+        if !rest.is_empty() {
+            state.chunks.push_front(Chunk::Large(rest));
+        }
     }
 
     /// Writes queued frames, batched into vectored writes, until the queue is closed and drained.
@@ -266,6 +408,65 @@ mod tests {
         let ((), (bytes, frames)) = tokio::join!(write, read);
         assert_eq!((bytes, frames), (queued, 200));
         assert_eq!(queue.bytes(), 0);
+    }
+
+    /// The ids and lengths of the frames that arrive. `meanwhile` runs after the writer's first turn.
+    fn arrivals(queue: &OutQueue, meanwhile: impl FnOnce()) -> Vec<(u64, usize)> {
+        let (mut chunks, mut buffer) = (Vec::new(), FrameBuffer::default());
+        queue.take(&mut chunks);
+        meanwhile();
+        queue.close();
+        while queue.take(&mut chunks) {
+            chunks.drain(..).for_each(|chunk| buffer.push(&chunk));
+        }
+        std::iter::from_fn(|| buffer.next().unwrap()).map(|frame| (frame.id, frame.body.len())).collect()
+    }
+
+    #[test]
+    fn heartbeats_and_answers_overtake_a_large_frame_if_the_peer_reads_pieces() {
+        let large = [Bytes::from(vec![1; 9]), Bytes::new(), Bytes::from(vec![2; LARGE_BYTES]), Bytes::new()];
+        let orders =
+            [(FormatLevel::FOUR, [1, 4, 6, 0, 2, 3, 5]), (FormatLevel::STREAM_FEATURES, [1, 2, 3, 4, 5, 6, 0])];
+        for (level, order) in orders {
+            let queue = OutQueue::new(1 << 20, &pool(u64::MAX)).for_peer_at(level);
+            let push = |role, kind: Kind, id| queue.push(role, kind as u8, id, &[]).unwrap();
+            push(Role::Request, Kind::Heartbeats, 1);
+            queue.push(Role::Request, Kind::Append as u8, 2, &large).unwrap();
+            let seen = arrivals(&queue, || {
+                push(Role::Request, Kind::Append, 3);
+                push(Role::Request, Kind::Heartbeats, 4);
+                push(Role::Ping, Kind::Append, 5);
+                push(Role::Response, Kind::Append, 6);
+                push(Role::Ping, Kind::Append, 0);
+            });
+            assert_eq!(seen, order.map(|id| (id, if id == 2 { LARGE_BYTES + 9 } else { 0 })), "level {level}");
+        }
+    }
+
+    #[test]
+    fn large_frames_and_small_ones_do_not_keep_each_other_out() {
+        let body = Bytes::from(vec![0; 65 << 20]);
+        for (limit, large_frames) in [(u64::MAX, 2), (256 << 20, 1)] {
+            let queue = OutQueue::new(64 << 20, &pool(limit)).for_peer_at(FormatLevel::FOUR);
+            let push = |len| queue.push(Role::OneWay, Kind::Routed as u8, 0, &[body.slice(..len)]).is_ok();
+            assert!(push(1));
+            assert_eq!((0..9).filter(|_| push(body.len())).count(), large_frames);
+            assert!(push(1));
+        }
+    }
+
+    #[test]
+    fn the_longest_frame_depends_on_the_peers_level() {
+        let body = Bytes::from(vec![0; frame::JOINED_BYTES_MAX]);
+        for (level, kind, bytes_max) in [
+            (FormatLevel::FOUR, Kind::PublishBatch, 128 << 20),
+            (FormatLevel::STREAM_FEATURES, Kind::Append, 64 << 20),
+            (FormatLevel::STREAM_FEATURES, Kind::PublishBatch, OLDER_CLIENT_FRAME_BYTES_MAX),
+        ] {
+            let queue = OutQueue::new(100, &pool(u64::MAX)).for_peer_at(level);
+            let push = |len: usize| queue.push(Role::OneWay, kind as u8, 0, &[body.slice(..len - frame::HEADER_BYTES)]);
+            assert_eq!((push(bytes_max + 1), push(bytes_max)), (Err(NotQueued::TooLong), Ok(())));
+        }
     }
 
     #[test]

@@ -209,6 +209,26 @@ async fn messages_keep_their_order_and_end_in_a_turn() {
 }
 
 #[tokio::test]
+async fn both_ends_count_the_same_traffic_and_keep_it_when_a_link_is_replaced() {
+    let (one, two) = pair_with_link_threads().await;
+    let (first, second, body) = (NodeId::new(1), NodeId::new(2), [Bytes::from_static(b"hi")]);
+    for round in 1..=2 {
+        one.transport.send(second, Kind::Service, &body).unwrap();
+        one.transport.ping(second).unwrap().answer(PATIENCE).await.unwrap();
+        assert_eq!(one.transport.request(second, Kind::Usage, &body, PATIENCE).await.unwrap(), "echo:hi");
+        let (asked, answered) = (Tally { msgs: 2 * round, bytes: 4 * round }, Tally { msgs: round, bytes: 7 * round });
+        until("the counts", || {
+            one.transport.traffic_with(second) == Some((1, Traffic { sent: asked, received: answered }))
+                && two.transport.traffic() == Traffic { sent: answered, received: asked }
+        })
+        .await;
+        let lost = one.handler.count(&Event::Down(second));
+        two.transport.hang_up(first);
+        until("a new link", || one.handler.count(&Event::Down(second)) > lost && one.transport.is_up(second)).await;
+    }
+}
+
+#[tokio::test]
 async fn requests_end_in_an_answer_an_error_or_a_timeout() {
     let (one, two) = pair().await;
     let ask = |kind, limit| {
@@ -240,6 +260,27 @@ async fn large_frames_pass_whole_and_longer_ones_are_refused() {
     assert_eq!(two.handler.messages()[0], body);
     let too_long = Bytes::from(vec![0; frame::FRAME_BYTES_MAX]);
     assert_eq!(one.transport.send(NodeId::new(2), Kind::Service, &[too_long]), Err(Unreachable::TooLong));
+}
+
+#[tokio::test]
+async fn a_peer_with_level_4_gets_frames_beyond_64_mib_and_an_older_one_keeps_its_link() {
+    let (one, two) = (node("one", 1), node("two", 2));
+    two.handler.hello.lock().format_level = FormatLevel::FOUR;
+    let (one, two) = link(one, two).await;
+    let mut block = vec![0; 1_000_003];
+    rand::rng().fill_bytes(&mut block);
+    let parts = vec![Bytes::from(block); 68];
+    one.transport.send(NodeId::new(2), Kind::Routed, &parts).unwrap();
+    one.transport.send(NodeId::new(2), Kind::Routed, &[]).unwrap();
+    until("both messages", || two.handler.messages().len() == 2).await;
+    let joined = &two.handler.messages()[0];
+    assert!(joined.chunks(parts[0].len()).eq(parts.iter().map(|part| &part[..])));
+    until("queue drained", || one.transport.queued_bytes(NodeId::new(2)) == 0).await;
+
+    assert_eq!(two.transport.send(NodeId::new(1), Kind::Routed, &parts), Err(Unreachable::TooLong));
+    assert!(two.transport.request(NodeId::new(1), Kind::Usage, &[], PATIENCE).await.is_ok());
+    let too_large = [32 << 20, (32 << 20) + 1].map(|bytes| two.transport.is_too_large_for(NodeId::new(1), bytes));
+    assert_eq!((too_large, one.transport.is_too_large_for(NodeId::new(2), 64 << 20)), ([false, true], false));
 }
 
 #[tokio::test]

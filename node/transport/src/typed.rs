@@ -67,6 +67,11 @@ impl NodeTransport {
     }
 
     #[inline]
+    pub fn is_too_large_for(&self, node: NodeId, bytes: usize) -> bool {
+        self.0.is_too_large_for(node.untyped(), bytes)
+    }
+
+    #[inline]
     pub fn queued_bytes(&self, to: NodeId) -> usize {
         self.0.queued_bytes(to.untyped())
     }
