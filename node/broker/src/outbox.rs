@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use headwater_core::message_size::LARGE_BYTES;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -17,6 +18,17 @@ pub(super) const LINE_BYTES: usize = 64;
 const KEPT_BYTES: usize = 1 << 10;
 /// A client with less than this waiting does not count as lagging when the node is short of memory.
 const LAGGING_BYTES_MIN: usize = 32 << 10;
+/// A large message counts for at most this fraction of a connection's limit. With its framing, or in base64, it can
+/// exceed the whole limit, and a client that reads at once is no slow consumer.
+const LARGE_DIVISOR: usize = 4;
+
+/// The part of a pending large message that does not count against the connection's limit.
+#[derive(Debug)]
+struct Exempt {
+    bytes: usize,
+    /// The pending bytes up to the end of the message.
+    until_end: usize,
+}
 
 /// Output of one connection. `S` is a handle to a subscription, which its [`ReplyCache`] holds.
 #[derive(Debug)]
@@ -36,6 +48,7 @@ pub(super) struct OutState<S> {
     tail: Vec<u8>,
     /// Bytes that the kernel has not taken yet, including the writer's batch.
     pending: usize,
+    exempt: Vec<Exempt>,
     /// The capacity of `full`, `tail` and the writer's batch.
     allocated: usize,
     held: Held,
@@ -62,7 +75,13 @@ impl<S> OutState<S> {
 
     fn discard(&mut self) {
         (self.full, self.tail, self.pending, self.finished) = (VecDeque::new(), Vec::new(), 0, true);
+        self.exempt.clear();
         self.set_allocated(0);
+    }
+
+    /// The pending bytes that count against the connection's limit.
+    fn counted(&self) -> usize {
+        self.pending.saturating_sub(self.exempt.iter().map(|exempt| exempt.bytes.min(exempt.until_end)).sum())
     }
 
     #[cold]
@@ -108,6 +127,7 @@ impl<S> Outbox<S> {
             full: VecDeque::new(),
             tail: Vec::new(),
             pending: 0,
+            exempt: Vec::new(),
             allocated: 0,
             held: memory.hold(Use::Output, 0),
             finished: false,
@@ -133,7 +153,12 @@ impl<S> Outbox<S> {
         }
         let (len, capacity) = (state.tail.len(), state.tail.capacity());
         write(&mut state.tail);
-        state.pending += state.tail.len() - len;
+        let added = state.tail.len() - len;
+        state.pending += added;
+        if added > LARGE_BYTES.max(self.pending_bytes_max / LARGE_DIVISOR) {
+            let bytes = added - self.pending_bytes_max / LARGE_DIVISOR;
+            state.exempt.push(Exempt { bytes, until_end: state.pending });
+        }
         if state.tail.capacity() != capacity {
             state.set_allocated(state.allocated + state.tail.capacity() - capacity);
         }
@@ -141,7 +166,7 @@ impl<S> Outbox<S> {
             state.allocated > allocated && self.memory.used(Use::Output) / shares > self.memory.share(Use::Output)
         };
         // At twice the share there is no time left to search for the slowest client.
-        if state.pending > self.pending_bytes_max || (pending > LAGGING_BYTES_MIN && exceeds(2)) {
+        if state.counted() > self.pending_bytes_max || (pending > LAGGING_BYTES_MIN && exceeds(2)) {
             state.discard();
             return Pushed::Overflow;
         }
@@ -205,7 +230,8 @@ impl<S> Outbox<S> {
         let state = &mut *self.state.lock();
         let next = state.full.pop_front().or_else(|| (!state.tail.is_empty()).then(|| std::mem::take(&mut state.tail)));
         let mut spare = std::mem::replace(batch, next.unwrap_or_default());
-        if state.tail.capacity() == 0 && (spare.capacity() <= KEPT_BYTES || !self.memory.is_tight()) {
+        let is_kept = spare.capacity() <= KEPT_BYTES || (spare.capacity() <= LARGE_BYTES && !self.memory.is_tight());
+        if state.tail.capacity() == 0 && is_kept {
             spare.clear();
             state.tail = spare;
         } else {
@@ -226,6 +252,10 @@ impl<S> Outbox<S> {
     pub(super) fn written(&self, bytes: usize) -> u64 {
         let mut state = self.state.lock();
         state.pending = state.pending.saturating_sub(bytes);
+        state.exempt.retain_mut(|exempt| {
+            exempt.until_end = exempt.until_end.saturating_sub(bytes);
+            exempt.until_end > 0
+        });
         self.drained.notify_waiters();
         state.messages
     }
@@ -255,6 +285,24 @@ mod tests {
         assert_eq!(out.push_control(|to| to.extend([3; 61])), Pushed::Overflow);
         assert_eq!(out.push_control(|to| to.extend([3; 1])), Pushed::Closed);
         assert_eq!(out.take(&mut batch), Taken::End);
+    }
+
+    #[test]
+    fn a_message_beyond_the_limit_is_delivered_unless_four_large_ones_wait() {
+        const LEN: usize = LARGE_BYTES + 1;
+        let memory = Memory::new(headwater_core::memory::MemoryBudget::unlimited());
+        let out = Outbox::<()>::new(1 << 20, &memory);
+        let push = |len| out.push_locked(&mut out.lock(), len, |to| to.extend_from_slice(&vec![0; len]));
+        assert_eq!([push(LEN), push(10)], [Pushed::Waiting(LEN), Pushed::Waiting(LEN + 10)]);
+        let mut batch = Vec::new();
+        while out.take(&mut batch) == Taken::Bytes {
+            out.written(batch.len());
+        }
+        assert!(memory.used(Use::Output) < LEN, "its buffer is not kept");
+        for count in 1..=4 {
+            assert_eq!(push(LEN), Pushed::Waiting(count * LEN));
+        }
+        assert_eq!(push(1), Pushed::Overflow);
     }
 
     #[test]

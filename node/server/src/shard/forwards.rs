@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::{Account, NodeId, StreamId};
-use headwater_core::memory::{MemoryBudget, RequestBytes};
-use headwater_core::stream::PubRefusal;
+use headwater_core::memory::MemoryBudget;
+use headwater_core::stream::{FeatureError, PubRefusal};
 use headwater_protocol::fast_ingest;
 use headwater_replica::forward::{BatchBuilder, read_acks, read_batch};
 use headwater_replica::{AckWriter, PublishOutcome};
@@ -27,6 +27,7 @@ use super::ports::clients::ClientsPort;
 use super::ports::peers::PeersPort;
 use super::routes::Routes;
 use super::threads::Threads;
+use super::waiting_bytes::WaitingBytes;
 use crate::meta::Meta;
 
 /// A batch is sent when it has about this many bytes, or at the end of the turn.
@@ -50,7 +51,7 @@ pub(crate) struct Forwards {
     threads: Arc<Threads>,
     /// One for each shard. A batch belongs to the shard whose index is the batch number modulo the shard count.
     shards: Vec<Mutex<Inner>>,
-    in_flight_bytes: RequestBytes,
+    in_flight_bytes: WaitingBytes,
     relieved: Notify,
 }
 
@@ -112,7 +113,7 @@ impl Forwards {
             peers_port: Arc::clone(peers_port),
             threads: Arc::clone(threads),
             shards: (0..threads.count()).map(|shard| Mutex::new(Inner::new(shard, threads.count()))).collect(),
-            in_flight_bytes: RequestBytes::new(budget),
+            in_flight_bytes: WaitingBytes::new(budget),
             relieved: Notify::default(),
         })
     }
@@ -130,12 +131,17 @@ impl Forwards {
     /// Adds a message to the batch for `node`. Returns false if too many bytes are in flight.
     pub(crate) fn push(&self, node: NodeId, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         if !BatchBuilder::fits(msg.reply, msg.subject) {
-            self.reject_too_long(stream, from, msg);
+            self.reject_too_long(stream, from, msg, &PubRefusal::MessageTooLarge);
+            return true;
+        }
+        // An older leader would store it.
+        if self.transport.is_too_large_for(node, msg.payload.len()) {
+            self.reject_too_long(stream, from, msg, &FeatureError::PayloadLevel.into());
             return true;
         }
         let mut inner = self.own().lock();
         // The hard limit, for publishers whose wait for backpressure has timed out.
-        if !self.in_flight_bytes.admit(2 * IN_FLIGHT_BYTES_MAX) {
+        if !self.in_flight_bytes.admit(msg.payload.len(), 2 * IN_FLIGHT_BYTES_MAX) {
             return false;
         }
         if !inner.open.contains_key(&(node, stream)) {
@@ -162,13 +168,13 @@ impl Forwards {
         true
     }
 
-    /// Rejects a subject that is too long for a frame, with the error that the leader would send.
+    /// Rejects a message that cannot be sent, with the error that the leader would send.
     #[cold]
-    fn reject_too_long(&self, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
+    fn reject_too_long(&self, stream: StreamId, from: Option<&ConnHandle>, msg: &Inbound<'_>, why: &PubRefusal) {
         if let Some(reply) = msg.reply.filter(|_| !self.meta.is_no_ack(stream))
             && let Some(writer) = self.ack_writer(stream)
         {
-            let outcome = PublishOutcome::rejected(&PubRefusal::MessageTooLarge);
+            let outcome = PublishOutcome::rejected(why);
             writer.relay(from.map(ConnHandle::erase).as_ref(), reply, &outcome);
         }
     }
@@ -263,8 +269,9 @@ impl Forwards {
     }
 
     fn forget(&self, shard: &Mutex<Inner>, is_gone: impl Fn(&Sent) -> bool) {
-        let freed = shard.lock().sent.extract_if(|_, sent| is_gone(sent)).map(|(_, sent)| sent.bytes).sum();
-        self.in_flight_bytes.remove(freed);
+        for (_, sent) in shard.lock().sent.extract_if(|_, sent| is_gone(sent)) {
+            self.in_flight_bytes.remove(sent.bytes);
+        }
         self.relieved.notify_waiters();
     }
 

@@ -14,11 +14,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use headwater_broker::Inbound;
 use headwater_core::ids::{NodeId, StreamId};
-use headwater_core::memory::{MemoryBudget, RequestBytes};
+use headwater_core::memory::MemoryBudget;
+use headwater_core::message_size::LARGE_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::LocalStreams;
+use super::waiting_bytes::WaitingBytes;
 use crate::runtime::spawn;
 
 /// Backpressure: a connection that adds to a queue is not read while the queue, or the node, holds this many bytes.
@@ -110,6 +112,7 @@ struct Entry {
 #[derive(Default)]
 struct Queue {
     entries: VecDeque<Entry>,
+    /// An entry counts for at most [`LARGE_BYTES`].
     bytes: usize,
     /// No entry has an earlier deadline.
     next_deadline: Option<Instant>,
@@ -134,13 +137,13 @@ pub(crate) type Key = (StreamId, Lane);
 /// The requests that wait on this node.
 pub(crate) struct Held {
     queues: Mutex<HashMap<Key, Queue>>,
-    bytes: RequestBytes,
+    bytes: WaitingBytes,
     drained: Notify,
 }
 
 impl Held {
     pub(crate) fn new(budget: &Arc<MemoryBudget>) -> Self {
-        Self { queues: Mutex::default(), bytes: RequestBytes::new(budget), drained: Notify::new() }
+        Self { queues: Mutex::default(), bytes: WaitingBytes::new(budget), drained: Notify::new() }
     }
 
     /// Makes a first attempt, unless that would overtake a request that waits.
@@ -150,12 +153,12 @@ impl Held {
 
     /// Takes no lock while nothing is held. Every entry counts for some bytes, even one without a message.
     pub(crate) fn has_queue(&self, key: Key) -> bool {
-        self.bytes.get() > 0 && self.queues.lock().contains_key(&key)
+        !self.bytes.is_empty() && self.queues.lock().contains_key(&key)
     }
 
     /// Whether backpressure applies to the connections that add to this queue.
     pub(crate) fn is_full(&self, key: Key) -> bool {
-        if self.bytes.get() == 0 {
+        if self.bytes.is_empty() {
             return false;
         }
         let node_is_full = self.bytes.needs_backpressure(NODE_BYTES_HIGH);
@@ -227,15 +230,16 @@ impl LocalStreams {
             spawn(Arc::clone(self).drain((stream, lane)));
             Queue::default()
         });
-        if queue.bytes >= QUEUE_BYTES_MAX || !held.bytes.admit(NODE_BYTES_MAX) {
+        let bytes = request.bytes() + OVERHEAD_BYTES;
+        if queue.bytes >= QUEUE_BYTES_MAX || !held.bytes.admit(bytes, NODE_BYTES_MAX) {
             queue.rejected += 1;
             drop(queues);
             return request.reject(stream, Duration::ZERO);
         }
-        let (since, bytes) = (Instant::now(), request.bytes() + OVERHEAD_BYTES);
+        let since = Instant::now();
         let deadline = since + lane.timeout().min(request.expires().unwrap_or(Duration::MAX));
         held.bytes.add(bytes);
-        queue.bytes += bytes;
+        queue.bytes += bytes.min(LARGE_BYTES);
         queue.next_deadline = Some(queue.next_deadline.map_or(deadline, |next| next.min(deadline)));
         queue.entries.push_back(Entry { since, deadline, bytes, request: Box::new(request) });
     }
@@ -257,7 +261,7 @@ impl LocalStreams {
             }
             held.bytes.remove(entry.bytes);
             held.with_queue(key, |queue| {
-                queue.bytes -= entry.bytes;
+                queue.bytes -= entry.bytes.min(LARGE_BYTES);
                 queue.rejected += u64::from(!taken);
             });
         };

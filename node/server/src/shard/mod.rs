@@ -19,6 +19,7 @@ pub(crate) mod reconcile;
 pub(crate) mod routes;
 pub(crate) mod scrub;
 pub(crate) mod threads;
+mod waiting_bytes;
 
 use std::sync::Arc;
 

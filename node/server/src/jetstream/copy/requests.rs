@@ -10,13 +10,13 @@ use headwater_protocol::api::envelope::{self, ResponseType};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::Batch;
 use headwater_replica::Replica;
-use headwater_transport::NodeTransport;
+use headwater_transport::{NodeTransport, RequestError, Unreachable};
 
 use super::remotes::Remotes;
 use crate::jetstream::api::Response;
 use crate::meta::Meta;
-use crate::peer;
 use crate::peer::copy::{CopyRequest, CopyVerb};
+use crate::peer::{self, CallError};
 use crate::shard::LocalStreams;
 use crate::shard::copies::{Copier, Progress};
 use crate::shard::routes::LeaderLocation;
@@ -28,6 +28,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 const NOT_IMPORTING: ApiError =
     ApiError::new(400, 10_003, "the stream takes no imports: its mirror.external.api is not $JS.import.API");
+const TOO_LARGE_FOR_LEADER: ApiError =
+    ApiError::new(400, 10_054, "a message above 32 MiB needs format level 4, which the stream's leader lacks");
 
 pub(crate) struct CopyApi {
     transport: NodeTransport,
@@ -82,9 +84,15 @@ impl CopyApi {
         loop {
             let id = self.meta.stream_id(account, &request.stream).ok_or(error::STREAM_NOT_FOUND)?;
             let result = match self.streams.leader(id) {
-                LeaderLocation::Node(node) => peer::call_in(&self.transport, account, node, request, ANSWER_TIMEOUT)
-                    .await
-                    .map_or(Err(error::CLUSTER_NOT_AVAILABLE), |reply| reply.0),
+                LeaderLocation::Node(node) => {
+                    match peer::call_in(&self.transport, account, node, request, ANSWER_TIMEOUT).await {
+                        Ok(reply) => reply.0,
+                        Err(CallError::Link(RequestError::Unreachable(Unreachable::TooLong))) => {
+                            Err(TOO_LARGE_FOR_LEADER)
+                        }
+                        Err(_) => Err(error::CLUSTER_NOT_AVAILABLE),
+                    }
+                }
                 LeaderLocation::Here(_) | LeaderLocation::Unavailable => self.serve(account, request.clone()).await,
             };
             let is_leaderless = result.as_ref().is_err_and(|why| *why == error::CLUSTER_NOT_AVAILABLE);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_broker::{Bottleneck, ConnHandle, Inbound, Turn};
 use headwater_core::ids::{Account, StreamId};
+use headwater_core::message_size::LARGE_BYTES;
 use headwater_protocol::fast_ingest;
 use headwater_replica::AckTo;
 
@@ -19,7 +20,7 @@ use crate::shard::routes::LeaderLocation;
 pub(super) enum WhenFull {
     /// It is admitted, and its session waits before it reads more.
     Admit,
-    /// It is held, because its session is on another shard and may have read more already.
+    /// It is held, because its session is on another shard and may have read more already, or because it is large.
     Hold,
 }
 
@@ -33,8 +34,9 @@ impl Ingress {
         stream: StreamId,
         msg: &Inbound<'_>,
     ) -> bool {
+        let when_full = if msg.payload.len() > LARGE_BYTES { WhenFull::Hold } else { WhenFull::Admit };
         self.hand_off(turn, (account, from), (stream, Lane::Publish), msg)
-            || self.publish_here(turn, from, stream, msg, WhenFull::Admit)
+            || self.publish_here(turn, from, stream, msg, when_full)
     }
 
     /// As [`publish`](Self::publish), at the stream's home.
