@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use headwater_core::ids::Account;
 use headwater_protocol::info::Info;
+use headwater_transport::Traffic;
 use serde::Serialize;
 
 use crate::broker::Broker;
@@ -97,9 +98,25 @@ impl Broker {
         all
     }
 
+    /// The messages of an account that crossed between this node and its peers on their way to subscribers.
+    #[doc(hidden)]
+    pub fn routed_traffic(&self, account: &Account) -> Traffic {
+        let router =
+            if *account == Account::GLOBAL { Some(self.global.clone()) } else { self.existing_router(account) };
+        let Some(router) = router else { return Traffic::default() };
+        let interest = router.inner.interest.lock();
+        Traffic { sent: interest.peers.routed_out.get(), received: interest.peers.routed_in }
+    }
+
     /// INFO without the fields that describe a connection.
     pub fn server_info(&self) -> Info {
-        Info { auth_required: self.requires_credentials(), ..self.inner.info.lock().clone() }
+        self.info_for(false)
+    }
+
+    /// The cluster's WebSocket addresses, as WebSocket clients are told them.
+    #[doc(hidden)]
+    pub fn websocket_urls(&self) -> Vec<String> {
+        self.inner.websocket_urls.lock().clone()
     }
 }
 

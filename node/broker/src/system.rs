@@ -1,4 +1,4 @@
-//! Connection events for the system account.
+//! What the system account learns of this node and its clients: names, and connection events.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -11,6 +11,7 @@ use crate::broker::Broker;
 use crate::message::Inbound;
 use crate::state::conn::{AUTHENTICATION_FAILURE, ConnHandle};
 use crate::state::handlers::SystemRequests;
+use crate::state::labels::Labels;
 
 fn now() -> Value {
     json!(ApiTime::from_ns(headwater_host::clock::now().get()))
@@ -20,6 +21,33 @@ impl Broker {
     /// Sets the handler of system requests. Only the first call has an effect.
     pub fn set_system(&self, system: impl SystemRequests) {
         self.inner.system.get_or_init(|| Box::new(system));
+    }
+
+    /// Sets the names that system events and monitoring show. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_labels(&self, labels: Labels) {
+        self.inner.labels.get_or_init(|| labels);
+    }
+
+    /// The name by which clients know an account.
+    #[doc(hidden)]
+    pub fn account_name<'a>(&'a self, account: &'a str) -> &'a str {
+        self.inner.account_name(account)
+    }
+
+    /// The account that a client means by `name`. The system account has its configured name, and also `$SYS`.
+    #[doc(hidden)]
+    pub fn account_named(&self, name: &str) -> Account {
+        self.inner.account_named(name)
+    }
+
+    /// Closes a client's connection now. False if there is none with this id.
+    #[doc(hidden)]
+    pub fn kick(&self, cid: u64) -> bool {
+        let Some(conn) = self.inner.conns.lock().get(&cid).cloned().map(ConnHandle) else { return false };
+        conn.closing("Kicked");
+        conn.close();
+        true
     }
 
     /// This node as the `server` of a system event or response.
@@ -37,15 +65,23 @@ impl Broker {
             "seq": self.inner.last_event.fetch_add(1, Relaxed) + 1,
             "time": now(),
         });
-        if !info.cluster.is_empty() {
-            server["cluster"] = info.cluster.as_str().into();
+        for (key, value) in [("cluster", &info.cluster), ("domain", &info.domain)] {
+            if !value.is_empty() {
+                server[key] = value.as_str().into();
+            }
+        }
+        if let Some(labels) = self.inner.labels.get().filter(|labels| !labels.metadata.is_empty()) {
+            server["metadata"] = json!(labels.metadata);
         }
         server
     }
 
     pub(crate) fn announce_connect(&self, conn: &ConnHandle) {
-        let subject = || format!("$SYS.ACCOUNT.{}.CONNECT", conn.account());
-        self.announce(subject, "client_connect", || json!({ "client": conn.client_info() }));
+        self.announce(
+            || self.account_subjects(conn, "CONNECT"),
+            "client_connect",
+            || json!({ "client": conn.client_info() }),
+        );
     }
 
     /// A client that never logged in is announced only if its login failed.
@@ -63,28 +99,41 @@ impl Broker {
             })
         };
         if conn.0.is_logged_in() {
-            self.announce(|| format!("$SYS.ACCOUNT.{}.DISCONNECT", conn.account()), "client_disconnect", fields);
+            self.announce(|| self.account_subjects(conn, "DISCONNECT"), "client_disconnect", fields);
         } else if reason == AUTHENTICATION_FAILURE {
-            let subject = || format!("$SYS.SERVER.{}.CLIENT.AUTH.ERR", self.inner.info.lock().server_id);
-            self.announce(subject, "client_disconnect", fields);
+            self.announce(|| self.server_subjects("CLIENT.AUTH.ERR"), "client_disconnect", fields);
         }
     }
 
-    fn announce(&self, subject: impl FnOnce() -> String, kind: &str, fields: impl FnOnce() -> Value) {
+    fn account_subjects(&self, conn: &ConnHandle, event: &str) -> [String; 2] {
+        let account = conn.account().as_str();
+        [self.inner.account_name(account), account].map(|name| format!("$SYS.ACCOUNT.{name}.{event}"))
+    }
+
+    fn server_subjects(&self, event: &str) -> [String; 2] {
+        let id = self.inner.info.lock().server_id.clone();
+        let former_id = self.inner.labels.get().map_or(&id, |labels| &labels.former_id);
+        [&id, former_id].map(|id| format!("$SYS.SERVER.{id}.{event}"))
+    }
+
+    /// `subjects` returns the event's subject, and the one that released builds use. The second gets a copy only if a
+    /// subscription would otherwise miss the event, so that a wildcard does not usually receive it twice.
+    fn announce(&self, subjects: impl FnOnce() -> [String; 2], kind: &str, fields: impl FnOnce() -> Value) {
         let Some(system) = self.existing_router(&Account::new(SYSTEM_ACCOUNT)) else { return };
-        let subject = subject().into_bytes();
-        if system.is_wanted(&subject) {
+        let [subject, former] = subjects().map(String::into_bytes);
+        let needs_copy = former != subject && system.is_wanted_apart_from(&former, &subject);
+        if needs_copy || system.is_wanted(&subject) {
             let mut event = fields();
             event["type"] = format!("io.nats.server.advisory.v1.{kind}").into();
             event["id"] = format!("{:022X}", rand::random::<u128>() >> 40).into();
             event["timestamp"] = now();
             event["server"] = self.describe_server();
-            system.publish(&Inbound {
-                subject: &subject,
-                reply: None,
-                headers: &[],
-                payload: event.to_string().as_bytes(),
-            });
+            let event = event.to_string();
+            let msg = Inbound { subject: &subject, reply: None, headers: &[], payload: event.as_bytes() };
+            system.publish(&msg);
+            if needs_copy {
+                system.publish(&Inbound { subject: &former, ..msg });
+            }
         }
     }
 }

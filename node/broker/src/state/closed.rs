@@ -48,6 +48,7 @@ pub(crate) struct Closed(pub(crate) Mutex<VecDeque<Arc<Snapshot>>>);
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     pub(crate) cid: u64,
+    pub(crate) client_type: &'static str,
     pub(crate) remote: Option<SocketAddr>,
     pub(crate) client: ClientNames,
     /// `None` while it has not logged in.

@@ -91,6 +91,7 @@ impl Snapshot {
         let out = conn.out.lock();
         Self {
             cid: conn.id,
+            client_type: conn.client_type(),
             remote: conn.remote,
             client,
             account: conn.account().cloned(),
@@ -116,11 +117,17 @@ impl Snapshot {
         ApiTime::from_ns(self.started_ns.saturating_add(since))
     }
 
-    fn describe(&self, open: Option<&Arc<Conn>>, selection: &ConnSelection, space: &mut PageSpace) -> Value {
+    fn describe(
+        &self,
+        broker: &Broker,
+        open: Option<&Arc<Conn>>,
+        selection: &ConnSelection,
+        space: &mut PageSpace,
+    ) -> Value {
         let mut out = json!({
             "cid": self.cid,
             "kind": "Client",
-            "type": "nats",
+            "type": self.client_type,
             "ip": self.remote.map(|remote| remote.ip().to_string()).unwrap_or_default(),
             "port": self.remote.map_or(0, |remote| remote.port()),
             "start": self.wall_time(self.started),
@@ -147,9 +154,10 @@ impl Snapshot {
         }
         if selection.show_user {
             let account = self.account.as_ref().unwrap_or(&Account::GLOBAL);
-            out["name_tag"] = account.as_str().into();
+            let name = broker.inner.account_name(account.as_str());
+            out["name_tag"] = name.into();
             if *account != Account::GLOBAL {
-                out["account"] = account.as_str().into();
+                out["account"] = name.into();
             }
             if !self.user.is_empty() {
                 out["authorized_user"] = self.user.as_str().into();
@@ -214,7 +222,7 @@ impl Broker {
         let mut space = PageSpace::new(self);
         for snapshot in selection.paging.of(&found) {
             let conn = open.get(&snapshot.cid);
-            connections.push(snapshot.describe(conn, selection, &mut space));
+            connections.push(snapshot.describe(self, conn, selection, &mut space));
             if let Some(conn) = conn {
                 ConnHandle(Arc::clone(conn)).refresh_rtt();
             }

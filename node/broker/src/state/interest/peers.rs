@@ -1,8 +1,9 @@
 //! What an account's router knows of the other nodes, and what it has told them.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use headwater_transport::NodeId;
+use headwater_transport::{NodeId, Tally};
 
 use super::index::{Group, Remote};
 use crate::peer_wire::InterestKey;
@@ -13,6 +14,10 @@ use crate::state::subscription::SubscriptionKey;
 pub(crate) struct Peers {
     pub(crate) by_node: BTreeMap<NodeId, Peer>,
     pub(crate) last_epoch: u64,
+    /// The messages that were sent to subscribers on peers. A fan-out counts them while it borrows the index.
+    pub(crate) routed_out: Cell<Tally>,
+    /// The messages that peers sent to subscribers here.
+    pub(crate) routed_in: Tally,
 }
 
 #[derive(Default)]
