@@ -23,10 +23,10 @@ use super::monitoring::jsz::Jsz;
 use super::monitoring::metrics::node::NodeMetrics;
 use super::monitoring::metrics::store::StoreMetrics;
 use super::monitoring::monitor::Varz;
-use super::monitoring::{clients, health, jsz, metrics, monitor};
+use super::monitoring::{clients, health, jsz, metrics, monitor, routes};
 use super::node::maintenance::MaintenanceMode;
 use super::node::recovery::Reporter;
-use super::node::{config, history, maintenance, memory, recovery, restart_check};
+use super::node::{config, control, history, maintenance, memory, recovery, restart_check};
 use super::streams::consumer_api::AdminConsumers;
 use super::streams::steps::Steps;
 use super::streams::{backup, catalog, consumer_api, losses, steps};
@@ -110,15 +110,21 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/jsz", get(jsz::get))
         .route("/connz", get(clients::connz))
         .route("/subsz", get(clients::subsz))
+        .route("/subscriptionsz", get(clients::subsz))
         .route("/accountz", get(clients::accountz))
         .route("/accstatz", get(clients::accstatz))
-        .route("/routez", get(monitor::routez))
+        .route("/routez", get(routes::routez))
+        .route("/leafz", get(routes::leafz))
+        .route("/gatewayz", get(routes::gatewayz))
         .route("/ui", get(console::assets::get))
         .route("/ui/", get(console::assets::remove_slash))
         .route("/ui/{file}", get(console::assets::get))
         .route("/ui/api/view", get(console::get_view))
         .route("/ui/api/sample", get(console::get_sample))
+        .route("/v1/server", get(monitor::server))
         .route("/v1/config", get(config::get))
+        .route("/v1/reload", post(control::reload))
+        .route("/v1/clients/{cid}/kick", post(control::kick))
         .route("/v1/memory", get(memory::get))
         .route("/v1/recovery", get(recovery::get))
         .route("/v1/recovery/history", get(history::list))

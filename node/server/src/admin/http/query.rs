@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use headwater_broker::Broker;
 use headwater_broker::stats::{Paging, Subs};
 use headwater_core::ids::Account;
 
@@ -45,6 +46,6 @@ pub(crate) fn subs(value: &str) -> Result<Subs, Refusal> {
     }
 }
 
-pub(crate) fn account(value: &str) -> Option<Account> {
-    text(value).map(Account::new)
+pub(crate) fn account(broker: &Broker, value: &str) -> Option<Account> {
+    text(value).map(|name| broker.account_named(name))
 }

@@ -8,6 +8,7 @@ use axum::extract::ConnectInfo;
 use axum::{Extension, Router};
 use headwater_host::descriptors::DescriptorBudget;
 use headwater_transport::Socket;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -15,7 +16,9 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
+use tower::util::MapRequest;
 
+use super::base_path;
 use crate::config::NodeConfig;
 use crate::runtime::spawn;
 
@@ -46,6 +49,14 @@ pub(crate) async fn serve(listener: TcpListener, config: Arc<NodeConfig>, mut ro
             }
         };
         let routes = router.clone().layer(Extension(ConnectInfo::<SocketAddr>(from)));
+        let base = config.nats.http_base_path.clone();
+        // The prefix is removed before the token is checked, so a page has the same rules at both of its paths.
+        let routes = MapRequest::new(routes, move |mut request: hyper::Request<Incoming>| {
+            if let Some(uri) = base.as_deref().and_then(|base| base_path::strip(base, request.uri())) {
+                *request.uri_mut() = uri;
+            }
+            request
+        });
         let tls = config.admin_port.tls.as_ref().map(|tls| tls.now().acceptor());
         spawn(async move {
             let _permit = permit;

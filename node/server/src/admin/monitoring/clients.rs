@@ -1,5 +1,6 @@
 //! `/connz`, `/subsz`, `/accountz` and `/accstatz`: this node's clients.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use headwater_broker::stats::{BrokerStats, ConnOrder, ConnSelection, ConnState, 
 use headwater_core::ids::Account;
 use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::subject;
+use headwater_transport::Tally;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -56,7 +58,7 @@ pub(crate) async fn connz(State(broker): State<Broker>, Query(q): Query<ConnzQue
         state,
         cid,
         user: query::text(&q.user).map(str::to_owned),
-        account: query::account(&q.acc),
+        account: query::account(&broker, &q.acc),
         mqtt_only: !q.mqtt_client.is_empty(),
         order: query::text(&q.sort).map(order).transpose()?,
         paging: if cid.is_some() { Paging { limit: 1, ..paging } } else { paging },
@@ -87,7 +89,7 @@ pub(crate) async fn subsz(
     Query(q): Query<SubszQuery>,
 ) -> Result<Response, Refusal> {
     let paging = query::paging(&q.offset, &q.limit)?;
-    let (account, listed) = (query::account(&q.acc), query::flag("subs", &q.subs)?);
+    let (account, listed) = (query::account(&broker, &q.acc), query::flag("subs", &q.subs)?);
     if !q.test.is_empty() && !subject::is_valid_literal(q.test.as_bytes()) {
         return Err(query::invalid("test", &q.test, "a subject without wildcards"));
     }
@@ -110,9 +112,9 @@ pub(crate) async fn subsz(
         });
         if !list.is_empty() {
             let with_account = list.iter().map(|(account, detail)| {
-                let mut detail = json!(detail);
-                detail["account"] = account.as_str().into();
-                detail["account_tag"] = account.as_str().into();
+                let (mut detail, name) = (json!(detail), broker.account_name(account.as_str()));
+                detail["account"] = name.into();
+                detail["account_tag"] = name.into();
                 detail
             });
             out["subscriptions_list"] = with_account.collect();
@@ -136,26 +138,28 @@ pub(crate) async fn accountz(
 ) -> Result<Json<Value>, Refusal> {
     let (mut out, names) = (json!({"server_id": server_id(&nodes), "now": now()}), accounts.names());
     if names.contains(SYSTEM_ACCOUNT) {
-        out["system_account"] = SYSTEM_ACCOUNT.into();
+        out["system_account"] = broker.account_name(SYSTEM_ACCOUNT).into();
     }
-    match q.acc.as_str() {
-        "" => out["accounts"] = json!(names),
-        name if names.contains(name) => {
-            let stats = stats_of(&broker, &Account::new(name));
-            out["account_detail"] = json!({
-                "account_name": name,
-                "name_tag": name,
-                "expired": false,
-                "complete": true,
-                "jetstream_enabled": accounts.limits(name).is_none_or(|limits| !limits.lacks_jetstream),
-                "client_connections": stats.connections,
-                "subscriptions": stats.subscriptions,
-            });
-            if name == SYSTEM_ACCOUNT {
-                out["account_detail"]["is_system"] = true.into();
-            }
-        }
-        other => return Err(query::invalid("acc", other, "an account that /accountz lists")),
+    let Some(account) = query::account(&broker, &q.acc) else {
+        out["accounts"] = json!(names.iter().map(|name| broker.account_name(name)).collect::<BTreeSet<_>>());
+        return Ok(Json(out));
+    };
+    if !names.contains(account.as_str()) {
+        return Err(query::invalid("acc", &q.acc, "an account that /accountz lists"));
+    }
+    let (name, stats) = (broker.account_name(account.as_str()), stats_of(&broker, &account));
+    out["account_detail"] = json!({
+        "account_name": name,
+        "name_tag": name,
+        "expired": false,
+        "complete": true,
+        "jetstream_enabled": accounts.limits(account.as_str()).is_none_or(|limits| !limits.lacks_jetstream),
+        "client_connections": stats.connections,
+        "leafnode_connections": 0,
+        "subscriptions": stats.subscriptions,
+    });
+    if account.as_str() == SYSTEM_ACCOUNT {
+        out["account_detail"]["is_system"] = true.into();
     }
     Ok(Json(out))
 }
@@ -179,22 +183,32 @@ pub(crate) async fn accstatz(
     Query(q): Query<AccstatzQuery>,
 ) -> Result<Json<Value>, Refusal> {
     let (all, with_unused) = (broker.stats_by_account(), query::flag("unused", &q.unused)?);
-    let describe = |name: String| {
-        let stats = all.get(&Account::new(&name)).copied().unwrap_or_default();
-        let is_asked = q.acc.is_empty() || q.acc.split(',').any(|asked| asked == name);
+    let asked: BTreeSet<Account> = q.acc.split(',').map(|name| broker.account_named(name)).collect();
+    let describe = |account: Account| {
+        let stats = all.get(&account).copied().unwrap_or_default();
+        let is_asked = q.acc.is_empty() || asked.contains(&account);
         (is_asked && (with_unused || stats.connections > 0)).then(|| {
+            let (name, routed) = (broker.account_name(account.as_str()), broker.routed_traffic(&account));
             json!({
                 "acc": name,
                 "name": name,
                 "conns": stats.connections,
+                "leafnodes": 0,
                 "total_conns": stats.connections,
                 "num_subscriptions": stats.subscriptions,
-                "sent": {"msgs": stats.out_msgs, "bytes": stats.out_bytes},
-                "received": {"msgs": stats.in_msgs, "bytes": stats.in_bytes},
+                "sent": with_routes(stats.out_msgs, stats.out_bytes, routed.sent),
+                "received": with_routes(stats.in_msgs, stats.in_bytes, routed.received),
                 "slow_consumers": stats.slow_consumers,
             })
         })
     };
-    let listed: Vec<Value> = accounts.names().into_iter().filter_map(describe).collect();
+    // A former tenant with streams may have the system account's name, and a name must be listed only once.
+    let every: BTreeSet<Account> = accounts.names().iter().map(|name| broker.account_named(name)).collect();
+    let listed: Vec<Value> = every.into_iter().filter_map(describe).collect();
     Ok(Json(json!({"server_id": server_id(&nodes), "now": now(), "account_statz": listed})))
+}
+
+/// Tools subtract `routes` from the total to get the clients' share.
+fn with_routes(client_msgs: u64, client_bytes: u64, routes: Tally) -> Value {
+    json!({"msgs": client_msgs + routes.msgs, "bytes": client_bytes + routes.bytes, "routes": routes})
 }

@@ -12,6 +12,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use headwater_admin::ReplicaPhase;
 use headwater_admin::qualified_name;
+use headwater_broker::Broker;
 use headwater_core::ids::Account;
 use headwater_transport::NodeTransport;
 use serde::Deserialize;
@@ -73,8 +74,10 @@ pub(crate) async fn healthz(
     State(space): State<Arc<Space>>,
     State(accounts): State<Arc<Accounts>>,
     State(probes): State<Arc<Probes>>,
-    Query(q): Query<HealthzQuery>,
+    State(broker): State<Broker>,
+    Query(mut q): Query<HealthzQuery>,
 ) -> Result<Health, Refusal> {
+    q.account = broker.account_named(&q.account).to_string();
     let server_only = query::flag("js-server-only", &q.js_server_only)?
         | query::flag("js-enabled-only", &q.js_enabled_only)?
         | query::flag("js-enabled", &q.js_enabled)?;

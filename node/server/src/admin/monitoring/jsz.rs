@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
+use headwater_broker::Broker;
 use headwater_core::ids::Account;
 use headwater_core::memory::Pressure;
 use headwater_core::stream::StorageKind;
@@ -30,6 +32,9 @@ use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
 use crate::store::space::Space;
+
+/// What nats-server reports beside `sync_always`. Tools take a missing interval for a server that reports neither.
+const UNUSED_SYNC_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Builds the JetStream sections of `/jsz` and `/varz`.
 pub(crate) struct Jsz {
@@ -111,6 +116,7 @@ pub(crate) struct Usage {
 }
 
 pub(crate) async fn get(
+    State(broker): State<Broker>,
     State(meta): State<Arc<Meta>>,
     State(nodes): State<Arc<Nodes>>,
     State(streams): State<Arc<LocalStreams>>,
@@ -127,7 +133,7 @@ pub(crate) async fn get(
         None if options.accounts => all.skip(paging.offset).take(paging.limit).collect(),
         None => Vec::new(),
     };
-    let mut out = jsz.summary(&listed, options).await;
+    let mut out = jsz.summary(&listed, options, &broker).await;
     let mut by_account = vec![Vec::new(); listed.len()];
     if options.streams {
         let mut slice = TimeSlice::start();
@@ -185,7 +191,10 @@ impl Jsz {
             "leader": state.leader.and_then(|id| self.nodes.name_of(id)),
             "peer": format!("{:x}", self.nodes.own_id()),
             "cluster_size": state.members.nodes.len(),
+            "quorum_needed": state.members.voters().len() / 2 + 1,
             "pending": state.applied.lag_behind(state.accepted),
+            // nats-surveyor crashes if this object is missing.
+            "snapshot": {"pending_entries": self.meta.replica().persisted().lag_behind(state.applied)},
             "replicas": self.peers_of(&state),
         })
     }
@@ -231,15 +240,23 @@ impl Jsz {
     }
 
     /// Dashboards divide `storage` by `max_storage`, so that is the size at which the node stops accepting messages.
-    pub(crate) fn limits(&self, usage: &Usage) -> Value {
+    pub(crate) fn config(&self, usage: &Usage, broker: &Broker) -> Value {
         let free = self.space.report().map(|space| space.free_bytes.saturating_sub(space.min_free_bytes));
         let memory_cap = self.config.nats.max_memory_store.get().unwrap_or(u64::MAX);
         let cap = self.config.max_store_size.get().unwrap_or(u64::MAX);
-        json!({
+        let (sync_interval, domain) = (self.config.nats.sync_interval, broker.server_info().domain);
+        let mut config = json!({
             "store_dir": self.config.store_dir.display().to_string(),
             "max_memory": i64::try_from(Pressure::High.threshold(self.config.budget.limit()).min(memory_cap)).unwrap_or(-1),
             "max_storage": free.and_then(|free| i64::try_from(free.saturating_add(usage.storage).min(cap)).ok()).unwrap_or(-1),
-        })
+            "sync_interval": sync_interval.unwrap_or(UNUSED_SYNC_INTERVAL).as_nanos(),
+            "sync_always": sync_interval.is_none(),
+            "strict": true,
+        });
+        if !domain.is_empty() {
+            config["domain"] = domain.into();
+        }
+        config
     }
 
     fn account_detail(&self, name: &str, usage: &Usage) -> Value {
@@ -258,7 +275,7 @@ impl Jsz {
         })
     }
 
-    async fn summary(&self, accounts: &[String], options: Options) -> Value {
+    async fn summary(&self, accounts: &[String], options: Options, broker: &Broker) -> Value {
         let usage = self.usage().await;
         let mut out = self.stats(&usage);
         if !accounts.is_empty() {
@@ -266,7 +283,8 @@ impl Jsz {
         }
         out["server_id"] = server_id(&self.nodes).into();
         out["now"] = now();
-        out["config"] = self.limits(&usage);
+        out["config"] = self.config(&usage, broker);
+        out["limits"] = json!({});
         out["total"] = out["accounts"].clone();
         out["streams"] = usage.streams.into();
         out["consumers"] = usage.consumers.into();
@@ -340,7 +358,16 @@ impl Jsz {
         self.nodes
             .peers(state, &others)
             .into_iter()
-            .map(|p| json!({"name": p.name, "current": p.current, "offline": p.offline, "lag": p.lag, "peer": p.peer}))
+            .map(|p| {
+                json!({
+                    "name": p.name,
+                    "current": p.current,
+                    "offline": p.offline,
+                    "active": p.active,
+                    "lag": p.lag,
+                    "peer": p.peer,
+                })
+            })
             .collect()
     }
 }

@@ -6,4 +6,7 @@ pub(crate) mod jsz;
 pub(crate) mod metrics;
 pub(crate) mod monitor;
 mod process;
+pub(super) mod routes;
+pub(crate) mod server_id;
+mod settings;
 pub(crate) mod system;

@@ -1,32 +1,29 @@
-//! `/varz` and `/routez` in nats-server's shape, and what all monitoring pages share.
+//! `/varz` in nats-server's shape, and what all monitoring pages share.
 
-use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use headwater_broker::Broker;
-use headwater_broker::stats::Subs;
 use headwater_core::catalog::NodeState;
 use headwater_core::memory::Limit;
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_transport::{NodeTransport, PeerHello};
-use serde::Deserialize;
+use headwater_transport::NodeTransport;
 use serde_json::{Value, json};
 
 use super::jsz::Jsz;
-use super::process;
+use super::{process, routes, settings};
 use crate::admin::http::address::{admin_url, reachable};
-use crate::admin::http::error::Refusal;
-use crate::admin::http::query;
 use crate::admin::node::maintenance::MaintenanceMode;
 use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::runtime::blocking;
 
-const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez accountz accstatz v1/config v1/memory v1/recovery v1/restart-check ui";
+const INDEX: &str = "livez healthz readyz metrics varz jsz connz subsz routez leafz gatewayz accountz accstatz v1/config v1/memory v1/recovery v1/restart-check ui";
 
 /// Builds `/varz`.
 pub(crate) struct Varz {
@@ -46,12 +43,27 @@ pub(crate) async fn index() -> String {
     INDEX.split(' ').map(|path| format!("/{path}\n")).collect()
 }
 
+/// Whether `GET /` lists `path`.
+pub(crate) fn is_listed(path: &str) -> bool {
+    INDEX.split(' ').any(|listed| path.strip_prefix('/') == Some(listed))
+}
+
+/// `GET /v1/server`: this node as the `server` of a system response.
+pub(crate) async fn server(State(broker): State<Broker>) -> Json<Value> {
+    Json(broker.describe_server())
+}
+
 pub(crate) fn server_id(nodes: &Nodes) -> String {
-    format!("HW{:X}", nodes.own_id())
+    super::server_id::of(nodes.own_id())
 }
 
 pub(crate) fn now() -> Value {
     json!(ApiTime::from_ns(headwater_host::clock::now().get()))
+}
+
+pub(super) fn time_before(elapsed: Duration) -> ApiTime {
+    let elapsed_ns = u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX);
+    ApiTime::from_ns(headwater_host::clock::now().get().saturating_sub(elapsed_ns))
 }
 
 /// Builds and serializes a page that may be large, away from the data thread.
@@ -90,8 +102,6 @@ impl Varz {
         let config = &self.config;
         let stats = self.broker.stats();
         let uptime = self.nodes.uptime();
-        let started =
-            headwater_host::clock::now().get().saturating_sub(u64::try_from(uptime.as_nanos()).unwrap_or(u64::MAX));
         let peers = self.transport.peers();
         let usage = self.jsz.usage().await;
         let mut out = json!({
@@ -99,15 +109,13 @@ impl Varz {
             "server_name": config.name,
             "version": env!("CARGO_PKG_VERSION"),
             "proto": 1,
-            "host": config.listen.ip().to_string(),
             "port": config.listen.port(),
-            "http_host": config.http.ip().to_string(),
             "http_port": config.http.port(),
             "auth_required": self.broker.server_info().auth_required,
             "tls_required": config.tls.is_some(),
             "tls_verify": config.tls.as_ref().is_some_and(|tls| tls.now().asks_for_certificates),
             "max_payload": config.max_payload,
-            "start": ApiTime::from_ns(started),
+            "start": time_before(uptime),
             "now": now(),
             "uptime": format!("{}s", uptime.as_secs()),
             "mem": process::resident_bytes(),
@@ -125,14 +133,14 @@ impl Varz {
             "slow_consumers": stats.slow_consumers,
             "cluster": {
                 "name": self.nodes.is_clustered().then(|| self.nodes.cluster_name().to_owned()),
-                "addr": config.cluster_listen.ip().to_string(),
                 "cluster_port": config.cluster_listen.port(),
                 "urls": peers.iter().map(|p| p.cluster_addr.as_str()).collect::<Vec<_>>(),
             },
             "jetstream": {
-                "config": self.jsz.limits(&usage),
+                "config": self.jsz.config(&usage, &self.broker),
                 "stats": self.jsz.stats(&usage),
                 "meta": self.jsz.meta_cluster(),
+                "limits": {},
             },
             "headwater": {
                 "cluster_id": self.nodes.cluster_id(),
@@ -142,6 +150,23 @@ impl Varz {
                 "nodes": self.nodes(),
             },
         });
+        settings::add_to_varz(&mut out, config);
+        out["gomaxprocs"] = config.threads.into();
+        out["leafnodes"] = 0.into();
+        out["in_client_msgs"] = stats.in_msgs.into();
+        out["in_client_bytes"] = stats.in_bytes.into();
+        out["out_client_msgs"] = stats.out_msgs.into();
+        out["out_client_bytes"] = stats.out_bytes.into();
+        out["slow_consumer_stats"] = json!({"clients": stats.slow_consumers});
+        out["headwater"]["routes"] = peers.iter().map(|peer| routes::stats(&self.transport, peer)).collect();
+        out["headwater"]["route_traffic"] = json!(self.transport.traffic());
+        if self.broker.credentials().is_some_and(|file| file.now().accounts().contains_key(SYSTEM_ACCOUNT)) {
+            out["system_account"] = self.broker.account_name(SYSTEM_ACCOUNT).into();
+        }
+        let tags = self.meta.read(|c| c.node_by_id(self.nodes.own_id()).map(|node| node.tags.clone()));
+        if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
+            out["tags"] = json!(tags);
+        }
         let limits = self.broker.limits();
         out["max_connections"] = limits.connections_max.into();
         out["max_subscriptions"] = self.config.budget.limits().max(Limit::Subscriptions).into();
@@ -157,6 +182,9 @@ impl Varz {
         }
         if self.nodes.is_clustered() || !peers.is_empty() {
             out["connect_urls"] = self.connect_urls().into();
+        }
+        if let Some(urls) = Some(self.broker.websocket_urls()).filter(|urls| !urls.is_empty()) {
+            out["ws_connect_urls"] = urls.into();
         }
         Json(out)
     }
@@ -183,75 +211,4 @@ impl Varz {
                 .collect()
         })
     }
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct RoutezQuery {
-    subs: String,
-}
-
-pub(crate) async fn routez(
-    State(config): State<Arc<NodeConfig>>,
-    State(transport): State<NodeTransport>,
-    State(broker): State<Broker>,
-    State(nodes): State<Arc<Nodes>>,
-    Query(q): Query<RoutezQuery>,
-) -> Result<Response, Refusal> {
-    let subs = query::subs(&q.subs)?;
-    Ok(respond(move || routes(&config, &transport, &broker, &nodes, subs)).await)
-}
-
-fn routes(config: &NodeConfig, transport: &NodeTransport, broker: &Broker, nodes: &Nodes, subs: Subs) -> Value {
-    let mut peers = transport.peers();
-    peers.sort_by(|a, b| a.node_name.cmp(&b.node_name));
-    let wants: std::collections::HashMap<_, _> = broker.peer_interest_counts().into_iter().collect();
-    let routes: Vec<Value> = peers
-        .iter()
-        .map(|peer| route(config, transport, broker, peer, wants.get(&peer.node_id).copied().unwrap_or(0), subs))
-        .collect();
-    json!({
-        "server_id": server_id(nodes),
-        "server_name": nodes.own_name(),
-        "now": now(),
-        "num_routes": routes.len(),
-        "routes": routes,
-    })
-}
-
-fn route(
-    config: &NodeConfig,
-    transport: &NodeTransport,
-    broker: &Broker,
-    peer: &PeerHello,
-    subscriptions: usize,
-    subs: Subs,
-) -> Value {
-    let (ip, port) = peer.cluster_addr.rsplit_once(':').unwrap_or((peer.cluster_addr.as_str(), "0"));
-    let mut out = json!({
-        "remote_id": format!("HW{:X}", peer.node()),
-        "remote_name": peer.node_name,
-        "did_solicit": true,
-        "is_configured": config.seeds().iter().any(|seed| seed.name == peer.node_name),
-        "ip": ip,
-        "port": port.parse::<u16>().unwrap_or(0),
-        "pending_size": transport.queued_bytes(peer.node()),
-        "subscriptions": subscriptions,
-        "version": peer.version,
-        "http": peer.http_addr,
-    });
-    if subs == Subs::Count || subscriptions == 0 {
-        return out;
-    }
-    let list = broker.peer_subscriptions(peer.node_id).into_iter();
-    if subs == Subs::Detail {
-        let details = list.map(|(account, subject, queue)| match queue {
-            Some(queue) => json!({"account": account.as_str(), "subject": subject, "qgroup": queue}),
-            None => json!({"account": account.as_str(), "subject": subject}),
-        });
-        out["subscriptions_list_detail"] = details.collect();
-    } else {
-        out["subscriptions_list"] = list.map(|(_, subject, _)| subject).collect();
-    }
-    out
 }

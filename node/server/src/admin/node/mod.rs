@@ -1,6 +1,7 @@
 //! Routes about the node that serves them, and its part in self-repair.
 
 pub(super) mod config;
+pub(super) mod control;
 pub(super) mod history;
 pub(crate) mod maintenance;
 pub(super) mod memory;

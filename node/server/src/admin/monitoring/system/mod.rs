@@ -1,5 +1,6 @@
 //! `$SYS.REQ`: monitoring through a client connection. The client's node fetches each node's page and answers for it.
 
+mod envelope;
 mod request;
 
 use std::collections::BTreeMap;
@@ -17,8 +18,10 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
+use self::envelope::{envelope, failure};
 pub use self::request::decode_any;
 use self::request::{Options, Page, Target, host_of};
+use super::server_id;
 use crate::admin::http::relay;
 use crate::meta::Meta;
 use crate::meta::formats::Formats;
@@ -83,14 +86,14 @@ impl SystemRequests for SystemApi {
         let (this, account) = (&self.0, from.account().as_str());
         let (Ok(subject), Some(reply)) = (str::from_utf8(msg.subject), msg.reply) else { return false };
         if subject == "$SYS.REQ.USER.INFO" {
-            let mut answer = json!({"server": this.broker.describe_server(), "data": user_info(from)});
+            let mut answer = json!({"server": this.broker.describe_server(), "data": user_info(&this.broker, from)});
             // `ver` is the nats-server version that SDKs need. `headwater check` shows this one.
-            answer["server"]["metadata"] = json!({"headwater.version": env!("CARGO_PKG_VERSION")});
+            answer["server"]["metadata"]["headwater.version"] = env!("CARGO_PKG_VERSION").into();
             this.reply(from, reply, answer.to_string().as_bytes());
             return true;
         }
         let Some(target) = Target::parse(account, subject) else { return false };
-        if target.server.is_some_and(|id| this.members().iter().all(|node| server_id(node) != id)) {
+        if target.server.is_some_and(|id| this.members().iter().all(|node| !server_id::addresses(id, node.id()))) {
             return false;
         }
         let new = || Arc::new(Semaphore::new(IN_PROGRESS_MAX));
@@ -123,18 +126,28 @@ impl Inner {
     }
 
     fn fail(&self, to: &ConnHandle, reply: &[u8], code: u16, why: &str) {
-        let answer = json!({"server": self.broker.describe_server(), "error": {"code": code, "description": why}});
+        let answer = failure(&self.broker.describe_server(), code, why);
         self.reply(to, reply, answer.to_string().as_bytes());
     }
 
     async fn answer(&self, from: &ConnHandle, msg: &Inbound<'_>) {
         let subject = String::from_utf8_lossy(msg.subject);
         let (Some(target), Some(reply)) = (Target::parse(from.account().as_str(), &subject), msg.reply) else { return };
-        let (path, options) =
-            match Options::parse(msg.payload).and_then(|options| Ok((options.path(&target)?, options))) {
-                Ok(parsed) => parsed,
-                Err(why) => return self.fail(from, reply, 400, &why.to_string()),
-            };
+        // Peers of a released build know the system account only as `$SYS`.
+        let account = target.account.map(|name| self.broker.account_named(name));
+        let target = Target { account: account.as_ref().map(Account::as_str), ..target };
+        let options = match Options::parse(msg.payload) {
+            Err(_) if matches!(target.page, Page::Unsupported(_)) => Ok(Options::default()),
+            parsed => parsed,
+        };
+        let (path, options) = match options.and_then(|options| Ok((options.path(&target)?, options))) {
+            Ok(parsed) => parsed,
+            Err(why) => return self.fail(from, reply, 400, &why.to_string()),
+        };
+        if target.page.is_action() {
+            let (account, user, remote) = (from.account(), from.user(), from.remote().map(tracing::field::display));
+            tracing::info!(target: "audit", %account, ?user, remote, ?subject, %path, audit = true, "change requested through the system account");
+        }
         let mut nodes = self.members();
         // Release 0.1.0 (level 2) ignores the account in a query, and would answer with the connections of `$G`.
         if target.account.is_some_and(|account| account != GLOBAL_ACCOUNT)
@@ -144,11 +157,24 @@ impl Inner {
         }
         nodes.retain(|node| {
             let cluster = if self.nodes.is_clustered() { self.nodes.cluster_name() } else { "" };
-            target.server.is_none_or(|id| server_id(node) == id) && options.selects(node, cluster)
+            target.server.is_none_or(|id| server_id::addresses(id, node.id())) && options.selects(node, cluster)
         });
         let answer_for = async |node: &NodeEntry| {
-            let (server, page, is_scoped) = (self.describe(node), target.page, target.account.is_some());
-            let Some(fetched) = self.fetch(node, &path).await else { return };
+            let (page, is_scoped) = (target.page, target.account.is_some());
+            let Some(described) = self.fetch(node, "GET", "/v1/server").await else { return };
+            let server = self.describe(node, described.as_ref().ok());
+            if !options.selects_described(&server) {
+                return;
+            }
+            if let Page::Unsupported(why) = page {
+                let answer = failure(&server, 501, &format!("Headwater does not support {subject}: {why}"));
+                return self.reply(from, reply, answer.to_string().as_bytes());
+            }
+            let fetched = match described {
+                Ok(_) => self.fetch(node, if page.is_action() { "POST" } else { "GET" }, &path).await,
+                failed => Some(failed),
+            };
+            let Some(fetched) = fetched else { return };
             if let Some(answer) = blocking(move || Some(envelope(server, page, is_scoped, fetched)?.to_string())).await
             {
                 self.reply(from, reply, answer.as_bytes());
@@ -160,8 +186,8 @@ impl Inner {
     }
 
     /// `None` if the node does not answer.
-    async fn fetch(&self, node: &NodeEntry, path: &str) -> Option<Result<AdminReply, FetchError>> {
-        let call = AdminCall { method: "GET".to_owned(), path: path.to_owned(), body: String::new() };
+    async fn fetch(&self, node: &NodeEntry, method: &str, path: &str) -> Option<Result<AdminReply, FetchError>> {
+        let call = AdminCall { method: method.to_owned(), path: path.to_owned(), body: String::new() };
         if node.id() == self.nodes.own_id() {
             return Some(relay::serve(self.routes.clone(), call).await.map_err(FetchError::Here));
         }
@@ -171,11 +197,22 @@ impl Inner {
         }
     }
 
-    fn describe(&self, node: &NodeEntry) -> Value {
-        let mut server = self.broker.describe_server();
-        server["name"] = node.name.as_str().into();
-        server["id"] = server_id(node).into();
-        server["host"] = host_of(node).into();
+    /// The `server` of a node's response. It comes from the catalog if the node has not described itself.
+    fn describe(&self, node: &NodeEntry, reply: Option<&AdminReply>) -> Value {
+        let own = reply.filter(|reply| reply.status == 200);
+        let own = own.and_then(|reply| serde_json::from_slice::<Value>(&reply.body).ok()).filter(Value::is_object);
+        let mut server = own.unwrap_or_else(|| {
+            // A node that answers but lacks the route runs a released build.
+            let id = if reply.is_some() { server_id::former(node.id()) } else { server_id::of(node.id()) };
+            let mut server = self.broker.describe_server();
+            server["name"] = node.name.as_str().into();
+            server["id"] = id.into();
+            server["host"] = host_of(node).into();
+            if let Value::Object(fields) = &mut server {
+                fields.remove("metadata");
+            }
+            server
+        });
         if !node.tags.is_empty() {
             server["tags"] = json!(node.tags);
         }
@@ -192,49 +229,8 @@ enum FetchError {
     There(peer::CallError),
 }
 
-fn server_id(node: &NodeEntry) -> String {
-    format!("HW{:X}", node.id())
-}
-
-/// Wraps one node's page as nats-server would. `None` if no reply is to be sent for that node.
-fn envelope(server: Value, page: Page, is_scoped: bool, fetched: Result<AdminReply, FetchError>) -> Option<Value> {
-    let failure = |code: u16, why: &Value| Some(json!({"server": server, "error": {"code": code, "description": why}}));
-    let (status, mut data) = match fetched {
-        Ok(AdminReply { status, body }) => {
-            (status, serde_json::from_slice::<Value>(&body).ok().filter(Value::is_object)?)
-        }
-        Err(why) => return failure(500, &why.to_string().into()),
-    };
-    match page {
-        Page::Healthz if data["status"].is_string() => data["status_code"] = status.into(),
-        _ if status != 200 => return failure(status, &data["message"]),
-        Page::Idz => return Some(json!({"name": server["name"], "host": server["host"], "id": server["id"]})),
-        Page::Statsz => return Some(json!({"server": server, "statsz": statsz(&data)})),
-        // `leader_only` was set.
-        Page::Jsz if data["config"].is_null() => return None,
-        Page::Accountz if is_scoped => data = data["account_detail"].take(),
-        _ => {}
-    }
-    Some(json!({"server": server, "data": data}))
-}
-
-fn statsz(varz: &Value) -> Value {
-    let routes = varz["cluster"]["urls"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut stats = json!({
-        "active_accounts": varz["jetstream"]["stats"]["accounts"],
-        "active_servers": routes.len() + 1,
-        "sent": {"msgs": varz["out_msgs"], "bytes": varz["out_bytes"]},
-        "received": {"msgs": varz["in_msgs"], "bytes": varz["in_bytes"]},
-        "routes": (1..).zip(routes).map(|(rid, url): (u64, _)| json!({"rid": rid, "name": url})).collect::<Value>(),
-    });
-    for key in "start mem cores cpu connections total_connections subscriptions slow_consumers jetstream".split(' ') {
-        stats[key] = varz[key].clone();
-    }
-    stats
-}
-
-fn user_info(conn: &ConnHandle) -> Value {
-    let account = conn.account().as_str();
+fn user_info(broker: &Broker, conn: &ConnHandle) -> Value {
+    let account = broker.account_name(conn.account().as_str());
     let mut info = json!({"user": conn.user(), "account": account, "account_name": account});
     if let Some(permissions) = conn.identity().and_then(|identity| identity.listed.clone()) {
         let lists = |Lists { allow, deny }: Lists| json!({"allow": allow, "deny": deny});

@@ -4,7 +4,7 @@ use headwater_core::catalog::NodeEntry;
 use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use serde_json::{Map, Value};
 
-/// The monitoring page that a request asks for.
+/// The monitoring page or the action that a request asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     Idz,
@@ -17,6 +17,21 @@ pub(super) enum Page {
     Healthz,
     Accountz,
     Accstatz,
+    Leafz,
+    Gatewayz,
+    Kick,
+    Reload,
+    /// A request of nats-server that Headwater does not serve, with the reason or an alternative.
+    Unsupported(&'static str),
+}
+
+const NO_JWTS: Page = Page::Unsupported("accounts come from the configuration, not from JWTs");
+const NO_GO: Page = Page::Unsupported("it has no Go runtime; see /metrics");
+
+impl Page {
+    pub(super) fn is_action(self) -> bool {
+        matches!(self, Page::Kick | Page::Reload)
+    }
 }
 
 /// The page, nodes and account that a request's subject selects.
@@ -46,10 +61,19 @@ impl<'a> Target<'a> {
                     "SUBSZ" => Page::Subsz,
                     "INFO" => Page::Accountz,
                     "STATZ" => Page::Accstatz,
+                    "JSZ" => Page::Jsz,
+                    "LEAFZ" => Page::Leafz,
+                    "CONNS" => Page::Unsupported("ask for the account's STATZ"),
                     _ => return None,
                 };
                 (page, None, Some(*account))
             }
+            (true, ["ACCOUNT", "NSUBS"]) => (Page::Unsupported("ask for the account's SUBSZ"), None, None),
+            (true, ["USER", _, "INFO"]) => (Page::Unsupported("ask $SYS.REQ.USER.INFO"), None, None),
+            (
+                true,
+                ["ACCOUNT", _, "CLAIMS", "LOOKUP" | "UPDATE"] | ["CLAIMS", "PACK" | "LIST" | "UPDATE" | "DELETE"],
+            ) => (NO_JWTS, None, None),
             (true, ["SERVER", "PING"]) => (Page::Statsz, None, None),
             (true, ["SERVER", server, name]) => {
                 let page = match *name {
@@ -62,6 +86,16 @@ impl<'a> Target<'a> {
                     "JSZ" => Page::Jsz,
                     "HEALTHZ" => Page::Healthz,
                     "ACCOUNTZ" => Page::Accountz,
+                    "LEAFZ" => Page::Leafz,
+                    "GATEWAYZ" => Page::Gatewayz,
+                    "RAFTZ" => Page::Unsupported("see /v1/recovery, or run `headwater recovery`"),
+                    "IPQUEUESZ" => Page::Unsupported("see /metrics"),
+                    "PROFILEZ" | "EXPVARZ" => NO_GO,
+                    // The remaining requests address one node.
+                    _ if *server == "PING" => return None,
+                    "KICK" => Page::Kick,
+                    "RELOAD" => Page::Reload,
+                    "LDM" => Page::Unsupported("KICK makes a client reconnect"),
                     _ => return None,
                 };
                 (page, Some(*server).filter(|server| *server != "PING"), None)
@@ -79,9 +113,12 @@ pub(super) enum BadOptions {
     Json(#[from] serde_json::Error),
     #[error("{0:?} is not supported in this request")]
     Unsupported(String),
+    #[error("\"cid\" must be the id of a connection")]
+    NoClient,
 }
 
 /// The body of a request.
+#[derive(Default)]
 pub(super) struct Options(Map<String, Value>);
 
 impl Options {
@@ -97,20 +134,24 @@ impl Options {
         Ok(Self(fields.into_iter().flatten().filter(is_set).collect()))
     }
 
-    /// Whether the filters on servers select a node.
+    /// Whether the filters on servers select a node, as far as the catalog tells.
     pub(super) fn selects(&self, node: &NodeEntry, cluster: &str) -> bool {
-        let matches = |key: &str, own: &str| {
-            let wanted = self.0.get(key).and_then(Value::as_str);
-            wanted.is_none_or(
-                |wanted| if self.0.contains_key("exact_match") { own == wanted } else { own.contains(wanted) },
-            )
-        };
         let mut tags = self.0.get("tags").and_then(Value::as_array).into_iter().flatten();
-        matches("server_name", node.name.as_str())
-            && matches("cluster", cluster)
-            && matches("host", host_of(node))
-            && matches("domain", "")
+        self.matches("server_name", node.name.as_str())
+            && self.matches("cluster", cluster)
             && tags.all(|tag| node.tags.iter().any(|own| tag.as_str().is_some_and(|tag| own.eq_ignore_ascii_case(tag))))
+    }
+
+    /// Whether the other filters select a node that describes itself as `server`.
+    pub(super) fn selects_described(&self, server: &Value) -> bool {
+        let text = |key: &str| server[key].as_str().unwrap_or_default();
+        self.matches("host", text("host")) && self.0.get("domain").is_none_or(|wanted| *wanted == text("domain"))
+    }
+
+    fn matches(&self, key: &str, own: &str) -> bool {
+        let wanted = self.0.get(key).and_then(Value::as_str);
+        wanted
+            .is_none_or(|wanted| if self.0.contains_key("exact_match") { own == wanted } else { own.contains(wanted) })
     }
 
     /// The path and query of the page.
@@ -131,6 +172,14 @@ impl Options {
             }
             Page::Accountz => ("/accountz", "account"),
             Page::Accstatz => ("/accstatz", "accounts include_unused"),
+            Page::Leafz => ("/leafz", "subscriptions account"),
+            Page::Gatewayz => ("/gatewayz", "name accounts account_name subscriptions subscriptions_detail"),
+            Page::Reload => ("/v1/reload", ""),
+            Page::Kick => {
+                let cid = self.0.get("cid").and_then(Value::as_u64).ok_or(BadOptions::NoClient)?;
+                return Ok(format!("/v1/clients/{cid}/kick"));
+            }
+            Page::Unsupported(_) => return Ok(String::new()),
         };
         let mut query = std::collections::BTreeMap::new();
         for (key, value) in &self.0 {
@@ -142,6 +191,9 @@ impl Options {
             }
             let (name, value) = parameter(target.page, key, value);
             query.insert(name, value);
+        }
+        if target.page == Page::Subsz && target.account.is_some() {
+            query.insert("subs".to_owned(), "true".to_owned());
         }
         // The account is set last, so that no option can override it.
         query.extend(target.account.map(|account| ("acc".to_owned(), account.to_owned())));
@@ -215,6 +267,9 @@ mod tests {
             ("SERVER.PING.CONNZ", r#"{"state":2,"filter_subject":"","host":"h"}"#, "/connz?state=any"),
             ("SERVER.PING.CONNZ", r#"{"subscriptions":true,"subscriptions_detail":true}"#, "/connz?subs=detail"),
             ("ACCOUNT.PING.STATZ", r#"{"accounts":["A","B"]}"#, "/accstatz?acc=A%2CB"),
+            ("ACCOUNT.A.SUBSZ", "", "/subsz?acc=A&subs=true"),
+            ("ACCOUNT.A.JSZ", r#"{"streams":true}"#, "/jsz?acc=A&streams=true"),
+            ("SERVER.ID.KICK", r#"{"cid":7}"#, "/v1/clients/7/kick"),
         ] {
             assert_eq!(path("$SYS", subject, body), Some(Ok(wanted.to_owned())));
         }
@@ -232,6 +287,18 @@ mod tests {
         assert_eq!(path("A", "ACCOUNT.PING.STATZ", r#"{"accounts":["B"]}"#), Some(Ok("/accstatz?acc=A".to_owned())));
         for subject in ["SERVER.PING", "SERVER.PING.JSZ", "SERVER.ID.CONNZ", "ACCOUNT.B.CONNZ"] {
             assert_eq!(path("A", subject, ""), None);
+        }
+    }
+
+    #[test]
+    fn an_action_needs_the_system_account_one_node_and_its_argument() {
+        for (own, server) in [("A", "ID"), ("$G", "ID"), ("$SYS", "PING")] {
+            for action in ["KICK", "RELOAD"] {
+                assert_eq!(path(own, &format!("SERVER.{server}.{action}"), r#"{"cid":7}"#), None);
+            }
+        }
+        for body in ["", r#"{"cid":0}"#, r#"{"cid":-1}"#, r#"{"cid":"7/../8"}"#] {
+            assert!(path("$SYS", "SERVER.ID.KICK", body).unwrap().unwrap_err().contains("cid"), "{body}");
         }
     }
 }
