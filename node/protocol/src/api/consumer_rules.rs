@@ -1,5 +1,10 @@
 //! Validation of consumer configurations: the rules, the defaults, and the updates that are allowed.
 
+mod pedantic;
+
+#[doc(hidden)]
+pub use pedantic::check_pedantic;
+
 use crate::api::consumer::{ConsumerAction, CreateConsumerRequest};
 use crate::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 use crate::api::error::{self, ApiError};
@@ -25,6 +30,7 @@ pub const SHORTEST_HEARTBEAT_NS: i64 = 100_000_000;
 const DESCRIPTION_BYTES_MAX: usize = 4096;
 const SHORTEST_MAX_EXPIRES_NS: i64 = 1_000_000;
 const GROUP_NAME_BYTES_MAX: usize = 16;
+const FLOW_CONTROL_HEARTBEAT_NS: i64 = 1_000_000_000;
 
 /// Checks that request and subject agree and returns the configuration under its final name. `generated_name` is used
 /// if the request gives no name.
@@ -120,7 +126,7 @@ pub fn validate_consumer_config(
     }
     fill_defaults(&mut config, stream);
     if feeds_copy {
-        (config.flow_control, config.idle_heartbeat) = (true, 1_000_000_000);
+        (config.flow_control, config.idle_heartbeat) = (true, FLOW_CONTROL_HEARTBEAT_NS);
         (config.ack_wait, config.inactive_threshold) = (0, 0);
     }
     check_replicas(&config, stream, clustered)?;
@@ -181,9 +187,16 @@ fn fill_defaults(config: &mut ConsumerConfig, stream: &StreamConfig) {
         let limit = stream.consumer_limits.max_ack_pending;
         config.max_ack_pending = if limit > 0 { limit } else { DEFAULT_MAX_ACK_PENDING };
     }
-    for limit in [&mut config.max_batch, &mut config.max_expires, &mut config.max_bytes, &mut config.inactive_threshold]
-    {
-        *limit = (*limit).max(0);
+    for setting in [
+        &mut config.max_waiting,
+        &mut config.max_batch,
+        &mut config.max_expires,
+        &mut config.max_bytes,
+        &mut config.idle_heartbeat,
+        &mut config.inactive_threshold,
+        &mut config.priority_timeout,
+    ] {
+        *setting = (*setting).max(0);
     }
     if config.inactive_threshold == 0 {
         if stream.consumer_limits.inactive_threshold > 0 {
@@ -460,7 +473,8 @@ fn check_transition(current: &ConsumerConfig, wanted: &ConsumerConfig) -> Result
         (current.opt_start_time != wanted.opt_start_time, "start time"),
         (current.ack_policy != wanted.ack_policy, "ack policy"),
         (current.replay_policy != wanted.replay_policy, "replay policy"),
-        (current.idle_heartbeat != wanted.idle_heartbeat, "heart beats"),
+        // An older build stored a negative value as it was sent.
+        (current.idle_heartbeat.max(0) != wanted.idle_heartbeat, "heart beats"),
         (current.flow_control != wanted.flow_control, "flow control"),
         (current.is_push() == wanted.is_push() && current.max_waiting != wanted.max_waiting, "max waiting"),
         (current.mem_storage != wanted.mem_storage, "storage type"),

@@ -81,6 +81,21 @@ def _(t):
         t.json("< ", answer.get("error") or answer["config"])
 
 
+@case("consumer/pedantic")
+def _(t):
+    t.stream("CP")
+    t.stream("CPL", consumer_limits={"max_ack_pending": 10, "inactive_threshold": 60 * NS})
+    negative = ("max_deliver", "max_waiting", "max_ack_pending", "max_batch", "max_expires", "max_bytes", "idle_heartbeat", "inactive_threshold", "priority_timeout")
+    configs = [("CP", {}), *(("CP", {field: -2}) for field in negative), ("CP", {"deliver_subject": "out", "max_waiting": -2, "idle_heartbeat": -2})]
+    configs += [("CP", {"backoff": [NS]}), ("CP", {"backoff": [NS], "ack_wait": NS}), ("CP", {"backoff": [30 * NS]})]
+    configs += [("CPL", {}), ("CPL", {"max_ack_pending": 5}), ("CPL", {"max_ack_pending": 5, "inactive_threshold": 30 * NS})]
+    for n, (stream, config) in enumerate(configs):
+        for pedantic in (True, False):
+            body = {"stream_name": stream, "config": {**X, "durable_name": f"C{n}", **config}, "pedantic": pedantic}
+            answer = t.api(f"CONSUMER.CREATE.{stream}.C{n}", body, log=False)
+            t.json(f"{stream} {config}, pedantic {pedantic}: ", answer.get("error") or answer["config"])
+
+
 @case("consumer/create-errors")
 def _(t):
     t.stream("CE")

@@ -33,6 +33,46 @@ fn defaults() {
 }
 
 #[test]
+fn pedantic_mode_rejects_exactly_the_negative_values_that_are_replaced() {
+    for (field, kept) in [
+        ("max_deliver", -1),
+        ("max_ack_pending", -1),
+        ("max_waiting", 1),
+        ("max_batch", 0),
+        ("max_expires", 0),
+        ("max_bytes", 0),
+        ("idle_heartbeat", 0),
+        ("inactive_threshold", 0),
+        ("priority_timeout", 0),
+    ] {
+        let with = |value: i64| format!(r#"{{"durable_name":"c","ack_policy":"explicit","{field}":{value}}}"#);
+        assert_eq!(check_pedantic(&parse(&with(kept)), &stream()), Ok(()), "{field}");
+        let error = check_pedantic(&parse(&with(-2)), &stream()).unwrap_err();
+        assert!(error.err_code == 10157 && error.description.contains(field), "{field}: {error}");
+        assert_ne!(serde_json::to_value(accepted(&with(-2))).unwrap()[field], -2, "{field}");
+    }
+}
+
+#[test]
+fn pedantic_mode_takes_nothing_from_the_streams_limits_or_the_backoff() {
+    let consumer_limits = ConsumerLimits { max_ack_pending: 10, inactive_threshold: 5 };
+    let limited = StreamConfig { consumer_limits, ..stream() };
+    for (config, stream, code) in [
+        (r#"{"inactive_threshold":5}"#, &limited, Some(10157)),
+        (r#"{"max_ack_pending":10}"#, &limited, Some(10157)),
+        (r#"{"max_ack_pending":10,"inactive_threshold":5}"#, &limited, None),
+        (r#"{"ack_policy":"explicit"}"#, &stream(), None),
+        (r#"{"ack_policy":"explicit","backoff":[7]}"#, &stream(), Some(10157)),
+        (r#"{"ack_policy":"explicit","backoff":[7],"ack_wait":7}"#, &stream(), None),
+        (r#"{"ack_policy":"explicit","backoff":[30000000000]}"#, &stream(), None),
+        (r#"{"ack_policy":"flow_control","deliver_subject":"d"}"#, &stream(), Some(10219)),
+        (r#"{"ack_policy":"flow_control","deliver_subject":"d","flow_control":true}"#, &stream(), Some(10052)),
+    ] {
+        assert_eq!(check_pedantic(&parse(config), stream).err().map(|error| error.err_code), code, "{config}");
+    }
+}
+
+#[test]
 fn refusals() {
     let long_description = format!(r#"{{"description":"{}"}}"#, "x".repeat(5000));
     let long_metadata = format!(r#"{{"metadata":{{"a":"{}"}}}}"#, "b".repeat(140_000));

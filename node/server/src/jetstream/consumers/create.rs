@@ -11,7 +11,7 @@ use headwater_core::stream::{Applied, Search, StreamEvent};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::{
-    ConsumerChange, decide_consumer_change, named_config, replicas_on, validate_consumer_config,
+    ConsumerChange, check_pedantic, decide_consumer_change, named_config, replicas_on, validate_consumer_config,
     validate_consumer_update,
 };
 use headwater_protocol::api::error::ApiError;
@@ -59,7 +59,7 @@ impl ConsumerApi {
         request: CreateConsumerRequest,
         author: Author,
     ) -> Result<ConsumerInfo, ApiError> {
-        let action = request.action;
+        let (action, is_pedantic) = (request.action, request.pedantic);
         let generated = format!("{:08x}", rand::random::<u32>());
         let named = named_config(route, request, &generated)?;
         let replica = leader_of(&self.meta, &self.streams, account, stream)?;
@@ -73,6 +73,9 @@ impl ConsumerApi {
             && !(1..max.cast_signed()).contains(&stream.max_consumers)
         {
             stream.max_consumers = max.cast_signed();
+        }
+        if is_pedantic {
+            check_pedantic(&named, &stream)?;
         }
         let config = match stored {
             Some(current) => validate_consumer_update(named, &current, &stream, self.nodes.is_clustered())?,
