@@ -17,7 +17,7 @@ use headwater_protocol::api::page::{
     LIST_LIMIT, NAMES_LIMIT, Page, SUBJECTS_LIMIT, StreamListRequest, StreamNamesResponse,
 };
 use headwater_protocol::api::route::ApiRoute;
-use headwater_protocol::api::stream::{StreamInfo, StreamInfoRequest, StreamInfoResponse, StreamState};
+use headwater_protocol::api::stream::{ClusterInfo, StreamInfo, StreamInfoRequest, StreamInfoResponse, StreamState};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::api::{envelope, error, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
@@ -182,9 +182,15 @@ impl StreamInfos {
         if request.deleted_details || !request.subjects_filter.is_empty() {
             return self.info_with_details(&replica, route, &request).await;
         }
-        let info = self.describe(&replica).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+        let mut info = self.describe(&replica).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+        info.cluster = self.with_leader(info.cluster);
         let info = StreamInfoResponse { page: Page::new(0, 0, 0), info: without_internals(info) };
         ok(route, &WithOrigins { info, origins: self.origins_and_alternates(&replica) })
+    }
+
+    /// As in nats-server, `STREAM.INFO` is the only response in which a standalone node names itself as the leader.
+    fn with_leader(&self, cluster: Option<ClusterInfo>) -> Option<ClusterInfo> {
+        cluster.or_else(|| Some(ClusterInfo { leader: self.nodes.own_name().to_owned(), ..ClusterInfo::default() }))
     }
 
     fn origins_and_alternates(&self, replica: &Replica) -> OriginsInfo {
@@ -239,7 +245,7 @@ impl StreamInfos {
         if !replica.settled().await {
             return Err(error::CLUSTER_NOT_AVAILABLE);
         }
-        info.cluster = self.nodes.cluster_of(replica);
+        info.cluster = self.with_leader(self.nodes.cluster_of(replica));
         let (response_type, origins) = (route.response_type(), self.origins_and_alternates(replica));
         let encoding = tokio::task::spawn_blocking(move || {
             let mut page =
