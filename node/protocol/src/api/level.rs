@@ -84,10 +84,10 @@ mod tests {
             check(&builder.finish())
         };
         assert_eq!(check(b""), Ok(()));
-        for level in ["0", "3", "4", "", "-1"] {
+        for level in ["0", "3", "4", "5", "", "-1"] {
             assert_eq!(with(level), Ok(()), "{level}");
         }
-        for level in ["5", "9", "x", "1.5"] {
+        for level in ["6", "9", "x", "1.5"] {
             assert_eq!(with(level), Err(error::REQUIRED_API_LEVEL), "{level}");
         }
     }

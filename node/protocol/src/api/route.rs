@@ -263,7 +263,9 @@ impl<'a> ApiRoute<'a> {
             Self::MetaLeaderStepdown => "meta_leader_stepdown_response",
             Self::ServerRemove => "meta_server_remove_response",
             Self::AccountPurge { .. } => "account_purge_response",
-            Self::MetaRescue | Self::ServerEvacuate | Self::Unknown => "system_response",
+            Self::ServerEvacuate => "meta_server_evacuate_response",
+            Self::MetaRescue => "meta_rescue_response",
+            Self::Unknown => "system_response",
         })
     }
 }

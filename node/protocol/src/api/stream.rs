@@ -205,7 +205,7 @@ impl StepdownRequest {
     }
 }
 
-/// Body of `STREAM.PEER.REMOVE` and `SERVER.REMOVE`.
+/// Body of the requests that remove or evacuate a stream's peer or a server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PeerRequest {

@@ -94,6 +94,7 @@ use crate::shard::routes::Routes;
 use crate::shard::scrub::Scrubber;
 use crate::shard::threads::Threads;
 use crate::store::Store;
+use crate::store::limits::NodeLimits;
 use crate::store::memory::Memory;
 use crate::store::repair::StoreOrigin;
 use crate::store::space::Space;
@@ -133,6 +134,7 @@ pub(super) fn assemble(
     let (node_id, wal) = (store.node_id(), store.wal().clone());
     let space = Arc::new(Space::new(node_id, config.min_free_space, config.max_store_size.clone()));
     let memory = Memory::new(node_id, &config.budget, config.nats.max_memory_store.clone());
+    let limits = NodeLimits::new(node_id, &config);
     let admission = PeerAdmission::new(&config, &store, &meta_replica);
     let peer_router = PeerRouter::new(&admission, &config.budget);
     let transport =
@@ -147,7 +149,7 @@ pub(super) fn assemble(
     let nodes = Nodes::new(&config, store.identity(), &meta, &transport, receiver.liveness(), &shutdown);
     let formats = Formats::new(&config, &store, &transport, &meta);
     let accounts = Accounts::new(&config, &meta);
-    let placer = Placer::new(&space, &memory, &meta, &nodes);
+    let placer = Placer::new(&space, &memory, &limits, &meta, &nodes);
 
     // shard
     let net = RaftNet::new(Transport::clone(&transport), Arc::<Nodes>::clone(&nodes));
@@ -188,12 +190,12 @@ pub(super) fn assemble(
     let joiner = Joiner::new(&config, &store, &transport, &meta, &nodes, &level_raiser, &meta_member);
     let member_keeper = MemberKeeper::new(&store, &meta, &nodes, &streams, &joiner, &level_raiser);
     let forced_recovery = ForcedRecovery::new(&store, &transport, &meta, &nodes, &streams, &meta_member, &shutdown);
-    let space_watch = SpaceWatch::new(&store, &space, &memory, &transport, &meta, &advisories, &streams);
+    let space_watch = SpaceWatch::new(&store, &space, &memory, &limits, &transport, &meta, &advisories, &streams);
     let clock_watch = ClockWatch::new(&transport, &formats);
     let account_watch = AccountWatch::new(&transport, &broker, &meta, &accounts, &streams);
     let holds = Arc::new(Holds::default());
     let mover = Mover::new(&config, &space, &meta, &nodes, &holds, &streams, &member_keeper);
-    let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &leadership, &mover);
+    let balancer = Balancer::new(&transport, &meta, &nodes, &holds, &formats, &placer, &leadership, &mover);
 
     // jetstream
     let api_stats = ApiStats::new();
@@ -232,7 +234,7 @@ pub(super) fn assemble(
         transfers: Transfers::default(),
     });
     let snapshot_api = SnapshotApi::new(&broker, &backups);
-    let removals = Removals::new(&meta, &nodes, &placer, &streams, &mover);
+    let removals = Removals::new(&meta, &nodes, &placer, &streams, &catch_up, &mover, &stream_infos);
     let endpoints = Endpoints::new(
         &meta,
         &accounts,

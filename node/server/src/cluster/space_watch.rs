@@ -1,5 +1,5 @@
-//! Measures free disk space, reports it to the peers together with the memory usage, and transfers leadership away
-//! while space is low.
+//! Measures free disk space, reports it to the peers together with the memory usage and the store's limits, and
+//! transfers leadership away while space is low.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::TransferError;
 use crate::store::Store;
+use crate::store::limits::{NodeLimits, SpaceReport};
 use crate::store::memory::Memory;
 use crate::store::space::Space;
 
@@ -32,6 +33,7 @@ pub(crate) struct SpaceWatch {
     store: Arc<Store>,
     space: Arc<Space>,
     memory: Arc<Memory>,
+    limits: Arc<NodeLimits>,
     transport: NodeTransport,
     meta: Arc<Meta>,
     advisories: Arc<Advisories>,
@@ -39,10 +41,12 @@ pub(crate) struct SpaceWatch {
 }
 
 impl SpaceWatch {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         store: &Arc<Store>,
         space: &Arc<Space>,
         memory: &Arc<Memory>,
+        limits: &Arc<NodeLimits>,
         transport: &NodeTransport,
         meta: &Arc<Meta>,
         advisories: &Arc<Advisories>,
@@ -52,6 +56,7 @@ impl SpaceWatch {
             store: Arc::clone(store),
             space: Arc::clone(space),
             memory: Arc::clone(memory),
+            limits: Arc::clone(limits),
             transport: transport.clone(),
             meta: Arc::clone(meta),
             advisories: Arc::clone(advisories),
@@ -81,10 +86,12 @@ impl SpaceWatch {
     }
 
     pub(crate) fn report_to_peers(&self) {
-        peer::broadcast(&self.transport, &LowSpace(self.space.is_low(), Some(Reading::of(self.memory.budget()))));
+        let space = LowSpace(self.space.is_low(), Some(Reading::of(self.memory.budget())));
+        peer::broadcast(&self.transport, &SpaceReport(space, self.limits.own()));
     }
 
-    pub(crate) fn on_report(&self, from: NodeId, LowSpace(is_low, reading): LowSpace) {
+    pub(crate) fn on_report(&self, from: NodeId, SpaceReport(LowSpace(is_low, reading), limits): SpaceReport) {
+        self.limits.set_peer(from, limits);
         // A report is cleared only when the outgoing link goes down, so one that arrives while that link is down could
         // stay forever.
         if !self.transport.is_up(from) {

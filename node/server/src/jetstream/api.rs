@@ -92,6 +92,9 @@ impl ApiRelay {
         if let Err(e) = level::check(headers) {
             return fail(&e);
         }
+        if let Some(body) = super::unserved::response(&route, subject) {
+            return Err(Bytes::from(body));
+        }
         if let Err(e) = self.endpoints.authorize(account, &route) {
             return fail(&e);
         }
@@ -259,6 +262,8 @@ pub(super) fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
         | R::StreamMsgDelete { stream }
         | R::StreamLeaderStepdown { stream }
         | R::StreamPeerRemove { stream }
+        | R::StreamPeerEvacuate { stream }
+        | R::StreamCancelMove { stream }
         | R::ConsumerCreate { stream, .. }
         | R::ConsumerDurableCreate { stream, .. }
         | R::ConsumerNames { stream }
@@ -270,26 +275,6 @@ pub(super) fn stream_of<'r>(route: &'r ApiRoute<'_>) -> Option<&'r str> {
         | R::ConsumerUnpin { stream, .. }
         | R::ConsumerLeaderStepdown { stream, .. } => Some(stream),
         _ => None,
-    }
-}
-
-/// The error for a known endpoint that is not supported. It names the endpoint, so that users do not suspect a typo.
-pub(super) fn not_served(route: &ApiRoute<'_>) -> ApiError {
-    use ApiRoute as R;
-    let name = match route {
-        R::StreamPeerEvacuate { .. } => "STREAM.PEER.EVACUATE",
-        R::StreamCancelMove { .. } => "STREAM.CANCEL_MOVE",
-        R::MetaRescue => "META.RESCUE",
-        R::ServerEvacuate => "SERVER.EVACUATE",
-        R::AccountPurge { .. } => "ACCOUNT.PURGE",
-        R::AccountStreamMove { .. } => "ACCOUNT.STREAM.MOVE",
-        R::AccountStreamCancelMove { .. } => "ACCOUNT.STREAM.CANCEL_MOVE",
-        _ => "this request",
-    };
-    ApiError {
-        code: 501,
-        err_code: error::BAD_REQUEST.err_code,
-        description: format!("{name} is not supported by this server").into(),
     }
 }
 
@@ -305,23 +290,6 @@ mod tests {
         }
         for step_down in ["STREAM.LEADER.STEPDOWN.S", "CONSUMER.LEADER.STEPDOWN.S.C", "META.LEADER.STEPDOWN"] {
             assert!(!repeats(step_down), "{step_down}");
-        }
-    }
-
-    #[test]
-    fn an_unsupported_endpoint_is_named_as_in_its_subject() {
-        for (endpoint, names) in [
-            ("STREAM.PEER.EVACUATE", ".S"),
-            ("STREAM.CANCEL_MOVE", ".S"),
-            ("META.RESCUE", ""),
-            ("SERVER.EVACUATE", ""),
-            ("ACCOUNT.PURGE", ".A"),
-            ("ACCOUNT.STREAM.MOVE", ".A.S"),
-            ("ACCOUNT.STREAM.CANCEL_MOVE", ".A.S"),
-        ] {
-            let subject = format!("$JS.API.{endpoint}{names}");
-            let error = not_served(&ApiRoute::parse(subject.as_bytes()).unwrap());
-            assert_eq!(error.description, format!("{endpoint} is not supported by this server"));
         }
     }
 }

@@ -22,6 +22,8 @@ pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute
         | R::StreamMsgDelete { .. }
         | R::StreamLeaderStepdown { .. }
         | R::StreamPeerRemove { .. }
+        | R::StreamPeerEvacuate { .. }
+        | R::StreamCancelMove { .. }
         | R::ConsumerDurableCreate { .. }
         | R::ConsumerDelete { .. }
         | R::ConsumerPause { .. }
@@ -29,7 +31,8 @@ pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute
         | R::ConsumerUnpin { .. }
         | R::ConsumerLeaderStepdown { .. }
         | R::MetaLeaderStepdown
-        | R::ServerRemove => true,
+        | R::ServerRemove
+        | R::ServerEvacuate => true,
         _ => false,
     };
     if let Some(from) = from.filter(|_| is_change) {
@@ -38,7 +41,12 @@ pub(super) fn log(account: &Account, from: Option<&ConnHandle>, route: &ApiRoute
         // The subject of these requests does not say what was removed, so their body is logged too.
         let is_removal = matches!(
             route,
-            R::StreamPurge { .. } | R::StreamMsgDelete { .. } | R::StreamPeerRemove { .. } | R::ServerRemove
+            R::StreamPurge { .. }
+                | R::StreamMsgDelete { .. }
+                | R::StreamPeerRemove { .. }
+                | R::StreamPeerEvacuate { .. }
+                | R::ServerRemove
+                | R::ServerEvacuate
         );
         let body = String::from_utf8_lossy(&request.payload[..request.payload.len().min(BODY_BYTES_MAX)]);
         let body = is_removal.then(|| tracing::field::debug(body));

@@ -75,7 +75,7 @@ impl ConsumerApi {
             R::ConsumerPause { stream, consumer } => self.pause(account, route, stream, consumer, payload).await,
             R::ConsumerReset { stream, consumer } => self.reset(account, route, stream, consumer, payload).await,
             R::ConsumerUnpin { stream, consumer } => self.unpin(account, route, stream, consumer, payload),
-            _ => Err(super::api::not_served(route)),
+            _ => Err(error::BAD_REQUEST),
         }
     }
 

@@ -64,10 +64,12 @@ impl Endpoints {
     pub(super) fn authorize(&self, account: &Account, route: &ApiRoute<'_>) -> Result<(), ApiError> {
         let is_system = account.as_str() == SYSTEM_ACCOUNT;
         match route {
-            ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove if is_system => Ok(()),
+            ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove | ApiRoute::ServerEvacuate if is_system => Ok(()),
             // Release 0.1.0 (level 2) has no system account, and lets its clients do this.
             ApiRoute::MetaLeaderStepdown if *account == Account::GLOBAL => Ok(()),
-            ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove => Err(NEEDS_SYSTEM_ACCOUNT),
+            ApiRoute::MetaLeaderStepdown | ApiRoute::ServerRemove | ApiRoute::ServerEvacuate => {
+                Err(NEEDS_SYSTEM_ACCOUNT)
+            }
             _ if self.accounts.limits(account.as_str()).is_some_and(|limits| limits.lacks_jetstream) => {
                 Err(error::NOT_ENABLED_FOR_ACCOUNT)
             }
@@ -138,8 +140,11 @@ impl Endpoints {
                 self.stream_api.stepdown(account, route, stream, payload).await
             }
             R::MetaLeaderStepdown => self.account_api.meta_stepdown(route).await,
-            R::StreamPeerRemove { stream } => self.removals.peer(account, route, stream, payload).await,
-            R::ServerRemove => self.removals.server(route, payload).await,
+            R::StreamPeerRemove { stream } | R::StreamPeerEvacuate { stream } => {
+                Box::pin(self.removals.peer(account, route, stream, payload)).await
+            }
+            R::StreamCancelMove { stream } => Box::pin(self.removals.cancel(account, route, stream)).await,
+            R::ServerRemove | R::ServerEvacuate => self.removals.server(route, payload).await,
             R::Unknown => Err(error::BAD_REQUEST),
             _ => self.consumer_api.serve(account, route, payload).await,
         }

@@ -23,6 +23,7 @@ pub(crate) mod service;
 pub(crate) mod stream_catalog;
 pub(crate) mod stream_info;
 pub(crate) mod streams;
+mod unserved;
 
 use bytes::Bytes;
 

@@ -1,4 +1,5 @@
-//! `STREAM.PEER.REMOVE` and `SERVER.REMOVE`. Both move replicas away; neither leaves a stream with fewer.
+//! `STREAM.PEER.REMOVE`, `SERVER.REMOVE` and `STREAM.CANCEL_MOVE`. A removal moves replicas away and never leaves a
+//! stream with fewer, so it also serves as `EVACUATE`.
 
 use std::sync::Arc;
 
@@ -10,13 +11,19 @@ use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream::PeerRequest;
 
 use super::api::{Answer, ok};
+use super::stream_info::StreamInfos;
 use super::streams::leader_of;
+use super::unserved::not_supported;
 use crate::cluster::balance::BalanceError;
 use crate::cluster::balance::mover::Mover;
+use crate::meta::moves::NotReversible;
 use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::{Meta, MetaError};
 use crate::shard::LocalStreams;
+use crate::shard::catch_up::CatchUp;
+
+const NO_MOVE: ApiError = ApiError::new(400, 10_129, "stream reconfiguration not in progress");
 
 /// The endpoints that take replicas off a node.
 pub(crate) struct Removals {
@@ -24,7 +31,9 @@ pub(crate) struct Removals {
     nodes: Arc<Nodes>,
     placer: Arc<Placer>,
     streams: Arc<LocalStreams>,
+    catch_up: Arc<CatchUp>,
     mover: Arc<Mover>,
+    stream_infos: Arc<StreamInfos>,
 }
 
 fn because(error: ApiError, why: impl std::fmt::Display) -> ApiError {
@@ -35,6 +44,8 @@ fn because(error: ApiError, why: impl std::fmt::Display) -> ApiError {
 fn move_error(e: BalanceError) -> ApiError {
     match e {
         BalanceError::Meta(MetaError::Unknown(_)) => error::outcome_unknown(),
+        BalanceError::NotReversible(NotReversible::Settled) => NO_MOVE,
+        BalanceError::NotReversible(why) => not_supported("STREAM.CANCEL_MOVE of this change", why),
         why => because(error::PEER_REMAP_FAILED, why),
     }
 }
@@ -45,14 +56,18 @@ impl Removals {
         nodes: &Arc<Nodes>,
         placer: &Arc<Placer>,
         streams: &Arc<LocalStreams>,
+        catch_up: &Arc<CatchUp>,
         mover: &Arc<Mover>,
+        stream_infos: &Arc<StreamInfos>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
             placer: Arc::clone(placer),
             streams: Arc::clone(streams),
+            catch_up: Arc::clone(catch_up),
             mover: Arc::clone(mover),
+            stream_infos: Arc::clone(stream_infos),
         })
     }
 
@@ -63,15 +78,23 @@ impl Removals {
         let entry = self.meta.read(|c| c.stream(id).cloned()).ok_or(error::STREAM_NOT_FOUND)?;
         let named = entry.replicas.iter().find(|replica| is_named(&request, &replica.node, replica.raft_id));
         let from = &named.ok_or(error::CLUSTER_PEER_NOT_MEMBER)?.node;
-        if !entry.is_replicated() {
-            return Err(because(
-                error::PEER_REMAP_FAILED,
-                "it is the only replica; change the stream's placement instead",
-            ));
-        }
         let to = self.placer.spare_node(&entry).ok_or(error::PEER_REMAP_FAILED)?;
         self.mover.replace(id, from, &to).await.map_err(move_error)?;
+        // The client's next request may cancel the move.
+        self.catch_up.after_change().await;
         ok(route, &Success::YES)
+    }
+
+    /// Returns a moving replica of a stream that this node leads to its former node.
+    pub(super) async fn cancel(&self, account: &Account, route: &ApiRoute<'_>, stream: &str) -> Answer {
+        if !self.nodes.is_clustered() {
+            return Err(error::CLUSTER_REQUIRED);
+        }
+        let id = leader_of(&self.meta, &self.streams, account, stream)?.spec().stream;
+        let entry = self.meta.read(|c| c.stream(id).cloned()).ok_or(error::STREAM_NOT_FOUND)?;
+        self.mover.cancel(id).await.map_err(move_error)?;
+        self.catch_up.after_change().await;
+        ok(route, &self.stream_infos.ready_info(account, &entry).await?)
     }
 
     /// Makes a node leave the cluster, as `headwater nodes leave` does.

@@ -30,6 +30,7 @@ use crate::meta::nodes::Nodes;
 use crate::meta::placer::Placer;
 use crate::meta::{Meta, MetaError};
 use crate::shard::advisories::Advisories;
+use crate::store::limits::Need;
 
 /// How long to wait for the nodes of a new cluster to register in the catalog.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -192,7 +193,7 @@ impl StreamCatalog {
         super::literal_subjects::check_stream(account, &config);
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
-        let replicas = self.placer.new_stream(&key, wanted, &tags)?;
+        let replicas = self.placer.new_stream(&key, wanted, &tags, Need::of(&config))?;
         let config = serde_json::to_value(&stored).expect("a configuration is plain data");
         let command = CatalogCommand::CreateStream {
             key: key.clone(),
@@ -246,6 +247,13 @@ impl StreamCatalog {
             self.advisories.stream_updated(account, &key.name);
             return Ok(entry);
         }
+        if pedantic {
+            self.inherit_mirror_direct(account, &mut next.clone(), pedantic)?;
+        }
+        // The update that ends an import is exempt, because its messages are already stored.
+        if next.max_bytes > current.max_bytes && !current.origins().any(|origin| origin.is_import()) {
+            self.placer.check_growth(&entry, &next)?;
+        }
         let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
         self.budget.admit_stream_update(size(current), size(&next))?;
         if current.num_replicas <= 1 {
@@ -261,7 +269,7 @@ impl StreamCatalog {
         check_update(&self.meta, &self.nodes, &entry, current, &next, fence.is_some())?;
         if next.num_replicas != current.num_replicas && next.placement == current.placement {
             // The stream's leader chooses the nodes later. Fail now if there are not enough.
-            self.placer.check_resize(&entry, usize::try_from(next.num_replicas).unwrap_or(1))?;
+            self.placer.check_resize(&entry, &next)?;
         }
         entry.config = serde_json::to_value(&stored).expect("a configuration is plain data");
         entry.subjects = stored.subjects;

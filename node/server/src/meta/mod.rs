@@ -4,8 +4,8 @@
 
 pub(crate) mod accounts;
 pub(crate) mod formats;
+pub(crate) mod moves;
 pub(crate) mod nodes;
-
 pub(crate) mod placer;
 pub(crate) mod replica;
 mod service;

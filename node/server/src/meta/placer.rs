@@ -6,13 +6,17 @@ use std::sync::Arc;
 use headwater_core::catalog::moves::{Move, next_move};
 use headwater_core::catalog::placement::{NoSuitableNodes, PlacementRequest, place, resized};
 use headwater_core::catalog::{Catalog, NodeName, Replica, StreamEntry, StreamKey};
-use headwater_core::cluster::placement::{Conditions, replicas_on};
+use headwater_core::cluster::placement::{Conditions, no_peers, replicas_on};
+use headwater_core::ids::StreamId;
 use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM};
 use headwater_protocol::api::error::ApiError;
+use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 
 use super::Meta;
+use super::moves::relocation;
 use super::nodes::Nodes;
 use crate::runtime::random_id;
+use crate::store::limits::{Need, NodeLimits};
 use crate::store::memory::Memory;
 use crate::store::space::Space;
 
@@ -20,15 +24,23 @@ use crate::store::space::Space;
 pub(crate) struct Placer {
     space: Arc<Space>,
     memory: Arc<Memory>,
+    limits: Arc<NodeLimits>,
     meta: Arc<Meta>,
     nodes: Arc<Nodes>,
 }
 
 impl Placer {
-    pub(crate) fn new(space: &Arc<Space>, memory: &Arc<Memory>, meta: &Arc<Meta>, nodes: &Arc<Nodes>) -> Arc<Self> {
+    pub(crate) fn new(
+        space: &Arc<Space>,
+        memory: &Arc<Memory>,
+        limits: &Arc<NodeLimits>,
+        meta: &Arc<Meta>,
+        nodes: &Arc<Nodes>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             space: Arc::clone(space),
             memory: Arc::clone(memory),
+            limits: Arc::clone(limits),
             meta: Arc::clone(meta),
             nodes: Arc::clone(nodes),
         })
@@ -39,40 +51,92 @@ impl Placer {
         key: &StreamKey,
         replicas: usize,
         tags: &BTreeSet<String>,
+        need: Need,
     ) -> Result<Vec<Replica>, ApiError> {
-        self.choose(replicas, |catalog, avoid| {
+        self.choose(replicas, need, |catalog, avoid| {
             place(catalog, key, &PlacementRequest { replicas, avoid, tags: tags.clone(), ..Default::default() })
         })
     }
 
+    /// Checks that each node of a stream allows a larger `max_bytes`.
+    pub(crate) fn check_growth(&self, stream: &StreamEntry, next: &StreamConfig) -> Result<(), ApiError> {
+        let need = Need::of(next);
+        if self.smallest_limit(stream, need.storage) < need.bytes { Err(need.exceeded()) } else { Ok(()) }
+    }
+
     /// Checks that there are enough suitable nodes for a new replica count. The stream's leader chooses the nodes
     /// later.
-    pub(crate) fn check_resize(&self, stream: &StreamEntry, replicas: usize) -> Result<(), ApiError> {
-        self.choose(replicas, |catalog, avoid| resized(catalog, stream, replicas, avoid, None)).map(drop)
+    pub(crate) fn check_resize(&self, stream: &StreamEntry, next: &StreamConfig) -> Result<(), ApiError> {
+        let replicas = usize::try_from(next.num_replicas).unwrap_or(1);
+        let need = Need::of(next).at_most(self.smallest_limit(stream, next.storage));
+        self.choose(replicas, need, |catalog, avoid| resized(catalog, stream, replicas, avoid, None)).map(drop)
     }
 
     /// The node that would get an additional replica of a stream.
     pub(crate) fn spare_node(&self, stream: &StreamEntry) -> Option<NodeName> {
         let count = stream.replicas.len() + 1;
-        let chosen = self.choose(count, |catalog, avoid| resized(catalog, stream, count, avoid, None)).ok()?;
+        let chosen =
+            self.choose_for(stream, count, |catalog, avoid| resized(catalog, stream, count, avoid, None)).ok()?;
         let unreachable = self.nodes.unreachable();
         chosen.into_iter().find(|node| stream.replicas.iter().all(|r| r.node != *node) && !unreachable.contains(node))
     }
 
+    /// Whether `node` has turned off the kind of storage that a stream's present nodes give it.
+    pub(crate) fn lacks_storage(&self, node: &NodeName, stream: StreamId) -> bool {
+        let entry = self.meta.read(|c| c.stream(stream).cloned());
+        entry.zip(self.nodes.id_of(node)).is_some_and(|(entry, node)| {
+            let need = self.need_of(&entry);
+            need.bytes > 0 && self.limits.at(node, need.storage) == 0
+        })
+    }
+
     /// The next replicas of a stream that this node leads. `None` if they are as wanted, or a move is in progress.
     pub(crate) fn next_replicas(&self, stream: &StreamEntry) -> Result<Option<Vec<Replica>>, ApiError> {
+        // If the new node is lost, the usual plan returns to one replica, on the leader's node.
+        if let Some((_, new)) = relocation(stream)
+            && !self.nodes.unreachable().contains(&new.node)
+            && !self.meta.read(|c| c.must_move(stream, new))
+        {
+            return Ok(stream.votes(new.raft_id).then(|| vec![new.clone()]));
+        }
         let leader = NodeName::new(self.nodes.own_name());
-        let next =
-            self.choose(stream.wanted_replicas(), |catalog, avoid| next_move(catalog, stream, avoid, Some(&leader)))?;
+        let next = self.choose_for(stream, stream.wanted_replicas(), |catalog, avoid| {
+            next_move(catalog, stream, avoid, Some(&leader))
+        })?;
         Ok(match next {
             Move::Settled | Move::UnderWay => None,
             Move::To(nodes) => Some(replicas_on(stream, nodes, random_id)),
         })
     }
 
+    fn smallest_limit(&self, stream: &StreamEntry, storage: Storage) -> u64 {
+        stream.members().map(|member| self.limits.at(stream.node_of(member), storage)).min().unwrap_or(u64::MAX)
+    }
+
+    /// An existing stream needs no more of a new node than its present ones give it.
+    fn need_of(&self, stream: &StreamEntry) -> Need {
+        let Ok(config) = self.meta.config_in(stream) else { return Need { storage: Storage::File, bytes: 0 } };
+        Need::of(&config.api).at_most(self.smallest_limit(stream, config.api.storage))
+    }
+
+    /// For an existing stream, `max_bytes` is only a preference, so that it never keeps a node from leaving.
+    fn choose_for<T>(
+        &self,
+        stream: &StreamEntry,
+        replicas: usize,
+        choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
+    ) -> Result<T, ApiError> {
+        let need = self.need_of(stream);
+        match self.choose(replicas, need, &choose) {
+            Err(why) if need.bytes > 1 && why != NO_MEMORY_FOR_STREAM => self.choose(replicas, need.at_most(1), choose),
+            chosen => chosen,
+        }
+    }
+
     fn choose<T>(
         &self,
         replicas: usize,
+        need: Need,
         choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
     ) -> Result<T, ApiError> {
         let unreachable = self.nodes.unreachable();
@@ -82,12 +146,23 @@ impl Placer {
             let conditions = Conditions { unreachable, low_on_space, seed_count: self.nodes.seed_count() };
             let full = catalog.nodes().filter(|node| !self.memory.pressure_at(node.id()).admits(Growth::Stream));
             let full: BTreeSet<NodeName> = full.map(|node| node.name.clone()).collect();
-            conditions.place(catalog, replicas, |avoid| choose(catalog, &avoid | &full)).or_else(|_| {
-                // Memory is the cause only if placement succeeds without regard to it.
-                conditions.place(catalog, replicas, |avoid| choose(catalog, avoid))?;
+            let small = catalog.nodes().filter(|node| self.limits.at(node.id(), need.storage) < need.bytes);
+            let small: BTreeSet<NodeName> = small.map(|node| node.name.clone()).collect();
+            let without = |excluded: &BTreeSet<NodeName>| {
+                conditions.place(catalog, replicas, |avoid| choose(catalog, &avoid | excluded))
+            };
+            without(&(&full | &small)).or_else(|_| {
+                // The cause is the first condition that makes placement fail.
+                without(&BTreeSet::new())?;
+                without(&small).map_err(|_| self.too_small(need))?;
                 self.memory.budget().count_rejection(Growth::Stream);
                 Err(NO_MEMORY_FOR_STREAM)
             })
         })
+    }
+
+    /// A cluster of nats-server reports a `max_bytes` that too few nodes allow as a failure of placement.
+    fn too_small(&self, need: Need) -> ApiError {
+        if self.nodes.is_clustered() && need.bytes > 1 { no_peers(", insufficient storage") } else { need.exceeded() }
     }
 }

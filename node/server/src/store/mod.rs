@@ -1,6 +1,7 @@
 //! The node's data directory: its identity, WAL and free space, and its repair when it is corrupt.
 
 pub(crate) mod corruption;
+pub(crate) mod limits;
 pub(crate) mod memory;
 pub(crate) mod mount;
 pub(crate) mod open;

@@ -24,6 +24,8 @@ pub(crate) struct Space {
     is_low: AtomicBool,
     /// `--max-store-size` is reached.
     at_cap: AtomicBool,
+    /// The limit is zero. File streams then take no messages, but the node is not low on space.
+    is_file_store_off: AtomicBool,
     capacity: Mutex<Option<u64>>,
     low_peers: Mutex<BTreeSet<NodeId>>,
 }
@@ -32,6 +34,7 @@ impl Space {
     pub(crate) fn new(own: NodeId, min_free_space: Option<u64>, max_store_size: StoreLimit) -> Self {
         Self {
             own,
+            is_file_store_off: AtomicBool::new(max_store_size.get() == Some(0)),
             max_store_size,
             guard: Mutex::new(SpaceGuard::new(min_free_space)),
             measured: Mutex::default(),
@@ -44,8 +47,13 @@ impl Space {
         }
     }
 
+    /// The limit at which this node rejects all messages. `None` also while the file store is off.
     pub(crate) fn max_store_size(&self) -> Option<u64> {
-        self.max_store_size.get()
+        self.max_store_size.get().filter(|bytes| *bytes > 0)
+    }
+
+    pub(crate) fn is_file_store_off(&self) -> bool {
+        self.is_file_store_off.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_low(&self) -> bool {
@@ -100,6 +108,7 @@ impl Space {
             is_low: wal_guard.observe(room),
         });
         *self.wal_measured.lock() = wal;
+        self.is_file_store_off.store(self.max_store_size.get() == Some(0), Ordering::Relaxed);
         let was_at_cap = self.at_cap.load(Ordering::Relaxed);
         let at_cap = self.max_store_size().is_some_and(|cap| is_at_cap(stored_bytes, cap, was_at_cap));
         let mut guard = self.guard.lock();
@@ -116,5 +125,21 @@ impl Space {
     pub(crate) fn set_peer(&self, peer: NodeId, is_low: bool) -> bool {
         let mut low = self.low_peers.lock();
         if is_low { low.insert(peer) } else { low.remove(&peer) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_a_file_store_is_not_low_on_space() {
+        let observed = |limit| {
+            let space = Space::new(NodeId::new(1), Some(0), StoreLimit::new(Some(limit)));
+            space.observe(Room { free: 900, total: 1000 }, None, 10);
+            (space.is_file_store_off(), space.is_low(), space.capacity())
+        };
+        assert_eq!(observed(0), (true, false, Some(1000)));
+        assert_eq!(observed(10), (false, true, Some(10)));
     }
 }

@@ -15,7 +15,7 @@ def _(t):
     t.log(f"keys: {sorted(k for k in info if k not in ('tiers', 'domain', 'ts'))}")
     t.json("limits: ", info.get("limits"))
     t.log(f"type: {info.get('type')}")
-    t.check("api level at least 4", info["api"].get("level", 0) >= 4)
+    t.check("api level at least 5", info["api"].get("level", 0) >= 5)
     t.check("total and errors counted", "total" in info["api"] and "errors" in info["api"])
     before = info["streams"]
     t.stream("INFO")
@@ -223,7 +223,7 @@ def _(t):
 @case("api/level-header")
 def _(t):
     t.stream("LEVEL")
-    for level in ("0", "1", "2", "3", "4", "99", "x", "-1"):
+    for level in ("0", "1", "2", "3", "4", "5", "99", "x", "-1"):
         t.log(f"> STREAM.INFO.LEVEL, level {level}")
         t.json("< ", t.api("STREAM.INFO.LEVEL", headers={"Nats-Required-Api-Level": level}, log=False).get("error", "answered"))
     t.log("> STREAM.CREATE, level 99")
@@ -384,6 +384,38 @@ def _(t):
         answer = t.api("STREAM.CREATE.PDW", {"name": "PDW", "pedantic": True, "num_replicas": t.replicas, **config}, log=False)
         t.log(f"> create {config}")
         t.json("< ", answer.get("error", "created"))
+
+
+@case("stream/pedantic-mirror-direct")
+def _(t):
+    t.stream("PMO", allow_direct=True)
+    mirror = {"name": "PMM", "mirror": {"name": "PMO"}, "num_replicas": t.replicas, "pedantic": True}
+    for verb, direct in (("CREATE", False), ("CREATE", True), ("UPDATE", False)):
+        answer = t.api(f"STREAM.{verb}.PMM", {**mirror, "mirror_direct": direct}, log=False)
+        t.log(f"{verb} with mirror_direct {direct}: {answer.get('error', {}).get('err_code')}")
+
+
+@case("stream/standalone-leader", modes=("single",))
+def _(t):
+    # The masks drop a `cluster` without replicas.
+    answers = {"create": t.stream("SL"), "consumer create": t.consumer("SL", "C")}
+    answers["update"] = t.api("STREAM.UPDATE.SL", answers["create"]["config"], log=False)
+    answers["info"] = t.api("STREAM.INFO.SL", log=False)
+    answers["info with subjects"] = t.api("STREAM.INFO.SL", {"subjects_filter": ">"}, log=False)
+    answers["list"] = t.api("STREAM.LIST", {"subject": "SL.x"}, log=False)["streams"][0]
+    answers["consumer info"] = t.api("CONSUMER.INFO.SL.C", log=False)
+    answers["consumer list"] = t.api("CONSUMER.LIST.SL", log=False)["consumers"][0]
+    for what, answer in answers.items():
+        t.log(f"{what}: {answer.get('error') or answer.get('cluster')}")
+
+
+@case("stream/move-errors")
+def _(t):
+    t.stream("ME")
+    t.api("STREAM.CANCEL_MOVE.ME")
+    t.api("STREAM.CANCEL_MOVE.NOWHERE")
+    for body in ("", {"peer": "n9"}, {"peer": "n1"}):
+        t.api("STREAM.PEER.EVACUATE.ME", body)
 
 
 @case("stream/many-subjects")

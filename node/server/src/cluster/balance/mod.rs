@@ -21,7 +21,9 @@ use headwater_transport::NodeTransport;
 use self::holds::Holds;
 use self::mover::Mover;
 use crate::meta::formats::Formats;
+use crate::meta::moves::NotReversible;
 use crate::meta::nodes::Nodes;
+use crate::meta::placer::Placer;
 use crate::meta::{Meta, MetaError};
 use crate::peer;
 use crate::peer::requests::BalanceRequest;
@@ -42,17 +44,20 @@ pub(crate) struct Balancer {
     nodes: Arc<Nodes>,
     holds: Arc<Holds>,
     formats: Arc<Formats>,
+    placer: Arc<Placer>,
     leadership: Arc<Leadership>,
     mover: Arc<Mover>,
 }
 
 impl Balancer {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         transport: &NodeTransport,
         meta: &Arc<Meta>,
         nodes: &Arc<Nodes>,
         holds: &Arc<Holds>,
         formats: &Arc<Formats>,
+        placer: &Arc<Placer>,
         leadership: &Arc<Leadership>,
         mover: &Arc<Mover>,
     ) -> Arc<Self> {
@@ -62,6 +67,7 @@ impl Balancer {
             nodes: Arc::clone(nodes),
             holds: Arc::clone(holds),
             formats: Arc::clone(formats),
+            placer: Arc::clone(placer),
             leadership: Arc::clone(leadership),
             mover: Arc::clone(mover),
         })
@@ -138,8 +144,11 @@ impl Balancer {
         let reports: Reports = nodes.keys().cloned().zip(loads).collect();
         // Planning ranks every replica of every stream. The copy of the catalog shares its entries.
         let (mut planning, catalog, now) = (std::mem::take(policy), self.meta.read(Clone::clone), self.now_ms());
-        let (moves, planning) = blocking(move || (planning.plan(&catalog, &reports, now), planning)).await;
+        let (mut moves, planning) = blocking(move || (planning.plan(&catalog, &reports, now), planning)).await;
         *policy = planning;
+        moves.retain(|planned| {
+            planned.replica_from.is_none() || !self.placer.lacks_storage(&planned.to, planned.stream)
+        });
         for batch in moves.chunks(CONCURRENCY) {
             let asked =
                 batch.iter().map(|planned| self.ask(nodes[&planned.leader], BalanceRequest::Move(planned.clone())));
@@ -190,6 +199,10 @@ pub(crate) enum BalanceError {
     MoveInProgress,
     #[error("the replicas have changed")]
     ReplicasChanged,
+    #[error("the only replica is recovering or corrupt")]
+    Unhealthy,
+    #[error(transparent)]
+    NotReversible(#[from] NotReversible),
     #[error(transparent)]
     Transfer(#[from] TransferError),
     #[error(transparent)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use headwater_core::balance::{Leadership, Mode, Move, NodeLoad};
-use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName};
+use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, NodeName, StreamEntry};
 use headwater_core::ids::{RaftNodeId, StreamId};
 use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_replica::Replica;
@@ -14,6 +14,7 @@ use crate::cluster::in_sync::is_in_sync;
 use crate::cluster::members::MemberKeeper;
 use crate::config::NodeConfig;
 use crate::meta::Meta;
+use crate::meta::moves::{relocated, relocation, reversed};
 use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, random_id};
 use crate::shard::LocalStreams;
@@ -114,6 +115,8 @@ impl Mover {
             _ if is_held => Mode::Off,
             // The memory that another replica would need is unknown, so only leaders move.
             Mode::All if self.budget.pressure() > Pressure::Normal => Mode::Leaders,
+            // The balancer moves mostly file streams, which this node does not take.
+            Mode::All if self.space.is_file_store_off() => Mode::Leaders,
             mode => mode,
         }
     }
@@ -147,22 +150,52 @@ impl Mover {
         self.member_keeper.between_passes(self.record_move(stream, from, to)).await
     }
 
-    async fn record_move(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
-        let entry = self.meta.read(|c| c.stream(stream).cloned()).ok_or(BalanceError::Deleted)?;
-        // During a move, the only change allowed is to cancel it by moving back to the replica that is leaving.
-        let new = match &entry.leaving[..] {
-            [] => headwater_core::catalog::Replica { node: to.clone(), raft_id: random_id() },
-            [old] if old.node == *to => old.clone(),
-            _ => return Err(BalanceError::MoveInProgress),
+    /// Reverses the move of a stream that is led here, while its new replica is catching up.
+    pub(crate) async fn cancel(&self, stream: StreamId) -> Result<(), BalanceError> {
+        let cancellation = async {
+            let entry = self.entry(stream)?;
+            let replicas = self.meta.read(|c| reversed(&entry, |replica| c.must_move(&entry, replica)))?;
+            self.record(&entry, replicas).await?;
+            tracing::info!(stream = entry.key.name, "cancelled the move of a replica");
+            Ok::<(), BalanceError>(())
         };
-        let mut replicas = entry.replicas;
-        *replicas.iter_mut().find(|replica| replica.node == *from).ok_or(BalanceError::ReplicasChanged)? = new;
-        let command = CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas };
-        if let CatalogResponse::Refused(why) = self.meta.write(None, command).await? {
-            return Err(why.into());
-        }
+        self.member_keeper.between_passes(cancellation).await
+    }
+
+    async fn record_move(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
+        let entry = self.entry(stream)?;
+        let at = entry.replicas.iter().position(|replica| replica.node == *from);
+        let at = at.ok_or(BalanceError::ReplicasChanged)?;
+        let replicas = if entry.is_replicated() {
+            let mut replicas = entry.replicas.clone();
+            // During a move, the only change allowed is to cancel it by moving back to the replica that is leaving.
+            replicas[at] = match &entry.leaving[..] {
+                [] if relocation(&entry).is_none() => catalog::Replica { node: to.clone(), raft_id: random_id() },
+                [old] if old.node == *to => old.clone(),
+                _ => return Err(BalanceError::MoveInProgress),
+            };
+            replicas
+        } else if self.streams.routes().replica(stream).is_some_and(|only| only.is_healthy()) {
+            relocated(from, to, random_id)
+        } else {
+            // A new replica could not copy the messages that it has lost.
+            return Err(BalanceError::Unhealthy);
+        };
+        self.record(&entry, replicas).await?;
         tracing::info!(stream = entry.key.name, %from, %to, "moving a replica");
         Ok(())
+    }
+
+    fn entry(&self, stream: StreamId) -> Result<StreamEntry, BalanceError> {
+        self.meta.read(|c| c.stream(stream).cloned()).ok_or(BalanceError::Deleted)
+    }
+
+    async fn record(&self, entry: &StreamEntry, replicas: Vec<catalog::Replica>) -> Result<(), BalanceError> {
+        let command = CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas };
+        match self.meta.write(None, command).await? {
+            CatalogResponse::Refused(why) => Err(why.into()),
+            _ => Ok(()),
+        }
     }
 }
 

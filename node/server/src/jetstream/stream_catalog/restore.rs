@@ -10,6 +10,7 @@ use headwater_protocol::api::stream_rules;
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeError, StreamCatalog, account_limits, required_tags};
+use crate::store::limits::Need;
 
 /// A stream whose files are complete and durable on one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -33,7 +34,9 @@ impl StreamCatalog {
         let key = StreamKey::new(account.as_str(), &config.name);
         self.admit_restore(&key, &config).await?;
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
-        let replicas = self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags)?;
+        // A backup's messages must fit the node, but its `max_bytes` need not.
+        let need = Need::of(&config).at_most(1);
+        let replicas = self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags, need)?;
         let node =
             replicas.iter().map(|replica| self.nodes.node_of(replica.raft_id)).find(|node| self.nodes.is_up(*node));
         Ok((config, node.ok_or(error::CLUSTER_NO_PEERS)?))
