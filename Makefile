@@ -82,7 +82,7 @@ mutants: ## known bugs, put back into a copy, are noticed by the simulation and 
 
 CYCLES ?= 500
 SEED ?= 1
-soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), the cluster tests in their long form and with 1 and 4 threads, `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and recreated a hundred times, and 1000 Streams at once; needs root
+soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s each), the cluster tests in their long form and with 1 and 4 threads, the tests of the nats CLI and jsm.go, `make sweep`, ROUNDS=50 of anything on Kubernetes (30 s each), a Stream deleted and recreated a hundred times, and 1000 Streams at once; needs root
 	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_SOAK_CYCLES=$(CYCLES) HEADWATER_SOAK_SEED=$(SEED) \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture soak
@@ -95,6 +95,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/histories/run
 	@tests/tools/install nats
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/differential/run
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater tests/node/tools/run
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/node/mirrors/run
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/node/migrate/run
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/node/backup/run
