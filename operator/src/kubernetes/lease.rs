@@ -301,6 +301,10 @@ fn is_gone(error: &kube_client::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use http::{Request, Response};
+    use kube_client::Client;
+    use kube_client::client::Body;
+
     use super::*;
 
     fn lease_state(holder: &str, transitions: i32) -> LeaseState {
@@ -339,5 +343,26 @@ mod tests {
         assert!(!tenure.holds());
         tenure.extend(Instant::now(), timing);
         assert!(tenure.holds());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_call_is_followed_by_a_renewal_at_once_and_a_quick_one_by_a_pause() {
+        // The seconds that each call takes: reading the Lease, taking it, and three renewals. Then it is deleted.
+        let mut delays = [0, 9, 0, 5, 0].into_iter();
+        let (begun, (calls, starts)) = (Instant::now(), std::sync::mpsc::channel());
+        let server = tower::service_fn(move |_: Request<Body>| {
+            calls.send(begun.elapsed().as_secs()).unwrap();
+            let delay = delays.next();
+            async move {
+                sleep(Duration::from_secs(delay.unwrap_or(0))).await;
+                let (status, body) = if delay.is_some() { (200_u16, r#"{"metadata": {}}"#) } else { (404, "gone") };
+                Response::builder().status(status).body(Body::from(body.as_bytes().to_vec()))
+            }
+        });
+        let api = Api::default_namespaced(Client::new(server, "shop"));
+        let mut held = Box::pin(Elector::new(api, "lease", "me", Timing::default()).acquire(|_| {})).await;
+        let lost = Box::pin(held.renew_until_lost()).await;
+        assert!(matches!(lost, Lost::Taken { .. }), "{lost}");
+        assert_eq!(starts.try_iter().collect::<Vec<_>>(), [0, 0, 9, 11, 16, 18]);
     }
 }
