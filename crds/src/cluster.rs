@@ -18,6 +18,7 @@ mod security;
 mod status;
 mod stream_policy;
 mod topology;
+mod websocket;
 mod window;
 
 pub use limits::CountLimits;
@@ -37,6 +38,7 @@ pub use status::{
 };
 pub use stream_policy::StreamPolicy;
 pub use topology::{BalanceMode, TopologySettings};
+pub use websocket::{WebSocketSettings, WebSocketTls};
 pub use window::{RolloutWindow, Weekday};
 
 /// Desired state of the cluster.
@@ -128,7 +130,7 @@ pub use window::{RolloutWindow, Weekday};
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes))"
+        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes) || has(self.websocket))"
     ).message("external excludes every other field but allowedNamespaces, awaitRestore and streamPolicy: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new(
         "!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) \
@@ -143,6 +145,19 @@ pub use window::{RolloutWindow, Weekday};
          || (has(self.security) && has(self.security.tokenForReads) && self.security.tokenForReads)"
     ).message("allowedNamespaces needs security.tokenForReads: true, or a team could read about the others' streams \
          from the admin port").field_path(".allowedNamespaces"),
+    validation = Rule::new(
+        "!has(self.websocket) || !has(self.websocket.tls) || has(self.websocket.tls.secretName) || has(self.tls) \
+         || (has(self.websocket.tls.enabled) ? !self.websocket.tls.enabled : !has(self.websocket.tls.clientCertificates))"
+    ).message("websocket.tls has no certificate: set websocket.tls.secretName or tls.secretName").field_path(".websocket"),
+    validation = Rule::new(
+        "!(has(self.tls) && has(self.tls.clientCertificates) && self.tls.clientCertificates) \
+         || !has(self.websocket) || !has(self.websocket.tls) || has(self.websocket.tls.clientCertificates) \
+         || !(has(self.websocket.tls.secretName) || (has(self.websocket.tls.enabled) && !self.websocket.tls.enabled))"
+    ).message("tls.clientCertificates does not cover a WebSocket port with another Secret or without TLS: set \
+         websocket.tls.clientCertificates, where false admits WebSocket clients without a certificate").field_path(".websocket"),
+    validation = Rule::new(
+        "!has(self.websocket) || !has(self.websocket.noAuthUser) || has(self.auth) || (has(self.users) && self.users.enabled)"
+    ).message("websocket.noAuthUser needs auth or users.enabled; without them, every client may do everything").field_path(".websocket"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
         .field_path(".external"),
@@ -258,6 +273,11 @@ pub struct StreamClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSource>,
 
+    /// A port for WebSocket clients, such as browsers. A change triggers a rolling restart. Nodes of release 0.1.0 do not
+    /// start with it. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub websocket: Option<WebSocketSettings>,
+
     /// Client authentication. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthSource>,
@@ -324,6 +344,18 @@ impl StreamClusterSpec {
     #[doc(hidden)]
     pub fn enabled_pod_services(&self) -> Option<&PodServices> {
         self.pod_services.as_ref().filter(|services| services.enabled != Some(false))
+    }
+
+    /// The settings of the WebSocket port, if the cluster has one.
+    #[doc(hidden)]
+    pub fn enabled_websocket(&self) -> Option<&WebSocketSettings> {
+        self.websocket.as_ref().filter(|websocket| websocket.enabled != Some(false))
+    }
+
+    /// The TLS of the WebSocket port, if the cluster has that port and it has TLS.
+    #[doc(hidden)]
+    pub fn websocket_tls(&self) -> Option<TlsSource> {
+        self.enabled_websocket()?.tls_source(self.tls.as_ref())
     }
 
     /// The rolling restart settings, or their defaults.

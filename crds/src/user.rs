@@ -86,9 +86,23 @@ pub struct UserSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub private_inbox: Option<bool>,
 
+    /// The ports that the user may log in on: `Standard` for the client port, and `WebSocket`. With only one of them,
+    /// the user cannot log in until the cluster is at format level 4. Default: both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 2))]
+    pub connection_types: Option<Vec<ConnectionType>>,
+
     /// Replaces the credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
+}
+
+/// How a client connects.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConnectionType {
+    Standard,
+    WebSocket,
 }
 
 /// Access to objects, by their Kubernetes names.

@@ -181,6 +181,9 @@ fn clusters_that_may_be_created() {
         json!({"replicas": 5, "storage": {"size": "1Ti", "storageClassName": "fast"}, "podLabels": {"team": "shop"}}),
         json!({"rollout": {"recoveryTimeout": "1h30m", "leaderTransferTimeout": "5s"}, "config": {"maxPayload": "8Mi"}}),
         json!({"config": {"maxPayload": 1_048_576}}),
+        json!({"config": {"maxPayload": "64Mi"}}),
+        json!({"config": {"maxPayload": "64Mi", "formatLevel": 4}}),
+        json!({"config": {"maxPayload": "32Mi", "formatLevel": 3}}),
         json!({"security": {"peerTLS": {"enabled": false}, "adminTLS": {"secretName": "a"}, "certificateDuration": "1h"}}),
         json!({"config": {"maxRoundTrip": "500ms"}}),
         json!({"config": {"scrubEvery": "1s", "scrubRate": 0, "minFreeSpace": "1.5Gi"}}),
@@ -210,7 +213,8 @@ fn clusters_that_are_refused_with_a_message_that_names_the_field() {
         (json!({"podLabels": {"app.kubernetes.io/name": "x"}}), "podLabels starting with headwater.dev/ or"),
         (json!({"podAnnotations": {"headwater.dev/x": "x"}}), "podAnnotations starting with headwater.dev/"),
         (json!({"rollout": {"recoveryTimeout": "1s"}}), "recoveryTimeout must be between 10s and 168h"),
-        (json!({"config": {"maxPayload": "1Ti"}}), "config.maxPayload is a number of bytes from 1 to 32Mi"),
+        (json!({"config": {"maxPayload": 67_108_865}}), "config.maxPayload is a number of bytes from 1 to 64Mi"),
+        (json!({"config": {"maxPayload": "33Mi", "formatLevel": 3}}), "above 32Mi needs format level 4"),
         (json!({"config": {"maxRoundTrip": "199ms"}}), "from 200ms to 500ms"),
         (json!({"config": {"maxRoundTrip": "501ms"}}), "from 200ms to 500ms"),
         (json!({"config": {"scrubEvery": "0s"}}), "config.scrubEvery must be at least 1s"),
@@ -277,7 +281,7 @@ fn the_number_of_rules_is_the_number_tested() {
         }
     }
     assert_eq!(count(&schema(&crd::stream())), 44);
-    assert_eq!(count(&schema(&crd::cluster())), 31);
+    assert_eq!(count(&schema(&crd::cluster())), 38);
 }
 
 fn object(spec: &str) -> Value {
@@ -371,6 +375,44 @@ fn an_open_cluster_is_not_closed_by_accident() {
         ("external: {}", "external: {}, users: {enabled: false}", "external excludes"),
     ];
     check_changes(&crd::cluster(), &changes);
+}
+
+#[test]
+fn rules_of_the_websocket_port() {
+    let changes = [
+        ("", "websocket: {port: 9222, advertise: 'ws.example.com:443'}", ""),
+        ("", "websocket: {advertise: '{pod}.example.com:3044{ordinal}'}", ""),
+        ("", "websocket: {advertise: 'wss://ws.example.com:443'}", "websocket.advertise must be HOST:PORT"),
+        ("", "websocket: {port: 8222}", "websocket.port cannot be"),
+        ("", "websocket: {tls: {enabled: false}}", ""),
+        ("", "websocket: {tls: {secretName: w, clientCertificates: true}}", ""),
+        ("", "websocket: {tls: {enabled: true}}, tls: {secretName: t}", ""),
+        ("", "websocket: {tls: {enabled: true}}", "has no certificate"),
+        ("", "websocket: {tls: {clientCertificates: true}}", "has no certificate"),
+        ("", "websocket: {tls: {enabled: false, secretName: w}}", "when enabled is false"),
+        ("", "websocket: {tls: {enabled: false, clientCertificates: true}}", "when enabled is false"),
+        ("", "websocket: {noAuthUser: guest}, auth: {secretName: a}", ""),
+        ("", "websocket: {noAuthUser: guest}, users: {enabled: true, allowAnonymous: false}", ""),
+        ("", "websocket: {noAuthUser: guest}, users: {enabled: false}", "noAuthUser needs auth"),
+        ("external: {}", "external: {}, websocket: {}", "external excludes"),
+    ];
+    check_changes(&crd::cluster(), &changes);
+}
+
+#[test]
+fn the_websocket_port_drops_client_certificates_only_when_told_to() {
+    for (websocket, message) in [
+        ("{}", ""),
+        ("{tls: {enabled: true}}", ""),
+        ("{tls: {clientCertificates: false}}", ""),
+        ("{tls: {enabled: false, clientCertificates: false}}", ""),
+        ("{tls: {secretName: w, clientCertificates: true}}", ""),
+        ("{tls: {enabled: false}}", "set websocket.tls.clientCertificates"),
+        ("{tls: {secretName: w}}", "set websocket.tls.clientCertificates"),
+    ] {
+        let spec = format!("tls: {{secretName: t, clientCertificates: true}}, websocket: {websocket}");
+        check_changes(&crd::cluster(), &[("", spec.as_str(), message)]);
+    }
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod secrets;
 mod security;
 #[cfg(test)]
 mod tests;
+mod websocket;
 
 use kube_client::core::{ApiResource, Resource};
 use serde_json::{Map, Value, json};
@@ -36,6 +37,7 @@ pub(crate) use pods::{bootstrap_size, pvc_size, security_context};
 pub(crate) use remotes::REMOTES_KEY;
 pub(crate) use revision::WantedSet;
 pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, retained_metadata};
+pub(crate) use websocket::own_tls as websocket_own_tls;
 
 /// The label that marks an object as created by the operator.
 pub(crate) const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "headwater-operator");

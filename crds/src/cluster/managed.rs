@@ -274,11 +274,13 @@ pub struct Toleration {
 
 /// Settings of the nodes. A change restarts them, one at a time.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[x_kube(validation = Rule::new("!has(self.maxPayload) || !has(self.formatLevel) || self.formatLevel >= 4 || quantity(string(self.maxPayload)).compareTo(quantity('32Mi')) <= 0").message("config.maxPayload above 32Mi needs format level 4: raise or remove config.formatLevel"))]
 #[serde(rename_all = "camelCase")]
 pub struct NodeConfig {
-    /// Maximum message payload, such as `8Mi`; at most 32Mi. Default: 1Mi.
+    /// Maximum message payload, such as `8Mi`; at most 64Mi. More than 32Mi needs format level 4, and nodes of release
+    /// 0.1.0 do not start with it. Default: 1Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('1')) >= 0 && quantity(string(self)).compareTo(quantity('32Mi')) <= 0").message("config.maxPayload is a number of bytes from 1 to 32Mi"))]
+    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('1')) >= 0 && quantity(string(self)).compareTo(quantity('64Mi')) <= 0").message("config.maxPayload is a number of bytes from 1 to 64Mi"))]
     pub max_payload: Option<Quantity>,
     /// New messages are rejected when a volume has less free space than this. Default: 160Mi, or a quarter of the
     /// volume if that is less.

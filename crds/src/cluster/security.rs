@@ -92,7 +92,7 @@ pub struct SecurityStatus {
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CertificateStatus {
-    /// `peer`, `peer-ca`, `admin`, `admin-ca` or `client`.
+    /// `peer`, `peer-ca`, `admin`, `admin-ca`, `client` or `websocket`.
     pub name: String,
     /// When it expires. A chain expires with its first certificate, and a CA bundle with its last.
     #[schemars(extend("format" = "date-time"))]

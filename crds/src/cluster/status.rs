@@ -25,6 +25,9 @@ pub struct StreamClusterStatus {
     /// URL for NATS clients.
     #[serde(rename = "clientURL", default, skip_serializing_if = "Option::is_none")]
     pub client_url: Option<String>,
+    /// URL for WebSocket clients inside Kubernetes. Absent if the client Service has no WebSocket port.
+    #[serde(rename = "websocketURL", default, skip_serializing_if = "Option::is_none")]
+    pub websocket_url: Option<String>,
     /// Version that all nodes run, or several while they differ.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,

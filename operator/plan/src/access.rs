@@ -2,6 +2,7 @@
 //!
 //! Types that hold passwords have no `Debug`, to keep them out of logs.
 
+mod connection_types;
 mod entries;
 mod file;
 mod grants;
@@ -11,6 +12,8 @@ mod status;
 use headwater_crds::conditions::AccessReason;
 use headwater_crds::{StreamClusterSpec, UserSettings};
 
+#[doc(hidden)]
+pub use self::connection_types::{withheld_logins, withholds_logins};
 #[doc(hidden)]
 pub use self::file::render_shared;
 pub use self::file::{ADMIN_LOGIN, Admitted, Credentials, Rendered, Sources, Verdict, render};

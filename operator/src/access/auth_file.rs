@@ -9,7 +9,9 @@ use tracing::info;
 
 use headwater_admin_client::{auth_file, credential_file};
 use headwater_crds::{Account, ClusterReason, StreamCluster, User, UserSettings};
-use headwater_plan::access::{ADMIN_LOGIN, Credentials as _, Sources, Verdict, auth_file_secret, render_shared};
+use headwater_plan::access::{
+    ADMIN_LOGIN, Credentials as _, Sources, Verdict, auth_file_secret, render_shared, withheld_logins, withholds_logins,
+};
 use headwater_plan::cluster::Problem;
 
 use super::passwords::Passwords;
@@ -57,6 +59,24 @@ pub(crate) async fn ensure(context: &Context, cluster: &StreamCluster) -> kube_c
     Ok(split(ensured)?.map_err(|Refusal(why)| Problem::new(ClusterReason::Refused, format!("users.enabled: {why}"))))
 }
 
+/// Names the logins of the cluster's own file that the generated one lacks. This must not hold up a rollout, because an
+/// upgrade is the remedy.
+///
+/// # Errors
+/// The API server's.
+pub(crate) async fn withheld(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Option<Problem>> {
+    let auth = cluster.spec.enabled_users().and(cluster.spec.auth.as_ref());
+    let level = format_level(cluster).filter(|level| withholds_logins(*level));
+    let Some((auth, level)) = auth.zip(level) else { return Ok(None) };
+    let api: Api<Secret> = Api::namespaced(context.client.clone(), &cluster.namespace().unwrap_or_default());
+    let own = readable(&api, &auth.secret_name).await?;
+    Ok(text(own.as_ref(), FILE_KEY).and_then(|file| withheld_logins(&file, level)))
+}
+
+fn format_level(cluster: &StreamCluster) -> Option<i32> {
+    cluster.status.as_ref()?.format_level
+}
+
 /// Renders the file, and writes it if it has changed.
 pub(super) async fn store(
     context: &Context,
@@ -86,6 +106,7 @@ pub(super) async fn store(
             credentials: &passwords,
         },
         &cluster.spec.allowed_namespaces,
+        format_level(cluster),
     )
     .map_err(Error::Refused)?;
     let before = text(found.as_ref(), FILE_KEY).unwrap_or_default();

@@ -168,17 +168,26 @@ pub(crate) async fn named_secret(
 
 /// The spec field, name and required keys of each Secret that the spec names.
 fn named_secrets(spec: &StreamClusterSpec) -> Vec<(&'static str, &str, Vec<&'static str>)> {
-    let tls = spec.tls.iter().map(|tls| {
+    let keys = |client_certificates: Option<bool>| {
         let mut keys = vec!["tls.crt", "tls.key"];
-        if tls.client_certificates == Some(true) {
+        if client_certificates == Some(true) {
             keys.push("ca.crt");
         }
-        ("tls", tls.secret_name.as_str(), keys)
+        keys
+    };
+    let tls = spec.tls.iter().map(|tls| ("tls", tls.secret_name.as_str(), keys(tls.client_certificates)));
+    let websocket = resources::websocket_own_tls(spec).and_then(|own| {
+        // Without a Secret of its own, the port may still need another key of the client port's.
+        let (field, name) = match spec.websocket.as_ref()?.tls.as_ref()?.secret_name.as_deref() {
+            Some(name) => ("websocket.tls", name),
+            None => ("tls", spec.tls.as_ref()?.secret_name.as_str()),
+        };
+        Some((field, name, keys(own.client_certificates)))
     });
     let auth = spec.auth.iter().map(|auth| ("auth", auth.secret_name.as_str(), vec!["auth.toml"]));
     let remotes =
         spec.remotes.iter().map(|remotes| ("remotes", remotes.secret_name.as_str(), vec![resources::REMOTES_KEY]));
-    tls.chain(auth).chain(remotes).collect()
+    tls.chain(websocket).chain(auth).chain(remotes).collect()
 }
 
 #[cfg(test)]
@@ -221,5 +230,20 @@ mod tests {
         let spec: StreamClusterSpec = serde_yaml::from_str(spec).unwrap();
         let expected = [("tls", "t", vec!["tls.crt", "tls.key", "ca.crt"]), ("auth", "a", vec!["auth.toml"])];
         assert_eq!(named_secrets(&spec), expected);
+    }
+
+    #[test]
+    fn the_secret_of_the_websocket_port_is_listed_with_the_keys_that_it_needs() {
+        for (websocket, expected) in [
+            ("{}", None),
+            ("{tls: {enabled: false}}", None),
+            ("{enabled: false, tls: {secretName: w}}", None),
+            ("{tls: {secretName: w}}", Some(("websocket.tls", "w", vec!["tls.crt", "tls.key"]))),
+            ("{tls: {clientCertificates: true}}", Some(("tls", "t", vec!["tls.crt", "tls.key", "ca.crt"]))),
+        ] {
+            let spec = format!("{{tls: {{secretName: t}}, websocket: {websocket}}}");
+            let spec: StreamClusterSpec = serde_yaml::from_str(&spec).unwrap();
+            assert_eq!(named_secrets(&spec).get(1), expected.as_ref(), "{websocket}");
+        }
     }
 }

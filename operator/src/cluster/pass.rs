@@ -197,6 +197,7 @@ impl Pass<'_> {
         let nodes = Nodes { pods: &observation.pods, loaded: &loaded };
         let mut certificates = self.resume_rotation(nodes).await?;
         let problem = problem.or(certificates.problem.take()).or_else(|| seen.volumes.plan.problem.clone());
+        let problem = problem.or(Box::pin(crate::access::auth_file::withheld(self.context, self.cluster)).await?);
         let details = Details {
             security: Some(Box::pin(self.security_status(nodes, certificates)).await?),
             revisions: seen.rollout.state.clone(),

@@ -76,7 +76,9 @@ macro_rules! inputs {
 }
 
 inputs! {
-    clusters: StreamCluster => |it| (it.metadata.name.as_deref().unwrap_or_default(), None, |status| &status.operator);
+    clusters: StreamCluster => |it| (
+        it.metadata.name.as_deref().unwrap_or_default(), None, |status| (&status.operator, status.format_level)
+    );
     streams: Stream => |it| (
         &it.spec.cluster_ref.name, it.spec.cluster_ref.namespace.as_deref(), |status| (&status.subjects, &status.account)
     );

@@ -7,7 +7,7 @@ use toml::{Table, Value};
 use headwater_crds::cluster::{Quantity, QuantityError};
 use headwater_plan::access::auth_file_secret;
 
-use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, remotes, secrets, security};
+use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, remotes, secrets, security, websocket};
 
 /// Name of the file.
 pub(super) const FILE: &str = "headwater.toml";
@@ -41,6 +41,9 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     }
     for (key, value) in security::settings(cluster) {
         set(key, value);
+    }
+    for (key, value) in websocket::settings(cluster.spec) {
+        set(key, value.into());
     }
     if let Some(path) = remotes::path(cluster) {
         set("remotes-file", path.into());
@@ -116,6 +119,13 @@ fn files(cluster: &Blueprint<'_>) -> Vec<SecretFile> {
         files.push(file("tls-key-file", "tls.key", &tls.secret_name, "tls.key"));
         if tls.client_certificates == Some(true) {
             files.push(file("tls-ca-file", "ca.crt", &tls.secret_name, "ca.crt"));
+        }
+    }
+    if let Some(tls) = websocket::own_tls(cluster.spec) {
+        files.push(file("websocket-tls-cert-file", "websocket.crt", &tls.secret_name, "tls.crt"));
+        files.push(file("websocket-tls-key-file", "websocket.key", &tls.secret_name, "tls.key"));
+        if tls.client_certificates == Some(true) {
+            files.push(file("websocket-tls-ca-file", "websocket-ca.crt", &tls.secret_name, "ca.crt"));
         }
     }
     if cluster.spec.enabled_users().is_some() {

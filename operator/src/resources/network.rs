@@ -7,11 +7,13 @@ use serde_json::{Value, json};
 use headwater_plan::backup::CLIENT_LABEL;
 
 use super::overrides::overridden;
-use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, match_labels};
+use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, match_labels, websocket};
 
 /// The Service for clients, and the one by which the nodes find each other.
 pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
     let selector = json!({CLUSTER_LABEL: cluster.name});
+    let mut ports = vec![port("client", CLIENT_PORT)];
+    ports.extend(websocket::service_port(cluster.spec));
     [
         cluster.manifest::<Service>(
             &cluster.nodes_service(),
@@ -26,7 +28,7 @@ pub(super) fn services(cluster: &Blueprint<'_>) -> [Manifest; 2] {
         cluster.manifest::<Service>(
             cluster.name,
             overridden(
-                json!({"spec": {"type": "ClusterIP", "selector": selector, "ports": [port("client", CLIENT_PORT)]}}),
+                json!({"spec": {"type": "ClusterIP", "selector": selector, "ports": ports}}),
                 cluster.spec.service.as_ref(),
             ),
         ),
@@ -44,7 +46,7 @@ pub(crate) fn policy_name(cluster: &str) -> &str {
     cluster
 }
 
-/// The client port is open to all. The cluster and admin ports admit only the pods that need them.
+/// The ports for clients are open to all. The cluster and admin ports admit only the pods that need them.
 pub(super) fn policy(cluster: &Blueprint<'_>) -> Option<Manifest> {
     let wanted = cluster.spec.network_policy.as_ref().and_then(|policy| policy.enabled).unwrap_or(true);
     let nodes = json!({"podSelector": match_labels(cluster.name)});
@@ -54,12 +56,13 @@ pub(super) fn policy(cluster: &Blueprint<'_>) -> Option<Manifest> {
         json!({"namespaceSelector": outside_teams(cluster), "podSelector": pods})
     };
     let port = |port: u16| json!([{"protocol": "TCP", "port": port}]);
-    let ingress: Value = json!([
-        {"ports": port(CLIENT_PORT)},
-        {"ports": port(CLUSTER_PORT), "from": [nodes]},
+    let mut ingress = vec![
+        json!({"ports": port(CLIENT_PORT)}),
+        json!({"ports": port(CLUSTER_PORT), "from": [nodes]}),
         // Changes need the token as well.
-        {"ports": port(HTTP_PORT), "from": [nodes, labeled("headwater-operator"), labeled("prometheus"), jobs]},
-    ]);
+        json!({"ports": port(HTTP_PORT), "from": [nodes, labeled("headwater-operator"), labeled("prometheus"), jobs]}),
+    ];
+    ingress.extend(websocket::ingress_rule(cluster.spec));
     let spec = json!({"podSelector": match_labels(cluster.name), "policyTypes": ["Ingress"], "ingress": ingress});
     wanted.then(|| cluster.manifest::<NetworkPolicy>(policy_name(cluster.name), json!({"spec": spec})))
 }

@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod tests;
+mod websocket;
 
 use std::path::{Component, Path};
 
@@ -96,8 +97,12 @@ pub(crate) enum BadOverride {
     NotList(String),
     #[error("{path}: every item needs a {key}")]
     NoKey { path: String, key: &'static str },
-    #[error("podServices.advertise: the port of {0} must be from 1 to 65535")]
-    BadPort(String),
+    #[error("{field}: the port of {address} must be from 1 to 65535")]
+    BadPort { field: &'static str, address: String },
+    #[error("{path} clashes with the WebSocket port, which is named websocket and has websocket.port {port}")]
+    PortClash { path: String, port: i32 },
+    #[error("{0} does not cover a WebSocket port with other TLS settings: set spec.websocket.tls.clientCertificates")]
+    UncoveredPort(String),
 }
 
 /// Rejects overrides of what the operator depends on. The API server validates the rest.
@@ -109,7 +114,8 @@ pub(crate) fn check_overrides(spec: &StreamClusterSpec) -> Result<(), BadOverrid
     check_metadata("service", spec.service.as_ref())?;
     check_pod(&json!(spec.pod_template)["spec"], has_wal_volume(spec))?;
     check_service("service.spec", &json!(spec.service)["spec"])?;
-    check_pod_services(spec)
+    check_pod_services(spec)?;
+    websocket::check(spec)
 }
 
 fn check_pod_services(spec: &StreamClusterSpec) -> Result<(), BadOverride> {
@@ -118,15 +124,27 @@ fn check_pod_services(spec: &StreamClusterSpec) -> Result<(), BadOverride> {
     check_service("podServices.service.spec", &json!(settings.service)["spec"])?;
     let Some(template) = &settings.advertise else { return Ok(()) };
     let pod = json!(spec.pod_template);
-    let nodes = items(&pod["spec"]["containers"]).iter().filter(|container| container["name"] == "node");
-    if nodes.flat_map(|node| items(&node["env"])).any(|variable| variable["name"] == ADVERTISE_ENV) {
-        let path = format!("podTemplate.spec.containers[node].env[{ADVERTISE_ENV}]");
-        return Err(BadOverride::HasSetting { path, setting: "podServices.advertise" });
+    if node_env(&pod["spec"]).any(|variable| variable["name"] == ADVERTISE_ENV) {
+        return Err(BadOverride::HasSetting { path: env_path(ADVERTISE_ENV), setting: "podServices.advertise" });
     }
-    for address in (0..spec.replicas()).map(|ordinal| template.replace("{ordinal}", &ordinal.to_string())) {
+    check_advertised("podServices.advertise", template, spec.replicas())
+}
+
+/// The variables that a pod's patch gives the node.
+fn node_env(pod: &Value) -> impl Iterator<Item = &Value> {
+    let nodes = items(&pod["containers"]).iter().filter(|container| container["name"] == "node");
+    nodes.flat_map(|node| items(&node["env"]))
+}
+
+fn env_path(name: &str) -> String {
+    format!("podTemplate.spec.containers[node].env[{name}]")
+}
+
+fn check_advertised(field: &'static str, template: &str, replicas: i32) -> Result<(), BadOverride> {
+    for address in (0..replicas).map(|ordinal| template.replace("{ordinal}", &ordinal.to_string())) {
         let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
         if port.unwrap_or(0) == 0 {
-            return Err(BadOverride::BadPort(address));
+            return Err(BadOverride::BadPort { field, address });
         }
     }
     Ok(())

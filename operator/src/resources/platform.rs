@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use headwater_crds::StreamClusterSpec;
 
-use super::{CLIENT_PORT, CLUSTER_PORT, HTTP_PORT};
+use super::{CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, websocket};
 
 /// What the operator detects at startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,6 +21,7 @@ impl Platform {
         if self == Self::default() {
             return;
         }
+        let websocket_port = spec.enabled_websocket().map(|settings| settings.port());
         let pod = &mut spec.pod_template.get_or_insert_default().spec.get_or_insert_default().0;
         if self.openshift
             && let Value::Object(security) = pod.entry("securityContext").or_insert_with(|| json!({}))
@@ -34,6 +35,10 @@ impl Platform {
         {
             let env = [("LISTEN", CLIENT_PORT), ("CLUSTER_LISTEN", CLUSTER_PORT), ("HTTP", HTTP_PORT)]
                 .map(|(name, port)| json!({"name": format!("HEADWATER_{name}"), "value": format!("[::]:{port}")}));
+            let mut env = Vec::from(env);
+            if let Some(port) = websocket_port {
+                env.push(json!({"name": websocket::LISTEN_ENV, "value": format!("[::]:{port}")}));
+            }
             // Items merge in order, so a later one for the same container wins.
             containers.insert(0, json!({"name": "node", "env": env}));
         }

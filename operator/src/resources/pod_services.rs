@@ -7,7 +7,7 @@ use headwater_plan::cluster::addresses::expand;
 
 use super::network::port;
 use super::overrides::overridden;
-use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, Manifest};
+use super::{Blueprint, CLIENT_PORT, CLUSTER_LABEL, Manifest, websocket};
 
 /// On the Service of one pod: that pod's name.
 pub(crate) const POD_LABEL: &str = "headwater.dev/pod";
@@ -22,12 +22,14 @@ const PORT_FIELDS: [&str; 3] = ["port", "nodePort", "healthCheckNodePort"];
 /// Kubernetes refuses can be taken back.
 pub(super) fn services(cluster: &Blueprint<'_>) -> Vec<Manifest> {
     let Some(settings) = cluster.spec.enabled_pod_services() else { return Vec::new() };
+    let mut ports = vec![port("client", CLIENT_PORT)];
+    ports.extend(websocket::pod_service_port(cluster.spec));
     let service = |ordinal: i32| {
         let pod = format!("{}-{ordinal}", cluster.name);
         let selector = json!({CLUSTER_LABEL: cluster.name, "statefulset.kubernetes.io/pod-name": pod});
         let generated = json!({
             "metadata": {"labels": {POD_LABEL: pod}},
-            "spec": {"type": "ClusterIP", "selector": selector, "ports": [port("client", CLIENT_PORT)]},
+            "spec": {"type": "ClusterIP", "selector": selector, "ports": ports},
         });
         let mut body = overridden(generated, settings.service.as_ref());
         expand_values(&mut body, "", &pod, &ordinal.to_string());
@@ -58,16 +60,23 @@ fn expand_values(value: &mut Value, field: &str, pod: &str, ordinal: &str) {
     }
 }
 
-/// Makes the node's container advertise `podServices.advertise`. The kubelet fills in the placeholders, because all pods
-/// share one template.
+/// Makes the node's container advertise `podServices.advertise`.
 pub(super) fn advertising(cluster: &Blueprint<'_>, mut container: Value) -> Value {
-    let template = cluster.spec.enabled_pod_services().and_then(|settings| settings.advertise.as_deref());
-    if let (Some(template), Value::Array(env)) = (template, &mut container["env"]) {
-        env.retain(|variable| variable["name"] != ADVERTISE_ENV);
-        let index = json!({"fieldRef": {"fieldPath": "metadata.labels['apps.kubernetes.io/pod-index']"}});
-        env.push(json!({"name": ORDINAL_ENV, "valueFrom": index}));
-        let address = expand(template, "$(HEADWATER_NAME)", &format!("$({ORDINAL_ENV})"));
-        env.push(json!({"name": ADVERTISE_ENV, "value": address}));
+    if let Some(template) = cluster.spec.enabled_pod_services().and_then(|settings| settings.advertise.as_deref()) {
+        advertise(&mut container, ADVERTISE_ENV, template);
     }
     container
+}
+
+/// Sets a variable of the container to an address. The kubelet fills in the placeholders, because all pods share one
+/// template.
+pub(super) fn advertise(container: &mut Value, name: &str, template: &str) {
+    let Value::Array(env) = &mut container["env"] else { return };
+    env.retain(|variable| variable["name"] != name);
+    if env.iter().all(|variable| variable["name"] != ORDINAL_ENV) {
+        let index = json!({"fieldRef": {"fieldPath": "metadata.labels['apps.kubernetes.io/pod-index']"}});
+        env.push(json!({"name": ORDINAL_ENV, "valueFrom": index}));
+    }
+    let address = expand(template, "$(HEADWATER_NAME)", &format!("$({ORDINAL_ENV})"));
+    env.push(json!({"name": name, "value": address}));
 }

@@ -16,7 +16,7 @@ use super::config::{self, CONFIG_DIR, FILE};
 use super::overrides::overridden;
 use super::{
     Blueprint, CLIENT_PORT, CLUSTER_LABEL, CLUSTER_PORT, HTTP_PORT, Manifest, labels, match_labels, merge,
-    pod_services, remotes, security,
+    pod_services, remotes, security, websocket,
 };
 
 /// Where a node keeps its data.
@@ -118,6 +118,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
     merge(&mut metadata, json!({"annotations": spec.pod_annotations.clone().unwrap_or_default()}));
     merge(&mut metadata, json!({"labels": labels(cluster.name), "annotations": {(config::ANNOTATION): settings}}));
     merge(&mut metadata["labels"], security::labels(cluster));
+    let node = websocket::listening(spec, pod_services::advertising(cluster, container(cluster)));
     json!({"metadata": metadata, "spec": {
         "serviceAccountName": cluster.name,
         "imagePullSecrets": spec.image_pull_secrets,
@@ -130,7 +131,7 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
         "nodeSelector": spec.node_selector,
         "tolerations": spec.tolerations,
         "topologySpreadConstraints": spread(cluster),
-        "containers": [security::secured(cluster, pod_services::advertising(cluster, container(cluster)))],
+        "containers": [security::secured(cluster, node)],
         "volumes": [{"name": "settings", "projected": {"defaultMode": FILE_MODE, "sources": config::sources(cluster)}}],
     }})
 }

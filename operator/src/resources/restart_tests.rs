@@ -12,7 +12,7 @@ use super::Blueprint;
 
 const DEFAULT_IMAGE: &str = "headwater:0.1.0";
 /// Specs whose fields affect each other, or that spell out a default.
-const SPECIAL: [&str; 12] = [
+const SPECIAL: [&str; 18] = [
     "{replicas: 1}",
     "{replicas: 5}",
     "{image: 'headwater:0.1.0'}",
@@ -25,6 +25,12 @@ const SPECIAL: [&str; 12] = [
     "{users: {enabled: false}, auth: {secretName: a}}",
     "{auth: {secretName: a}}",
     "{affinity: {}, topologySpreadConstraints: []}",
+    "{websocket: {port: 8080}}",
+    "{tls: {secretName: t}, websocket: {}}",
+    "{tls: {secretName: t}, websocket: {tls: {enabled: true}}}",
+    "{tls: {secretName: t}, websocket: {tls: {enabled: false}}}",
+    "{tls: {secretName: t}, websocket: {tls: {secretName: t}}}",
+    "{tls: {secretName: t}, websocket: {tls: {clientCertificates: false}}}",
 ];
 
 fn spec_schema() -> Value {

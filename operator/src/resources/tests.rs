@@ -81,7 +81,8 @@ fn kubernetes_reads_every_field() {
         let read: K = serde_json::from_value(object.clone()).unwrap();
         assert_eq!(&serde_json::to_value(read).unwrap(), object);
     }
-    for text in ["{}", EVERYTHING, POD_SERVICES] {
+    let websocket = "{websocket: {advertise: '{pod}:1', tls: {secretName: w}}, podServices: {}}";
+    for text in ["{}", EVERYTHING, POD_SERVICES, websocket] {
         let spec = spec(text);
         let budgets = [Budget::One, Budget::Unready, Budget::Nobody].map(|b| blueprint(&spec).disruption_budget(b));
         for manifest in blueprint(&spec).manifests().unwrap().into_iter().chain(budgets) {

@@ -21,7 +21,7 @@ use crate::telemetry::backups::BackupGauges;
 use crate::telemetry::metrics::Kind;
 
 /// The names in `status.security.certificates`.
-const CERTIFICATES: [&str; 5] = ["peer", "peer-ca", "admin", "admin-ca", "client"];
+const CERTIFICATES: [&str; 6] = ["peer", "peer-ca", "admin", "admin-ca", "client", "websocket"];
 
 /// All values come from the API's own closed sets.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]

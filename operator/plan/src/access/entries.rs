@@ -6,6 +6,7 @@ use headwater_crds::user::SubjectLists;
 use headwater_crds::{Account, User};
 use toml::{Table, Value};
 
+use super::connection_types;
 use super::grants::Granted;
 
 /// A table of the keys that have a value.
@@ -38,7 +39,10 @@ pub(super) fn login(user: &User, granted: &Granted<'_>, name: &str, password: &s
         ("allow_responses", responses),
     ]));
     let [name, password, account] = [name, password, granted.account].map(Value::from);
-    format!("\n[[users]]\nuser = {name}\npassword = {password}\naccount = {account}\npermissions = {permissions}\n")
+    let types = table([(connection_types::KEY, connection_types::restriction(user))]);
+    format!(
+        "\n[[users]]\nuser = {name}\npassword = {password}\naccount = {account}\npermissions = {permissions}\n{types}"
+    )
 }
 
 /// `allow` is written even when empty, because a node reads its absence as "everything".

@@ -12,12 +12,14 @@ use toml::{Table, Value};
 
 use super::entries::{self, table};
 use super::shares::Shares;
-use super::{Obstacle, Targets, grants};
+use super::{Obstacle, Targets, connection_types, grants};
 use crate::tenancy::Member as _;
 
 /// The unrestricted login to `$G` that `helm test` and the toolbox use. It also keeps a file without Users valid.
 pub const ADMIN_LOGIN: &str = "_admin";
 const ANONYMOUS_LOGIN: &str = "_anonymous";
+/// Keeps the file valid while the cluster's own [`ADMIN_LOGIN`] is left out.
+const PLACEHOLDER_LOGIN: &str = "_placeholder";
 /// A Secret holds 1 MiB, shared by the rendered file and a copy of the cluster's own.
 const SECRET_BYTES_MAX: usize = 1020 << 10;
 const ENTRY_BYTES_MAX: usize = 64 << 10;
@@ -86,20 +88,24 @@ impl Rendered {
     }
 }
 
-/// Renders the auth file of a cluster that allows no other namespace.
+/// Renders the auth file of a cluster that allows no other namespace, and whose format level is not known.
 ///
 /// # Errors
 /// If the cluster's own file is invalid.
 pub fn render(sources: &Sources<'_>) -> Result<Rendered, String> {
-    render_shared(sources, &[])
+    render_shared(sources, &[], None)
 }
 
-/// Renders the auth file of a cluster with these `allowedNamespaces`.
+/// Renders the auth file of a cluster with these `allowedNamespaces` and this `status.formatLevel`.
 ///
 /// # Errors
 /// If the cluster's own file is invalid.
-pub fn render_shared(sources: &Sources<'_>, allowed: &[AllowedNamespace]) -> Result<Rendered, String> {
-    let mut file = File::new(sources, allowed)?;
+pub fn render_shared(
+    sources: &Sources<'_>,
+    allowed: &[AllowedNamespace],
+    format_level: Option<i32>,
+) -> Result<Rendered, String> {
+    let mut file = File::new(sources, allowed, format_level)?;
     let entries = sources.accounts.iter().map(|account| {
         let text = entries::account(account);
         Ok(Entry::new(&account.metadata, account.status.as_ref(), text, Some(account.account_name())))
@@ -159,6 +165,7 @@ struct File<'a> {
     sources: &'a Sources<'a>,
     /// The number of allowed namespaces.
     namespaces: usize,
+    format_level: Option<i32>,
     body: String,
     /// The owner of each `[accounts.NAME]` table, for error messages.
     tables: BTreeMap<String, String>,
@@ -171,7 +178,7 @@ const OWN_FILE: &str = "the file of the StreamCluster's auth.secretName";
 
 impl<'a> File<'a> {
     /// Starts with the cluster's own file, reformatted so that tables can be appended even if it has them inline.
-    fn new(sources: &'a Sources<'a>, allowed: &[AllowedNamespace]) -> Result<Self, String> {
+    fn new(sources: &'a Sources<'a>, allowed: &[AllowedNamespace], format_level: Option<i32>) -> Result<Self, String> {
         let mut base: Table = sources.base.parse().map_err(|_| {
             // The TOML parser's message would quote the line, which may hold a secret. The node's does not.
             let why = sources.credentials.validate(sources.base).err().unwrap_or_default();
@@ -185,21 +192,33 @@ impl<'a> File<'a> {
         let (own_logins, own_accounts) = (values("user"), values("account"));
         let tables = base.get("accounts").and_then(Value::as_table).into_iter().flat_map(Table::keys);
         let tables = tables.map(|name| (name.clone(), OWN_FILE.to_owned())).collect();
+        if format_level.is_none_or(connection_types::withholds_logins) {
+            connection_types::withhold(&mut base, &mut users);
+        }
+        let generated = |login: &str| {
+            let password = sources.credentials.password("", login);
+            Value::from(table([("user", Some(login.into())), ("password", Some(password.into()))]))
+        };
         if !own_logins.contains(ADMIN_LOGIN) {
-            let password = sources.credentials.password("", ADMIN_LOGIN);
             // `headwater check` takes the first login.
-            users.insert(0, table([("user", Some(ADMIN_LOGIN.into())), ("password", Some(password.into()))]).into());
+            users.insert(0, generated(ADMIN_LOGIN));
+        } else if users.is_empty() {
+            users.push(generated(PLACEHOLDER_LOGIN));
         }
         if sources.settings.allow_anonymous == Some(true) {
             base.insert("no_auth_user".to_owned(), ANONYMOUS_LOGIN.into());
             users.push(table([("user", Some(ANONYMOUS_LOGIN.into()))]).into());
         }
         base.insert("users".to_owned(), users.into());
-        Ok(Self { sources, namespaces: allowed.len(), body: base.to_string(), tables, own_logins, own_accounts })
+        let (namespaces, body) = (allowed.len(), base.to_string());
+        Ok(Self { sources, namespaces, format_level, body, tables, own_logins, own_accounts })
     }
 
     fn user_entry(&self, user: &'a User, account: &str) -> Result<Entry<'a>, Obstacle> {
         self.check_account(user, account)?;
+        if connection_types::restriction(user).is_some() {
+            connection_types::check(self.format_level)?;
+        }
         let granted = grants::resolve(user, account, self.sources.targets);
         let mut text = String::new();
         for login in std::iter::once(user.login()).chain(user.previous_login()) {

@@ -17,6 +17,26 @@ pub fn client_url(namespace: &str, name: &str, spec: &StreamClusterSpec) -> Stri
     format!("{scheme}://{name}.{namespace}.svc:{}", client_port(spec))
 }
 
+/// The name of the port for WebSocket clients, in pods and Services.
+#[doc(hidden)]
+pub const WEBSOCKET_PORT_NAME: &str = "websocket";
+
+/// Where WebSocket clients inside Kubernetes connect, if the client Service has that port.
+#[doc(hidden)]
+pub fn websocket_url(namespace: &str, name: &str, spec: &StreamClusterSpec) -> Option<String> {
+    let mut port = i64::from(spec.enabled_websocket()?.port());
+    let service = json!(spec.service);
+    let patches = service["spec"]["ports"].as_array().into_iter().flatten();
+    for patch in patches.filter(|patch| patch["name"] == WEBSOCKET_PORT_NAME) {
+        if patch["$patch"] == "delete" {
+            return None;
+        }
+        port = patch["port"].as_i64().unwrap_or(port);
+    }
+    let scheme = if spec.websocket_tls().is_some() { "wss" } else { "ws" };
+    Some(format!("{scheme}://{name}.{namespace}.svc:{port}"))
+}
+
 /// Selects the pods of a cluster.
 pub fn selector(cluster: &str) -> String {
     format!("{CLUSTER_LABEL}={cluster}")

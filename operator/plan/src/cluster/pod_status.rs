@@ -63,6 +63,7 @@ pub fn report_with(found: Findings<'_>, details: &Details, now: Now) -> StreamCl
             .map(|id| (*id).to_owned())
             .or_else(|| published.and_then(|published| published.cluster_id.clone())),
         client_url: Some(names::client_url(namespace, name, &cluster.spec)),
+        websocket_url: names::websocket_url(namespace, name, &cluster.spec),
         version: versions(pods),
         format_level: format_level(answers).or_else(|| published.and_then(|published| published.format_level)),
         nodes_ready: Some(format!("{ready}/{wanted}")),

@@ -37,6 +37,7 @@ pub const IN_TEMPLATE: &[&str] = &[
     "tolerations",
     "topologySpreadConstraints",
     "users",
+    "websocket",
 ];
 /// The fields whose change restarts no pod.
 pub const NOT_IN_TEMPLATE: &[&str] = &[
@@ -126,6 +127,11 @@ fn by_field(spec: &StreamClusterSpec, running: &Running) -> BTreeMap<String, Val
         json!([running.has_peer_tls(spec), security.serves_https(), security.token_for_reads == Some(true)]);
     all["tls"] = json!(spec.tls.as_ref().map(|tls| (&tls.secret_name, tls.client_certificates == Some(true))));
     all["podServices"] = json!(spec.enabled_pod_services().and_then(|services| services.advertise.as_ref()));
+    all["websocket"] = json!(spec.enabled_websocket().map(|websocket| {
+        let tls = (!websocket.inherits_tls()).then(|| [spec.websocket_tls()]);
+        let switches = [websocket.same_origin, websocket.compression].map(|is_on| is_on == Some(true));
+        (websocket.port(), tls, &websocket.advertise, &websocket.allowed_origins, switches, &websocket.no_auth_user)
+    }));
     // With Users, the pods mount a generated file, into which the operator copies that of `auth`.
     all["users"] = json!(spec.enabled_users().is_some());
     all["auth"] = json!(spec.auth.as_ref().filter(|_| spec.enabled_users().is_none()));

@@ -82,8 +82,12 @@ pub fn last_exit(pod: &Pod) -> Option<String> {
     Some(format!("{exit}; last log line: {}", with_remedy(line, pod)))
 }
 
-/// Replaces the advice to run `headwater inspect`, which needs a running pod.
+/// Replaces advice that is of no use here: the keys that an old node knows, and `headwater inspect`, which needs a
+/// running pod.
 fn with_remedy(line: &str, pod: &Pod) -> String {
+    if let Some((key, _)) = line.split_once(": unknown key").filter(|(key, _)| key.contains(": websocket-")) {
+        return format!("{key}: unknown key; this image does not support spec.websocket, so upgrade it first");
+    }
     let parts = line.split_once(" (see `headwater inspect");
     match parts.and_then(|(before, rest)| Some((before, rest.split_once("`)")?.1))) {
         Some((before, after)) => {

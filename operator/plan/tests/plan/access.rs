@@ -1,5 +1,6 @@
 //! Accounts and Users, judged by what the node's parser makes of the rendered file.
 
+mod connection_types;
 mod tenants;
 
 use headwater_crds::cluster::AllowedNamespace;
@@ -20,6 +21,7 @@ struct Namespace {
     base: &'static str,
     objects: Vec<Value>,
     allowed: Vec<AllowedNamespace>,
+    format_level: Option<i32>,
     /// Where objects are looked up by name; `None` is the cluster's namespace.
     scope: Option<String>,
 }
@@ -45,7 +47,7 @@ impl Namespace {
         let (accounts, users) = (&self.all("Account", None), &self.all("User", None));
         let Self { settings, base, .. } = self;
         let sources = Sources { settings, base, accounts, users, targets: self, credentials: self };
-        let rendered = access::render_shared(&sources, &self.allowed).unwrap();
+        let rendered = access::render_shared(&sources, &self.allowed, self.format_level).unwrap();
         let file = auth_file::parse(&rendered.succeed("", 7).1).unwrap();
         (rendered, file)
     }

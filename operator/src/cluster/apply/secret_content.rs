@@ -31,7 +31,7 @@ pub(crate) fn validate<'a>(
         texts.push(credential_file::decode(bytes).map_err(|why| Rejected { key, why: why.to_string() })?);
     }
     let parsed = match field {
-        "tls" => tls_files::server_config(&texts).map(|_| ()),
+        "tls" | "websocket.tls" => tls_files::server_config(&texts).map(|_| ()),
         "remotes" => {
             let text = texts.concat();
             let describe = |error| (0, format!("is not TOML: {}", toml_errors::describe(&error, &text)));

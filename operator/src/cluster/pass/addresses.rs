@@ -1,4 +1,4 @@
-//! Removes the Services of pods that are gone, and checks the certificate for clients against the advertised addresses.
+//! Removes the Services of pods that are gone, and checks the certificates for clients against the advertised addresses.
 
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube_client::api::ListParams;
@@ -6,7 +6,7 @@ use kube_client::{Api, ResourceExt as _};
 use tracing::info;
 
 use headwater_crds::Condition;
-use headwater_plan::cluster::addresses::certificate_warning;
+use headwater_plan::cluster::addresses::{advertised_with_tls, certificate_warning};
 
 use super::Pass;
 use crate::certificates;
@@ -34,15 +34,19 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// The warning for advertised hosts that the certificate for clients lacks. The operator does not issue that one.
+    /// The warning for advertised hosts that a certificate for clients lacks. The operator does not issue those.
     pub(super) async fn address_warning(&self) -> kube_client::Result<Option<Condition>> {
-        let spec = &self.cluster.spec;
-        let advertises = spec.enabled_pod_services().is_some_and(|settings| settings.advertise.is_some());
-        let Some(tls) = spec.tls.as_ref().filter(|_| advertises) else { return Ok(None) };
         let api: Api<Secret> = Api::namespaced(self.context.client.clone(), &self.namespace);
-        // A Secret that cannot be read makes the cluster `Stalled`.
-        let Ok(data) = named_secret(&api, "tls", &tls.secret_name).await? else { return Ok(None) };
-        let chain = certificates::text(&data, "tls.crt");
-        Ok(certificate_warning(self.cluster, |host| certificates::is_valid_for(&chain, host), now()))
+        for advertised in advertised_with_tls(&self.cluster.spec) {
+            // A Secret that cannot be read makes the cluster `Stalled`.
+            let Ok(data) = named_secret(&api, "tls", &advertised.secret_name).await? else { continue };
+            let chain = certificates::text(&data, "tls.crt");
+            let warning =
+                certificate_warning(self.cluster, &advertised, |host| certificates::is_valid_for(&chain, host), now());
+            if warning.is_some() {
+                return Ok(warning);
+            }
+        }
+        Ok(None)
     }
 }

@@ -20,6 +20,9 @@ use crate::kubernetes::writes::{code, error_message};
 use crate::ownership::{conflict, find, is_ours};
 use crate::resources::retained_metadata;
 
+/// The names in the status of the certificates for clients, which the operator does not maintain.
+const FOR_CLIENTS: [&str; 2] = ["client", "websocket"];
+
 /// The state of the certificates that the operator maintains.
 #[derive(Clone, Default)]
 pub(super) struct Certificates {
@@ -60,8 +63,8 @@ impl Pass<'_> {
     /// Takes the next step for each port. Without `nodes`, only steps that do not wait for them.
     pub(super) async fn maintain_certificates(&self, nodes: Option<Nodes<'_>>) -> kube_client::Result<Certificates> {
         let published = self.cluster.status.iter().flat_map(|status| &status.security);
-        let status: Vec<_> =
-            published.flat_map(|status| &status.certificates).filter(|each| each.name != "client").cloned().collect();
+        let published = published.flat_map(|status| &status.certificates);
+        let status: Vec<_> = published.filter(|each| !FOR_CLIENTS.contains(&each.name.as_str())).cloned().collect();
         let is_needed = self.security.needs_peer_certificate || self.security.needs_admin_certificate;
         if !is_needed && status.is_empty() {
             // A cluster without TLS needs no RBAC for the Secret.
@@ -178,10 +181,14 @@ impl Pass<'_> {
         own: Certificates,
     ) -> kube_client::Result<SecurityStatus> {
         let mut certificates = own.status;
-        if let Some(tls) = &self.cluster.spec.tls
-            && let Ok(data) = named_secret(&self.secrets(), "tls", &tls.secret_name).await?
-        {
-            certificates.extend(certificates::chain_status("client", &text(&data, "tls.crt")));
+        let spec = &self.cluster.spec;
+        let websocket = spec.enabled_websocket().and_then(|websocket| websocket.tls.as_ref()?.secret_name.as_ref());
+        for (name, secret) in FOR_CLIENTS.into_iter().zip([spec.tls.as_ref().map(|tls| &tls.secret_name), websocket]) {
+            if let Some(secret) = secret
+                && let Ok(data) = named_secret(&self.secrets(), "tls", secret).await?
+            {
+                certificates.extend(certificates::chain_status(name, &text(&data, "tls.crt")));
+            }
         }
         let peer_tls = nodes.pods.iter().map(|pod| security::peer_mode(&pod.metadata)).min();
         Ok(SecurityStatus { peer_tls, certificates })

@@ -83,6 +83,14 @@ fn an_oom_kill_names_the_limit_of_our_container_and_no_log_line() {
 }
 
 #[test]
+fn an_image_without_websocket_support_is_named_as_the_cause() {
+    let log = "headwater: --config /etc/headwater/headwater.toml: websocket-same-origin: unknown key; there are name\n";
+    let found = crashed("Error", 2, log);
+    let why = stalled(&found).unwrap();
+    assert!(why.ends_with("this image does not support spec.websocket, so upgrade it first"), "{why}");
+}
+
+#[test]
 fn a_corrupt_wal_gets_a_remedy_that_needs_no_running_pod() {
     let found = crashed("Error", 1, "INFO\nthe log cannot be opened (see `headwater inspect /data`): bad checksum\n");
     let why = stalled(&found).unwrap();
