@@ -14,6 +14,9 @@ cluster: {}
   # podServices:
   #   advertise: "{pod}.nats.example.com:4222"
   #   service: {spec: {type: LoadBalancer}}
+  # websocket:   # {} opens port 8080, with the TLS of the client port
+  #   allowedOrigins: [https://app.example.com]
+  #   tls: {enabled: false}   # behind an Ingress that terminates TLS
   # resources:
   #   requests: {cpu: "1", memory: 1Gi}
   # security:

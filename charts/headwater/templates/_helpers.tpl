@@ -55,6 +55,25 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{- (.Values.cluster.external).clientURL | default $service }}
 {{- end }}
 
+{{/* The StreamCluster's status.websocketURL; empty if the client Service has no WebSocket port. */}}
+{{- define "headwater.websocketURL" -}}
+{{- $websocket := .Values.cluster.websocket }}
+{{- if and (kindIs "map" $websocket) (dig "enabled" true $websocket) }}
+{{- $port := $websocket.port | default 8080 }}
+{{- $isPublished := true }}
+{{- range ((.Values.cluster.service).spec).ports }}
+{{- if eq (toString .name) "websocket" }}
+{{- $port = .port | default $port }}
+{{- $isPublished = and $isPublished (ne (get . "$patch") "delete") }}
+{{- end }}
+{{- end }}
+{{- $hasTLS := and (dig "tls" "enabled" true $websocket) (or ($websocket.tls).secretName .Values.cluster.tls) }}
+{{- if $isPublished }}
+{{- printf "%s://%s.%s.svc:%v" (empty $hasTLS | ternary "ws" "wss") (include "headwater.name" .) .Release.Namespace $port }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* The part of a pod spec that the test and the toolbox share. They run under the same ids as the nodes. */}}
 {{- define "headwater.clientPod" -}}
 {{- $given := ((.Values.cluster.podTemplate).spec).securityContext | default dict }}

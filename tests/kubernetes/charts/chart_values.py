@@ -1,5 +1,6 @@
 """What each chart value does, and the charts under Flux, Argo CD, OpenShift and an umbrella chart."""
 
+import contextlib
 import json
 import re
 import shutil
@@ -140,20 +141,53 @@ def the_values_of_each_release_still_render(charts: Path) -> None:
             assert render(copy, {}) == render(charts / chart, values), chart
 
 
-def the_notes_warn_of_a_volume_below_the_wals_size(charts: Path) -> None:
-    """a storage.size below 704Mi is recognized in every unit"""
+@contextlib.contextmanager
+def with_notes(charts: Path) -> Iterator[Path]:
+    """A copy of the chart that renders its notes as an object, because `helm template` does not print them."""
     with tempfile.TemporaryDirectory() as directory:
         copy = Path(shutil.copytree(charts / "headwater", Path(directory, "headwater")))
-        # `helm template` does not print the notes.
         (copy / "templates/notes.yaml").write_text(
             '{kind: Notes, text: {{ include (print .Template.BasePath "/NOTES.txt") . | toJson }} }'
         )
+        yield copy
+
+
+def the_notes_warn_of_a_volume_below_the_wals_size(charts: Path) -> None:
+    """a storage.size below 704Mi is recognized in every unit"""
+    with with_notes(charts) as copy:
         for size, warns in {"703Mi": 1, "704Mi": 0, "0.5Gi": 1, "738M": 1, "1G": 0, "1000": 1, "0.5Ti": 0}.items():
             objects = render(copy, {"cluster": {"storage": {"size": size}}})
             assert holds(objects, "Notes WARNING: cluster.storage.size") == warns, size
 
 
+def the_notes_describe_the_websocket_port(charts: Path) -> None:
+    """the notes give the WebSocket URL as the status does, and warn of a port that is weaker than the client port"""
+
+    def patched(**port: Any) -> Any:
+        return {"spec": {"ports": [{"name": "websocket", **port}]}}
+
+    url, tls, plain = "Notes WebSocket clients connect to", {"secretName": "t"}, {"tls": {"enabled": False}}
+    no_certificates = {"tls": {"enabled": False, "clientCertificates": False}}
+    cases: list[tuple[Any, list[str]]] = [
+        ({"websocket": {"enabled": False}}, ["no Notes WebSocket"]),
+        ({"websocket": {}}, [f"{url} ws://headwater.default.svc:8080", "no Notes WARNING"]),
+        ({"websocket": {"port": 9222}, "tls": tls}, [f"{url} wss://headwater.default.svc:9222"]),
+        ({"websocket": {"tls": tls}, "service": patched(port=443)}, [f"{url} wss://headwater.default.svc:443"]),
+        ({"websocket": {}, "service": patched(**{"$patch": "delete"})}, [f"no {url}"]),
+        ({"websocket": plain, "tls": tls}, [f"{url} ws://", "no Notes WARNING"]),
+        ({"websocket": plain, "service": {"spec": {"type": "NodePort"}}}, ["Notes publishes the WebSocket port"]),
+        ({"websocket": no_certificates, "tls": {**tls, "clientCertificates": True}}, ["Notes need no certificate"]),
+    ]
+    with with_notes(charts) as copy:
+        for cluster, expectations in cases:
+            objects = render(copy, {"cluster": cluster})
+            assert next(each for each in objects if each["kind"] == "StreamCluster")["spec"] == cluster
+            for each in expectations:
+                assert holds(objects, each), f"{cluster} does not give {each}"
+
+
 CASES = [
+    the_notes_describe_the_websocket_port,
     the_notes_warn_of_a_volume_below_the_wals_size,
     every_value_has_its_effect,
     names_that_look_like_numbers_stay_strings,
