@@ -70,7 +70,11 @@ REFUSED = [
     ("an annotation of the operator's", pods(podAnnotations={"headwater.dev/x": "x"}), "spec.podAnnotations"),
     ("a recoveryTimeout of a second", pods(rollout={"recoveryTimeout": "1s"}), "spec.rollout.recoveryTimeout"),
     ("a leaderTransferTimeout of a day", pods(rollout={"leaderTransferTimeout": "24h"}), "spec.rollout.leaderTransferTimeout"),
-    ("a payload of a terabyte", pods(config={"maxPayload": "1Ti"}), "config.maxPayload is a number of bytes from 1 to 32Mi"),
+    ("a payload of a terabyte", pods(config={"maxPayload": "1Ti"}), "config.maxPayload is a number of bytes from 1 to 64Mi"),
+    ("a payload above its format level", pods(config={"maxPayload": "64Mi", "formatLevel": 3}), "needs format level 4"),
+    ("an origin with a path", pods(websocket={"allowedOrigins": ["https://a/b"]}), "spec.websocket.allowedOrigins[0]"),
+    ("a port around client certificates", pods(tls={"secretName": "t", "clientCertificates": True}, websocket={"tls": {"enabled": False}}),
+     "set websocket.tls.clientCertificates"),
     ("an unknown strategy", pods(rollout={"strategy": "Fast"}), "spec.rollout.strategy"),
     ("a name that a Service may not have", pods("a.b"), "metadata.name"),
 ]

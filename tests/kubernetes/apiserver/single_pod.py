@@ -27,8 +27,8 @@ def create_namespace(world: World, space: str, *more: Any) -> None:
 
 
 @contextlib.contextmanager
-def single_pod(world: World, space: str) -> Iterator[None]:
-    """Runs the StreamCluster `headwater`."""
+def single_pod(world: World, space: str, **more: Any) -> Iterator[Any]:
+    """Runs the StreamCluster `headwater`, with `more` fields in its spec, and yields its node."""
     file, ended = world.dir / f"{space}.toml", threading.Event()
 
     def deliver() -> None:
@@ -42,21 +42,25 @@ def single_pod(world: World, space: str) -> Iterator[None]:
                 deliver()
 
     create_namespace(world, space)
-    declare("StreamCluster", "headwater", space=space, **SPEC)
-    wait_until(TIMEOUT, "the pod exists", lambda: get("pod", "headwater-0", space))
+    declare("StreamCluster", "headwater", space=space, **SPEC, **more)
+    pod = wait_until(TIMEOUT, "the pod exists", lambda: get("pod", "headwater-0", space))
     deliver()
     # A pod's admin port is fixed, so each needs an address.
     ip = "127." + ".".join(str(random.randrange(1, 255)) for _ in range(3))
     node: Any = Node(world, "headwater-0", host=ip, http=8222)
     node.store = world.dir / "store" / space
-    node.start(f"--auth-file={file}", alone=True)
+    # The pod's other settings name paths and hosts that do not exist here.
+    settings = pod["metadata"]["annotations"]["headwater.dev/config"].replace("0.0.0.0", ip).splitlines()
+    config = world.dir / f"{space}-config.toml"
+    config.write_text("\n".join(line for line in settings if line.startswith("websocket-")))
+    node.start(f"--auth-file={file}", f"--config={config}", alone=True)
     threading.Thread(target=keep_delivering, daemon=True).start()
     try:
         conditions = [{"type": kind, "status": "True"} for kind in ("PodScheduled", "Ready")]
         status = json.dumps({"status": {"phase": "Running", "podIP": ip, "conditions": conditions}})
         kubectl("patch", "pod", "headwater-0", "-n", space, "--subresource=status", "--type=merge", "-p", status)
         wait_until(TIMEOUT, "it is Ready", lambda: is_at("StreamCluster", "headwater", "Available", space=space))
-        yield
+        yield node
     finally:
         ended.set()
         node.process.kill()
