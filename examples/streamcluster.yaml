@@ -48,7 +48,7 @@ spec:
     example.com/contact: platform@example.com
 
   config:
-    # Largest message.
+    # Largest message, up to 64Mi.
     maxPayload: 1Mi
     # With less free space on its volume, a node rejects new messages.
     minFreeSpace: 160Mi
@@ -62,6 +62,10 @@ spec:
   #   clientCertificates: true     # clients must present a certificate signed by ca.crt
   # auth:
   #   secretName: headwater-auth   # auth.toml: token = "…", or [[users]] with user and password
+
+  # A port for browsers. See websocket.yaml.
+  # websocket:
+  #   allowedOrigins: [https://app.example.com]
 
   rollout:
     # With true, no pod is restarted, whatever changes.
