@@ -16,6 +16,7 @@ mod erasure;
 mod files;
 mod frame;
 mod input;
+mod nats_archive;
 mod nats_config;
 mod peers;
 mod requests;
@@ -47,6 +48,12 @@ pub const TARGETS: &[Target] = &[
         run: client::run,
     },
     Target { name: "archive", about: "uploaded stream archives", seeds: archive::seeds, run: archive::run },
+    Target {
+        name: "nats-archive",
+        about: "uploaded archives in nats-server's format, restored and backed up again",
+        seeds: nats_archive::seeds,
+        run: nats_archive::run,
+    },
     Target { name: "copy-batch", about: "batches of copied messages", seeds: copy::seeds, run: copy::run },
     Target { name: "headers", about: "header blocks", seeds: text::header_seeds, run: text::headers },
     Target {

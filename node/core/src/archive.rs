@@ -16,9 +16,7 @@ const HEADER_LEN: usize = 16;
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// Another program wrote it.
-    #[error(
-        "this is not a Headwater archive; restore a nats-server backup into nats-server, and copy it from there with `headwater migrate`"
-    )]
+    #[error("this is not a Headwater archive; restore a nats-server backup with `nats stream restore`")]
     Foreign,
     /// A newer Headwater wrote it.
     #[error(

@@ -4,14 +4,15 @@ import unittest
 
 from fixtures import cluster, consume, create, ledger, names
 from lib.files import scratch
-from lib.logins import Nodes
 from lib.processes import run
 from lib.waiting import eventually
 
 
-class Archives(unittest.TestCase):
+class Case(unittest.TestCase):
+    flags = ()
+
     def setUp(self):
-        self.site = self.enterContext(cluster(1))
+        self.site = self.enterContext(cluster(1, *self.flags))
         self.client = self.enterContext(self.site.client(0))
         self.directory = self.enterContext(scratch())
 
@@ -22,11 +23,16 @@ class Archives(unittest.TestCase):
     def restore(self, archive, user="", code=0):
         return run(self.site.cli(user, "stream", "restore", archive.parent, "--no-progress"), code)
 
-    def test_bad_archives_leave_nothing(self):
+
+class BelowLevel4(Case):
+    flags = ("--format-level=3",)
+
+    def test_the_archive_has_the_format_of_the_last_release_and_a_bad_one_leaves_nothing(self):
         create(self.client, "S", 30, 10_000)
         before, archive = ledger(self.client, "S"), self.back_up(self.site, "ours")
         self.client.api("STREAM.DELETE.S")
         data = archive.read_bytes()
+        self.assertEqual(data[18:26], b"HWBACKUP")
         image_end = 38 + int.from_bytes(data[35:38], "little")
         cases = [
             (b"", "truncated"),
@@ -34,7 +40,7 @@ class Archives(unittest.TestCase):
             (data[:image_end], "message 1 is missing"),
             (data + data[image_end:], "message 1 is malformed or out of place"),
             (data[:200_000] + b"!!!!" + data[200_004:], "corrupt in the chunk at byte"),
-            (b"plain text", "headwater migrate"),
+            (b"plain text", "not the backup of a stream"),
         ]
         for broken, why in cases:
             with self.subTest(why):
@@ -45,15 +51,16 @@ class Archives(unittest.TestCase):
         self.restore(archive)
         self.assertEqual(ledger(self.client, "S"), before)
 
-    def test_an_archive_of_nats_server_points_to_migrate(self):
-        with Nodes(self.directory, 1, "", kind="nats-server") as other:
-            other.until_healthy()
-            with other.client(0) as client:
-                create(client, "S", 5)
-            archive = self.back_up(other, "theirs")
-        self.assertIn("headwater migrate", self.restore(archive, code=1))
-        self.assertEqual(names(self.client), [])
+    def test_an_archive_of_level_4_restores(self):
+        with cluster(1) as newer, newer.client(0) as client:
+            create(client, "S", 5)
+            consume(client, "S", "c", [True, False])
+            before, archive = ledger(client, "S"), self.back_up(newer, "newer")
+        self.restore(archive)
+        self.assertEqual(ledger(self.client, "S"), before)
 
+
+class Archives(Case):
     def test_account_limits_apply(self):
         create(self.client, "S", 30, 50_000)
         self.assertIn("10047", self.restore(self.back_up(self.site, "large"), "small", 1))

@@ -93,14 +93,15 @@ fn forbidden_edges_are_absent() {
 }
 
 /// The crates of the server, and which of the workspace's crates each may depend on directly.
-const ALLOWED: [(&str, &str); 15] = [
+const ALLOWED: [(&str, &str); 16] = [
     ("protocol", ""),
     ("credentials", "protocol"),
     ("nats-config", "credentials protocol"),
     ("remote", "credentials protocol"),
     ("platform", ""),
     ("runtime", ""),
-    ("core", "protocol"),
+    ("nats-archive", ""),
+    ("core", "nats-archive protocol"),
     ("admin", "protocol"),
     ("storage", "core platform"),
     ("host", "admin core credentials platform runtime storage"),
@@ -110,7 +111,8 @@ const ALLOWED: [(&str, &str); 15] = [
     ("replica", "admin core protocol raft runtime storage"),
     (
         "server",
-        "admin broker core credentials host nats-config platform protocol raft remote replica runtime storage transport",
+        "admin broker core credentials host nats-archive nats-config platform protocol raft remote replica runtime \
+         storage transport",
     ),
 ];
 

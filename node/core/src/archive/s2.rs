@@ -28,7 +28,7 @@ pub fn encode(data: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Reads [`IDENTIFIER`] and then what [`encode`] wrote.
+/// Reads [`IDENTIFIER`] and then what [`encode`] wrote. A node uses `headwater_nats_archive`, which reads all of S2.
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: BytesMut,

@@ -19,6 +19,7 @@ mod config;
 mod from_api;
 mod image;
 mod lookup;
+mod nats;
 mod op;
 mod options;
 mod position;

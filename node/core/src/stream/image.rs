@@ -21,6 +21,7 @@
 //! | crc | CRC32C of all before, u32 |
 
 mod contents;
+mod nats;
 mod restore;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,6 +30,7 @@ use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
 pub use self::contents::Span;
+pub use self::nats::{NatsExport, NatsExportError, NatsImport, NatsImported, NatsOutput};
 pub use self::restore::{Restoration, RestorePoint};
 use super::apply::SeqRange;
 use super::consumers::ConsumerSet;

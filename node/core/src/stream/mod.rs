@@ -62,6 +62,8 @@ pub use dedup::DedupWindow;
 #[doc(hidden)]
 pub use history::{ClosedBlock, History, Load, Unavailable};
 pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, RestorePoint, Span};
+#[doc(hidden)]
+pub use image::{NatsExport, NatsExportError, NatsImport, NatsImported, NatsOutput};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
 pub use origin::{Advance, Cursor, Origin, OriginId, ReplacedSource};
 pub use queries::StreamCounts;

@@ -4,6 +4,7 @@
 //! A frame of copies also advances the cursor: a mirror's cursor is its last sequence, and a source's is in a header of
 //! the frame's last message. A crash therefore cannot separate the messages from the cursor.
 
+mod recovery;
 mod replaced;
 
 use bytes::Bytes;
@@ -12,6 +13,7 @@ use headwater_protocol::copy::Message;
 use headwater_protocol::headers::name::STREAM_SOURCE;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::mapping::Mapping;
+pub(super) use recovery::SourceNames;
 pub use replaced::ReplacedSource;
 use serde::{Deserialize, Serialize};
 

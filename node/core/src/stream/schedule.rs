@@ -6,10 +6,12 @@
 
 mod cron;
 mod pattern;
+mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) use pattern::Pattern;
+pub(super) use replay::{Replay, can_fire};
 
 use super::headers::FeatureHeaders;
 use super::remove::Removals;

@@ -12,9 +12,9 @@ use crate::frame::{Frame, Record};
 use crate::ids::{Generation, LogIndex, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
 /// In a long run, this many deleted sequences take about one byte of memory.
-const DELETED_PER_BYTE: u64 = 1024;
+pub(super) const DELETED_PER_BYTE: u64 = 1024;
 /// The API shows times as signed numbers.
-const TIME_MAX: Timestamp = Timestamp::new(i64::MAX as u64);
+pub(super) const TIME_MAX: Timestamp = Timestamp::new(i64::MAX as u64);
 
 /// Where a restore stops. The default restores everything.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_core::ids::StreamSeq;
 use headwater_core::memory::Growth;
+use headwater_core::stream::{NatsExport, NatsOutput};
 use headwater_protocol::api::backup::{PinnedStream, SnapshotResponse, Transfer, rejected, unavailable};
 use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE};
 use headwater_protocol::api::stream::StreamState;
@@ -20,6 +21,41 @@ use crate::runtime::spawn;
 
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_READ_BYTES: usize = 1 << 20;
+
+/// A pinned stream.
+pub(super) struct Backup {
+    export: Export,
+    /// The state that the caller was told.
+    shown: StreamState,
+    /// Set once the stream is read as nats-server's archive.
+    nats: Option<NatsExport>,
+    /// The next piece of that archive, if it was made ahead.
+    prefetched: Option<Result<Bytes, ApiError>>,
+}
+
+impl Backup {
+    /// Blocking.
+    fn next_piece(&mut self) -> Result<Bytes, ApiError> {
+        if let Some(piece) = self.prefetched.take() {
+            return piece;
+        }
+        let Self { export, shown, nats, .. } = self;
+        let nats = nats.get_or_insert_with(|| NatsExport::new(export.state(), shown, headwater_host::clock::now()));
+        let last = export.state().last_seq();
+        loop {
+            match nats.advance(export.state()).map_err(failed)? {
+                NatsOutput::Piece(piece) => return Ok(piece),
+                NatsOutput::NeedsFrames(from) => {
+                    nats.supply(export.read(from, last).map_err(failed)?).map_err(failed)?
+                }
+            }
+        }
+    }
+
+    fn prefetch_piece(&mut self) {
+        self.prefetched = Some(self.next_piece());
+    }
+}
 
 impl Backups {
     pub(super) async fn pin(
@@ -46,7 +82,8 @@ impl Backups {
         let start = move |work: &mut Work| {
             let export = export?;
             let pinned = PinnedStream { transfer, stream: describe(&export, live)?, image_bytes: export.image().len() };
-            *work = Work::Backup(Box::new(export));
+            let shown = pinned.stream.state.clone();
+            *work = Work::Backup(Box::new(Backup { export, shown, nats: None, prefetched: None }));
             Ok(pinned)
         };
         self.transfers.with(&id, start).await
@@ -73,6 +110,13 @@ impl Backups {
         spawn(async move { this.transfers.with(&id, |work| export_of(work).map(Export::prefetch)).await });
         Ok(frames)
     }
+
+    pub(super) async fn read_nats_archive(self: &Arc<Self>, id: &str) -> Result<Bytes, ApiError> {
+        let piece = self.transfers.with(id, |work| backup_of(work)?.next_piece()).await?;
+        let (this, id) = (Arc::clone(self), id.to_owned());
+        spawn(async move { this.transfers.with(&id, |work| backup_of(work).map(Backup::prefetch_piece)).await });
+        Ok(piece)
+    }
 }
 
 fn failed(why: impl Display) -> ApiError {
@@ -80,8 +124,12 @@ fn failed(why: impl Display) -> ApiError {
 }
 
 fn export_of(work: &mut Work) -> Result<&mut Export, ApiError> {
+    Ok(&mut backup_of(work)?.export)
+}
+
+fn backup_of(work: &mut Work) -> Result<&mut Backup, ApiError> {
     match work {
-        Work::Backup(export) => Ok(export),
+        Work::Backup(backup) => Ok(backup),
         _ => Err(rejected("the transfer is not a backup in progress")),
     }
 }

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, Replica, RestoreCommand, StreamKey};
 use headwater_core::ids::{Account, GroupId, StreamId};
 use headwater_core::memory::{Growth, Limit, NO_MEMORY_FOR_STREAM};
+use headwater_core::message_size::PAYLOAD_BYTES_MAX;
+use headwater_core::stream::BATCH_BYTES_MAX;
 use headwater_protocol::api::backup::{RestoreOptions, Transfer, rejected, unavailable};
 use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE, outcome_unknown};
 use headwater_protocol::api::origins::WithOrigins;
@@ -19,7 +21,9 @@ use super::{Backups, Caller, META_RESTORE, Operation};
 const ADMIN_MEMORY_DIVISOR: u64 = 4;
 const CLIENT_MEMORY_DIVISOR: u64 = 64;
 /// A frame with a large message may take this share instead.
-const LARGE_FRAME_MEMORY_DIVISOR: u64 = 8;
+const FRAME_MEMORY_DIVISOR: u64 = 8;
+const FRAME_BYTES_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
+const FRAME_BYTES_MAX: u64 = (PAYLOAD_BYTES_MAX + BATCH_BYTES_MAX) as u64;
 
 impl Backups {
     pub(super) async fn plan(
@@ -43,10 +47,11 @@ impl Backups {
         let id = self.transfers.open(self.nodes.own_id(), &caller)?;
         let reserved = self.reserve(&id).await;
         let in_account = self.accounts.limits(&caller.account).and_then(|limits| limits.max_consumers);
+        let memory = self.budget.limit();
+        let item_bytes = memory / if caller.is_admin { ADMIN_MEMORY_DIVISOR } else { CLIENT_MEMORY_DIVISOR };
         let limits = Limits {
-            item_bytes: self.budget.limit()
-                / if caller.is_admin { ADMIN_MEMORY_DIVISOR } else { CLIENT_MEMORY_DIVISOR },
-            large_frame_bytes: self.budget.limit() / LARGE_FRAME_MEMORY_DIVISOR,
+            item_bytes,
+            frame_bytes: (memory / FRAME_MEMORY_DIVISOR).clamp(FRAME_BYTES_MIN, FRAME_BYTES_MAX).max(item_bytes),
             consumers: in_account.unwrap_or(u64::MAX).min(self.budget.limits().max(Limit::Consumers) as u64),
             format_level: self.formats.get(),
         };

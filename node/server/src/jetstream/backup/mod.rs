@@ -90,9 +90,18 @@ pub(crate) enum Operation {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Step {
     KeepAlive,
-    ReadImage { offset: usize },
-    ReadMessages { from: StreamSeq, through: StreamSeq },
-    Write { offset: u64 },
+    ReadImage {
+        offset: usize,
+    },
+    ReadMessages {
+        from: StreamSeq,
+        through: StreamSeq,
+    },
+    /// The next piece of the stream as nats-server's archive, or nothing after the last. Format level 4.
+    ReadNatsArchive,
+    Write {
+        offset: u64,
+    },
     Commit,
     Close,
 }
@@ -112,6 +121,7 @@ impl Backups {
                 Step::KeepAlive => self.transfers.with(&id, |_| Ok(Bytes::new())).await,
                 Step::ReadImage { offset } => self.read_image(&id, offset).await,
                 Step::ReadMessages { from, through } => self.read_messages(&id, from, through).await,
+                Step::ReadNatsArchive => self.read_nats_archive(&id).await,
                 Step::Write { offset } => self.write(&id, offset, data).await.map(done),
                 Step::Commit => self.commit(&id).await.map(done),
                 Step::Close => {

@@ -7,13 +7,13 @@ use std::time::Duration;
 use headwater_core::ids::{NodeId, StreamId};
 use headwater_protocol::api::backup::unavailable;
 use headwater_protocol::api::error::ApiError;
-use headwater_replica::Export;
 use headwater_replica::panics::contain;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Caller;
+use super::export::Backup;
 use super::staging::Staging;
 use crate::runtime::blocking;
 
@@ -28,7 +28,7 @@ pub(super) enum Work {
     /// The transfer is starting, is committing or has failed.
     #[default]
     None,
-    Backup(Box<Export>),
+    Backup(Box<Backup>),
     Restore(Box<Staging>),
 }
 

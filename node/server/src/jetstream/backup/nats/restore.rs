@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_broker::Inbound;
-use headwater_core::archive::s2;
 use headwater_core::ids::Account;
+use headwater_nats_archive::s2;
 use headwater_protocol::api::backup::{
-    RestoreOptions, RestoreRequest, RestoreResponse, Transfer, bad_archive, unavailable,
+    RestoreOptions, RestoreRequest, RestoreResponse, Transfer, WRITE_BYTES_MAX, bad_archive, unavailable,
 };
 use headwater_protocol::api::envelope::{self, ResponseType};
 use headwater_protocol::api::error::{ApiError, STREAM_NOT_FOUND};
@@ -16,18 +16,21 @@ use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream::StreamCreateResponse;
 use headwater_protocol::api::{parse_body, stream_rules};
+use headwater_replica::panics::contain;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Inbox, Session, SnapshotApi, client};
 use crate::jetstream::api::{Answer, ok};
 use crate::jetstream::backup::{Operation, Step};
-use crate::runtime::spawn;
+use crate::runtime::{blocking, spawn};
 use crate::shard::held::OwnedMessage;
 
 /// Clients wait for each chunk's reply. One that runs further ahead gets "no responders".
 const QUEUED_CHUNKS_MAX: usize = 2;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// A small chunk can stand for terabytes. No client waits this long for its reply.
+const CHUNK_WORK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Clients wait an hour for the last reply.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(55 * 60);
 /// If this node's catalog still lacks the stream this long after the commit, the stream was deleted.
@@ -89,9 +92,28 @@ impl Receiver {
     }
 
     async fn write(&mut self, chunk: &[u8]) -> Result<(), ApiError> {
-        let (offset, data) = (self.offset, self.decoder.decode(chunk).map_err(bad_archive)?);
-        self.offset += data.len() as u64;
-        self.session.api.backups.step(&self.transfer, Step::Write { offset }, data.into()).await.map(drop)
+        self.decoder.push(chunk);
+        let deadline = Instant::now() + CHUNK_WORK_TIMEOUT;
+        while Instant::now() < deadline {
+            let content = self.decompress().await?;
+            if content.is_empty() {
+                return Ok(());
+            }
+            for data in content.chunks(WRITE_BYTES_MAX) {
+                let step = Step::Write { offset: self.offset };
+                self.offset += data.len() as u64;
+                self.session.api.backups.step(&self.transfer, step, content.slice_ref(data)).await?;
+            }
+        }
+        Err(bad_archive("one chunk holds more than the node can write in time; send smaller chunks"))
+    }
+
+    /// The next few blocks, or nothing if the next chunk is needed.
+    async fn decompress(&mut self) -> Result<Bytes, ApiError> {
+        let mut decoder = std::mem::take(&mut self.decoder);
+        let (content, decoder) = blocking(move || (contain(|| decoder.pop()), decoder)).await;
+        self.decoder = decoder;
+        Ok(content.map_err(unavailable)?.map_err(bad_archive)?.into())
     }
 
     async fn finish(&self) -> Result<WithOrigins<StreamCreateResponse>, ApiError> {

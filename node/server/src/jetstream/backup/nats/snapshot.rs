@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_broker::Inbound;
 use headwater_core::archive::{self, s2};
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, StreamSeq};
 use headwater_core::stream::Span;
 use headwater_protocol::api::backup::{PinnedStream, SnapshotRequest, unavailable};
@@ -91,6 +92,26 @@ impl Sender {
             }
         };
         timeout(INTEREST_TIMEOUT, subscribed).await.map_err(|_| NO_INTEREST)?;
+        // Below that level, a node may be rolled back to a build that could not restore it.
+        if self.session.api.backups.formats.allows(FormatLevel::FOUR) {
+            self.send_nats_format(&pinned.transfer.id).await
+        } else {
+            self.send_own_format(pinned).await
+        }
+    }
+
+    async fn send_nats_format(&mut self, id: &str) -> Result<(), ApiError> {
+        let backups = Arc::clone(&self.session.api.backups);
+        loop {
+            let piece = backups.step(id, Step::ReadNatsArchive, Bytes::new()).await?;
+            if piece.is_empty() {
+                return Ok(());
+            }
+            self.send(&piece).await?;
+        }
+    }
+
+    async fn send_own_format(&mut self, pinned: &PinnedStream) -> Result<(), ApiError> {
         self.send(&[s2::IDENTIFIER, &s2::encode(&archive::header(pinned.image_bytes))].concat()).await?;
         let (backups, id) = (Arc::clone(&self.session.api.backups), &pinned.transfer.id);
         let mut offset = 0;

@@ -1,0 +1,117 @@
+//! Converts consumers to and from the entries of nats-server's archive.
+
+use headwater_nats_archive::{self as archive, ConsumerDetails, Nak, Position, Run};
+use roaring::RoaringTreemap;
+
+use super::config::DeliverPolicy;
+use super::op::{ConsumerId, CreateConsumer, StartAt, UpdateConsumer};
+use super::set::ConsumerSet;
+use super::state::{ConsumerState, SequencePair, before};
+use super::window::Pending;
+use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::runs;
+use crate::stream::StreamState;
+
+impl ConsumerState {
+    pub(crate) fn to_nats(&self) -> archive::Consumer {
+        let position =
+            |pair: SequencePair| Position { consumer_seq: pair.consumer.get(), stream_seq: pair.stream.get() };
+        let mut details = ConsumerDetails {
+            created: self.created.get(),
+            last_delivered_at: self.last_delivered_at.map(Timestamp::get),
+            last_per_subject_through: self.last_per_subject_through.map(StreamSeq::get),
+            backfill: runs::of(&self.backfill).collect(),
+            ..ConsumerDetails::default()
+        };
+        let mut pending = Vec::with_capacity(self.pending.len());
+        for entry in self.pending.iter() {
+            let (seq, deliveries, mut waits_since) = (entry.seq.get(), entry.deliveries, entry.delivered_at.get());
+            if entry.is_naked(&self.config) {
+                details.naks.insert(seq, Nak { delivered_at: waits_since, due: entry.due.get() });
+                waits_since = entry.due.get().saturating_sub(self.config.wait_after_ns(deliveries));
+            }
+            pending.push(archive::Pending { seq, consumer_seq: entry.cseq.get(), waits_since, deliveries });
+        }
+        archive::Consumer {
+            name: self.config.name.clone(),
+            config: self.config_json().to_owned(),
+            delivered: position(self.delivered),
+            ack_floor: position(self.ack_floor()),
+            pending,
+            exhausted: runs::of(&self.exhausted).collect(),
+            details: Some(details),
+        }
+    }
+
+    /// Leaves out the messages that `stream` lacks, because an edit can drop messages and keep the consumers.
+    fn from_nats(entry: &archive::Consumer, configs: UpdateConsumer, stream: &StreamState, now: Timestamp) -> Self {
+        let (UpdateConsumer { config, config_json }, details) = (configs, entry.details.as_ref());
+        let create = CreateConsumer { config, config_json, start: StartAt::Next(StreamSeq::FIRST) };
+        let mut state = Self::new(&create, details.map_or(now, |details| Timestamp::new(details.created)), stream);
+        state.delivered = SequencePair {
+            consumer: ConsumerSeq::new(entry.delivered.consumer_seq),
+            stream: StreamSeq::new(entry.delivered.stream_seq),
+        };
+        state.exhausted = live_part(&entry.exhausted, stream);
+        if let Some(details) = details {
+            state.last_delivered_at = details.last_delivered_at.map(Timestamp::new);
+            state.last_per_subject_through = details.last_per_subject_through.map(StreamSeq::new);
+            state.backfill = live_part(&details.backfill, stream);
+            state.backfill -= &state.exhausted;
+        } else if let DeliverPolicy::ByStartSequence(start) = create.config.deliver_policy {
+            // nats-server writes a start beyond the last message as that message, and sometimes as 0.
+            state.delivered.stream = state.delivered.stream.max(before(start));
+        }
+        // A nak with a delay moves the start of the wait into the future.
+        let latest = if details.is_some() { i64::MAX.cast_unsigned() } else { now.get() };
+        for archive::Pending { seq, consumer_seq, waits_since, deliveries } in entry.pending.iter().copied() {
+            if !create.config.tracks_acks() || !stream.is_live(StreamSeq::new(seq)) {
+                continue;
+            }
+            let due = waits_since.saturating_add(create.config.wait_after_ns(deliveries));
+            let nak = details.and_then(|details| details.naks.get(&seq).copied());
+            let times = nak.unwrap_or(Nak { delivered_at: waits_since, due });
+            state.exhausted.remove(seq);
+            state.pending.insert(Pending {
+                seq: StreamSeq::new(seq),
+                cseq: ConsumerSeq::new(consumer_seq),
+                delivered_at: Timestamp::new(times.delivered_at.min(latest)),
+                due: Timestamp::new(times.due),
+                deliveries,
+            });
+        }
+        state
+    }
+}
+
+fn live_part(listed: &[Run], stream: &StreamState) -> RoaringTreemap {
+    let mut seqs = RoaringTreemap::new();
+    for (first, len) in listed.iter().copied() {
+        let within = first.max(stream.first_seq().get())..(first + len).min(stream.last_seq().next().get());
+        if !within.is_empty() {
+            seqs.insert_range(within);
+        }
+    }
+    seqs -= stream.deleted();
+    seqs
+}
+
+impl ConsumerSet {
+    /// The consumers of a stream whose messages are all known. Their names must differ.
+    pub(crate) fn from_nats(
+        entries: Vec<(archive::Consumer, UpdateConsumer)>,
+        stream: &StreamState,
+        now: Timestamp,
+    ) -> Self {
+        let mut set = Self::default();
+        for (entry, configs) in entries {
+            let state = ConsumerState::from_nats(&entry, configs, stream, now);
+            set.ids_given += 1;
+            let id = ConsumerId::new(set.ids_given);
+            set.names.insert(state.config.name.clone(), id);
+            set.lookup.add(id, &state);
+            set.consumers.insert(id, state);
+        }
+        set
+    }
+}

@@ -1,0 +1,162 @@
+//! Writes a stream as nats-server's archive, a piece at a time.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use headwater_nats_archive::{LISTED_MAX, Message, RawValue, Run, State, Writer};
+use headwater_protocol::api::stream::StreamState as ApiState;
+use headwater_protocol::rfc3339::ApiTime;
+
+use super::{Carried, id_to_text};
+use crate::archive;
+use crate::consumer::{ConsumerId, ConsumerState};
+use crate::frame::{Frame, FrameError, OwnedRecord, RecordFlags};
+use crate::ids::{StreamSeq, Timestamp};
+use crate::stream::headers::{self, FeatureHeaders};
+use crate::stream::{Retention, StreamState};
+
+const PIECE_BYTES_MAX: usize = 1 << 20;
+
+/// Why a stream cannot be written as nats-server's archive.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NatsExportError {
+    /// A frame does not decode.
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    /// A payload does not decompress.
+    #[error("the message at or after sequence {0} is corrupt")]
+    Message(StreamSeq),
+    /// A consumer's configuration is not JSON.
+    #[error("the configuration of consumer {0:?} is corrupt")]
+    Consumer(String),
+    /// nats-server would take the messages that are not listed for acknowledged, and remove them.
+    #[error(
+        "consumer {0:?} keeps more than {LISTED_MAX} messages that it is not delivering, which this format cannot \
+         list; use `headwater backup`, or leave out the consumers"
+    )]
+    TooManyKept(String),
+}
+
+/// The result of a step of a [`NatsExport`].
+#[derive(Debug)]
+pub enum NatsOutput {
+    /// The next bytes of the archive. Empty after its end.
+    Piece(Bytes),
+    /// [Supply](NatsExport::supply) frames from this message on, and try again.
+    NeedsFrames(StreamSeq),
+}
+
+/// An archive in progress.
+#[derive(Debug)]
+pub struct NatsExport {
+    writer: Writer,
+    consumers: VecDeque<ConsumerId>,
+    frames: VecDeque<Frame>,
+    /// The next record of the first frame.
+    nth: u32,
+    /// The messages below this are written.
+    next: StreamSeq,
+    has_ended: bool,
+    ready: Bytes,
+}
+
+impl NatsExport {
+    /// `state` must be [read from an image](StreamState::from_image) and not rebuilt. `shown` provides what an image
+    /// lacks: the first message's time and the number of subjects.
+    pub fn new(state: &StreamState, shown: &ApiState, now: Timestamp) -> Self {
+        let removed = state.rebuild.iter().flat_map(|counts| &counts.ids);
+        let carried = Carried {
+            settings: state.settings.clone(),
+            config_json: state.config_json.clone(),
+            created: state.created,
+            log_time: state.log_time,
+            last_msg_id: state.last_msg_id.as_deref().map(id_to_text),
+            removed_ids: removed.map(|entry| (id_to_text(&entry.id), entry.seq, entry.ts)).collect(),
+            schedules: state.schedules.moved(),
+            cursors: state.cursors.clone(),
+        };
+        let carried = serde_json::to_string(&carried).and_then(RawValue::from_string);
+        let counts = state.counts();
+        let last_ts =
+            if state.last_ts == Timestamp::ZERO { ApiTime::ZERO } else { ApiTime::from_ns(state.last_ts.get()) };
+        let head = State {
+            messages: counts.messages,
+            bytes: counts.bytes,
+            first_seq: counts.first_seq,
+            first_ts: Some(shown.first_ts.to_string()),
+            last_seq: counts.last_seq,
+            last_ts: Some(last_ts.to_string()),
+            num_subjects: shown.num_subjects,
+            num_deleted: counts.num_deleted,
+            consumer_count: state.consumers.len() as u64,
+            headwater: Some(carried.expect("numbers, strings and maps with number keys serialize")),
+        };
+        Self {
+            writer: Writer::new(&head, now.get()),
+            consumers: state.consumers.iter().map(|(id, _)| id).collect(),
+            frames: VecDeque::new(),
+            nth: 0,
+            next: StreamSeq::FIRST,
+            has_ended: false,
+            ready: Bytes::new(),
+        }
+    }
+
+    /// Takes frames that hold only live messages.
+    pub fn supply(&mut self, frames: Bytes) -> Result<(), NatsExportError> {
+        self.frames = archive::frames(frames).collect::<Result<_, _>>()?;
+        Ok(())
+    }
+
+    /// Writes until a piece is complete or frames are needed. `state` is the one that the export began with.
+    pub fn advance(&mut self, state: &StreamState) -> Result<NatsOutput, NatsExportError> {
+        while self.ready.is_empty() && !self.has_ended {
+            if let Some(consumer) = self.consumers.pop_front().and_then(|id| state.consumers.get(id)) {
+                self.write_consumer(consumer, state.settings.retention)?;
+            } else if let Some(frame) = self.frames.front() {
+                let record = frame.owned_record(self.nth).ok_or(NatsExportError::Message(self.next))?;
+                self.nth += 1;
+                if self.nth == frame.header().count {
+                    self.frames.pop_front();
+                    self.nth = 0;
+                }
+                self.write_message(&record);
+            } else if let Some(seq) = state.next_live(self.next) {
+                return Ok(NatsOutput::NeedsFrames(seq));
+            } else {
+                self.writer.end();
+                self.has_ended = true;
+            }
+            if self.has_ended || self.writer.has_piece() {
+                self.ready = self.writer.take().into();
+            }
+        }
+        let len = self.ready.len().min(PIECE_BYTES_MAX);
+        Ok(NatsOutput::Piece(self.ready.split_to(len)))
+    }
+
+    fn write_consumer(&mut self, consumer: &ConsumerState, retention: Retention) -> Result<(), NatsExportError> {
+        let entry = consumer.to_nats();
+        let is_long = |runs: &[Run]| runs.iter().map(|(_, len)| len).sum::<u64>() > LISTED_MAX as u64;
+        let has_long_backfill = entry.details.as_ref().is_some_and(|details| is_long(&details.backfill));
+        if retention != Retention::Limits && (is_long(&entry.exhausted) || has_long_backfill) {
+            return Err(NatsExportError::TooManyKept(entry.name));
+        }
+        self.writer.consumer(&entry).map_err(|_| NatsExportError::Consumer(entry.name))
+    }
+
+    fn write_message(&mut self, record: &OwnedRecord) {
+        let (block, flags) = (record.headers(), record.flags());
+        self.writer.message(&Message {
+            seq: record.seq().get(),
+            time: record.ts().get(),
+            subject: record.subject(),
+            headers: block,
+            payload: record.payload(),
+            ignores_ttl: !flags.has(RecordFlags::HAS_TTL) && headers::ttl(block).is_some(),
+            ignores_schedule: !flags.has(RecordFlags::SCHEDULE) && FeatureHeaders::scan(block).schedule.is_some(),
+        });
+        self.next = record.seq().next();
+    }
+}

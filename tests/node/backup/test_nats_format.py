@@ -1,0 +1,359 @@
+"""nats-server's archive: each server restores what the other has backed up, and the CLI's tools take ours."""
+
+import itertools
+import json
+import unittest
+from datetime import UTC, datetime
+
+from fixtures import MIB, cluster, consume, create, ledger, names
+from lib.client import first_answer
+from lib.files import scratch
+from lib.logins import Nodes
+from lib.processes import run
+from lib.waiting import eventually
+
+HOUR = 3600 * 10**9
+IDENTIFIER = b"\xff\x06\x00\x00S2sTwO"
+END = bytes(5)
+_numbers = itertools.count()
+
+
+def varint(value):
+    return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + varint(value >> 7)
+
+
+def entry(name, body=b"", seq=0, time=1):
+    return b"".join(map(varint, (len(name), 2 * time, seq, 0, len(body)))) + name + body
+
+
+def content(*entries, **state):
+    return b"NATSARC1" + entry(b"state.json", json.dumps(state).encode()) + b"".join(entries)
+
+
+def s2(data):
+    """One uncompressed chunk."""
+    crc = 0xFFFFFFFF
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    crc ^= 0xFFFFFFFF
+    masked = ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
+    return IDENTIFIER + b"\x01" + (4 + len(data)).to_bytes(3, "little") + masked.to_bytes(4, "little") + data
+
+
+def ask(client, subject, payload=b"", headers=None):
+    """The reply's payload."""
+    inbox = f"_INBOX.ask{next(_numbers)}"
+    sid = client.subscribe(inbox)
+    lines = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
+    block = f"NATS/1.0\r\n{lines}\r\n".encode() if headers else b""
+    sizes = f"HPUB {subject} {inbox} {len(block)}" if headers else f"PUB {subject} {inbox}"
+    client.send_bytes(f"{sizes} {len(block) + len(payload)}\r\n".encode() + block + payload + b"\r\n")
+    return client.next(sid).payload
+
+
+def store(client, subject, headers=None, payload=b""):
+    ack = json.loads(ask(client, subject, payload, headers))
+    assert "error" not in ack, ack
+    return ack
+
+
+def fetch(client, stream, consumer, answer):
+    """Answers the next delivery. Returns its sequence, and how often it has been delivered."""
+    inbox = f"_INBOX.fetch{next(_numbers)}"
+    sid = client.subscribe(inbox)
+    client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}", "1", inbox)
+    reply = client.next(sid).reply
+    client.request(reply, answer)
+    return int(reply.split(".")[5]), int(reply.split(".")[4])
+
+
+def add_consumer(client, stream, name, **config):
+    config = {"durable_name": name, "ack_policy": "explicit", "ack_wait": HOUR} | config
+    client.api(f"CONSUMER.CREATE.{stream}.{name}", {"stream_name": stream, "config": config})
+
+
+def update(client, stream, **changes):
+    client.api(f"STREAM.UPDATE.{stream}", client.api(f"STREAM.INFO.{stream}")["config"] | changes)
+
+
+def state(client, stream):
+    return client.api(f"STREAM.INFO.{stream}")["state"]
+
+
+def messages(client, stream):
+    """In a form that does not depend on the server."""
+    found, seq = [], 0
+    for _ in range(eventually(lambda: state(client, stream))["messages"]):
+        message = client.api(f"STREAM.MSG.GET.{stream}", {"seq": seq + 1, "next_by_subj": ">"})["message"]
+        seq = message["seq"]
+        found.append([message.get(key) or "" for key in ("seq", "time", "subject", "hdrs", "data")])
+    return found
+
+
+def summary(client, stream):
+    counts = [eventually(lambda: state(client, stream))[key] for key in ("messages", "bytes", "first_seq", "last_seq")]
+    consumers = {
+        info["name"]: [info["delivered"][key] for key in ("consumer_seq", "stream_seq")]
+        + [info[key] for key in ("num_ack_pending", "num_redelivered", "num_pending")]
+        for info in client.api(f"CONSUMER.LIST.{stream}")["consumers"]
+    }
+    return counts, consumers, messages(client, stream)
+
+
+def fill(client):
+    """Gaps at both ends and between, headers, a payload that compresses, and consumers in every state."""
+    create(client, "S", 20, allow_msg_ttl=True)
+    store(client, "S.id", {"Nats-Msg-Id": "kept", "Other": "a b"}, b"ab" * 300_000)
+    store(client, "S.ttl", {"Nats-TTL": "1h"})
+    store(client, "S.id", {"Nats-Msg-Id": "removed"})
+    for seq in (1, 9, 10, 23):
+        client.api("STREAM.MSG.DELETE.S", {"seq": seq})
+    consume(client, "S", "plain", [True, False, True, False])
+    add_consumer(client, "S", "retries", max_deliver=3)
+    answers = ["-NAK"] * 4 + ['-NAK {"delay": 1800000000000}']
+    assert [fetch(client, "S", "retries", answer) for answer in answers] == [(2, 1), (2, 2), (2, 3), (3, 1), (3, 2)]
+    add_consumer(client, "S", "ahead", deliver_policy="by_start_sequence", opt_start_seq=100)
+
+
+class Case(unittest.TestCase):
+    """Each test has both servers to itself, without streams."""
+
+    nodes = 1
+
+    @classmethod
+    def setUpClass(cls):
+        cls.directory = cls.enterClassContext(scratch())
+        cls.theirs = cls.enterClassContext(Nodes(cls.directory, 1, "", kind="nats-server"))
+        cls.ours = cls.enterClassContext(cluster(cls.nodes))
+        cls.theirs.until_healthy()
+
+    def setUp(self):
+        self.nats, self.client = (self.enterContext(site.client(0)) for site in (self.theirs, self.ours))
+        for client in (self.nats, self.client):
+            for name in names(client):
+                client.api(f"STREAM.DELETE.{name}")
+
+    def back_up(self, site, stream):
+        path = self.directory / f"backup{next(_numbers)}"
+        run(site.cli("", "stream", "backup", stream, path, "--no-progress"))
+        return path
+
+    def restore(self, site, path, *flags, code=0):
+        return run(site.cli("", "stream", "restore", path, "--no-progress", *flags), code)
+
+    def edit(self, path, *flags):
+        edited = self.directory / f"edited{next(_numbers)}"
+        run(self.ours.cli("", "backup", "edit", path, edited, "--no-progress", *flags))
+        return edited
+
+    def replace_by_backup(self, *streams):
+        paths = [self.back_up(self.ours, stream) for stream in streams]
+        for stream in streams:
+            self.client.api(f"STREAM.DELETE.{stream}")
+        for path in reversed(paths):
+            self.restore(self.ours, path)
+
+
+class FromNatsServer(Case):
+    def move(self, *streams):
+        for stream in streams:
+            self.restore(self.ours, self.back_up(self.theirs, stream))
+
+    def test_messages_and_consumers_arrive_and_continue(self):
+        fill(self.nats)
+        self.move("S")
+        self.assertEqual(summary(self.client, "S"), summary(self.nats, "S"))
+        self.assertEqual(store(self.client, "S.id", {"Nats-Msg-Id": "kept"})["seq"], 21)
+        self.assertEqual(store(self.client, "S.new")["seq"], 24)
+        # The delayed message waits, and the exhausted one does not return.
+        self.assertEqual(fetch(self.client, "S", "retries", "+ACK"), (4, 1))
+        add_consumer(self.client, "S", "plain", ack_wait=10**8)
+        eventually(lambda: fetch(self.client, "S", "plain", "+ACK") == (3, 2))
+
+    def test_empty_streams_keep_their_sequences(self):
+        create(self.nats, "NEW")
+        create(self.nats, "PURGED", 5)
+        self.nats.api("STREAM.PURGE.PURGED")
+        self.move("NEW", "PURGED")
+        self.assertEqual([store(self.client, f"{name}.a")["seq"] for name in ("NEW", "PURGED")], [1, 6])
+
+    def test_ttls_schedules_and_counters_are_rebuilt_from_the_messages(self):
+        create(self.nats, "SUM", allow_msg_counter=True)
+        store(self.nats, "SUM.a", {"Nats-Incr": "40"})
+        create(self.nats, "T", allow_msg_ttl=True, allow_msg_schedules=True, allow_rollup_hdrs=True)
+        store(self.nats, "T.timer", {"Nats-Schedule": "@every 1s", "Nats-Schedule-Target": "T.tick"})
+        store(self.nats, "T.brief", {"Nats-TTL": "1s"})
+        self.move("T", "SUM")
+        self.assertEqual(store(self.client, "SUM.a", {"Nats-Incr": "2"})["val"], "42")
+        eventually(lambda: {message[2] for message in messages(self.client, "T")} == {"T.timer", "T.tick"})
+
+    def test_mirrors_and_sources_continue_where_they_were(self):
+        def sizes(client):
+            return [state(client, name)["messages"] for name in ("MIRROR", "ALL")]
+
+        create(self.nats, "LOG", 8)
+        create(self.nats, "QUEUE", 3, retention="workqueue")
+        create(self.nats, "MIRROR", subjects=[], mirror={"name": "LOG"})
+        create(self.nats, "ALL", subjects=[], sources=[{"name": "LOG", "filter_subject": "LOG.0"}, {"name": "QUEUE"}])
+        eventually(lambda: sizes(self.nats) == [8, 5])
+        self.move("LOG", "QUEUE", "MIRROR", "ALL")
+        for name in ("LOG", "QUEUE"):
+            store(self.client, f"{name}.0", payload=b"new")
+        eventually(lambda: [message[4] for message in messages(self.client, "ALL")].count("bmV3") == 2)
+        eventually(lambda: sizes(self.client) == [9, 7])
+
+    def test_an_interest_stream_keeps_what_a_source_of_nats_server_has_not_copied(self):
+        create(self.nats, "I", retention="interest")
+        create(self.nats, "COPY", subjects=[], sources=[{"name": "I"}])
+        eventually(lambda: state(self.nats, "I")["consumer_count"] == 1)
+        self.move("I")
+        [holder] = self.client.api("CONSUMER.LIST.I")["consumers"]
+        self.assertEqual(
+            (holder["config"].get("sourcing"), "Delete it" in holder["config"]["description"]), (None, True)
+        )
+        store(self.client, "I.a")
+        self.assertEqual(state(self.client, "I")["messages"], 1)
+
+
+class FromHeadwater(Case):
+    def test_nats_server_restores_it(self):
+        fill(self.client)
+        self.restore(self.theirs, self.back_up(self.ours, "S"))
+        self.assertEqual(summary(self.nats, "S"), summary(self.client, "S"))
+        self.assertEqual(fetch(self.nats, "S", "retries", "+ACK"), (4, 1))
+
+    def test_the_tools_of_the_cli_take_it(self):
+        fill(self.client)
+        path, before = self.back_up(self.ours, "S"), messages(self.client, "S")
+        self.assertIn("3 consumers, 19 messages", run(self.ours.cli("", "backup", "validate", path)))
+        self.assertIn("plain, retries, ahead", run(self.ours.cli("", "backup", "info", path)))
+        self.client.api("STREAM.DELETE.S")
+        self.restore(self.ours, self.edit(path, "--first-seq=4"))
+        (_, _, first, last), consumers, after = summary(self.client, "S")
+        self.assertEqual((first, last, after), (4, 23, before[2:]))
+        # Of their unacknowledged messages, only 5 is left.
+        self.assertEqual((consumers["plain"][2], consumers["retries"][2:4]), (1, [0, 0]))
+        self.client.api("STREAM.DELETE.S")
+        self.restore(self.ours, self.edit(path, "--renumber"))
+        self.assertEqual(messages(self.client, "S"), [[seq, *old[1:]] for seq, old in enumerate(before, 1)])
+
+    def test_what_the_format_has_no_place_for_survives(self):
+        def consumers():
+            infos = self.client.api("CONSUMER.LIST.S")["consumers"]
+            return [(info["created"], info["config"], info["num_redelivered"]) for info in infos]
+
+        fill(self.client)
+        add_consumer(self.client, "S", "lasts", deliver_policy="last_per_subject", filter_subject="S.>")
+        before = ledger(self.client, "S"), consumers()
+        self.replace_by_backup("S")
+        self.assertEqual((ledger(self.client, "S"), consumers()), before)
+        self.assertEqual(store(self.client, "S.id", {"Nats-Msg-Id": "removed"})["seq"], 23)
+        self.assertEqual(store(self.client, "S.id", {"Nats-Expected-Last-Msg-Id": "removed"})["seq"], 24)
+
+    def test_a_widened_filter_gets_its_older_messages_in_both_servers(self):
+        create(self.client, "Q", 3, retention="workqueue")
+        add_consumer(self.client, "Q", "c", filter_subjects=["Q.2"])
+        self.assertEqual(fetch(self.client, "Q", "c", "+ACK"), (3, 1))
+        add_consumer(self.client, "Q", "c", filter_subjects=["Q.0", "Q.2"])
+        self.restore(self.theirs, self.back_up(self.ours, "Q"))
+        self.replace_by_backup("Q")
+        self.assertEqual([fetch(client, "Q", "c", "+ACK") for client in (self.client, self.nats)], [(1, 1), (1, 2)])
+
+    def test_headers_that_were_plain_text_stay_so(self):
+        def subjects():
+            return {message[2] for message in messages(self.client, "COPY")}
+
+        create(self.client, "T", allow_msg_ttl=True)
+        create(self.client, "COPY", sources=[{"name": "T"}])
+        store(
+            self.client, "COPY.text", {"Nats-Schedule": "@at 2020-01-01T00:00:00Z", "Nats-Schedule-Target": "COPY.no"}
+        )
+        store(self.client, "T.text", {"Nats-TTL": "1s"})
+        eventually(lambda: subjects() == {"COPY.text", "T.text"})
+        update(self.client, "COPY", sources=[])
+        update(self.client, "COPY", allow_msg_ttl=True, allow_msg_schedules=True, allow_rollup_hdrs=True)
+        self.replace_by_backup("COPY")
+        store(self.client, "COPY.brief", {"Nats-TTL": "1s"})
+        eventually(lambda: "COPY.brief" not in subjects())
+        self.assertEqual(subjects(), {"COPY.text", "T.text"})
+
+    def test_a_source_continues_although_its_copies_are_gone(self):
+        create(self.client, "LOG", 5)
+        create(self.client, "COPY", subjects=[], sources=[{"name": "LOG"}])
+        eventually(lambda: state(self.client, "COPY")["messages"] == 5)
+        self.client.api("STREAM.PURGE.COPY")
+        self.replace_by_backup("COPY", "LOG")
+        store(self.client, "LOG.new")
+        eventually(lambda: state(self.client, "COPY")["messages"] > 0)
+        self.assertEqual([message[2] for message in messages(self.client, "COPY")], ["LOG.new"])
+
+
+class BadArchives(Case):
+    def test_each_gets_its_error_and_leaves_nothing(self):
+        create(self.nats, "S", 30, 10_000)
+        path = self.back_up(self.theirs, "S")
+        archive = next(path.glob("*.s2"))
+        data, stream = archive.read_bytes(), {"first_seq": 1, "last_seq": 2}
+        position = {"consumer_seq": 0, "stream_seq": 0}
+        consumer = {"config": {"ack_wait": -1}, "state": {"delivered": position, "ack_floor": position}}
+        next_year = int(datetime.now(UTC).timestamp() + 365 * 86400) * 10**9
+        cases = [
+            (data[:-1], "truncated"),
+            (data[:200_000] + b"!!!!" + data[200_004:], "corrupt in the chunk at byte"),
+            (data + data, "continues after its end"),
+            (s2(content(entry(b"S.a", seq=1), **stream)), "truncated"),
+            (s2(b"meta.inf".ljust(257, b"\0") + b"ustar\x0000"), "restore it into nats-server 2.15"),
+            # A block and a message that claim gigabytes, and a gap of 2^60 messages.
+            (IDENTIFIER + b"\x00\x09\x00\x00" + bytes(4) + varint(2**32 - 1), "corrupt in the chunk at byte 10"),
+            (s2(content(b"\x01\x02\x01\x00" + varint(1 << 40), **stream)), "message 1 has 1099511627776 bytes"),
+            (s2(content(entry(b"S.a", seq=1), END, first_seq=1, last_seq=1 << 60)), "the list of gaps"),
+            (s2(content(entry(b"S.a", seq=1, time=next_year), END, **stream)), "ahead of this node"),
+            (s2(content(entry(b"consumers/c", json.dumps(consumer).encode()), END, consumer_count=1)), "ack wait"),
+        ]
+        for broken, why in cases:
+            with self.subTest(why):
+                archive.write_bytes(broken)
+                self.assertIn(why, self.restore(self.ours, path, code=1))
+                self.assertEqual((names(self.client), self.ours.staged()), ([], []))
+        archive.write_bytes(s2(content(entry(b"S.a", seq=1, time=9), entry(b"S.a", seq=2, time=5), END, **stream)))
+        self.restore(self.ours, path)
+        self.assertEqual({message[1] for message in messages(self.client, "S")}, {"1970-01-01T00:00:00.000000009Z"})
+        eventually(lambda: "older than the one before them" in self.ours.log(0))
+
+    def test_an_account_limit_counts_what_a_small_archive_expands_to(self):
+        create(self.nats, "S")
+        for _ in range(8):
+            store(self.nats, "S.zeros", payload=bytes(MIB // 2))
+        path = self.back_up(self.theirs, "S")
+        self.assertLess(next(path.glob("*.s2")).stat().st_size, 10_000)
+        self.assertIn("10047", run(self.ours.cli("small", "stream", "restore", path, "--no-progress"), 1))
+        self.assertEqual(self.ours.staged(), [])
+
+
+class Cluster(Case):
+    nodes = 3
+
+    def test_a_restore_survives_only_whole_and_reaches_every_replica(self):
+        create(self.nats, "S", 40, 100_000)
+        path = self.back_up(self.theirs, "S")
+        data, request = next(path.glob("*.s2")).read_bytes(), json.loads((path / "backup.json").read_text())
+        subject = self.client.api("STREAM.RESTORE.S", request)["deliver_subject"]
+        for start in range(0, 3 * MIB, MIB // 2):
+            self.assertEqual(ask(self.client, subject, data[start : start + MIB // 2]), b"")
+        [staged] = self.ours.staged()
+        self.ours.restart(int(staged.parents[2].name[1:]) - 1)
+        eventually(lambda: not self.ours.staged(), 60)
+        self.client = self.enterContext(self.ours.client(0))
+        eventually(lambda: names(self.client) == [])
+
+        self.restore(self.ours, path, "--replicas=3")
+        self.assertEqual(first_answer(self.client, "S.new", "")["seq"], 41)
+        eventually(lambda: self.client.api("STREAM.LEADER.STEPDOWN.S"))
+        self.assertEqual(eventually(lambda: messages(self.client, "S"))[:40], messages(self.nats, "S"))
+        # The client's node is not the leader's for at least two of these.
+        for node in range(3):
+            cli = [word.replace(self.ours.urls, self.ours.urls.split(",")[node]) for word in self.ours.cli("")]
+            run([*cli, "stream", "backup", "S", path / str(node), "--no-progress"])
+            self.assertIn("41 messages", run([*cli, "backup", "validate", path / str(node)]))
