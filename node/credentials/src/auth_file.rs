@@ -8,7 +8,7 @@ mod removals;
 mod tests;
 mod warnings;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde::Deserialize;
 use toml::Spanned;
@@ -45,7 +45,22 @@ struct UserEntry {
     nkey: Option<Spanned<String>>,
     account: Option<Spanned<String>>,
     permissions: Option<permissions::Entry>,
+    connection_types: Option<Vec<ConnectionType>>,
 }
+
+/// A way to connect, to which a user can be restricted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ConnectionType {
+    /// The client port.
+    Standard,
+    /// The WebSocket port.
+    WebSocket,
+}
+
+/// The `connection_types` of the users that have them, by name.
+pub type ConnectionTypes = HashMap<String, Vec<ConnectionType>>;
 
 /// A password or token. It has no `Debug`, to keep it out of logs.
 pub enum Password {
@@ -98,11 +113,19 @@ pub struct AuthFile {
 /// # Errors
 /// What is wrong, and in which line. No secret is quoted.
 pub fn parse(text: &str) -> Result<AuthFile, InvalidAuthFile> {
+    parse_with_connection_types(text).map(|(file, _)| file)
+}
+
+/// As [`parse`], and also returns how the users may connect.
+///
+/// # Errors
+/// As [`parse`].
+pub fn parse_with_connection_types(text: &str) -> Result<(AuthFile, ConnectionTypes), InvalidAuthFile> {
     let file = toml::from_str(text).map_err(|error| Problem::of_syntax(&error, text));
     file.and_then(validate).map_err(|problem| problem.locate(text))
 }
 
-fn validate(file: File) -> Result<AuthFile, Problem> {
+fn validate(file: File) -> Result<(AuthFile, ConnectionTypes), Problem> {
     if file.token.is_none() && file.users.is_empty() {
         return Err(Problem::anywhere("no client could connect: add a token, or [[users]] with user and password"));
     }
@@ -114,9 +137,11 @@ fn validate(file: File) -> Result<AuthFile, Problem> {
     }
     let anonymous = file.no_auth_user.as_ref().map(|name| name.get_ref().as_str());
     let (mut users, mut names, mut certificates) = (Vec::new(), HashSet::new(), HashSet::new());
-    for (number, entry) in (1..).zip(file.users) {
-        let at = entry.span();
+    let mut connection_types = ConnectionTypes::new();
+    for (number, mut entry) in (1..).zip(file.users) {
+        let (at, types) = (entry.span(), entry.get_mut().connection_types.take());
         let user = validate_user(entry, number, anonymous, file.map_certificates)?;
+        connection_types.extend(types.map(|types| (user.name.clone(), types)));
         let is_new_certificate = match &user.proof {
             Proof::Certificate(name) => certificates.insert(name.clone()),
             _ => true,
@@ -131,7 +156,7 @@ fn validate(file: File) -> Result<AuthFile, Problem> {
         return Err(Problem::at(name.span(), "no_auth_user: no entry of [[users]] has this name"));
     }
     let no_auth_user = file.no_auth_user.map(Spanned::into_inner);
-    Ok(AuthFile { revision: file.revision, token, users, no_auth_user, accounts })
+    Ok((AuthFile { revision: file.revision, token, users, no_auth_user, accounts }, connection_types))
 }
 
 fn validate_user(
@@ -141,7 +166,7 @@ fn validate_user(
     map_certificates: bool,
 ) -> Result<User, Problem> {
     let at = entry.span();
-    let UserEntry { user, password, no_password, nkey, account, permissions } = entry.into_inner();
+    let UserEntry { user, password, no_password, nkey, account, permissions, connection_types: _ } = entry.into_inner();
     if no_password && (password.is_some() || nkey.is_some()) {
         return Err(Problem::at(at, "users: an entry with no_password takes no password or nkey"));
     }

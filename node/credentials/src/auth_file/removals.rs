@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use toml::{Table, Value};
 
 /// Keys whose values are not the name of a login. Any other key might be a misspelled `user`.
-const OTHER_KEYS: [&str; 3] = ["account", "password", "no_auth_user"];
+const OTHER_KEYS: [&str; 4] = ["account", "password", "no_auth_user", "connection_types"];
 
 /// What an edit leaves of an auth file. It has no `Debug`, to keep passwords out of logs.
 #[non_exhaustive]
