@@ -24,6 +24,7 @@ mod sample;
 mod stream;
 mod text;
 mod wal;
+mod websocket;
 
 /// One decoder, or a few that read the same bytes.
 pub struct Target {
@@ -46,6 +47,12 @@ pub const TARGETS: &[Target] = &[
         about: "client operations, in one piece and in several",
         seeds: client::seeds,
         run: client::run,
+    },
+    Target {
+        name: "websocket",
+        about: "WebSocket upgrades and frames, in one piece and in several",
+        seeds: websocket::seeds,
+        run: headwater::decoders::websocket,
     },
     Target { name: "archive", about: "uploaded stream archives", seeds: archive::seeds, run: archive::run },
     Target {

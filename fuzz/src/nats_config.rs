@@ -9,7 +9,9 @@ use headwater_nats_config::{Flags, Sources};
 /// The value of the variable `SECRET`.
 const SECRET: &str = "correct-horse-battery-staple";
 
-const SEEDS: [&str; 4] = [
+const SEEDS: [&str; 5] = [
+    "ws { port: 1, no_tls: on, origins: [\"http://a\"], headers { A: b }, authorization { user: u, pass: p } }\n\
+     lame_duck_duration: \"30s\", prof_port: 0, server_tags: \"az:a\", jetstream { unique_tag: az, limits {} }",
     "listen: 127.0.0.1:4222 # c\nmax_payload = 2MB; ping_interval \"1m\"\nserver_tags: [a, 'b']\nserver_name: $ENV\n\
      jetstream { store_dir: (\n/d\n)\n max_file: \"1G\", sync: always }\ninclude ./x\0http_port: -1 // c\0\"n\\x31\"",
     "P = {pub: [\"a.>\"], sub: {deny: \"b q\"}, allow_responses: {max: 2, ttl: \"1s\"}}\nsystem_account: S\n\

@@ -14,15 +14,17 @@ use headwater_protocol::encode;
 use headwater_protocol::info::Info;
 use headwater_transport::Transport;
 use parking_lot::{Mutex, RwLock};
+use tokio_util::sync::CancellationToken;
 
-use crate::credentials::Credentials;
+use crate::credentials::{Credentials, PortKind};
 use crate::emitted::Emitted;
 use crate::memory::{Admission, Memory};
-use crate::settings::{ClientLimits, ServerInfo};
+use crate::settings::{ClientLimits, ServerInfo, WebSocketSettings};
 use crate::state::closed::Closed;
 use crate::state::conn::{Conn, ConnHandle};
 use crate::state::handlers::JetStream;
 use crate::state::node::Node;
+use crate::state::port::Port;
 use crate::state::router::Router;
 use crate::tls::{ClientTls, Handshake};
 
@@ -48,13 +50,13 @@ pub(crate) enum Greeting<'a> {
 impl Broker {
     /// Must be called on the runtime that will run its background work.
     pub fn new(server: ServerInfo) -> Broker {
-        let (mut host, mut port) = (server.host, server.port);
-        if let Some((advertised_host, advertised_port)) =
-            server.client_advertise.as_deref().and_then(|advertised| advertised.rsplit_once(':'))
-        {
-            advertised_host.trim_matches(['[', ']']).clone_into(&mut host);
-            port = advertised_port.parse().unwrap_or(port);
-        }
+        Self::with_websocket(server, None)
+    }
+
+    /// As [`Self::new`], for a node that may have a WebSocket port.
+    pub fn with_websocket(server: ServerInfo, websocket_settings: Option<WebSocketSettings>) -> Broker {
+        let (host, port) = advertised(server.client_advertise.as_deref(), server.host, server.port);
+        let domain = Some(server.domain.clone()).filter(|domain| !domain.is_empty());
         let info = Info {
             server_id: server.server_id,
             server_name: server.server_name,
@@ -72,20 +74,28 @@ impl Broker {
         };
         let mut limits = server.limits;
         limits.connections_max = limits.connections_max.min(server.budget.limits().max(Limit::Connections));
+        let mut standard =
+            Port { kind: PortKind::Standard, limits, credentials: server.credentials, has_own_credentials: false };
+        let websocket = websocket_settings.as_ref().map_or_else(|| standard.clone(), |it| standard.for_websocket(it));
         if server.tls.is_some() {
             // The login deadline starts before the TLS handshake, so it must cover that too.
-            limits.login_deadline += limits.tls_deadline;
+            standard.limits.login_deadline += limits.tls_deadline;
             if let Handshake::FirstWithin(delay) = server.handshake {
-                limits.login_deadline += delay;
+                standard.limits.login_deadline += delay;
             }
         }
         let memory = Memory::new(server.budget);
         let inner = Node {
-            limits,
-            credentials: server.credentials,
+            standard,
+            websocket,
+            websocket_settings: websocket_settings.map(Arc::new),
+            websocket_urls: Mutex::default(),
+            ports_closed: CancellationToken::new(),
+            domain,
             tls: server.tls,
             handshake: server.handshake,
             info: Mutex::new(info),
+            labels: OnceLock::new(),
             jetstream: OnceLock::new(),
             system: OnceLock::new(),
             transport: OnceLock::new(),
@@ -119,12 +129,12 @@ impl Broker {
     }
 
     pub fn limits(&self) -> &ClientLimits {
-        &self.inner.limits
+        &self.inner.standard.limits
     }
 
     /// The accepted credentials, if the node has an auth file.
     pub fn credentials(&self) -> Option<&Watched<Credentials>> {
-        self.inner.credentials.as_ref()
+        self.inner.standard.credentials.as_ref()
     }
 
     /// The TLS configuration, if clients must use TLS.
@@ -139,13 +149,14 @@ impl Broker {
     /// Registers a client connection; `None` when there are too many.
     pub(crate) fn connect(
         &self,
+        is_websocket: bool,
         remote: Option<SocketAddr>,
-        stop: tokio_util::sync::CancellationToken,
+        stop: CancellationToken,
     ) -> Option<ConnHandle> {
         let mut conns = self.inner.conns.lock();
-        let admission = self.inner.memory.admit_connection(conns.len(), self.inner.limits.connections_max)?;
+        let admission = self.inner.memory.admit_connection(conns.len(), self.limits().connections_max)?;
         let id = self.inner.last_conn.fetch_add(1, Ordering::Relaxed) + 1;
-        let conn = Arc::new(Conn::new(id, remote, admission, stop, self.global.clone()));
+        let conn = Arc::new(Conn::new(id, is_websocket, remote, admission, stop, self.global.clone()));
         conns.insert(id, Arc::clone(&conn));
         Some(ConnHandle(conn))
     }
@@ -167,23 +178,41 @@ impl Broker {
     /// Sends INFO as `conn` should see it. The lock is held meanwhile, so an older one cannot follow a newer one.
     pub(crate) fn send_info(&self, conn: &ConnHandle, greeting: Greeting<'_>) {
         let current = self.inner.info.lock();
-        let mut info = Info { auth_required: self.requires_credentials(), ..current.clone() };
+        let mut info = self.adapt(&current, conn.0.is_websocket);
         info.client_id = conn.id();
         info.client_ip = conn.0.remote.map(|remote| remote.ip().to_string()).unwrap_or_default();
         match greeting {
             Greeting::First { nonce } => nonce.clone_into(&mut info.nonce),
             Greeting::Connected => {
                 info.connect_info = true;
-                conn.account().as_str().clone_into(&mut info.remote_account);
-                info.acc_is_sys = info.remote_account == SYSTEM_ACCOUNT;
+                self.inner.account_name(conn.account().as_str()).clone_into(&mut info.remote_account);
+                info.acc_is_sys = conn.account().as_str() == SYSTEM_ACCOUNT;
             }
             Greeting::Update => {}
         }
         conn.send_control(|bytes| encode::info(bytes, &info));
     }
 
-    pub(crate) fn requires_credentials(&self) -> bool {
-        self.credentials().is_some_and(|credentials| credentials.now().are_required())
+    /// INFO without the fields that describe one connection.
+    pub(crate) fn info_for(&self, is_websocket: bool) -> Info {
+        self.adapt(&self.inner.info.lock(), is_websocket)
+    }
+
+    fn adapt(&self, template: &Info, is_websocket: bool) -> Info {
+        let Some(settings) = self.inner.websocket_settings.as_ref().filter(|_| is_websocket) else {
+            return Info { auth_required: self.inner.standard.requires_credentials(), ..template.clone() };
+        };
+        let (host, port) =
+            advertised(settings.advertise.as_deref(), settings.listen.ip().to_string(), settings.listen.port());
+        Info {
+            host,
+            port,
+            auth_required: self.inner.websocket.requires_credentials(),
+            tls_required: settings.tls.is_some(),
+            tls_verify: settings.tls.as_ref().is_some_and(|tls| tls.now().asks_for_certificates),
+            connect_urls: self.inner.websocket_urls.lock().clone(),
+            ..template.clone()
+        }
     }
 
     /// Sets the addresses of the other nodes. If they changed, clients that accept asynchronous INFO are sent the new
@@ -196,11 +225,22 @@ impl Broker {
             }
             info.connect_urls = urls;
         }
-        self.push_info();
+        self.push_info(false);
     }
 
-    fn push_info(&self) {
-        self.push_info_to(self.inner.all_conns());
+    /// As [`Self::set_connect_urls`], for the WebSocket ports.
+    pub fn set_websocket_urls(&self, urls: Vec<String>) {
+        let before = std::mem::replace(&mut *self.inner.websocket_urls.lock(), urls.clone());
+        if before != urls {
+            self.push_info(true);
+        }
+    }
+
+    /// Sends INFO to the clients of one port.
+    fn push_info(&self, is_websocket: bool) {
+        let mut conns = self.inner.all_conns();
+        conns.retain(|conn| conn.is_websocket == is_websocket);
+        self.push_info_to(conns);
     }
 
     /// Sends INFO to some of `conns` now, and to the rest after other tasks have run.
@@ -222,7 +262,23 @@ impl Broker {
     /// Tells clients that this node will leave.
     pub fn lame_duck(&self) {
         self.inner.info.lock().ldm = true;
-        self.push_info();
+        self.push_info_to(self.inner.all_conns());
+    }
+
+    /// Stops listening. The clients that are connected stay.
+    pub fn close_ports(&self) {
+        self.inner.ports_closed.cancel();
+    }
+
+    /// The number of clients that are connected.
+    pub fn client_count(&self) -> usize {
+        self.inner.conns.lock().len()
+    }
+
+    /// Closes the oldest `count` clients after their pending output is written.
+    pub fn close_oldest_clients(&self, count: usize) {
+        let is_open = |conn: &&Arc<Conn>| !conn.out.lock().is_finished();
+        self.inner.all_conns().iter().filter(is_open).take(count).for_each(|conn| conn.out.finish());
     }
 
     /// Closes every client after its pending output is written.
@@ -231,5 +287,13 @@ impl Broker {
         for conn in conns {
             ConnHandle(conn).finish();
         }
+    }
+}
+
+/// The host and the port of an advertised address, or else those that are bound.
+fn advertised(address: Option<&str>, host: String, port: u16) -> (String, u16) {
+    match address.and_then(|address| address.rsplit_once(':')) {
+        Some((host, given)) => (host.trim_matches(['[', ']']).to_owned(), given.parse().unwrap_or(port)),
+        None => (host, port),
     }
 }

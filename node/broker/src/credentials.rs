@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use headwater_core::account::permissions::{Access, Permissions, Rules};
 use headwater_core::account::responses::ResponseLimit;
 use headwater_core::ids::Account;
-use headwater_credentials::auth_file::{self, AccountLimits, Lists, Password, Proof};
+use headwater_credentials::auth_file::{self, AccountLimits, ConnectionType, Lists, Password, Proof};
 use headwater_credentials::client_certificate::{self, Name};
 use headwater_credentials::nkey;
 use headwater_host::watched_files::Unusable;
@@ -15,6 +15,16 @@ use headwater_protocol::connect::ConnectOptions;
 use parking_lot::Mutex;
 use ring::hmac;
 use tokio::sync::Semaphore;
+
+/// How a client has connected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum PortKind {
+    #[default]
+    Standard,
+    WebSocket {
+        no_auth_user: Option<String>,
+    },
+}
 
 /// The credentials that a client presented. It has no `Debug`, because even its user name may be a misplaced secret.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -28,11 +38,13 @@ pub(crate) struct Login {
     /// The names in its verified certificate.
     certificate: Vec<Name>,
     shortened_subjects: Vec<Name>,
+    port: PortKind,
 }
 
 impl Login {
-    pub(crate) fn new(options: ConnectOptions, nonce: &str, certificate: Option<&[u8]>) -> Login {
+    pub(crate) fn new(options: ConnectOptions, nonce: &str, certificate: Option<&[u8]>, port: PortKind) -> Login {
         Login {
+            port,
             is_signed: !nonce.is_empty() && nkey::has_signed(&options.nkey, nonce, &options.sig),
             certificate: certificate.map(client_certificate::names).unwrap_or_default(),
             shortened_subjects: certificate.map(client_certificate::shortened_subjects).unwrap_or_default(),
@@ -54,6 +66,15 @@ pub struct Identity {
     pub listed: Option<auth_file::Permissions>,
     pub(crate) permissions: Option<Arc<Permissions>>,
     pub(crate) limits: AccountLimits,
+    /// `None` allows every type.
+    connection_types: Option<Vec<ConnectionType>>,
+}
+
+impl Identity {
+    fn may_use(&self, port: &PortKind) -> bool {
+        let used = if *port == PortKind::Standard { ConnectionType::Standard } else { ConnectionType::WebSocket };
+        self.connection_types.as_ref().is_none_or(|types| types.contains(&used))
+    }
 }
 
 fn compile(listed: &auth_file::Permissions) -> Arc<Permissions> {
@@ -86,6 +107,7 @@ pub struct Credentials {
     certificates: HashMap<Name, Arc<Identity>>,
     maps_shortened_subjects: bool,
     anonymous: Option<Arc<Identity>>,
+    users: HashMap<String, Arc<Identity>>,
     accounts: BTreeMap<String, AccountLimits>,
     /// For each bcrypt hash, the HMAC of the password that matched it, so that bcrypt runs once per password.
     known: Mutex<HashMap<String, hmac::Tag>>,
@@ -106,20 +128,23 @@ impl Credentials {
     /// # Errors
     /// What is wrong, and where. No secret is quoted.
     pub fn parse(text: &str) -> Result<Credentials, Unusable> {
-        let file = auth_file::parse(text).map_err(|why| why.to_string())?;
+        let (file, types) = auth_file::parse_with_connection_types(text).map_err(|why| why.to_string())?;
         let secret = |password: Password| match password {
             Password::Plain(text) => Secret::Plain(hmac::sign(&KEY, text.as_bytes())),
             Password::Bcrypt(hash) => Secret::Hashed(hash),
         };
         let identity = |user: &str, account: &str, listed: Option<auth_file::Permissions>| {
             let (permissions, limits) = (listed.as_ref().map(compile), file.accounts[account]);
-            Arc::new(Identity { user: user.to_owned(), account: Account::new(account), listed, permissions, limits })
+            let (account, connection_types) = (Account::new(account), types.get(user).cloned());
+            Arc::new(Identity { user: user.to_owned(), account, listed, permissions, limits, connection_types })
         };
         let token = file.token.map(|token| (secret(token), identity("", auth_file::GLOBAL_ACCOUNT, None)));
         let (mut passwords, mut nkeys, mut certificates, mut anonymous) =
             (HashMap::new(), HashMap::new(), HashMap::new(), None);
+        let mut users = HashMap::new();
         for user in file.users {
             let identity = identity(&user.name, &user.account, user.permissions);
+            users.insert(user.name.clone(), Arc::clone(&identity));
             if file.no_auth_user.as_ref() == Some(&user.name) {
                 anonymous = Some(Arc::clone(&identity));
             }
@@ -140,6 +165,7 @@ impl Credentials {
             certificates,
             maps_shortened_subjects: false,
             anonymous,
+            users,
             accounts,
             known,
             checking,
@@ -165,6 +191,20 @@ impl Credentials {
     /// Whether a client without credentials is rejected.
     pub fn are_required(&self) -> bool {
         self.anonymous.is_none()
+    }
+
+    /// Whether a user has this name or public nkey.
+    pub fn has_user(&self, name: &str) -> bool {
+        self.users.contains_key(name)
+    }
+
+    /// The user that a client without credentials becomes on this port.
+    pub(crate) fn anonymous_on(&self, port: &PortKind) -> Option<&Arc<Identity>> {
+        let identity = match port {
+            PortKind::WebSocket { no_auth_user: Some(name) } => self.users.get(name),
+            _ => self.anonymous.as_ref(),
+        };
+        identity.filter(|identity| identity.may_use(port))
     }
 
     /// Whether a user logs in with a client certificate.
@@ -199,6 +239,10 @@ impl Credentials {
 
     /// Authenticates a client. `None` if it may not connect.
     pub(crate) async fn admit(self: &Arc<Self>, login: &Login) -> Option<Arc<Identity>> {
+        self.identify(login).await.filter(|identity| identity.may_use(&login.port))
+    }
+
+    async fn identify(self: &Arc<Self>, login: &Login) -> Option<Arc<Identity>> {
         if self.has_nkeys() && !login.nkey.is_empty() {
             return self.nkeys.get(&login.nkey).filter(|_| login.is_signed).cloned();
         }
@@ -207,7 +251,7 @@ impl Credentials {
             return Some(Arc::clone(identity));
         }
         if [&login.user, &login.password, &login.token, &login.nkey].iter().all(|given| given.is_empty()) {
-            return self.anonymous.clone();
+            return self.anonymous_on(&login.port).cloned();
         }
         let ((wanted, identity), given) = if login.user.is_empty() {
             (self.token.as_ref()?, &login.token)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::ids::Account;
-use headwater_transport::{Kind, NodeId};
+use headwater_transport::{Kind, NodeId, Tally};
 use smallvec::SmallVec;
 
 use crate::message::{Envelope, Source};
@@ -70,6 +70,8 @@ pub(crate) struct Outcome {
     pub(crate) ended: Vec<Arc<Subscription>>,
     /// A peer wanted the message, but a subject of it is too long to be sent there.
     pub(crate) is_unroutable: bool,
+    /// A peer wanted a client's message, but lacks the format level for its size.
+    pub(crate) is_too_large: bool,
 }
 
 impl Routes {
@@ -273,12 +275,19 @@ impl<'a> Fanout<'a> {
         }
         let body = peer_wire::routed_body(msg);
         while let Some(PeerShare { node, plain, queues }) = self.shares.pop() {
+            let bytes = msg.headers.len() + msg.payload.len();
+            if matches!(self.envelope.source, Source::Client { .. }) && transport.is_too_large_for(node, bytes) {
+                tracing::warn!(%node, bytes, "a message above 32 MiB was not sent to a node without format level 4");
+                self.outcome.is_too_large = true;
+                continue;
+            }
             let mut lists = queues.chunks(ROUTED_QUEUES_MAX);
             let first = (plain, lists.next().unwrap_or_default());
             for (plain, queues) in std::iter::once(first).chain(lists.map(|queues| (false, queues))) {
                 self.spend(QUEUE_UNITS + msg.size() / UNIT_BYTES);
                 let parts = [peer_wire::routed_head(to, plain, queues, msg), body.clone()];
                 if transport.send_in(self.account, node, Kind::Routed, &parts).is_ok() {
+                    self.peers.routed_out.update(|sent| sent + Tally::of(body.len()));
                     let waiting = transport.queued_bytes(node);
                     self.reached(waiting, transport.is_crowded(waiting), || Lagging::Peer(node));
                 }

@@ -52,7 +52,9 @@ mod tls;
 pub use broker::Broker;
 pub use decode_any::decode_any;
 pub use message::Inbound;
-pub use settings::{ClientLimits, ServerInfo};
+pub use settings::{ClientLimits, ServerInfo, WebSocketSettings};
 pub use state::conn::ConnHandle;
 pub use state::handlers::{Bottleneck, JetStream, SystemRequests, Turn};
+#[doc(hidden)]
+pub use state::labels::Labels;
 pub use state::router::Router;

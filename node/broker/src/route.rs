@@ -8,6 +8,7 @@ use headwater_protocol::headers::name::STREAM_SOURCE;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::wire_error::WireError;
 use headwater_protocol::{status, subject};
+use headwater_transport::Tally;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -93,6 +94,10 @@ impl Routes {
     fn walk(self: &Arc<Self>, envelope: Envelope<'_>) -> After {
         let interest = &mut *self.interest.lock();
         let mut after = After { generation: self.generation.load(Ordering::Acquire), ..After::default() };
+        if matches!(envelope.source, Source::Peer { .. }) {
+            let bytes = envelope.msg.headers.len() + envelope.msg.payload.len();
+            interest.peers.routed_in = interest.peers.routed_in + Tally::of(bytes);
+        }
         let mut unlimited = usize::MAX;
         let may_be_delivery = matches!(envelope.source, Source::Node | Source::Peer { plain: true });
         if may_be_delivery && let Some(only) = interest.last_delivery.get(envelope.to, &interest.backlog) {
@@ -197,7 +202,10 @@ impl Router {
                 cache.put(&self.inner, msg.subject, after.generation, stream);
             }
         }
-        if after.outcome.is_unroutable {
+        if after.outcome.is_too_large {
+            from.send_error(&WireError::PayloadTooLarge);
+            from.finish();
+        } else if after.outcome.is_unroutable {
             from.send_error(&WireError::InvalidPublishSubject);
         } else if !reached {
             self.send_no_responders(from, msg);
@@ -262,6 +270,13 @@ impl Router {
     /// Whether any subscriber or stream wants `subject`.
     pub fn is_wanted(&self, subject: &[u8]) -> bool {
         !self.inner.interest.lock().index.filters.matches(subject).is_empty()
+    }
+
+    /// Whether some filter matches `subject` but not `other`.
+    pub(crate) fn is_wanted_apart_from(&self, subject: &[u8], other: &[u8]) -> bool {
+        let interest = self.inner.interest.lock();
+        let (hits, others) = (interest.index.filters.matches(subject), interest.index.filters.matches(other));
+        hits.iter().any(|hit| others.iter().all(|its| its.id != hit.id))
     }
 
     /// Whether any subscriber here, or on a node that can be reached, wants `subject`.

@@ -1,5 +1,6 @@
 //! What a broker is started with.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,6 +57,62 @@ impl ServerInfo {
             handshake: Handshake::default(),
             limits: ClientLimits::default(),
             budget: MemoryBudget::unlimited(),
+        }
+    }
+}
+
+/// The port for WebSocket clients. They share the limits of the other clients.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct WebSocketSettings {
+    pub listen: SocketAddr,
+    /// `host:port` that the cluster's WebSocket clients are told of.
+    pub advertise: Option<String>,
+    pub tls: Option<Watched<ClientTls>>,
+    /// Whether a client certificate can be a login on this port.
+    pub maps_certificates: bool,
+    /// The logins of this port, in place of the node's.
+    pub credentials: Option<Watched<Credentials>>,
+    /// The user that clients without credentials become, in place of the auth file's `no_auth_user`.
+    pub no_auth_user: Option<String>,
+    /// The names of the cookies that supply what CONNECT lacks.
+    pub user_cookie: Option<String>,
+    pub password_cookie: Option<String>,
+    pub token_cookie: Option<String>,
+    /// A web page must come from the host and port that it connects to.
+    pub same_origin: bool,
+    /// A web page must come from one of these, unless there is none.
+    pub allowed_origins: Vec<String>,
+    pub compression: bool,
+    /// Added to the response that accepts a client.
+    pub headers: Vec<(String, String)>,
+    /// For the TLS handshake and the HTTP request together.
+    pub handshake_timeout: Duration,
+    /// In place of those of [`ClientLimits`].
+    pub login_deadline: Option<Duration>,
+    pub ping_interval: Option<Duration>,
+}
+
+impl WebSocketSettings {
+    /// A port without TLS, compression or a check of origins.
+    pub fn new(listen: SocketAddr) -> Self {
+        Self {
+            listen,
+            advertise: None,
+            tls: None,
+            maps_certificates: true,
+            credentials: None,
+            no_auth_user: None,
+            user_cookie: None,
+            password_cookie: None,
+            token_cookie: None,
+            same_origin: false,
+            allowed_origins: Vec::new(),
+            compression: false,
+            headers: Vec::new(),
+            handshake_timeout: Duration::from_secs(5),
+            login_deadline: None,
+            ping_interval: None,
         }
     }
 }

@@ -14,6 +14,8 @@ pub(crate) mod conn;
 mod eviction;
 pub(crate) mod handlers;
 pub(crate) mod interest;
+pub(crate) mod labels;
 pub(crate) mod node;
+pub(crate) mod port;
 pub(crate) mod router;
 pub(crate) mod subscription;

@@ -322,7 +322,7 @@ async fn direct_replies_are_exact_under_changing_interest() {
 
 /// A connection without a socket, whose output stays in its outbox.
 fn detached(broker: &Broker) -> Option<ConnHandle> {
-    broker.connect(None, tokio_util::sync::CancellationToken::new())
+    broker.connect(false, None, tokio_util::sync::CancellationToken::new())
 }
 
 fn subscribe(conn: &ConnHandle, filter: &str, queue: Option<&str>, sid: usize) -> bool {

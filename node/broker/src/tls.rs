@@ -122,6 +122,11 @@ impl TlsThread {
         Ok(TlsThread { runtime: handle, _ends_with_this: alive })
     }
 
+    /// For other work on clients' bytes that must not delay streams.
+    pub(super) fn runtime(&self) -> Handle {
+        self.runtime.clone()
+    }
+
     /// Takes over a client's socket; the session gets the other end of a pipe.
     pub(super) fn carry(
         &self,

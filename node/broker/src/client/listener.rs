@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::AsFd as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_host::shard_threads::ShardThreads;
@@ -13,9 +14,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::buffer::BufferPool;
-use super::session;
-use super::tls::{PeerCertificate, TlsThread};
-use crate::Broker;
+use super::login::Presented;
+use super::tls::{Handshake, PeerCertificate, TlsThread};
+use super::writer::Plain;
+use super::{session, websocket};
+use crate::settings::WebSocketSettings;
+use crate::{Broker, ConnHandle};
 
 /// The pause after a failed accept, such as one for too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -38,18 +42,26 @@ struct Shard {
 /// Connections are assigned to the threads round-robin.
 pub async fn run(listener: std::net::TcpListener, broker: Broker, threads: ShardThreads, shutdown: CancellationToken) {
     match listener.set_nonblocking(true).and_then(|()| TcpListener::from_std(listener)) {
-        Ok(listener) => run_on(listener, broker, threads, shutdown).await,
+        Ok(listener) => run_on(listener, None, broker, threads, shutdown).await,
         Err(error) => tracing::error!(%error, "client listener cannot be used"),
     }
 }
 
-/// As [`run`], on a listener of the runtime, which may be simulated.
+/// As [`run`], on listeners of the runtime, which may be simulated. The second is for the broker's WebSocket port.
 #[doc(hidden)]
-pub async fn run_on(listener: TcpListener, broker: Broker, threads: ShardThreads, shutdown: CancellationToken) {
+pub async fn run_on(
+    standard: TcpListener,
+    websocket: Option<TcpListener>,
+    broker: Broker,
+    threads: ShardThreads,
+    shutdown: CancellationToken,
+) {
     let pool = BufferPool::new(&broker.inner.memory);
+    let websocket = websocket.zip(broker.inner.websocket_settings.clone());
+    let needs_thread = broker.tls().is_some() || websocket.iter().any(|(_, it)| it.tls.is_some() || it.compression);
     // If TLS is configured and its thread cannot start, no client is served.
     let shard = |index| {
-        let tls = broker.tls().map(|_| TlsThread::start()).transpose()?;
+        let tls = needs_thread.then(TlsThread::start).transpose()?;
         Ok(Shard { runtime: threads.runtime(index).clone(), tls, pool: pool.clone() })
     };
     let shards = match (0..threads.count()).map(shard).collect::<io::Result<Vec<_>>>() {
@@ -59,18 +71,24 @@ pub async fn run_on(listener: TcpListener, broker: Broker, threads: ShardThreads
             return;
         }
     };
-    let (mut sessions, mut next) = (JoinSet::new(), 0);
-    let cut_off = CancellationToken::new();
+    let mut clients = Clients { broker, sessions: JoinSet::new(), shutdown, cut_off: CancellationToken::new() };
+    let mut next = 0;
     loop {
-        let accepted = tokio::select! {
-            () = shutdown.cancelled() => break,
-            accepted = listener.accept() => accepted,
+        let on_websocket = async {
+            let Some((listener, settings)) = &websocket else { return std::future::pending().await };
+            (listener.accept().await, Some(settings))
+        };
+        let (accepted, settings) = tokio::select! {
+            () = clients.shutdown.cancelled() => break,
+            () = clients.broker.inner.ports_closed.cancelled() => break,
+            accepted = standard.accept() => (accepted, None),
+            accepted = on_websocket => accepted,
             // Reaps finished sessions, which would otherwise pile up.
-            Some(_) = sessions.join_next() => continue,
+            Some(_) = clients.sessions.join_next() => continue,
         };
         match accepted {
             Ok((stream, _)) => {
-                accept(stream, &broker, &shards[next], &mut sessions, &shutdown, &cut_off);
+                clients.accept(stream, settings, &shards[next]);
                 next = (next + 1) % shards.len();
             }
             Err(error) => {
@@ -79,7 +97,9 @@ pub async fn run_on(listener: TcpListener, broker: Broker, threads: ShardThreads
             }
         }
     }
-    drop(listener);
+    drop((standard, websocket));
+    let Clients { mut sessions, shutdown, cut_off, .. } = clients;
+    shutdown.cancelled().await;
     let ended = tokio::time::timeout(CLOSE_TIMEOUT, async { while sessions.join_next().await.is_some() {} });
     if ended.await.is_err() {
         cut_off.cancel();
@@ -87,59 +107,96 @@ pub async fn run_on(listener: TcpListener, broker: Broker, threads: ShardThreads
     }
 }
 
-fn accept(
-    stream: TcpStream,
-    broker: &Broker,
-    Shard { runtime, tls, pool }: &Shard,
-    sessions: &mut JoinSet<()>,
-    shutdown: &CancellationToken,
-    cut_off: &CancellationToken,
-) {
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "client gone before it was served");
-        return;
-    }
-    if !tokio::simulated::is_active() {
-        headwater_platform::platform().limit_unsent_bytes(stream.as_fd(), UNSENT_BYTES_MAX);
-    }
-    let conn = broker.connect(stream.peer_addr().ok(), cut_off.child_token());
-    let (broker, pool, shutdown) = (broker.clone(), pool.clone(), shutdown.clone());
-    match (conn, tls.as_ref().zip(broker.tls())) {
-        (Some(conn), None) => match move_to(runtime, stream).map(TcpStream::into_split) {
-            Ok((read, write)) => {
-                sessions.spawn_on(
-                    session::run(read, write, conn, PeerCertificate::default(), broker, pool, shutdown),
-                    runtime,
-                );
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot move a client connection to its thread");
-                broker.disconnect(&conn);
-            }
-        },
-        (Some(conn), Some((thread, tls))) => {
-            match thread.carry(stream, &tls.now(), broker.inner.handshake, broker.limits().tls_deadline) {
-                Ok((plain, tunnel)) => {
-                    let (read, write) = tokio::io::split(plain);
-                    let session = async move {
-                        session::run(read, write, conn, tunnel.certificate(), broker, pool, shutdown).await;
-                        tunnel.close().await;
-                    };
-                    sessions.spawn_on(session, runtime);
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "client gone before it was served");
-                    broker.disconnect(&conn);
-                }
-            }
+/// The sessions of both ports.
+struct Clients {
+    broker: Broker,
+    sessions: JoinSet<()>,
+    shutdown: CancellationToken,
+    cut_off: CancellationToken,
+}
+
+impl Clients {
+    fn accept(&mut self, stream: TcpStream, websocket: Option<&Arc<WebSocketSettings>>, shard: &Shard) {
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "client gone before it was served");
+            return;
         }
-        (None, _) => {
-            let linger = sessions.len() < broker.inner.conns.lock().len() + LINGERING_MAX;
-            sessions.spawn(async move {
-                // Best effort: the client may already be gone.
-                let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker, linger)).await;
-            });
+        if !tokio::simulated::is_active() {
+            headwater_platform::platform().limit_unsent_bytes(stream.as_fd(), UNSENT_BYTES_MAX);
         }
+        let conn = self.broker.connect(websocket.is_some(), stream.peer_addr().ok(), self.cut_off.child_token());
+        let started = match (websocket, conn.clone()) {
+            (None, Some(conn)) => self.start(stream, conn, shard),
+            (None, None) => {
+                let (broker, linger) = (self.broker.clone(), self.may_linger());
+                self.sessions.spawn(async move {
+                    // Best effort: the client may already be gone.
+                    let _ = tokio::time::timeout(session::LINGER, refuse(stream, &broker, linger)).await;
+                });
+                Ok(())
+            }
+            (Some(_), None) if !self.may_linger() => Ok(()),
+            (Some(settings), conn) => self.start_websocket(stream, conn, settings, shard),
+        };
+        if let Err(error) = started {
+            tracing::debug!(%error, "client gone before it was served");
+            conn.inspect(|conn| self.broker.disconnect(conn));
+        }
+    }
+
+    fn may_linger(&self) -> bool {
+        self.sessions.len() < self.broker.inner.conns.lock().len() + LINGERING_MAX
+    }
+
+    fn start(&mut self, stream: TcpStream, conn: ConnHandle, Shard { runtime, tls, pool }: &Shard) -> io::Result<()> {
+        let (broker, pool, shutdown) = (self.broker.clone(), pool.clone(), self.shutdown.clone());
+        let Some((thread, tls)) = tls.as_ref().zip(self.broker.tls()) else {
+            let (read, write) = move_to(runtime, stream)?.into_split();
+            let session = session::run(read, Plain(write), conn, Presented::default(), broker, pool, shutdown);
+            self.sessions.spawn_on(session, runtime);
+            return Ok(());
+        };
+        let (plain, tunnel) = thread.carry(stream, &tls.now(), broker.inner.handshake, broker.limits().tls_deadline)?;
+        let (read, write) = tokio::io::split(plain);
+        let session = async move {
+            let presented = Presented { certificate: tunnel.certificate(), ..Presented::default() };
+            session::run(read, Plain(write), conn, presented, broker, pool, shutdown).await;
+            tunnel.close().await;
+        };
+        self.sessions.spawn_on(session, runtime);
+        Ok(())
+    }
+
+    fn start_websocket(
+        &mut self,
+        stream: TcpStream,
+        conn: Option<ConnHandle>,
+        settings: &Arc<WebSocketSettings>,
+        Shard { runtime, tls: thread, pool }: &Shard,
+    ) -> io::Result<()> {
+        let mut client = websocket::Client {
+            conn,
+            certificate: PeerCertificate::default(),
+            broker: self.broker.clone(),
+            settings: Arc::clone(settings),
+            compressor: thread.as_ref().map(TlsThread::runtime),
+            pool: pool.clone(),
+            shutdown: self.shutdown.clone(),
+        };
+        let Some((thread, tls)) = thread.as_ref().zip(settings.tls.as_ref()) else {
+            let (read, write) = move_to(runtime, stream)?.into_split();
+            self.sessions.spawn_on(client.run(read, write), runtime);
+            return Ok(());
+        };
+        let (plain, tunnel) = thread.carry(stream, &tls.now(), Handshake::First, settings.handshake_timeout)?;
+        let (read, write) = tokio::io::split(plain);
+        client.certificate = tunnel.certificate();
+        let session = async move {
+            client.run(read, write).await;
+            tunnel.close().await;
+        };
+        self.sessions.spawn_on(session, runtime);
+        Ok(())
     }
 }
 

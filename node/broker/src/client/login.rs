@@ -14,18 +14,47 @@ use crate::credentials::{Credentials, Login};
 use crate::tls::PeerCertificate;
 use crate::{Broker, ConnHandle};
 
+/// The credentials that a client has presented before its CONNECT.
+#[derive(Default)]
+pub(super) struct Presented {
+    pub(super) certificate: PeerCertificate,
+    pub(super) cookies: Cookies,
+}
+
+/// From the HTTP request of a WebSocket client. Each stands in for a field that CONNECT leaves empty.
+#[derive(Default)]
+pub(super) struct Cookies {
+    pub(super) user: String,
+    pub(super) password: String,
+    pub(super) token: String,
+}
+
+impl Cookies {
+    fn complete(&self, options: &mut ConnectOptions) {
+        for (field, cookie) in [
+            (&mut options.user, &self.user),
+            (&mut options.pass, &self.password),
+            (&mut options.auth_token, &self.token),
+        ] {
+            if field.is_empty() {
+                field.clone_from(cookie);
+            }
+        }
+    }
+}
+
 /// What a client's CONNECT is checked against.
 pub(super) struct Challenge {
     pub(super) credentials: Watched<Credentials>,
     /// Sent in INFO. Empty unless a user has an nkey.
     pub(super) nonce: String,
-    pub(super) certificate: PeerCertificate,
+    presented: Presented,
 }
 
 impl Challenge {
-    pub(super) fn new(credentials: &Watched<Credentials>, certificate: PeerCertificate) -> Self {
+    pub(super) fn new(credentials: &Watched<Credentials>, presented: Presented) -> Self {
         let nonce = credentials.now().has_nkeys().then(|| headwater_credentials::nkey::nonce(rand::random()));
-        Self { credentials: credentials.clone(), nonce: nonce.unwrap_or_default(), certificate }
+        Self { credentials: credentials.clone(), nonce: nonce.unwrap_or_default(), presented }
     }
 
     /// Logs the client in by its first operation, which stays in the buffer. False if it leaves before that.
@@ -36,11 +65,13 @@ impl Challenge {
         buffer: &mut ReadBuffer,
         wire: &Limits,
     ) -> Result<bool, WireError> {
-        let heard = timeout(broker.limits().login_deadline, read_connect(from, buffer, wire)).await;
-        let Some(options) = heard.map_err(|_| WireError::AuthenticationTimeout)?? else { return Ok(false) };
+        let heard = timeout(conn.0.port().limits.login_deadline, read_connect(from, buffer, wire)).await;
+        let Some(mut options) = heard.map_err(|_| WireError::AuthenticationTimeout)?? else { return Ok(false) };
         // Checking a password hash is not part of the round trip.
         conn.note_connect();
-        let login = Login::new(options, &self.nonce, self.certificate.get().map(Vec::as_slice));
+        self.presented.cookies.complete(&mut options);
+        let certificate = self.presented.certificate.get().map(Vec::as_slice);
+        let login = Login::new(options, &self.nonce, certificate, conn.0.port().kind.clone());
         let mut checked_against = self.credentials.now();
         let Some(identity) = checked_against.admit(&login).await else {
             let user = checked_against.known_name(&login);

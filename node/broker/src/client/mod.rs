@@ -1,12 +1,15 @@
 //! Client connections: accept, read and parse, write what the broker queued.
 
 mod buffer;
+mod domain;
 pub mod listener;
 mod login;
 mod reload;
 mod session;
 #[cfg(test)]
 pub mod tests;
+#[doc(hidden)]
+pub mod websocket;
 mod writer;
 
 /// Client authentication: the users of `--auth-file`.

@@ -25,7 +25,7 @@ impl Broker {
             conns.sort_unstable_by_key(|conn| conn.id);
             for conn in conns {
                 tokio::task::consume_budget().await;
-                let Some(login) = conn.login() else { continue };
+                let Some(login) = conn.login().filter(|_| !conn.port().has_own_credentials) else { continue };
                 let identity = match checked.get(&login) {
                     Some(identity) => identity.clone(),
                     None => now.admit(&login).await,

@@ -10,16 +10,16 @@ use headwater_protocol::connect::ConnectOptions;
 use headwater_protocol::decode::{self, ClientOp, Limits, Step};
 use headwater_protocol::wire_error::WireError;
 use headwater_protocol::{encode, subject};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::AsyncRead;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::buffer::{BufferPool, ReadBuffer};
-use super::login::Challenge;
-use super::writer;
+use super::domain;
+use super::login::{Challenge, Presented};
+use super::writer::{self, Output};
 use crate::broker::Greeting;
 use crate::route::Publisher;
-use crate::tls::PeerCertificate;
 use crate::{Broker, ConnHandle, Inbound};
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
@@ -67,18 +67,18 @@ async fn drain(from: &mut (impl AsyncRead + Unpin), pool: &BufferPool) {
 }
 
 /// Serves one client.
-pub(super) async fn run(
+pub(super) async fn run<O: Output>(
     mut read: impl AsyncRead + Unpin,
-    write: impl AsyncWrite + Send + Unpin + 'static,
+    write: O,
     conn: ConnHandle,
-    certificate: PeerCertificate,
+    presented: Presented,
     broker: Broker,
     pool: BufferPool,
     shutdown: CancellationToken,
 ) {
-    let limits = *broker.limits();
+    let limits = conn.0.port().limits;
     let writer = tokio::spawn(writer::run(conn.clone(), write, limits));
-    let challenge = broker.credentials().map(|credentials| Challenge::new(credentials, certificate));
+    let challenge = conn.0.port().credentials.as_ref().map(|credentials| Challenge::new(credentials, presented));
     broker.send_info(&conn, Greeting::First { nonce: challenge.as_ref().map_or("", |challenge| &challenge.nonce) });
     let defaults = ConnectOptions::default();
     let mut session = Session {
@@ -104,16 +104,16 @@ pub(super) async fn run(
     };
     let stopped = conn.stopped().clone();
     tokio::select! {
-            // Any other reason for ending has been recorded by now.
-    () = session.serve(challenge, &mut read, &pool) => conn.closing("Client Closed"),
-            () = stopped.cancelled() => {}
-            () = shutdown.cancelled() => {}
-        }
+        // Any other reason for ending has been recorded by now.
+        () = session.serve(challenge, &mut read, &pool) => conn.closing("Client Closed"),
+        () = stopped.cancelled() => {}
+        () = shutdown.cancelled() => {}
+    }
     // The writer still sends the queued output, as long as the client keeps reading.
     conn.finish();
     // The writer only fails by a panic, which the runtime has reported.
     let _ = writer.await;
-    if session.refused {
+    if session.refused || O::AWAITS_CLOSE {
         // Closing a socket with unread input resets the connection, and the client might never see the error.
         let _ = timeout(LINGER, drain(&mut read, &pool)).await;
     }
@@ -124,7 +124,7 @@ pub(super) async fn run(
 
 impl Session {
     async fn serve(&mut self, challenge: Option<Challenge>, from: &mut (impl AsyncRead + Unpin), pool: &BufferPool) {
-        let limits = *self.broker.limits();
+        let limits = self.conn.0.port().limits;
         let mut buffer = ReadBuffer::new(pool.clone());
         if let Some(challenge) = challenge
             // Boxed, so that the login's state does not stay in the session's future for the life of the connection.
@@ -284,8 +284,10 @@ impl Session {
                 return Err(WireError::HeadersNotSupported);
             }
             ClientOp::Pub(publish) => {
+                // Permissions apply to the resolved subject, so a domain is no way around them.
+                let resolved = self.broker.inner.domain.as_ref().and_then(|own| domain::resolve(publish.subject, own));
                 let msg = Inbound {
-                    subject: publish.subject,
+                    subject: resolved.as_deref().unwrap_or(publish.subject),
                     reply: publish.reply,
                     headers: publish.headers,
                     payload: publish.payload,

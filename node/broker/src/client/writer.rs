@@ -1,5 +1,6 @@
 //! Writes a connection's output in batches.
 
+use std::io;
 use std::time::Duration;
 
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -13,25 +14,58 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes written before other tasks run. As much as a fan-out can queue in one turn.
 const TURN_BYTES: usize = 8 << 20;
 
+/// Where a connection's output goes.
+pub(super) trait Output: Send + 'static {
+    /// Whether the client answers [`Self::close`], so that the socket must stay open for a moment.
+    const AWAITS_CLOSE: bool = false;
+
+    /// Writes the start of `bytes`, and returns its length.
+    fn write(&mut self, bytes: &[u8]) -> impl Future<Output = io::Result<usize>> + Send;
+
+    /// Answers a ping of the protocol underneath NATS, if one is waiting.
+    fn answer_ping(&mut self) -> impl Future<Output = io::Result<()>> + Send {
+        std::future::ready(Ok(()))
+    }
+
+    /// Tells a client that is still reading that nothing follows.
+    fn close(&mut self) -> impl Future<Output = io::Result<()>> + Send;
+}
+
+/// Output without framing.
+pub(super) struct Plain<W>(pub(super) W);
+
+impl<W: AsyncWrite + Send + Unpin + 'static> Output for Plain<W> {
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).await
+    }
+
+    async fn close(&mut self) -> io::Result<()> {
+        self.0.shutdown().await
+    }
+}
+
 /// Runs until the output is finished and written, the connection is stopped, or the client stops reading.
-pub(super) async fn run(conn: ConnHandle, mut to: impl AsyncWrite + Unpin, limits: ClientLimits) {
+pub(super) async fn run(conn: ConnHandle, mut to: impl Output, limits: ClientLimits) {
     let stopped = conn.stopped().clone();
     tokio::select! {
         () = write_all(&conn, &mut to, &limits) => {}
         () = stopped.cancelled() => {}
     }
     conn.0.out.discard();
-    // Sends EOF to a client that is still reading. The client may already be gone.
-    let _ = timeout(limits.write_deadline, to.shutdown()).await;
+    // The client may already be gone.
+    let _ = timeout(limits.write_deadline, to.close()).await;
     conn.close();
 }
 
-async fn write_all(conn: &ConnHandle, to: &mut (impl AsyncWrite + Unpin), limits: &ClientLimits) {
+async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimits) {
     let mut batch = Vec::new();
     let mut trims = interval_at(Instant::now() + TRIM_INTERVAL, TRIM_INTERVAL);
     trims.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut turn_bytes = 0;
     loop {
+        if to.answer_ping().await.is_err() {
+            return conn.closing("Write Error");
+        }
         match conn.take_output(&mut batch) {
             Taken::Bytes => {}
             Taken::Nothing => {

@@ -16,6 +16,7 @@ use headwater_protocol::wire_error::WireError;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+use super::port::Port;
 use super::router::Router;
 use super::subscription::Subscription;
 use crate::memory::Admission;
@@ -36,6 +37,7 @@ const SLOW_WRITE: &str = "Slow Consumer (Write Deadline)";
 /// Shared state of one client connection.
 pub(crate) struct Conn {
     pub(crate) id: u64,
+    pub(crate) is_websocket: bool,
     pub(crate) remote: Option<SocketAddr>,
     pub(crate) started: Instant,
     /// `started` on the wall clock.
@@ -75,6 +77,7 @@ pub(crate) struct ClientNames {
 impl Conn {
     pub(crate) fn new(
         id: u64,
+        is_websocket: bool,
         remote: Option<SocketAddr>,
         admission: Admission,
         stop: CancellationToken,
@@ -82,12 +85,13 @@ impl Conn {
     ) -> Conn {
         Conn {
             id,
+            is_websocket,
             remote,
             started: Instant::now(),
             started_ns: headwater_host::clock::now().get(),
             activity: Mutex::default(),
             total_subscriptions: AtomicU64::new(0),
-            out: Outbox::new(global.inner.node.limits.pending_bytes_max, &global.inner.node.memory),
+            out: Outbox::new(global.inner.node.standard.limits.pending_bytes_max, &global.inner.node.memory),
             flags: AtomicU8::new(ECHO),
             client: Mutex::default(),
             access: access::Access::default(),
@@ -98,6 +102,16 @@ impl Conn {
             stop,
             global,
         }
+    }
+
+    pub(crate) fn port(&self) -> &Port {
+        let node = &self.global.inner.node;
+        if self.is_websocket { &node.websocket } else { &node.standard }
+    }
+
+    /// nats-server's name for how the client has connected.
+    pub(crate) fn client_type(&self) -> &'static str {
+        if self.is_websocket { "websocket" } else { "nats" }
     }
 
     fn has(&self, flag: u8) -> bool {

@@ -9,26 +9,37 @@ use headwater_host::watched_files::Watched;
 use headwater_protocol::info::Info;
 use headwater_transport::Transport;
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::closed::Closed;
 use super::conn::Conn;
 use super::handlers::{JetStream, SystemRequests};
-use crate::credentials::Credentials;
+use super::labels::Labels;
+use super::port::Port;
 use crate::emitted::Emitted;
 use crate::memory::Memory;
-use crate::settings::ClientLimits;
+use crate::settings::WebSocketSettings;
 use crate::tls::{ClientTls, Handshake};
 
 pub(crate) struct Node {
     pub(crate) memory: Arc<Memory>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) evicting: AtomicBool,
-    pub(crate) limits: ClientLimits,
-    pub(crate) credentials: Option<Watched<Credentials>>,
+    pub(crate) standard: Port,
+    /// A copy of the standard port if there is no WebSocket port.
+    pub(crate) websocket: Port,
+    pub(crate) websocket_settings: Option<Arc<WebSocketSettings>>,
+    /// The cluster's WebSocket addresses. Locked after `info`.
+    pub(crate) websocket_urls: Mutex<Vec<String>>,
+    /// No new clients are accepted.
+    pub(crate) ports_closed: CancellationToken,
+    /// The JetStream domain that clients may name.
+    pub(crate) domain: Option<String>,
     pub(crate) tls: Option<Watched<ClientTls>>,
     pub(crate) handshake: Handshake,
     /// The INFO template. Each connection's own fields are filled in when it is sent.
     pub(crate) info: Mutex<Info>,
+    pub(crate) labels: OnceLock<Labels>,
     pub(crate) jetstream: OnceLock<Arc<dyn JetStream>>,
     pub(crate) system: OnceLock<Box<dyn SystemRequests>>,
     pub(crate) transport: OnceLock<Transport>,

@@ -39,7 +39,7 @@ impl Conn {
 
     /// `None` while a client that must log in has not.
     pub(crate) fn account(&self) -> Option<&Account> {
-        (self.is_logged_in() || self.global.inner.node.credentials.is_none()).then(|| &self.router().inner.account)
+        (self.is_logged_in() || self.port().credentials.is_none()).then(|| &self.router().inner.account)
     }
 
     pub(crate) fn is_logged_in(&self) -> bool {

@@ -84,9 +84,9 @@ impl ConnHandle {
             "start": ApiTime::from_ns(self.0.started_ns),
             "host": self.remote().map(|remote| remote.ip().to_string()).unwrap_or_default(),
             "id": self.id(),
-            "acc": self.account().as_str(),
+            "acc": self.0.router().inner.node.account_name(self.account().as_str()),
             "kind": "Client",
-            "client_type": "nats",
+            "client_type": self.0.client_type(),
         });
         let client = self.0.client.lock().clone();
         for (key, value) in

@@ -1,0 +1,87 @@
+//! The input of a WebSocket client, without its framing.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, ReadBuf};
+
+use super::decoder::{Decoder, End};
+use super::{Close, SharedControl};
+use crate::memory::{Held, Use};
+use crate::{Broker, ConnHandle};
+
+/// The most bytes of one read from the socket. They are decoded before other tasks run.
+const READ_BYTES_MAX: usize = 128 << 10;
+/// The same with compression, where a byte can cost far more time.
+const COMPRESSED_READ_BYTES_MAX: usize = 16 << 10;
+
+/// Once a close frame has been sent, it discards its input until the client closes the socket.
+pub(super) struct Reader<R> {
+    from: R,
+    decoder: Decoder,
+    conn: ConnHandle,
+    control: SharedControl,
+    held: Held,
+}
+
+impl<R: AsyncRead + Unpin> Reader<R> {
+    pub(super) fn new(from: R, decoder: Decoder, conn: ConnHandle, control: SharedControl, broker: &Broker) -> Self {
+        Self { from, decoder, conn, control, held: broker.inner.memory.hold(Use::Input, 0) }
+    }
+
+    /// Decodes what has been read. `None` if that gives nothing.
+    fn decode(&mut self, buf: &mut ReadBuf<'_>) -> Option<io::Result<()>> {
+        let decoded = self.decoder.read(buf.initialize_unfilled());
+        self.held.set(self.decoder.held_bytes());
+        if let Some(ping) = self.decoder.take_ping() {
+            self.control.lock().ping = Some(ping);
+            // Queuing nothing wakes the writer.
+            self.conn.send_control(|_| {});
+        }
+        match decoded {
+            Ok(0) => None,
+            Ok(bytes) => {
+                buf.advance(bytes);
+                Some(Ok(()))
+            }
+            Err(End::Closed(code)) => {
+                self.control.lock().close = Some(Close { code, reason: "" });
+                Some(Ok(()))
+            }
+            Err(End::Fault(close)) => {
+                tracing::info!(client = self.conn.id(), why = close.reason, "WebSocket client closed");
+                self.conn.closing("Protocol Violation");
+                self.control.lock().close = Some(close);
+                Some(Err(io::Error::new(io::ErrorKind::InvalidData, close.reason)))
+            }
+        }
+    }
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let is_open = !this.control.lock().is_close_sent;
+        if is_open && let Some(decoded) = this.decode(buf) {
+            return Poll::Ready(decoded);
+        }
+        // The caller's buffer holds the frames until the decoder has them, so an idle connection needs none.
+        let limit = if this.decoder.allows_compression() { COMPRESSED_READ_BYTES_MAX } else { READ_BYTES_MAX };
+        let length = buf.remaining().min(limit);
+        let mut frames = ReadBuf::new(buf.initialize_unfilled_to(length));
+        ready!(Pin::new(&mut this.from).poll_read(cx, &mut frames))?;
+        if frames.filled().is_empty() {
+            return Poll::Ready(Ok(()));
+        }
+        if is_open {
+            this.decoder.push(frames.filled());
+            if let Some(decoded) = this.decode(buf) {
+                return Poll::Ready(decoded);
+            }
+        }
+        // Frames without data count as no work for the session, so a flood of them must yield here.
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}

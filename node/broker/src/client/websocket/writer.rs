@@ -1,0 +1,123 @@
+//! Frames the output of a WebSocket client. Each frame is a whole message.
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Buf as _;
+use flate2::{Compress, Compression, FlushCompress};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+use tungstenite::protocol::frame::FrameHeader;
+use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
+
+use super::{Close, SharedControl};
+use crate::client::session::LINGER;
+use crate::client::writer::Output;
+use crate::memory::{Held, Use};
+use crate::{Broker, ConnHandle};
+
+/// A browser shows nothing of a message before it has all of it.
+const FRAME_BYTES_MAX: usize = 64 << 10;
+/// A shorter frame gains too little from compression.
+const COMPRESSED_BYTES_MIN: usize = 256;
+/// A flush ends with these bytes, which the receiver adds back (RFC 7692).
+const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
+
+pub(super) struct Writer<W> {
+    to: W,
+    conn: Option<ConnHandle>,
+    control: SharedControl,
+    compressor: Option<Handle>,
+    /// The copies that compression makes.
+    held: Held,
+    write_deadline: Duration,
+    /// A frame was written in part, so no other can follow.
+    is_mid_frame: bool,
+}
+
+impl<W: AsyncWrite + Unpin> Writer<W> {
+    pub(super) fn new(
+        to: W,
+        conn: Option<ConnHandle>,
+        control: &SharedControl,
+        compressor: Option<Handle>,
+        broker: &Broker,
+    ) -> Self {
+        let (held, write_deadline) = (broker.inner.memory.hold(Use::Output, 0), broker.limits().write_deadline);
+        Self { to, conn, control: Arc::clone(control), compressor, held, write_deadline, is_mid_frame: false }
+    }
+
+    async fn send(&mut self, opcode: OpCode, is_compressed: bool, payload: &[u8]) -> io::Result<()> {
+        let (header, length) = (FrameHeader { opcode, rsv1: is_compressed, ..FrameHeader::default() }, payload.len());
+        let mut head = [0; 10];
+        header.format(length as u64, &mut head.as_mut_slice()).map_err(io::Error::other)?;
+        self.is_mid_frame = true;
+        self.to.write_all_buf(&mut head[..header.len(length as u64)].chain(payload)).await?;
+        self.is_mid_frame = false;
+        Ok(())
+    }
+
+    /// The reader's reason, or else the session's.
+    fn why_closed(&self) -> Close {
+        let reason = self.conn.as_ref().and_then(|conn| conn.0.activity.lock().close_reason);
+        let code = match reason {
+            None | Some("Read Error" | "Write Error") => CloseCode::Away,
+            Some("Client Closed") => CloseCode::Normal,
+            Some("Maximum Message Payload Exceeded" | "Maximum Control Line Exceeded") => CloseCode::Size,
+            Some("Protocol Violation" | "Parse Error") => CloseCode::Protocol,
+            Some(_) => CloseCode::Policy,
+        };
+        self.control.lock().close.unwrap_or(Close { code, reason: reason.unwrap_or("Server Shutdown") })
+    }
+}
+
+impl<W: AsyncWrite + Send + Unpin + 'static> Output for Writer<W> {
+    const AWAITS_CLOSE: bool = true;
+
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let bytes = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
+        let mut compressed = None;
+        if let Some(thread) = self.compressor.as_ref().filter(|_| bytes.len() >= COMPRESSED_BYTES_MIN) {
+            self.held.set(bytes.len());
+            let copy = bytes.to_vec();
+            compressed = thread.spawn(async move { deflate(&copy) }).await.map_err(io::Error::other)?;
+        }
+        self.send(OpCode::Data(Data::Binary), compressed.is_some(), compressed.as_deref().unwrap_or(bytes)).await?;
+        self.held.set(0);
+        Ok(bytes.len())
+    }
+
+    async fn answer_ping(&mut self) -> io::Result<()> {
+        let Some(payload) = self.control.lock().ping.take() else { return Ok(()) };
+        timeout(self.write_deadline, self.send(OpCode::Control(Control::Pong), false, &payload)).await?
+    }
+
+    async fn close(&mut self) -> io::Result<()> {
+        let Close { code, reason } = self.why_closed();
+        self.control.lock().is_close_sent = true;
+        if !self.is_mid_frame {
+            let payload = [u16::from(code).to_be_bytes().as_slice(), reason.as_bytes()].concat();
+            // A client that does not read must not hold up a stop.
+            let _gone = timeout(LINGER, self.send(OpCode::Control(Control::Close), false, &payload)).await;
+        }
+        self.to.shutdown().await
+    }
+}
+
+/// One compressed message, unless it would be no shorter.
+pub(super) fn deflate(bytes: &[u8]) -> Option<Vec<u8>> {
+    thread_local! {
+        static DEFLATER: RefCell<Compress> = RefCell::new(Compress::new(Compression::fast(), false));
+    }
+    DEFLATER.with_borrow_mut(|deflater| {
+        let mut out = Vec::with_capacity(bytes.len());
+        let status = deflater.compress_vec(bytes, &mut out, FlushCompress::Sync);
+        let is_whole = status.is_ok() && deflater.total_in() == bytes.len() as u64 && out.len() < bytes.len();
+        deflater.reset();
+        out.truncate(out.strip_suffix(&FLUSH_END).filter(|_| is_whole)?.len());
+        Some(out)
+    })
+}
