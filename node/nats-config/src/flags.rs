@@ -15,7 +15,7 @@ enum Takes {
 
 /// The names of each flag, and the key of the file that it stands for. [`Flags::apply`] handles those with a `!`.
 const FLAGS: &[(&str, Takes, &str)] = &[
-    ("h help", Takes::Nothing, "!help"),
+    ("h help help_tls", Takes::Nothing, "!help"),
     ("v version", Takes::Nothing, "!version"),
     ("t", Takes::Nothing, "!test"),
     ("c config", Takes::Text, "!config"),
@@ -53,7 +53,7 @@ const FLAGS: &[(&str, Takes, &str)] = &[
     ("log_size_limit", Takes::Number, "log_size_limit"),
     ("max_traced_msg_len", Takes::Number, "max_traced_msg_len"),
     ("profile", Takes::Number, "prof_port"),
-    ("sl signal", Takes::Text, "signal"),
+    ("sl signal", Takes::Text, "!signal"),
 ];
 
 /// What a command line asks for.
@@ -77,6 +77,7 @@ pub struct Flags {
     pub action: Action,
     /// The configuration file.
     pub config: Option<PathBuf>,
+    signal: Option<String>,
     pub(crate) entries: Vec<Entry>,
     pub(crate) report: Report,
 }
@@ -106,6 +107,16 @@ impl Flags {
         flags
     }
 
+    /// The value of `-sl`, which asks to signal a running node in place of starting one.
+    pub fn signal(&self) -> Option<&str> {
+        self.signal.as_deref()
+    }
+
+    /// The mistakes in the command line itself.
+    pub fn errors(&self) -> &[String] {
+        &self.report.errors
+    }
+
     fn apply(&mut self, key: &str, value: Value, origin: &Origin) -> Result<(), &'static str> {
         let mut set = |path: &str, value| self.entries.push(nest(path, value, origin));
         match (key, value) {
@@ -114,6 +125,7 @@ impl Flags {
             ("!version", _) => self.action = Action::Version,
             ("!test", _) => self.action = Action::Test,
             ("!config", Value::Text(path)) => self.config = Some(path.into()),
+            ("!signal", Value::Text(command)) => self.signal = Some(command),
             ("!tls", Value::Bool(false)) => return Err("cannot turn TLS off; remove this flag and the TLS settings"),
             ("!tls", _) => set("tls", Value::Map(Vec::new())),
             ("!routes", Value::Text(list)) => {

@@ -13,6 +13,19 @@ pub use self::flags::{Action, Flags};
 pub use self::report::{Origin, Report};
 pub use self::settings::{Given, Settings};
 
+/// Stands for bytes that are not UTF-8, which only a comment may have. It is a noncharacter.
+const NOT_UTF8: char = '\u{ffff}';
+
+/// Makes a file's bytes valid UTF-8, in such a way that the parser rejects a key or a value that was not.
+pub fn mark_invalid_utf8(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend((!chunk.invalid().is_empty()).then_some(NOT_UTF8));
+    }
+    text
+}
+
 /// What a configuration can refer to.
 pub trait Sources {
     /// The text of a file.

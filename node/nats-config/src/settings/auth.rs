@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use headwater_credentials::auth_file::{self, CaseTwins, GLOBAL_ACCOUNT, SYSTEM_ACCOUNT};
 use toml::{Table, Value};
 
+use super::others::Block;
 use super::permissions::{self, put};
 use super::values::{Checked, each, is_bcrypt};
 use super::{Given, Settings};
@@ -44,10 +45,11 @@ impl<'a> Auth<'a> {
                 "user" | "username" => self.user = Some((entry.text()?, entry)),
                 "pass" | "password" => self.password = Some((entry.text()?, entry)),
                 "token" => self.token = Some((entry.text()?, entry)),
+                "timeout" if entry.is_zero() => {}
                 "timeout" => to.set("auth-timeout", entry.milliseconds()?, entry),
                 "users" => self.read_users(entry, GLOBAL_ACCOUNT, report)?,
                 "default_permission" | "default_permissions" | "permissions" => defaults = Some(entry),
-                _ => entry.unknown()?,
+                _ => entry.not_honored(Block::Authorization, report)?,
             }
             Ok(())
         });
@@ -77,14 +79,16 @@ impl<'a> Auth<'a> {
                 "default_permissions" => defaults = Some(entry),
                 "jetstream" => {
                     put(&mut table, "jetstream", entry.map().is_ok() || entry.is_enabled()?)?;
-                    each(entry.map().unwrap_or_default(), report, |key, entry, _| stream_limit(key, entry, &mut table));
+                    each(entry.map().unwrap_or_default(), report, |key, entry, report| {
+                        stream_limit(key, entry, &mut table, report)
+                    });
                 }
-                "limits" => each(entry.map()?, report, |key, entry, _| match key {
+                "limits" => each(entry.map()?, report, |key, entry, report| match key {
                     "max_connections" | "max_conn" if entry.integer()? == -1 => Ok(()),
                     "max_connections" | "max_conn" => put(&mut table, "max_connections", entry.integer()?),
-                    _ => entry.unknown(),
+                    _ => entry.not_honored(Block::AccountLimits, report),
                 }),
-                _ => entry.unknown()?,
+                _ => entry.not_honored(Block::Account, report)?,
             }
             Ok(())
         });
@@ -104,7 +108,11 @@ impl<'a> Auth<'a> {
                 "permission" | "permissions" | "authorization" => {
                     put(&mut table, "permissions", permissions::read(entry, report)?)
                 }
-                _ => entry.unknown(),
+                "allowed_connection_types" | "connection_types" | "clients" if entry.texts()?.is_empty() => Ok(()),
+                "allowed_connection_types" | "connection_types" | "clients" => {
+                    put(&mut table, "connection_types", connection_types(entry)?)
+                }
+                _ => entry.not_honored(Block::User, report),
             });
             self.users.push(User { table, account, origin: &item.origin });
             Ok(())
@@ -127,14 +135,27 @@ impl<'a> Auth<'a> {
         }
     }
 
-    /// `None` if clients need not log in.
-    pub(super) fn finish(mut self, map_certificates: Option<&Given>, report: &mut Report) -> Option<String> {
+    pub(super) fn has_users(&self) -> bool {
+        !self.users.is_empty()
+    }
+
+    /// `None` if clients need not log in. `websocket_guest` is the `no_auth_user` of the `websocket` block.
+    pub(super) fn finish(
+        mut self,
+        map_certificates: Option<&Given>,
+        websocket_guest: Option<&Given>,
+        report: &mut Report,
+    ) -> Option<String> {
         if let Some(given) = map_certificates.filter(|_| self.users.is_empty()) {
             report.error(&given.origin, "needs a list of users");
         }
         self.add_single_user(report);
         let mut file = table([("map_certificates", map_certificates.is_some().into())]);
-        let mut users = self.checked_users(map_certificates.is_some(), report);
+        if let Some(guest) = websocket_guest {
+            report.check(&guest.origin, self.check_no_auth_user(&guest.text, false));
+        }
+        let guests = [self.no_auth_user.map(|(name, _)| name), websocket_guest.map(|guest| guest.text.as_str())];
+        let mut users = self.checked_users(map_certificates.is_some(), guests, report);
         let mut accounts = self.checked_accounts(report);
         if let Some((token, entry)) = self.token {
             if !users.is_empty() {
@@ -204,7 +225,7 @@ impl<'a> Auth<'a> {
         if self.system_account.is_some_and(|(system, _)| system == name) { SYSTEM_ACCOUNT } else { name }
     }
 
-    fn checked_users(&self, map_certificates: bool, report: &mut Report) -> Vec<Table> {
+    fn checked_users(&self, map_certificates: bool, guests: [Option<&str>; 2], report: &mut Report) -> Vec<Table> {
         let (mut names, mut users, mut twins) = (HashSet::new(), Vec::new(), CaseTwins::default());
         for user in &self.users {
             if let Some(why) = user.name().and_then(|name| twins.add("user", name)) {
@@ -224,7 +245,7 @@ impl<'a> Auth<'a> {
                 report.error(user.origin, "with verify_and_map the certificate is the login; remove the password");
             }
             let has_proof = map_certificates || entry.contains_key("password") || entry.contains_key("nkey");
-            if !has_proof && self.no_auth_user.map(|(name, _)| name) != user.name() {
+            if !has_proof && !guests.contains(&user.name()) {
                 report.warn(user.origin, "this user has no password, so its name alone logs in");
             }
             entry.insert("no_password".into(), (!has_proof).into());
@@ -273,10 +294,11 @@ impl User<'_> {
 pub(crate) fn listed_logins(layers: &[&[Entry]]) -> HashSet<String> {
     const OTHER_KEYS: [&str; 5] = ["server_name", "no_auth_user", "system_account", "pass", "password"];
     let mut listed = HashSet::from([ANONYMOUS.to_owned()]);
-    let mut pending: Vec<&Entry> = layers.iter().copied().flatten().filter(|entry| entry.key != "cluster").collect();
+    let is_of_clients = |entry: &&Entry| !["cluster", "websocket"].contains(&entry.key.as_str());
+    let mut pending: Vec<&Entry> = layers.iter().copied().flatten().filter(is_of_clients).collect();
     while let Some(entry) = pending.pop() {
         match &entry.value {
-            _ if matches!(entry.key.as_str(), "permissions" | "default_permissions") => {}
+            _ if matches!(entry.key.as_str(), "permissions" | "default_permissions" | "allowed_connection_types") => {}
             syntax::Value::Text(text) if !OTHER_KEYS.contains(&entry.key.as_str()) => listed.extend([text.clone()]),
             syntax::Value::List(entries) | syntax::Value::Map(entries) => pending.extend(entries),
             _ => {}
@@ -299,7 +321,7 @@ fn reject_respellings(entries: &[Entry], report: &mut Report) {
     });
 }
 
-fn stream_limit(key: &str, entry: &Entry, to: &mut Table) -> Checked {
+fn stream_limit(key: &str, entry: &Entry, to: &mut Table, report: &mut Report) -> Checked {
     match key {
         "max_memory" | "max_mem" | "mem" | "memory" => put_limit(to, "max_memory", entry.store_size()?, 0),
         "max_store" | "max_file" | "max_disk" | "store" | "disk" => {
@@ -307,8 +329,21 @@ fn stream_limit(key: &str, entry: &Entry, to: &mut Table) -> Checked {
         }
         "max_streams" | "streams" => put_limit(to, "max_streams", entry.integer()?, 1),
         "max_consumers" | "consumers" => put_limit(to, "max_consumers", entry.integer()?, 1),
-        _ => entry.unknown(),
+        _ => entry.not_honored(Block::AccountJetStream, report),
     }
+}
+
+/// Leaves out the types by which nothing can connect to a node.
+fn connection_types(entry: &Entry) -> Checked<Vec<String>> {
+    let mut types = Vec::new();
+    for name in entry.texts()?.into_iter().map(str::to_ascii_lowercase) {
+        match name.as_str() {
+            "standard" | "websocket" => types.push(name),
+            "leafnode" | "leafnode_ws" | "mqtt" | "mqtt_ws" | "in_process" => {}
+            _ => return Err("use STANDARD or WEBSOCKET"),
+        }
+    }
+    Ok(types)
 }
 
 /// A number below `lowest` means no limit.

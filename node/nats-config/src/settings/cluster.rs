@@ -2,6 +2,7 @@
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+use super::others::Block;
 use super::values::{Checked, each, host_and_port, is_bcrypt};
 use super::{Given, Settings, tls};
 use crate::syntax::Entry;
@@ -51,7 +52,7 @@ pub(super) fn read(
             "cluster_advertise" | "advertise" => to.set("cluster-advertise", entry.host()?, entry),
             "no_advertise" => to.set("no-advertise", entry.switch()?, entry),
             "tls" => tls::read_for_routes(entry, to, report)?,
-            "authorization" => each(entry.map()?, report, |key, entry, _| read_login(key, entry, to)),
+            "authorization" => each(entry.map()?, report, |key, entry, report| read_login(key, entry, to, report)),
             "routes" => {
                 routes.clear();
                 each(entry.list()?, report, |_, item, _| {
@@ -64,14 +65,14 @@ pub(super) fn read(
                 });
                 to.set("routes", routes.iter().map(|(url, _)| url.address()).collect::<Vec<_>>().join(","), entry);
             }
-            _ => entry.unknown()?,
+            _ => entry.not_honored(Block::Cluster, report)?,
         }
         Ok(())
     });
     Ok(())
 }
 
-fn read_login(key: &str, entry: &Entry, to: &mut Settings) -> Checked {
+fn read_login(key: &str, entry: &Entry, to: &mut Settings, report: &mut Report) -> Checked {
     match key {
         "user" | "username" => to.set("cluster-user", entry.text()?, entry),
         "pass" | "password" if is_bcrypt(entry.text()?) => {
@@ -80,7 +81,10 @@ fn read_login(key: &str, entry: &Entry, to: &mut Settings) -> Checked {
         "pass" | "password" if entry.text()?.is_empty() => return Err("is empty"),
         "pass" | "password" => to.set("cluster-password", entry.text()?, entry),
         "timeout" => to.set("cluster-auth-timeout", entry.milliseconds()?, entry),
-        _ => entry.unknown()?,
+        "default_permission" | "default_permissions" | "permissions" => {
+            return Err("permissions of routes are not supported");
+        }
+        _ => entry.not_honored(Block::Complete, report)?,
     }
     Ok(())
 }

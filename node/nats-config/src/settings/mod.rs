@@ -2,10 +2,12 @@
 
 mod auth;
 mod cluster;
+mod others;
 mod permissions;
 mod server;
 mod tls;
 mod values;
+mod websocket;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -50,6 +52,11 @@ impl Settings {
     /// The value of a number or a switch.
     pub fn parsed<T: std::str::FromStr>(&self, name: &str) -> Option<T> {
         self.text(name)?.parse().ok()
+    }
+
+    /// The entries of a block of texts, such as `server_metadata`.
+    pub fn pairs(&self, name: &str) -> BTreeMap<String, String> {
+        self.text(name).and_then(|text| toml::from_str(text).ok()).unwrap_or_default()
     }
 
     /// Whether a switch is given, and on.
@@ -102,6 +109,12 @@ impl Settings {
         self.set(name, if number == 0 { String::new() } else { number.to_string() }, entry);
     }
 
+    fn set_pairs(&mut self, name: &'static str, block: &Entry) -> values::Checked {
+        let pairs = block.map()?.iter().map(|entry| Ok((entry.key.clone(), entry.text()?.into())));
+        self.set(name, pairs.collect::<values::Checked<toml::Table>>()?, block);
+        Ok(())
+    }
+
     fn set_listen(&mut self, host_name: &'static str, port_name: &'static str, entry: &Entry) -> values::Checked {
         let (host, port) = entry.listen()?;
         if !host.is_empty() {
@@ -145,19 +158,25 @@ pub(crate) fn translate(layers: &[&[Entry]], report: &mut Report) -> Settings {
                 "authorization" => auth.read_authorization(entry, &mut settings, report)?,
                 "accounts" => auth.read_accounts(entry, report)?,
                 "no_auth_user" => auth.no_auth_user = Some((entry.text()?, entry)),
-                "system_account" | "system" => auth.system_account = Some((entry.text()?, entry)),
+                "system_account" | "system" => {
+                    auth.system_account = Some((entry.text()?, entry));
+                    settings.set("system-account", entry.text()?, entry);
+                }
                 "cluster" => cluster::read(entry, &mut settings, &mut routes, report)?,
                 "tls" => tls::read(entry, &mut settings, report)?,
                 "jetstream" => server::read_jetstream(entry, &mut settings, report)?,
-                _ => server::read(key, entry, &mut settings)?,
+                "websocket" | "ws" => websocket::read(entry, &mut settings, report)?,
+                _ => server::read(key, entry, &mut settings, report)?,
             }
             Ok(())
         });
         settings.finish_layer(report);
     }
-    server::finish(&settings, report);
+    server::finish(&mut settings, report);
     tls::finish(&mut settings, report);
     cluster::finish(&mut settings, &routes, report);
-    settings.auth_file = auth.finish(settings.get("map-certificates").filter(|it| it.text == "true"), report);
+    websocket::finish(&mut settings, auth.has_users(), report);
+    let map_certificates = settings.get("map-certificates").filter(|it| it.text == "true");
+    settings.auth_file = auth.finish(map_certificates, settings.get("websocket-no-auth-user"), report);
     settings
 }

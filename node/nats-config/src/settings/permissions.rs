@@ -3,6 +3,7 @@
 use headwater_protocol::subject::likely_mistake;
 use toml::{Table, Value};
 
+use super::others::Block;
 use super::values::{Checked, each};
 use crate::Report;
 use crate::syntax::Entry;
@@ -16,7 +17,7 @@ pub(super) fn read(block: &Entry, report: &mut Report) -> Checked<Table> {
         "pub" | "publish" | "import" => put(&mut table, "publish", lists(entry, report)?),
         "sub" | "subscribe" | "export" => put(&mut table, "subscribe", lists(entry, report)?),
         "publish_allow_responses" | "allow_responses" => put(&mut table, "allow_responses", responses(entry, report)?),
-        _ => entry.unknown(),
+        _ => entry.not_honored(Block::Complete, report),
     });
     Ok(table)
 }
@@ -39,7 +40,7 @@ fn lists(block: &Entry, report: &mut Report) -> Checked<Table> {
             }
             put(&mut table, key, entry.texts()?)
         }
-        _ => entry.unknown(),
+        _ => entry.not_honored(Block::Complete, report),
     };
     match block.map() {
         Ok(entries) => each(entries, report, list),
@@ -51,13 +52,13 @@ fn lists(block: &Entry, report: &mut Report) -> Checked<Table> {
 fn responses(block: &Entry, report: &mut Report) -> Checked<Value> {
     let Ok(entries) = block.map() else { return block.switch().map(Value::from) };
     let mut table = Table::new();
-    each(entries, report, |key, entry, _| match key {
+    each(entries, report, |key, entry, report| match key {
         "max" | "max_msgs" | "max_messages" | "max_responses" => match entry.integer()? {
             0 => Ok(()),
             max => put(&mut table, "max", max.max(-1)),
         },
         "expires" | "expiration" | "ttl" => put(&mut table, "expires", entry.text()?),
-        _ => entry.unknown(),
+        _ => entry.not_honored(Block::Complete, report),
     });
     Ok(table.into())
 }

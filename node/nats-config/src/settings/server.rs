@@ -1,15 +1,20 @@
 //! Top-level keys, and the `jetstream` block.
 
-use super::Settings;
+use super::others::Block;
 use super::values::{Checked, each};
+use super::{Given, Settings};
 use crate::Report;
-use crate::syntax::Entry;
+use crate::syntax::{Entry, Value};
 
-pub(super) fn read(key: &str, entry: &Entry, to: &mut Settings) -> Checked {
+/// nats-server's defaults, for a configuration that sets only one of the two.
+const LAME_DUCK_MS: [(&str, u64); 2] = [("lame-duck-grace-period", 10_000), ("lame-duck-duration", 120_000)];
+
+pub(super) fn read(key: &str, entry: &Entry, to: &mut Settings, report: &mut Report) -> Checked {
     let count = || match entry.integer()? {
         count @ 0..=0x7fff_ffff => Ok(count),
         _ => Err("use a number from 1 to 2147483647, or 0 for the default"),
     };
+    let size = || entry.integer().ok().filter(|size| *size >= 0).ok_or("use a number, or 0 for the default");
     match key {
         "listen" => to.set_listen("host", "port", entry)?,
         "host" | "net" => to.set("host", entry.host()?, entry),
@@ -18,6 +23,15 @@ pub(super) fn read(key: &str, entry: &Entry, to: &mut Settings) -> Checked {
         "https" => to.set_listen("http-host", "https-port", entry)?,
         "http_port" | "monitor_port" => to.set_number("http-port", entry.port()?, entry),
         "https_port" => to.set_number("https-port", entry.port()?, entry),
+        "http_base_path" => {
+            let path = entry.text()?.trim_matches('/');
+            let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-._~".contains(c);
+            if !path.chars().all(is_plain) {
+                return Err("use a path of letters, digits and -._~, like /nats");
+            }
+            to.set("http-base-path", if path.is_empty() { String::new() } else { format!("/{path}") }, entry);
+        }
+        "server_metadata" => to.set_pairs("server-metadata", entry)?,
         "server_name" => to.set("name", entry.text()?, entry),
         "server_tags" => to.set("tags", entry.texts()?.join(",").to_lowercase(), entry),
         "client_advertise" => to.set("client-advertise", entry.host()?, entry),
@@ -26,28 +40,35 @@ pub(super) fn read(key: &str, entry: &Entry, to: &mut Settings) -> Checked {
         "max_connections" | "max_conn" => to.set_number("max-connections", count()?, entry),
         "max_subscriptions" | "max_subs" => to.set_number("max-subscriptions", count()?, entry),
         "max_control_line" => to.set_number("max-control-line", count()?, entry),
-        "max_pending" => to.set_number("max-pending", count()?, entry),
+        "max_pending" => to.set_number("max-pending", size()?, entry),
         "ping_max" => to.set_number("ping-max", count()?, entry),
+        "ping_interval" | "write_deadline" if entry.is_zero() => {}
         "ping_interval" => to.set("ping-interval", entry.milliseconds()?, entry),
         "write_deadline" => to.set("write-deadline", entry.milliseconds()?, entry),
         "pidfile" | "pid_file" => to.set("pid-file", entry.text()?, entry),
         "ports_file_dir" => to.set("ports-file-dir", entry.text()?, entry),
         "logfile" | "log_file" => to.set("log-file", entry.text()?, entry),
+        "logfile_size_limit" | "log_size_limit" => to.set_number("log-size-limit", size()?, entry),
+        "logfile_max_num" | "log_max_num" => to.set_number("log-max-num", size()?, entry),
+        "lame_duck_duration" => to.set("lame-duck-duration", entry.milliseconds()?, entry),
+        "lame_duck_grace_period" if entry.is_zero() => {}
+        "lame_duck_grace_period" => to.set("lame-duck-grace-period", entry.milliseconds()?, entry),
+        "allow_non_tls" => to.set("allow-non-tls", entry.switch()?, entry),
         "logtime" => to.set("log-time", entry.switch()?, entry),
         "debug" => to.set("debug", entry.switch()?, entry),
         "trace" => to.set("trace", entry.switch()?, entry),
         "trace_verbose" if entry.switch()? => to.set("trace", true, entry),
         // These values describe what a node does anyway.
         "logtime_utc" if entry.switch()? => {}
-        "trace_verbose" | "syslog" | "no_header_support" | "allow_non_tls" if !entry.switch()? => {}
-        _ => entry.unknown()?,
+        "trace_verbose" | "syslog" | "no_header_support" if !entry.switch()? => {}
+        _ => entry.not_honored(Block::Top, report)?,
     }
     Ok(())
 }
 
 pub(super) fn read_jetstream(block: &Entry, to: &mut Settings, report: &mut Report) -> Checked {
     to.set("jetstream", block.map().is_ok() || block.is_enabled()?, block);
-    each(block.map().unwrap_or_default(), report, |key, entry, _| {
+    each(block.map().unwrap_or_default(), report, |key, entry, report| {
         let limit = || entry.store_size().map(|bytes| if bytes < 0 { String::new() } else { bytes.to_string() });
         match key {
             "enable" | "enabled" => to.set("jetstream", entry.switch()?, entry),
@@ -61,14 +82,56 @@ pub(super) fn read_jetstream(block: &Entry, to: &mut Settings, report: &mut Repo
                 Ok(ms @ 10..=300_000) => to.set("sync-interval", ms, entry),
                 _ => return Err("use always, or a time from 10ms to 5m, in quotes, like \"2m\""),
             },
-            _ => entry.unknown()?,
+            "domain" if entry.text()?.contains(|c: char| c.is_whitespace() || c.is_control() || ".*>".contains(c)) => {
+                return Err("use a name without spaces, dots or wildcards");
+            }
+            "domain" => to.set("domain", entry.text()?, entry),
+            "unique_tag" => to.set("unique-tag", entry.text()?.trim().to_lowercase(), entry),
+            "limits" => {
+                each(entry.map()?, report, |_, entry, report| entry.not_honored(Block::JetStreamLimits, report))
+            }
+            "strict" if matches!(entry.value, Value::Bool(true)) => {}
+            _ => entry.not_honored(Block::JetStream, report)?,
         }
         Ok(())
     });
     Ok(())
 }
 
-pub(super) fn finish(settings: &Settings, report: &mut Report) {
+/// The tag that starts with `unique_tag` becomes the node's zone.
+fn finish_zone(settings: &mut Settings, report: &mut Report) {
+    let Some(prefix) = settings.get("unique-tag") else { return };
+    match settings.text("tags").unwrap_or_default().split(',').find(|tag| tag.starts_with(&prefix.text)) {
+        Some(tag) => {
+            report.warn(&prefix.origin, "replicas spread over this tag's values, and share one if there are too few");
+            let zone = Given { text: tag.to_owned(), origin: prefix.origin.clone() };
+            settings.values.insert("topology-zone", zone);
+        }
+        None => report.warn(&prefix.origin, "none of server_tags starts with it, so this node is in no zone"),
+    }
+}
+
+fn finish_lame_duck(settings: &mut Settings, report: &mut Report) {
+    let Some(origin) = LAME_DUCK_MS.iter().find_map(|(name, _)| Some(settings.get(name)?.origin.clone())) else {
+        return;
+    };
+    for (name, ms) in LAME_DUCK_MS {
+        settings.values.entry(name).or_insert_with(|| Given { text: ms.to_string(), origin: origin.clone() });
+    }
+    if settings.parsed::<u64>("lame-duck-grace-period") >= settings.parsed("lame-duck-duration") {
+        report.error(&origin, "lame_duck_grace_period (default: 10s) must be less than lame_duck_duration (2m)");
+    }
+}
+
+pub(super) fn finish(settings: &mut Settings, report: &mut Report) {
+    finish_zone(settings, report);
+    finish_lame_duck(settings, report);
+    if let Some(limit) = settings.get("log-size-limit").filter(|_| settings.get("log-file").is_none()) {
+        report.warn(&limit.origin, "has no effect without log_file");
+    }
+    if let Some(allow) = settings.get("allow-non-tls").filter(|it| it.text == "true" && settings.is_on("tls")) {
+        report.error(&allow.origin, "not supported; with a tls block, every client needs TLS");
+    }
     if let Some(off) = settings.get("jetstream").filter(|given| given.text == "false") {
         report.error(&off.origin, "JetStream cannot be turned off, except for an account");
     }

@@ -1,12 +1,13 @@
 //! The `tls` blocks for clients and for routes.
 
 use super::Settings;
+use super::others::Block;
 use super::values::{Checked, each};
 use crate::Report;
 use crate::syntax::Entry;
 
 pub(super) fn read(block: &Entry, to: &mut Settings, report: &mut Report) -> Checked {
-    each(block.map()?, report, |key, entry, _| {
+    each(block.map()?, report, |key, entry, report| {
         match key {
             "cert_file" => to.set("tls-cert-file", entry.text()?, entry),
             "key_file" => to.set("tls-key-file", entry.text()?, entry),
@@ -24,9 +25,7 @@ pub(super) fn read(block: &Entry, to: &mut Settings, report: &mut Report) -> Che
                 };
                 to.set("tls-handshake-first", mode, entry);
             }
-            "min_version" if entry.text()? == "1.2" => {}
-            "insecure" if !entry.switch()? => {}
-            _ => entry.unknown()?,
+            _ => other(key, entry, report)?,
         }
         Ok(())
     });
@@ -34,16 +33,35 @@ pub(super) fn read(block: &Entry, to: &mut Settings, report: &mut Report) -> Che
     Ok(())
 }
 
+/// The keys that mean the same on both ports for clients.
+pub(super) fn other(key: &str, entry: &Entry, report: &mut Report) -> Checked {
+    match key {
+        "min_version" if entry.text()? == "1.2" => Ok(()),
+        "min_version" => Err("not supported; clients may use TLS 1.2 or 1.3"),
+        "insecure" if !entry.switch()? => Ok(()),
+        _ => entry.not_honored(Block::Tls, report),
+    }
+}
+
 pub(super) fn read_for_routes(block: &Entry, to: &mut Settings, report: &mut Report) -> Checked {
-    each(block.map()?, report, |key, entry, _| {
+    each(block.map()?, report, |key, entry, report| {
         match key {
             "cert_file" => to.set("cluster-tls-cert-file", entry.text()?, entry),
             "key_file" => to.set("cluster-tls-key-file", entry.text()?, entry),
             "ca_file" => to.set("cluster-tls-ca-file", entry.text()?, entry),
             "timeout" => to.set("cluster-tls-timeout", entry.milliseconds()?, entry),
-            "verify" if entry.switch()? => {}
-            "insecure" if !entry.switch()? => {}
-            _ => entry.unknown()?,
+            // Nodes always verify each other, as in nats-server, and always use TLS 1.3.
+            "verify" => _ = entry.switch()?,
+            "min_version" if ["1.2", "1.3"].contains(&entry.text()?) => {}
+            "insecure" if entry.switch()? => {
+                return Err("not supported; nodes always verify each other's certificates");
+            }
+            "verify_and_map" if entry.switch()? => return Err("not supported for routes; use verify"),
+            "insecure" | "verify_and_map" => {}
+            "handshake_first" | "first" | "immediate" => {
+                report.warn(&entry.origin, "ignored: nodes have a handshake of their own");
+            }
+            _ => other(key, entry, report)?,
         }
         Ok(())
     });
@@ -51,19 +69,24 @@ pub(super) fn read_for_routes(block: &Entry, to: &mut Settings, report: &mut Rep
     Ok(())
 }
 
-pub(super) fn finish(settings: &mut Settings, report: &mut Report) {
-    settings.require("tls", &["tls-cert-file", "tls-key-file"], "needs cert_file and key_file", report);
-    let files = ["cluster-tls-cert-file", "cluster-tls-key-file", "cluster-tls-ca-file"];
-    settings.require("cluster-tls", &files, "needs cert_file, key_file and ca_file", report);
-    match ["verify", "map-certificates"].into_iter().find(|name| settings.is_on(name)) {
-        Some(name) => settings.require(name, &["tls-ca-file"], "needs ca_file; the system's CAs are not used", report),
+/// Keeps the `ca_file` only if one of the `switches` is on.
+pub(super) fn finish_verify(settings: &mut Settings, switches: [&str; 2], ca_file: &str, report: &mut Report) {
+    match switches.into_iter().find(|name| settings.is_on(name)) {
+        Some(name) => settings.require(name, &[ca_file], "needs ca_file; the system's CAs are not used", report),
         // A node with a CA bundle requires client certificates, and nats-server does so only with `verify`.
         None => {
-            if let Some(unused) = settings.values.remove("tls-ca-file") {
+            if let Some(unused) = settings.values.remove(ca_file) {
                 report.warn(&unused.origin, "has no effect without verify: clients need no certificate");
             }
         }
     }
+}
+
+pub(super) fn finish(settings: &mut Settings, report: &mut Report) {
+    settings.require("tls", &["tls-cert-file", "tls-key-file"], "needs cert_file and key_file", report);
+    let files = ["cluster-tls-cert-file", "cluster-tls-key-file", "cluster-tls-ca-file"];
+    settings.require("cluster-tls", &files, "needs cert_file, key_file and ca_file", report);
+    finish_verify(settings, ["verify", "map-certificates"], "tls-ca-file", report);
     settings.require("https-port", &["tls"], "needs a tls block", report);
     let Some(https) = settings.get("https-port") else { return };
     if settings.get("http-port").is_some() {

@@ -1,6 +1,7 @@
 //! The tokens of the format: blanks, comments, keys, strings and numbers.
 
 use super::Value;
+use crate::NOT_UTF8;
 
 /// A result whose error says what was expected. The error never quotes the text.
 pub(super) type Syntax<T> = Result<T, &'static str>;
@@ -78,6 +79,21 @@ impl<'a> Cursor<'a> {
 
     /// A key or an included path: quoted without escapes, or up to white space or one of `ends`.
     pub(super) fn word(&mut self, ends: &str) -> Syntax<&'a str> {
+        self.only_utf8(|cursor| cursor.any_word(ends))
+    }
+
+    pub(super) fn scalar(&mut self) -> Syntax<Scalar> {
+        self.only_utf8(Self::any_scalar)
+    }
+
+    fn only_utf8<T>(&mut self, read: impl FnOnce(&mut Self) -> Syntax<T>) -> Syntax<T> {
+        let before = self.rest;
+        let value = read(self)?;
+        let taken = &before[..before.len() - self.rest.len()];
+        if taken.contains(NOT_UTF8) { Err("this line is not UTF-8; save the file as UTF-8") } else { Ok(value) }
+    }
+
+    fn any_word(&mut self, ends: &str) -> Syntax<&'a str> {
         if !self.is_at_quote() {
             let word = self.take_until(|c| c.is_whitespace() || ends.contains(c));
             return if word.is_empty() { Err("expected a name") } else { Ok(word) };
@@ -88,7 +104,7 @@ impl<'a> Cursor<'a> {
         Ok(word)
     }
 
-    pub(super) fn scalar(&mut self) -> Syntax<Scalar> {
+    fn any_scalar(&mut self) -> Syntax<Scalar> {
         let text = if self.rest.starts_with('\'') {
             self.word("")?.to_owned()
         } else if self.eat("\"") {
