@@ -21,6 +21,7 @@ pub(crate) mod nodes;
 mod planner;
 pub(crate) mod recover;
 pub(crate) mod recovery;
+mod signal;
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -38,6 +39,8 @@ pub(crate) fn node(args: NodeArgs) -> ExitCode {
     headwater_server::boot::process_start();
     let config = match config::load(args) {
         Ok(config) => config,
+        // A supervisor starts the node again after a 1, and not after a mistake in the settings.
+        Err(problems) if config::are_transient(&problems) => return reject(&problems, 1),
         Err(problems) => return reject(&problems, USAGE),
     };
     telemetry("info");
