@@ -4,10 +4,10 @@ use serde::Serialize;
 
 /// The version reported to clients. SDKs gate features on it; it names the nats-server generation whose protocol and
 /// API level Headwater implements, not Headwater's own version.
-pub const REPORTED_VERSION: &str = "2.14.5";
+pub const REPORTED_VERSION: &str = "2.15.0";
 
-/// The supported JetStream API level, that of nats-server 2.14.
-pub const API_LEVEL: u32 = 4;
+/// The supported JetStream API level, that of nats-server 2.15.
+pub const API_LEVEL: u32 = 5;
 
 /// INFO. Empty optional fields are left out, as nats-server does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -132,8 +132,8 @@ mod tests {
         assert_eq!(
             String::from_utf8(line).unwrap(),
             concat!(
-                r#"INFO {"server_id":"N1","server_name":"n1","version":"2.14.5","proto":1,"go":"rust","host":"::","#,
-                r#""port":4222,"headers":true,"max_payload":1048576,"jetstream":true,"client_id":5,"api_lvl":4}"#,
+                r#"INFO {"server_id":"N1","server_name":"n1","version":"2.15.0","proto":1,"go":"rust","host":"::","#,
+                r#""port":4222,"headers":true,"max_payload":1048576,"jetstream":true,"client_id":5,"api_lvl":5}"#,
                 "\r\n"
             )
         );

@@ -13,8 +13,7 @@ pub struct Unsupported<C> {
 }
 
 /// Fields of streams.
-pub const STREAM: &[Unsupported<StreamConfig>] =
-    &[Unsupported { field: "allow_msg_counter with sources", uses: |c| c.allow_msg_counter && !c.sources.is_empty() }];
+pub const STREAM: &[Unsupported<StreamConfig>] = &[];
 
 /// Fields of consumers.
 pub const CONSUMER: &[Unsupported<ConsumerConfig>] = &[
@@ -53,16 +52,6 @@ mod tests {
 
     #[test]
     fn refusals_name_the_field() {
-        let error = check_stream(&StreamConfig {
-            allow_msg_counter: true,
-            sources: vec![Default::default()],
-            ..Default::default()
-        })
-        .unwrap_err();
-        assert_eq!(
-            (error.err_code, error.description.as_ref()),
-            (10052, "allow_msg_counter with sources is not supported by this server")
-        );
         let error = check_consumer(&ConsumerConfig { sourcing: true, ..Default::default() }).unwrap_err();
         assert_eq!((error.err_code, error.description.as_ref()), (10012, "sourcing is not supported by this server"));
     }

@@ -1,5 +1,6 @@
 //! Builds a node from its components, and starts and stops them in order.
 
+mod lame_duck;
 mod listeners;
 mod nats_process;
 mod os;
@@ -61,7 +62,7 @@ async fn run(config: NodeConfig) -> anyhow::Result<ExitCode> {
     process::make_files_private(&config.store_dir);
     headwater_raft::timing::set_max_round_trip(config.max_round_trip_ms);
     let machine: Arc<dyn Machine> = Arc::new(os::Os);
-    let shutdown = Shutdown::new(&machine, stop_signal()?);
+    let shutdown = Shutdown::new(&machine, CancellationToken::new());
     nats_process::handle_signals(&config, &shutdown)?;
     let pressure = start_memory_monitor(&config)?;
     run_node(&machine, config, shutdown, pressure).await
@@ -76,6 +77,7 @@ async fn run_node(
     let (listeners, store, origin) = tokio::select! {
         opened = open_or_repair(machine, &config) => opened?,
         () = shutdown.requested.cancelled() => return Ok(ExitCode::SUCCESS),
+        () = shutdown.lame_duck.cancelled() => return Ok(ExitCode::SUCCESS),
     };
     listeners.record_ports(&mut config).context("cannot read the bound ports")?;
     let _until_the_end = nats_process::ProcessFiles::write(&config)?;
@@ -110,6 +112,9 @@ async fn run_node(
     }
     let http = spawn(node.http);
     let clients = spawn(node.clients);
+    if let Some(times) = config.nats.lame_duck {
+        spawn(lame_duck::run(times, Arc::clone(&node.stopper), shutdown.clone()));
+    }
     match node.joiner.start(&shutdown.requested).await {
         Ok(()) => {
             for task in node.member_tasks {
@@ -188,7 +193,7 @@ fn follow_files(config: &NodeConfig) {
     if let Some(remotes) = config.remotes.clone() {
         spawn(remotes.follow());
     }
-    for tls in config.tls.iter().chain(&config.admin_port.tls) {
+    for tls in config.tls.iter().chain(&config.websocket_tls).chain(&config.admin_port.tls) {
         spawn(tls.clone().follow_with(revocations::authorities));
     }
     if let Some(tls) = &config.peer_tls {

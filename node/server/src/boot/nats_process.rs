@@ -11,38 +11,49 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::admin::monitoring::health::{Probes, readyz};
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, WebSocketSettings};
 use crate::meta::Meta;
 use crate::runtime::{Shutdown, blocking, spawn};
 
 const READY_POLL: Duration = Duration::from_millis(10);
 
-/// SIGHUP reloads and SIGUSR2 stops. SIGUSR1 asks to reopen the log file, which happens every second anyway.
+/// SIGTERM and SIGINT stop the node, SIGUSR2 starts lame duck mode, and SIGHUP reloads. SIGUSR1 asks to reopen the log
+/// file, which happens every second anyway.
 ///
-/// `headwater node` catches only SIGHUP, which administrators send out of habit after they edit a file.
+/// `headwater node` has nothing to reload, but administrators send SIGHUP out of habit after they edit a file.
 pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow::Result<()> {
     let catch = |kind| signal(kind).context("cannot catch signals");
-    let mut reload = catch(SignalKind::hangup())?;
-    let Some(launch) = config.nats.launch.clone() else {
-        spawn(async move {
-            while reload.recv().await.is_some() {
-                tracing::info!("SIGHUP is ignored: credential files reload when they change; settings need a restart");
-            }
-        });
-        return Ok(());
-    };
-    let mut lame_duck = catch(SignalKind::user_defined2())?;
+    let (mut term, mut interrupt) = (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
+    let (mut reload, mut lame_duck) = (catch(SignalKind::hangup())?, catch(SignalKind::user_defined2())?);
     let _stays_caught = catch(SignalKind::user_defined1())?;
-    let (config, stop) = (Arc::new(config.clone()), shutdown.requested.clone());
+    let (has_lame_duck, shutdown) = (config.nats.lame_duck.is_some(), shutdown.clone());
+    spawn(async move {
+        loop {
+            // Kubernetes sends SIGTERM right after the hook that starts lame duck mode, so both may be pending.
+            tokio::select! {
+                biased;
+                _ = lame_duck.recv() => if has_lame_duck { shutdown.lame_duck.cancel() } else { break },
+                _ = interrupt.recv() => break,
+                _ = term.recv() => {
+                    if !shutdown.lame_duck.is_cancelled() {
+                        break;
+                    }
+                    tracing::info!("SIGTERM is ignored in lame duck mode; SIGINT stops the node at once");
+                }
+            }
+        }
+        shutdown.requested.cancel();
+    });
+    let config = Arc::new(config.clone());
     spawn(async move {
         while reload.recv().await.is_some() {
-            let (launch, config) = (Arc::clone(&launch), Arc::clone(&config));
+            let Some(launch) = config.nats.launch.clone() else {
+                tracing::info!("SIGHUP is ignored: credential files reload when they change; settings need a restart");
+                continue;
+            };
+            let config = Arc::clone(&config);
             blocking(move || launch.reload(&config)).await;
         }
-    });
-    spawn(async move {
-        lame_duck.recv().await;
-        stop.cancel();
     });
     Ok(())
 }
@@ -70,6 +81,9 @@ impl ProcessFiles {
             }
             if config.is_clustered() {
                 ports["cluster"] = json!([url("nats", config.cluster_listen)]);
+            }
+            if let Some(port) = &config.websocket {
+                ports["websocket"] = json!([url(websocket_scheme(port), port.listen)]);
             }
             let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
             let name = format!("{}_{pid}.ports", program.file_name().unwrap_or_default().display());
@@ -101,6 +115,10 @@ impl Drop for ProcessFiles {
     }
 }
 
+fn websocket_scheme(port: &WebSocketSettings) -> &'static str {
+    if port.tls.is_some() { "wss" } else { "ws" }
+}
+
 fn url(scheme: &str, mut address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -123,6 +141,9 @@ pub(super) async fn announce(config: Arc<NodeConfig>, meta: Arc<Meta>, probes: A
     }
     if config.is_clustered() {
         tracing::info!("Listening for route connections on {}", config.cluster_listen);
+    }
+    if let Some(port) = &config.websocket {
+        tracing::info!("Listening for websocket clients on {}://{}", websocket_scheme(port), port.listen);
     }
     tracing::info!("Listening for client connections on {}", config.listen);
     tracing::info!("Server is ready");

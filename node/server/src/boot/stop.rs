@@ -61,11 +61,7 @@ impl Stopper {
     /// Stops the node. The `clients` task ends when every client has received its remaining output or timed out.
     pub(super) async fn stop(&self, clients: JoinHandle<()>) {
         tracing::info!("stopping");
-        self.broker.lame_duck();
-        peer::broadcast(&self.transport, &Leaving);
-        tokio::time::sleep(LEAVING_DELAY).await;
-        // A group that was not transferred elects a new leader, as after a crash.
-        let _late = timeout(TRANSFER_TIMEOUT, self.transfer_leadership()).await;
+        self.hand_over().await;
         self.streams.on_each(self.streams.replicas().all(), Replica::close_intake).await;
         // A long purge must not use up the time in which the other streams are persisted.
         for replica in self.streams.replicas().all() {
@@ -96,6 +92,19 @@ impl Stopper {
         let _late = timeout(HISTORY_TIMEOUT, self.streams.replicas().save_history()).await;
         let _panic_was_reported = clients.await;
         tracing::info!(flushed, synced, "stopped");
+    }
+
+    pub(super) fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    /// Tells clients and peers that this node will leave, and transfers its leadership.
+    pub(super) async fn hand_over(&self) {
+        self.broker.lame_duck();
+        peer::broadcast(&self.transport, &Leaving);
+        tokio::time::sleep(LEAVING_DELAY).await;
+        // A group that was not transferred elects a new leader, as after a crash.
+        let _late = timeout(TRANSFER_TIMEOUT, self.transfer_leadership()).await;
     }
 
     async fn transfer_leadership(&self) {

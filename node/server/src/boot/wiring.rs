@@ -53,6 +53,7 @@ use crate::cluster::quarantine::Quarantine;
 use crate::cluster::register::Registration;
 use crate::cluster::regroup::ForcedRecovery;
 use crate::cluster::space_watch::SpaceWatch;
+use crate::cluster::websocket_urls::advertise_websocket_urls;
 use crate::config::NodeConfig;
 use crate::jetstream::account::AccountApi;
 use crate::jetstream::api::ApiRelay;
@@ -207,17 +208,8 @@ pub(super) fn assemble(
     let stream_api =
         StreamApi::new(&meta, &nodes, &streams, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &streams);
-    let account_api = AccountApi::new(
-        &transport,
-        &meta,
-        &nodes,
-        &accounts,
-        &formats,
-        &streams,
-        &api_stats,
-        &stream_infos,
-        *config.budget.limits(),
-    );
+    let account_api =
+        AccountApi::new(&transport, &meta, &nodes, &accounts, &formats, &streams, &api_stats, &stream_infos, &config);
     let backups = Arc::new(Backups {
         budget: Arc::clone(&config.budget),
         transport: transport.clone(),
@@ -298,7 +290,7 @@ pub(super) fn assemble(
     });
 
     let wal_release = WalRelease::new(&store, &space, &config.budget, &streams_net, &meta, &streams);
-    let member_tasks: Vec<BoxFuture<'static, ()>> = vec![
+    let mut member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
             CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &streams, &quarantine)
                 .run(shutdown.clone()),
@@ -326,6 +318,16 @@ pub(super) fn assemble(
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
         Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
     ];
+    if config.websocket.is_some() && !config.nats.no_advertise {
+        let (config, meta) = (Arc::clone(&config), Arc::clone(&meta));
+        member_tasks.push(Box::pin(advertise_websocket_urls(
+            config,
+            transport.clone(),
+            broker.clone(),
+            meta,
+            shutdown.clone(),
+        )));
+    }
     spawn(announce(Arc::clone(&config), Arc::clone(&meta), Arc::clone(&probes)));
     let probing = receiver.liveness().clone().probe_peers(transport.clone(), store.identity().boot_epoch());
     let assembled = Assembled {
@@ -333,7 +335,7 @@ pub(super) fn assemble(
         links,
         http: Box::pin(admin::http::server::serve(listeners.http, Arc::clone(&config), admin_routes.clone())),
         clients: Box::pin(serve_clients(
-            listeners.clients,
+            (listeners.clients, listeners.websocket),
             broker.clone(),
             Arc::clone(&catch_up),
             probes,

@@ -79,6 +79,7 @@ impl Discovery {
             cluster_name: self.config.nats.cluster_name.clone(),
             routes,
             peers: self.transport.peers().into_iter().map(|peer| (peer.node_name, peer.cluster_addr)).collect(),
+            websocket: self.config.websocket.as_ref().and_then(|port| port.advertise.clone()),
         }
     }
 
@@ -117,6 +118,7 @@ impl Discovery {
                         cluster_name: None,
                         routes: None,
                         peers: BTreeMap::new(),
+                        websocket: None,
                     }
                 }
                 reply => reply.ok()?,

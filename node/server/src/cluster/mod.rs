@@ -17,3 +17,4 @@ pub(crate) mod quarantine;
 pub(crate) mod register;
 pub(crate) mod regroup;
 pub(crate) mod space_watch;
+pub(crate) mod websocket_urls;

@@ -42,6 +42,41 @@ pub struct NodeArgs {
     #[arg(long, env = "HEADWATER_TLS_HANDSHAKE_FIRST", value_name = "MODE", num_args = 0..=1)]
     #[arg(default_missing_value = "true", help_heading = "Clients")]
     pub(crate) tls_handshake_first: Option<String>,
+    /// Listen address for WebSocket clients [default: none]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_LISTEN", value_name = "HOST:PORT", help_heading = "WebSocket")]
+    pub(crate) websocket_listen: Option<String>,
+    /// Address advertised to WebSocket clients, or `none` [default: the host of --client-advertise with the WebSocket
+    /// port, or the listen address]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_ADVERTISE", value_name = "HOST:PORT", help_heading = "WebSocket")]
+    pub(crate) websocket_advertise: Option<String>,
+    /// PEM certificate chain for the WebSocket port. Reloaded on change [default: the port uses the --tls-* files]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_TLS_CERT_FILE", value_name = "FILE", help_heading = "WebSocket")]
+    pub(crate) websocket_tls_cert_file: Option<String>,
+    /// PEM private key for --websocket-tls-cert-file. Reloaded on change
+    #[arg(long, env = "HEADWATER_WEBSOCKET_TLS_KEY_FILE", value_name = "FILE", help_heading = "WebSocket")]
+    pub(crate) websocket_tls_key_file: Option<String>,
+    /// PEM CA bundle; WebSocket clients must present a certificate signed by one of these CAs. Reloaded on change
+    #[arg(long, env = "HEADWATER_WEBSOCKET_TLS_CA_FILE", value_name = "FILE", help_heading = "WebSocket")]
+    pub(crate) websocket_tls_ca_file: Option<String>,
+    /// Whether the WebSocket port does without TLS and client certificates although the client port has them, for use
+    /// behind a proxy [default: false]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_NO_TLS", value_name = "BOOL", num_args = 0..=1)]
+    #[arg(default_missing_value = "true", help_heading = "WebSocket")]
+    pub(crate) websocket_no_tls: Option<String>,
+    /// Comma-separated origins of the web pages that may connect, like `https://app.example.com` [default: any]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_ALLOWED_ORIGINS", value_name = "LIST", help_heading = "WebSocket")]
+    pub(crate) websocket_allowed_origins: Option<String>,
+    /// Whether a web page must come from the host and port that it connects to [default: false]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_SAME_ORIGIN", value_name = "BOOL", num_args = 0..=1)]
+    #[arg(default_missing_value = "true", help_heading = "WebSocket")]
+    pub(crate) websocket_same_origin: Option<String>,
+    /// Whether WebSocket clients may ask for compression [default: false]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_COMPRESSION", value_name = "BOOL", num_args = 0..=1)]
+    #[arg(default_missing_value = "true", help_heading = "WebSocket")]
+    pub(crate) websocket_compression: Option<String>,
+    /// User of --auth-file that WebSocket clients without credentials become [default: the file's no_auth_user]
+    #[arg(long, env = "HEADWATER_WEBSOCKET_NO_AUTH_USER", value_name = "NAME", help_heading = "WebSocket")]
+    pub(crate) websocket_no_auth_user: Option<String>,
     /// Listen address for the monitoring and admin HTTP API [default: 127.0.0.1:8222]
     #[arg(long, env = "HEADWATER_HTTP", value_name = "HOST:PORT", help_heading = "Admin API")]
     pub(crate) http: Option<String>,
@@ -140,7 +175,7 @@ pub struct NodeArgs {
     #[arg(long, env = "HEADWATER_MEMORY_LIMIT", value_name = "SIZE", allow_negative_numbers = true)]
     #[arg(help_heading = "Limits")]
     pub(crate) memory_limit: Option<String>,
-    /// Maximum message payload in bytes, up to 32 MiB [default: 1048576]
+    /// Maximum message payload in bytes, up to 64 MiB [default: 1048576]
     // A negative number is parsed as a value, so that its error is reported together with the others.
     #[arg(long, env = "HEADWATER_MAX_PAYLOAD", value_name = "BYTES", allow_negative_numbers = true)]
     #[arg(help_heading = "Limits")]
@@ -185,7 +220,7 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 45] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 55] {
         let Self {
             config: _,
             name,
@@ -213,6 +248,16 @@ impl NodeArgs {
             tls_key_file,
             tls_ca_file,
             tls_handshake_first,
+            websocket_listen,
+            websocket_advertise,
+            websocket_tls_cert_file,
+            websocket_tls_key_file,
+            websocket_tls_ca_file,
+            websocket_no_tls,
+            websocket_allowed_origins,
+            websocket_same_origin,
+            websocket_compression,
+            websocket_no_auth_user,
             secrets_backup_file,
             max_payload,
             min_free_space,
@@ -260,6 +305,16 @@ impl NodeArgs {
             ("tls-key-file", tls_key_file),
             ("tls-ca-file", tls_ca_file),
             ("tls-handshake-first", tls_handshake_first),
+            ("websocket-listen", websocket_listen),
+            ("websocket-advertise", websocket_advertise),
+            ("websocket-tls-cert-file", websocket_tls_cert_file),
+            ("websocket-tls-key-file", websocket_tls_key_file),
+            ("websocket-tls-ca-file", websocket_tls_ca_file),
+            ("websocket-no-tls", websocket_no_tls),
+            ("websocket-allowed-origins", websocket_allowed_origins),
+            ("websocket-same-origin", websocket_same_origin),
+            ("websocket-compression", websocket_compression),
+            ("websocket-no-auth-user", websocket_no_auth_user),
             ("secrets-backup-file", secrets_backup_file),
             ("max-payload", max_payload),
             ("min-free-space", min_free_space),
@@ -285,10 +340,16 @@ impl NodeArgs {
 }
 
 /// Keys that may hold `true` or `false` without quotes.
-pub(super) const SWITCHES: [&str; 2] = ["admin-token-for-reads", "tls-handshake-first"];
+pub(super) const SWITCHES: [&str; 5] = [
+    "admin-token-for-reads",
+    "tls-handshake-first",
+    "websocket-no-tls",
+    "websocket-same-origin",
+    "websocket-compression",
+];
 
 /// Keys that may hold a list.
-pub(super) const LISTS: [&str; 2] = ["peers", "tags"];
+pub(super) const LISTS: [&str; 3] = ["peers", "tags", "websocket-allowed-origins"];
 
 /// Keys that hold a number.
 pub(super) const NUMBERS: [&str; 13] = [

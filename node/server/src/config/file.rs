@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use headwater_credentials::{credential_file, toml_errors};
+use headwater_nats_config::mark_invalid_utf8;
 
 use super::args::{LISTS, NUMBERS, SWITCHES};
 use super::validate::validate;
@@ -27,6 +28,9 @@ pub fn load(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         if args.config.is_none() {
             args.store_dir.get_or_insert_with(|| DEFAULT_STORE.to_owned());
         }
+    }
+    if args.websocket_no_auth_user.is_some() && args.auth_file.is_none() {
+        problems.push("--auth-file: missing; --websocket-no-auth-user needs it".to_owned());
     }
     match validate(args) {
         Ok(config) if problems.is_empty() => Ok(config),
@@ -120,13 +124,21 @@ pub(super) enum ReadError {
 }
 
 fn read_table(path: &Path) -> Result<toml::Table, ReadError> {
-    let text = read_text(&expand_home(path.to_owned()).map_err(ReadError::Home)?)?;
+    let text = credential_file::decode(&read_bytes(&expand_home(path.to_owned()).map_err(ReadError::Home)?)?)?;
     text.parse().map_err(|e| ReadError::Syntax { why: toml_errors::describe(&e, &text), advice: advice(&text) })
 }
 
-pub(super) fn read_text(path: &Path) -> Result<String, ReadError> {
-    let bytes = std::fs::File::open(path).and_then(credential_file::read_limited)?;
-    Ok(credential_file::decode(&bytes)?)
+fn read_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
+    std::fs::File::open(path).and_then(credential_file::read_limited)
+}
+
+/// Reads a file in nats-server's format, whose comments may be in any encoding that extends ASCII.
+pub(super) fn read_nats_text(path: &Path) -> Result<String, ReadError> {
+    let bytes = read_bytes(path)?;
+    Ok(credential_file::decode(&bytes).or_else(|error| match error {
+        credential_file::Error::NotUtf8(_) => credential_file::decode(mark_invalid_utf8(&bytes).as_bytes()),
+        other => Err(other),
+    })?)
 }
 
 /// Replaces a leading `~`. No shell does that in a file, in a variable or after `=`.

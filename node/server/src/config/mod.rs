@@ -17,6 +17,7 @@ mod store_limit;
 mod tests;
 mod validate;
 pub(crate) mod warnings;
+mod websocket;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -30,6 +31,8 @@ use headwater_core::memory::MemoryBudget;
 use headwater_host::watched_files::Watched;
 use headwater_transport::ClusterSecret;
 
+pub(crate) use headwater_broker::WebSocketSettings;
+
 pub(crate) use self::admin_tokens::AdminTokens;
 pub use self::args::NodeArgs;
 pub use self::file::{expand_home, load};
@@ -38,6 +41,7 @@ pub(crate) use self::peer_tls::PeerTlsSettings;
 pub(crate) use self::routes::Routes;
 use self::spread::SpreadSettings;
 pub(crate) use self::store_limit::StoreLimit;
+pub use self::validate::are_transient;
 
 /// One seed: a name and where to dial it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +73,9 @@ pub struct NodeConfig {
     /// The certificate for client connections. Without it they use no TLS.
     pub(crate) tls: Option<Watched<ClientTls>>,
     pub(crate) handshake: Handshake,
+    pub(crate) websocket: Option<WebSocketSettings>,
+    /// The certificate of the WebSocket port, unless that shares `tls` or has none.
+    pub(crate) websocket_tls: Option<Watched<ClientTls>>,
     pub(crate) admin_port: HttpSettings,
     pub(crate) peer_tls: Option<PeerTlsSettings>,
     pub(crate) remotes: Option<Watched<headwater_remote::RemotesFile>>,

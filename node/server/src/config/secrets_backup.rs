@@ -36,6 +36,7 @@ pub(crate) async fn keep(config: NodeConfig) {
             config.admin_tokens.as_ref().map(Watched::contents),
             config.credentials.as_ref().map(Watched::contents),
             config.tls.as_ref().map(Watched::contents),
+            config.websocket_tls.as_ref().map(Watched::contents),
             config.admin_port.tls.as_ref().map(Watched::contents),
             config.peer_tls.as_ref().map(|tls| tls.files.contents()),
             config.remotes.as_ref().map(Watched::contents),

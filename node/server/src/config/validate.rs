@@ -15,16 +15,24 @@ use headwater_transport::ClusterSecret;
 
 use super::{
     AdminTokens, HttpSettings, NodeArgs, NodeConfig, Peer, PeerTlsSettings, SpreadSettings, memory, secrets_backup,
+    websocket,
 };
 
 const SCRUB_RATE: u64 = 8 << 20;
 
 const SCRUB_EVERY: Duration = Duration::from_secs(24 * 3600);
 
-/// Largest payload that can be configured: a frame holds at least one message, and the wire frame is at most 64 MiB.
-const MAX_PAYLOAD_LIMIT: u64 = 32 << 20;
+/// Largest payload that can be configured.
+const MAX_PAYLOAD_LIMIT: u64 = headwater_core::message_size::PAYLOAD_BYTES_MAX as u64;
 
 const THREADS_MAX: usize = 64;
+
+const LOOKUP_FAILED: &str = "the host name does not resolve";
+
+/// Whether the same settings may be valid later, because all that failed is a look-up of a host name.
+pub fn are_transient(problems: &[String]) -> bool {
+    problems.iter().all(|problem| problem.ends_with(LOOKUP_FAILED))
+}
 
 pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let given = args.clone();
@@ -53,20 +61,27 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         // A host name resolves to its first IPv4 address, which is the one that most clients try.
         let named = || text.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
         text.parse().ok().or_else(named).unwrap_or_else(|| {
-            problems.push(format!("{flag} {text:?}: not a local address with a port, like 127.0.0.1:4222"));
+            let is_name = |host: &str| {
+                host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+                    && host.contains(|c: char| c.is_ascii_alphabetic())
+            };
+            let why = match text.rsplit_once(':') {
+                Some((host, port)) if is_name(host) && port.parse::<u16>().is_ok() => LOOKUP_FAILED,
+                _ => "not a local address with a port, like 127.0.0.1:4222",
+            };
+            problems.push(format!("{flag} {text:?}: {why}"));
             SocketAddr::from(([127, 0, 0, 1], 0))
         })
     };
     let listen = socket("--listen", args.listen, "127.0.0.1:4222");
     let http = socket("--http", args.http, "127.0.0.1:8222");
     let cluster_listen = socket("--cluster-listen", args.cluster_listen, "127.0.0.1:6222");
-    for (a, fa, b, fb) in [
-        (listen, "--listen", http, "--http"),
-        (listen, "--listen", cluster_listen, "--cluster-listen"),
-        (http, "--http", cluster_listen, "--cluster-listen"),
-    ] {
-        if a == b && a.port() != 0 {
-            problems.push(format!("{fb} {b}: the same address as {fa}"));
+    let websocket_listen = args.websocket_listen.map(|text| socket("--websocket-listen", Some(text), ""));
+    let mut ports = vec![("--listen", listen), ("--http", http), ("--cluster-listen", cluster_listen)];
+    ports.extend(websocket_listen.map(|address| ("--websocket-listen", address)));
+    for (at, (flag, address)) in ports.iter().enumerate().filter(|(_, (_, address))| address.port() != 0) {
+        for (earlier, _) in ports[..at].iter().filter(|(_, other)| other == address) {
+            problems.push(format!("{flag} {address}: the same address as {earlier}"));
         }
     }
 
@@ -168,6 +183,8 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let cluster_secret = opened(cluster_secret, &mut problems);
     let credentials = opened(credentials, &mut problems);
     let tls = opened(tls, &mut problems);
+    let websocket_tls = websocket::tls_files(&given, &backup, &mut problems);
+    let websocket = websocket::parse(&given, websocket_listen, websocket_tls.as_ref().or(tls.as_ref()), &mut problems);
     let max_payload = args.max_payload.as_deref().map_or(Some(1 << 20), size::parse);
     let max_payload = max_payload.filter(|bytes| (1..=MAX_PAYLOAD_LIMIT).contains(bytes)).unwrap_or_else(|| {
         let given = args.max_payload.as_deref().unwrap_or_default();
@@ -245,11 +262,13 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             credentials,
             tls,
             handshake,
+            websocket,
+            websocket_tls,
             peer_tls,
             remotes,
             admin_port,
             secrets_backup,
-            max_payload: usize::try_from(max_payload).expect("at most 32 MiB"),
+            max_payload: usize::try_from(max_payload).expect("at most 64 MiB"),
             max_round_trip_ms,
             min_free_space,
             max_store_size: super::StoreLimit::new(max_store_size),
@@ -282,6 +301,6 @@ fn opened<T>(setting: Option<Result<T, impl ToString>>, problems: &mut Vec<Strin
     setting?.map_err(|problem| problems.push(problem.to_string())).ok()
 }
 
-fn host_port(text: &str) -> bool {
+pub(super) fn host_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0))
 }

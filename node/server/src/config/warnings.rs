@@ -10,6 +10,8 @@ use headwater_protocol::rfc3339::ApiTime;
 use super::{NodeArgs, NodeConfig};
 use crate::runtime::{blocking, spawn};
 
+/// The memory limit should hold this many of the largest message.
+const PAYLOADS_IN_MEMORY: u64 = 16;
 const EXPIRY_POLL: Duration = Duration::from_secs(60);
 /// An expired certificate is logged again after this many polls.
 const REPEAT_POLLS: u64 = 60;
@@ -20,6 +22,14 @@ pub(crate) async fn log(config: NodeConfig) {
         if let Some(meant) = meant_variable(&name) {
             tracing::warn!("the variable {} is ignored: did you mean {meant}?", name.escape_debug());
         }
+    }
+    if let Some(user) = config.websocket.as_ref().and_then(|port| port.no_auth_user.as_deref())
+        && !config.credentials.as_ref().is_some_and(|file| file.now().has_user(user))
+    {
+        tracing::warn!(user, "--websocket-no-auth-user names no user, so clients without credentials are refused");
+    }
+    if config.budget.limit() / PAYLOADS_IN_MEMORY < config.max_payload as u64 {
+        tracing::warn!("the memory limit is below 16 times max_payload: receivers of large messages may be closed");
     }
     let mut logged = Vec::new();
     for count in 0_u64.. {
@@ -76,6 +86,7 @@ fn of_file<T: Send + Sync + 'static>(file: Option<&Watched<T>>, find: fn(&str) -
 pub(crate) fn expiries(config: &NodeConfig) -> Vec<(String, u64)> {
     let loaded = [
         config.tls.as_ref().map(Watched::contents),
+        config.websocket_tls.as_ref().map(Watched::contents),
         config.admin_port.tls.as_ref().map(Watched::contents),
         config.peer_tls.as_ref().map(|tls| tls.files.contents()),
     ];

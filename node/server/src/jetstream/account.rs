@@ -20,6 +20,7 @@ use super::api::{Answer, ok};
 use super::client_api::ApiStats;
 use super::stream_info::StreamInfos;
 use super::streams::stepdown_error;
+use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
@@ -43,6 +44,7 @@ pub(crate) struct AccountApi {
     api_stats: Arc<ApiStats>,
     stream_infos: Arc<StreamInfos>,
     limits: Limits,
+    domain: String,
 }
 
 impl StreamUsage {
@@ -64,7 +66,7 @@ impl AccountApi {
         streams: &Arc<LocalStreams>,
         api_stats: &Arc<ApiStats>,
         stream_infos: &Arc<StreamInfos>,
-        limits: Limits,
+        config: &NodeConfig,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
@@ -75,7 +77,8 @@ impl AccountApi {
             streams: Arc::clone(streams),
             api_stats: Arc::clone(api_stats),
             stream_infos: Arc::clone(stream_infos),
-            limits,
+            limits: *config.budget.limits(),
+            domain: config.nats.domain.clone().unwrap_or_default(),
         })
     }
 
@@ -120,7 +123,7 @@ impl AccountApi {
             max_memory: or(own.max_memory, -1),
             ..AccountLimits::default()
         };
-        let mut info = AccountInfo { streams, limits, ..AccountInfo::default() };
+        let mut info = AccountInfo { streams, limits, domain: self.domain.clone(), ..AccountInfo::default() };
         self.meta.read(|catalog| {
             // Clients send this request when they connect, so one unreadable configuration must not fail it.
             for config in catalog.streams_of(account.as_str()).filter_map(|entry| catalog.config(entry.id)?.ok()) {

@@ -412,6 +412,11 @@ impl StreamCatalog {
             // An older node would ignore the limit, and drop it at the next update.
             self.formats.require(FormatLevel::FOUR, replay_limit::KEY).await.map_err(error::stream_invalid_config)?;
         }
+        if config.allow_msg_counter && !config.sources.is_empty() {
+            // An older leader would store each origin's total in place of the sum.
+            let feature = "allow_msg_counter with sources";
+            self.formats.require(FormatLevel::FOUR, feature).await.map_err(error::stream_invalid_config)?;
+        }
         let Some(field) = config.level_3_field() else { return Ok(()) };
         self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::stream_invalid_config)
     }

@@ -42,6 +42,7 @@ pub(crate) struct Nodes {
     /// Peers that are about to stop.
     leaving: Mutex<BTreeSet<NodeId>>,
     stop_requested: CancellationToken,
+    lame_duck: CancellationToken,
 }
 
 impl Nodes {
@@ -68,6 +69,7 @@ impl Nodes {
             rejoined: RwLock::default(),
             leaving: Mutex::default(),
             stop_requested: shutdown.requested.clone(),
+            lame_duck: shutdown.lame_duck.clone(),
         })
     }
 
@@ -166,7 +168,11 @@ impl Nodes {
 
     /// Whether a node, which may be this one, is about to stop.
     pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
-        if node == self.own_id { self.is_stopping() } else { self.leaving.lock().contains(&node) }
+        if node == self.own_id {
+            self.is_stopping() || self.lame_duck.is_cancelled()
+        } else {
+            self.leaving.lock().contains(&node)
+        }
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

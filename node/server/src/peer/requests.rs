@@ -43,7 +43,7 @@ impl Request for Invitation {
     type Reply = ();
 }
 
-/// A node with routes asks a peer which nodes it knows.
+/// Asks a peer which nodes it knows, and for its WebSocket address.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RoutesQuery {}
 
@@ -55,6 +55,9 @@ pub(crate) struct RoutesReply {
     pub(crate) routes: Option<BTreeSet<String>>,
     /// The addresses of the linked nodes, by name.
     pub(crate) peers: BTreeMap<String, String>,
+    /// The address that the node advertises to WebSocket clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) websocket: Option<String>,
 }
 
 impl JsonPayload for RoutesQuery {}

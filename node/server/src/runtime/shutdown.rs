@@ -10,6 +10,8 @@ use super::Machine;
 /// Clones share their signals.
 #[derive(Clone)]
 pub(crate) struct Shutdown {
+    /// The node moves its clients and its leadership away, and will then request its stop.
+    pub(crate) lame_duck: CancellationToken,
     /// SIGTERM or Ctrl-C has arrived.
     pub(crate) requested: CancellationToken,
     /// Clients must use other nodes, because this one has stopped or is quarantined.
@@ -22,7 +24,8 @@ pub(crate) struct Shutdown {
 impl Shutdown {
     pub(crate) fn new(machine: &Arc<dyn Machine>, requested: CancellationToken) -> Self {
         let stopped = CancellationToken::new();
-        Self { requested, clients_rejected: stopped.child_token(), stopped, machine: Arc::clone(machine) }
+        let (lame_duck, clients_rejected) = (CancellationToken::new(), stopped.child_token());
+        Self { lame_duck, requested, clients_rejected, stopped, machine: Arc::clone(machine) }
     }
 
     /// Sleeps. Returns false, early, if the node stops.

@@ -71,7 +71,7 @@ impl Advisories {
     pub(crate) fn out_of_storage(&self) {
         self.publish_for_cluster("SERVER.OUT_OF_STORAGE", "server_out_of_space", || {
             let cluster = if self.nodes.is_clustered() { self.nodes.cluster_name().to_owned() } else { String::new() };
-            let id = format!("HW{:X}", self.nodes.own_id());
+            let id = self.broker.server_info().server_id;
             json!({ "server": self.nodes.own_name(), "server_id": id, "cluster": cluster })
         });
     }

@@ -224,7 +224,7 @@ impl Leadership {
             let fits = |id| id != raft.raft_id() && is_chosen(nodes.node_of(id)) && self.can_lead(id);
             headwater_core::cluster::membership::successor(&state.members.voters(), &state.matched, fits)
         };
-        let must_leave = nodes.is_stopping() || nodes.is_unfit(nodes.own_id());
+        let must_leave = nodes.is_leaving(nodes.own_id()) || nodes.is_unfit(nodes.own_id());
         best_of(&|node| nodes.answers(node) && !nodes.is_unfit(node))
             .or_else(|| best_of(&|node| must_leave || !nodes.is_unfit(node)))
             .ok_or(TransferError::NoSuccessor)

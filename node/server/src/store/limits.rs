@@ -65,7 +65,9 @@ pub(crate) struct NodeLimits {
 
 impl NodeLimits {
     pub(crate) fn new(own: NodeId, config: &NodeConfig) -> Arc<Self> {
-        let (file, memory) = (config.max_store_size.clone(), config.nats.max_memory_store.clone());
+        // `headwater node` takes a stream whose `max_bytes` is above `--max-store-size`.
+        let file = if config.nats.launch.is_some() { config.max_store_size.clone() } else { StoreLimit::default() };
+        let memory = config.nats.max_memory_store.clone();
         Arc::new(Self { own, file, memory, peers: Mutex::default() })
     }
 

@@ -72,7 +72,10 @@ pub(crate) fn open_store(
     let disk = machine.disk();
     let store = config.store_dir.clone();
     let shown = store.display().to_string();
-    let advice = "choose a directory that this user can write to";
+    let advice = format!(
+        "choose a directory that this user can write to, or give this one to UID {} with chown or a pod's fsGroup",
+        rustix::process::geteuid().as_raw()
+    );
     disk.create_dir_all(&store)
         .map_err(|error| anyhow!("--store-dir {shown}: the directory cannot be created: {error}; {advice}"))?;
     let lock_dir = |dir, flag: &str| {

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 use crate::admin::http::error::Refusal;
 use crate::admin::http::query;
 use crate::admin::node::recovery::Reporter;
+use crate::config::NodeConfig;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::nodes::Nodes;
@@ -75,6 +76,7 @@ pub(crate) async fn healthz(
     State(accounts): State<Arc<Accounts>>,
     State(probes): State<Arc<Probes>>,
     State(broker): State<Broker>,
+    State(config): State<Arc<NodeConfig>>,
     Query(mut q): Query<HealthzQuery>,
 ) -> Result<Health, Refusal> {
     q.account = broker.account_named(&q.account).to_string();
@@ -90,7 +92,10 @@ pub(crate) async fn healthz(
         return Err(query::invalid("account", "", "the stream's account"));
     }
     let health = probes.serving();
-    if health.0 != StatusCode::OK || server_only {
+    if health.0 != StatusCode::OK
+        || server_only
+        || (config.nats.is_lone_core_server && probes.nodes.cluster_id().is_none())
+    {
         return Ok(health);
     }
     let mut failed = probes.failures().await;
@@ -199,7 +204,7 @@ impl Probes {
     }
 
     fn serving(&self) -> Health {
-        if self.nodes.is_stopping() {
+        if self.nodes.is_leaving(self.nodes.own_id()) {
             return unavailable("the node is stopping");
         }
         if self.is_serving.load(Ordering::Acquire) { ok() } else { unavailable("the node is starting") }

@@ -33,6 +33,7 @@ fn files(config: &NodeConfig) -> Vec<LoadedFiles> {
         config.cluster_secret.as_ref().map(Watched::report),
         config.credentials.as_ref().map(Watched::report),
         config.tls.as_ref().map(Watched::report),
+        config.websocket_tls.as_ref().map(Watched::report),
         config.admin_port.tls.as_ref().map(Watched::report),
         config.peer_tls.as_ref().map(|tls| tls.files.report()),
         config.remotes.as_ref().map(Watched::report),

@@ -26,6 +26,12 @@ pub(super) fn fill(args: &mut NodeArgs, settings: &Settings, report: &mut Report
     if let Some(port) = port_of("http-port") {
         args.http = Some(join(settings.text("http-host").unwrap_or(host), port));
     }
+    if let Some(port) = port_of("websocket-port") {
+        args.websocket_listen = Some(join(settings.text("websocket-host").unwrap_or(ANY_HOST), port));
+        if args.websocket_advertise.as_deref() != Some("none") {
+            add_port(&mut args.websocket_advertise, port);
+        }
+    }
     let cluster_port = port_of("cluster-port");
     if let Some(port) = cluster_port {
         let listen = join(settings.text("cluster-host").unwrap_or(ANY_HOST), port);
@@ -54,6 +60,14 @@ pub(super) fn fill(args: &mut NodeArgs, settings: &Settings, report: &mut Report
         report.errors.push(format!(
             "{} holds streams of nats-server, whose files Headwater cannot read: use another store directory, and \
              copy them with `headwater migrate`",
+            store.display()
+        ));
+    }
+    let (below, device) = (store.join("jetstream"), |path: &Path| path.metadata().ok().map(|found| found.dev()));
+    if device(&below).is_some_and(|own| Some(own) != device(&store)) {
+        report.warnings.push(format!(
+            "the volume at {} stays empty, because Headwater writes to {} itself: mount the volume there",
+            below.display(),
             store.display()
         ));
     }

@@ -18,7 +18,20 @@ const STORE_LIMITS: [&str; 2] = ["max-store-size", "max-memory-store"];
 /// The most errors or warnings that one reload logs.
 const LISTED_MAX: usize = 50;
 /// The settings that decide which clients reach authentication.
-const GATES: [&str; 4] = ["host", "tls", "verify", "tls-ca-file"];
+const GATES: [&str; 12] = [
+    "host",
+    "tls",
+    "verify",
+    "tls-ca-file",
+    "websocket-host",
+    "websocket-port",
+    "websocket-verify",
+    "websocket-map-certificates",
+    "websocket-tls-ca-file",
+    "websocket-logins",
+    "websocket-same-origin",
+    "websocket-allowed-origins",
+];
 
 pub(crate) struct Launch {
     flags: Flags,
@@ -50,14 +63,15 @@ impl Launch {
     /// Reads the file again, and applies the logins and the store limits. Of an invalid file, it applies only the
     /// removal of users. It blocks.
     pub(crate) fn reload(&self, config: &NodeConfig) {
+        // Of two reloads at once, the one that read the older file must not apply last.
+        let mut in_force = self.auth_file.lock();
         let (new, mut report) = headwater_nats_config::load(&self.flags, &super::Host);
         let is_valid = report.errors.is_empty();
         if is_valid {
             capped(&report.warnings, LISTED_MAX).iter().for_each(|warning| tracing::warn!("{warning}"));
-            set_store_limits(config, &new, &mut report);
+            set_store_limits(config, &new);
             self.report_restarts(&new, &mut report);
         }
-        let mut in_force = self.auth_file.lock();
         let whole = new.auth_file.clone().filter(|text| is_valid && self.can_enforce(&new, text));
         let is_whole = whole.is_some();
         let logins = whole.or_else(|| {
@@ -115,15 +129,13 @@ impl Launch {
             })
         };
         new.is_on("map-certificates") == self.settings.is_on("map-certificates")
+            && new.text("websocket-no-auth-user") == self.settings.text("websocket-no-auth-user")
             && (GATES.iter().all(|name| new.text(name) == self.settings.text(name)) || !is_open())
     }
 }
 
-fn set_store_limits(config: &NodeConfig, new: &Settings, report: &mut Report) {
+fn set_store_limits(config: &NodeConfig, new: &Settings) {
     config.nats.max_memory_store.set(new.parsed("max-memory-store"));
     let variable = || size::parse(&super::Host.variable(&super::variable_of("max-store-size"))?);
-    match new.get("max-store-size") {
-        Some(zero) if zero.text == "0" => report.error(&zero.origin, "use a positive number of bytes, or omit it"),
-        _ => config.max_store_size.set(new.parsed("max-store-size").or_else(variable).filter(|bytes| *bytes > 0)),
-    }
+    config.max_store_size.set(new.parsed("max-store-size").or_else(|| variable().filter(|bytes| *bytes > 0)));
 }

@@ -5,13 +5,16 @@
 
 mod defaults;
 mod launch;
+mod websocket;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_broker::ClientLimits;
 use headwater_broker::client::credentials::Credentials;
+use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_host::watched_files::{Unusable, Watched};
 use headwater_nats_config::{Flags, Given, Report, Settings, Sources};
 use headwater_transport::{ClusterSecret, InvalidSecret, Timing};
@@ -35,6 +38,28 @@ pub(crate) struct NatsSettings {
     pub(crate) sync_interval: Option<Duration>,
     /// Bytes of messages in memory-backed replicas.
     pub(crate) max_memory_store: StoreLimit,
+    /// The client port's host as it was written, which may be a name.
+    pub(crate) host: Option<String>,
+    /// The configured name of the system account, unless that is `$SYS`.
+    pub(crate) system_account: Option<String>,
+    pub(crate) server_metadata: BTreeMap<String, String>,
+    /// A second prefix for the monitoring routes, like `/nats`.
+    pub(crate) http_base_path: Option<String>,
+    /// It has a cluster port but neither routes nor a wish for JetStream, so it is healthy without a cluster.
+    pub(crate) is_lone_core_server: bool,
+    /// The JetStream domain.
+    pub(crate) domain: Option<String>,
+    /// Without it, SIGUSR2 stops the node at once.
+    pub(crate) lame_duck: Option<LameDuck>,
+}
+
+/// Both times count from the start of lame duck mode.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LameDuck {
+    /// Until the first client is closed.
+    pub(crate) grace_period: Duration,
+    /// Until the last one is, at most.
+    pub(crate) duration: Duration,
 }
 
 /// A valid configuration.
@@ -56,7 +81,7 @@ struct Host;
 
 impl Sources for Host {
     fn file(&self, path: &Path) -> Result<String, String> {
-        super::file::read_text(path).map_err(|why| why.to_string())
+        super::file::read_nats_text(path).map_err(|why| why.to_string())
     }
 
     fn variable(&self, name: &str) -> Option<String> {
@@ -75,6 +100,8 @@ pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
     for (key, field) in args.fields() {
         *field = settings.text(key).map(str::to_owned).or_else(|| Host.variable(&variable_of(key)));
     }
+    // `headwater node` takes no 0, which would look like no limit there.
+    let stores_no_files = args.max_store_size.take_if(|_| settings.text("max-store-size") == Some("0")).is_some();
     reject_conflicts(&settings, &mut report);
     let no_http = args.http.is_none() && settings.get("http-port").is_none();
     let has_peer_port = args.cluster_listen.is_some() || settings.get("cluster-port").is_some();
@@ -96,6 +123,13 @@ pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
     let launch = Launch::new(flags, settings.clone(), disposable_store);
     config.nats = NatsSettings { launch: Some(Arc::new(launch)), no_http, ..NatsSettings::of(&settings, &config) };
     protect(&mut config, &settings, has_peer_port, &mut report).map_err(|why| vec![why.to_string()])?;
+    if stores_no_files {
+        config.max_store_size.set(Some(0));
+    }
+    websocket::complete(&mut config, &settings, &mut report);
+    if !report.errors.is_empty() {
+        return Err(report.errors);
+    }
     if settings.get("jetstream").is_none() {
         report.warnings.push("JetStream is on although it was not asked for: it cannot be turned off".to_owned());
     }
@@ -125,6 +159,15 @@ impl NatsSettings {
             peer_timing: Timing { handshake_max: handshake_max.unwrap_or(timing.handshake_max), ..timing },
             sync_interval: time("sync-interval"),
             max_memory_store: StoreLimit::new(settings.parsed("max-memory-store")),
+            host: settings.text("host").map(|host| host.trim_matches(['[', ']']).to_owned()),
+            system_account: settings.text("system-account").filter(|name| *name != SYSTEM_ACCOUNT).map(str::to_owned),
+            server_metadata: settings.pairs("server-metadata"),
+            http_base_path: settings.text("http-base-path").map(str::to_owned),
+            is_lone_core_server: has_routes && settings.get("routes").or(settings.get("jetstream")).is_none(),
+            domain: settings.text("domain").map(str::to_owned),
+            lame_duck: time("lame-duck-grace-period")
+                .zip(time("lame-duck-duration"))
+                .map(|(grace_period, duration)| LameDuck { grace_period, duration }),
             ..Self::default()
         }
     }
@@ -144,6 +187,7 @@ fn given<'a>(key: &str, settings: &'a Settings) -> Option<&'a Given> {
         "listen" => &["host", "port"],
         "http" => &["http-host", "http-port"],
         "cluster-listen" => &["cluster-host", "cluster-port"],
+        "websocket-listen" => &["websocket-host", "websocket-port"],
         _ => &[key],
     };
     names.iter().find_map(|name| settings.get(name))

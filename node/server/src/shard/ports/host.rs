@@ -82,7 +82,8 @@ impl Host for HostPort {
     }
 
     fn account_room(&self, replica: &ReplicaSpec, storage: StorageKind) -> Option<u64> {
-        if storage == StorageKind::Memory && self.memory.is_store_full() {
+        let in_memory = storage == StorageKind::Memory;
+        if (in_memory && self.memory.is_store_full()) || (!in_memory && self.space.is_file_store_off()) {
             return Some(0);
         }
         self.accounts.available_bytes(&replica.account, storage == StorageKind::Memory, replica.stream)

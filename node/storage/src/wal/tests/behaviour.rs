@@ -503,7 +503,7 @@ fn segments_are_retired_while_spare_blocks_are_taken_as_fast_as_they_are_made() 
     wal.purge(group(1), at(39, 1)).unwrap();
     assert!(wal.drive_write() && wal.shared.sync_written());
     let before = wal.stats().segment_count;
-    wal.set_interval(group(1), Some(std::time::Duration::from_secs(3600)));
+    wal.set_interval(group(1), Some(Duration::from_secs(3600)));
     let _permit = wal.sideloader(12 << 10).unwrap();
     let mut taken = 0;
     for _ in 0..20 {
