@@ -12,7 +12,7 @@ BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
 
 help: ## list the main targets
 	@echo "  make demo       run three local nodes through two crashes and a durability change"
@@ -35,7 +35,7 @@ demo: ## three nodes, 100 000 messages, two kill -9, one durability change; coun
 	@$(CARGO) build --release --locked -q -p headwater
 	@$(TARGET_DIR)/release/headwater demo
 
-dist: ## release archive, OCI image, charts and checksums in target/dist; needs Linux, Helm and Python
+dist: ## release archive, OCI images, charts and checksums in target/dist; needs Linux, Helm, Python and busybox-static
 	@tests/tools/rust-toolchain
 	@$(CARGO) build --profile lto --locked -p headwater
 	@$(CARGO) build --release --locked -p headwater-operator -p kubectl-headwater
@@ -162,6 +162,11 @@ bench-bulk: ## device bytes for each payload byte, and throughput on a volume wi
 bench-access: ## what permissions and TLS between nodes cost, about 5 minutes; needs Go and openssl
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/access.py
+
+bench-websocket: ## publish and subscribe over WebSocket beside nats-server, about 3 minutes; needs Go and openssl
+	@$(BUILD_SHIPPED)
+	@tests/tools/install nats
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/websocket.py
 
 bench-backup: ## backup and restore of 5 GB beside a plain copy; needs 17 GB of disk
 	@$(BUILD_SHIPPED)

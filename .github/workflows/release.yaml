@@ -30,6 +30,7 @@ jobs:
       - uses: azure/setup-helm@v4
         with:
           version: v4.2.0
+      - run: apt-get update && apt-get install -y --no-install-recommends busybox-static
       - run: make dist
       - name: Run the demo from the archive
         run: |

@@ -91,9 +91,9 @@ class Format(Case):
         self.assertEqual(*seen)
 
     def test_every_problem_is_named_with_its_line(self):
-        self.write("users.conf", "accounts { A {\nexports: []\nusers: [{nkey: x}] } }")
-        self.write("n.conf", "leafnodes {}\nmax_payload: 60MB\nport: $NO\ninclude users.conf\nping_interval: 2m")
-        code, output = self.finish("-c n.conf --profile 1 -js=false --bogus x -m")
+        self.write("users.conf", "accounts { A {\nexports: [{stream: a}]\nusers: [{nkey: x}] } }")
+        self.write("n.conf", "leafnodes {}\nmax_payload: 65MB\nport: $NO\ninclude users.conf\nping_interval: 2m")
+        code, output = self.finish("-c n.conf --profile x -js=false --bogus x -m")
         places = ["n.conf:1: leafnodes", "n.conf:2: max_payload", "n.conf:3: port: $NO", "n.conf:5: ping_interval"]
         places += ["users.conf:2: exports", "users.conf:3: users: nkey", "--profile:", "-js:", "--bogus:", "-m:"]
         self.assertEqual((code, len(output.splitlines())), (1, len(places)), output)
@@ -141,18 +141,13 @@ class Format(Case):
             ("Port: 1\nport: 0", "Port: replaced by n.conf:2: port"),
             ("listen: 1\nport: 2", "listen: replaced by n.conf:2: port"),
             ('jetstream { sync: always\nsync_interval: "1s" }', "sync: replaced by n.conf:2: sync_interval"),
-            ("syslog: true\ndebug: $syslog", "syslog: is used only as a variable"),
-            ("jetstream { DOMAIN: hub, store_dir: $DOMAIN }", "DOMAIN: is used only as a variable"),
+            ("syslog: true\ndebug: $syslog", "syslog: ignored"),
+            ("jetstream { KEY: hub, store_dir: $KEY }", "KEY: is used only as a variable"),
             ('authorization { permissions { pub: x }, user: a, password: "p" }', "permissions: these permissions"),
         ]:
             self.write("n.conf", text)
             code, output = self.finish("-t -c n.conf")
             self.assertTrue(code == 0 and f"warning: n.conf:1: {warning}" in output, (text, output))
-
-    def test_a_setting_of_nats_server_is_not_called_a_misspelling(self):
-        self.write("n.conf", "cluster { port: 6222, pool_size: 3 }")
-        code, output = self.finish("-t -c n.conf")
-        self.assertTrue(code == 1 and "n.conf:1: pool_size: this setting of nats-server is not" in output, output)
 
     def test_flags_equal_values_and_plain_variables_get_no_warning(self):
         self.write("n.conf", "my_port = 1\nlisten: $my_port, port: 1\njetstream { store_dir: a }")

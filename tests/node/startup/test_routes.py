@@ -1,5 +1,7 @@
 """Clusters whose nodes have routes."""
 
+import contextlib
+import http.client
 import os
 import shutil
 import time
@@ -63,6 +65,15 @@ class Routes(Case):
         eventually(lambda: page("/healthz", 8221))
         registered = [node["name"] for node in page("/v1/nodes", 8221)["nodes"]]
         self.assertIn(page("/varz", 8221)["server_name"], registered)
+
+    def test_a_lone_node_is_healthy_unless_it_was_asked_for_jetstream(self):
+        for flags, status in [("", 200), ("-js", 503)]:
+            server = self.start(f"-m 8221 --cluster nats://127.0.0.1:6221 {flags}")
+            server.until()
+            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", 8221)) as monitor:
+                monitor.request("GET", "/healthz")
+                self.assertEqual(monitor.getresponse().status, status)
+            server.kill()
 
     def test_a_seed_that_loses_its_store_joins_again(self):
         seed = self.node(3, "3")

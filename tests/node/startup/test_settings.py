@@ -87,7 +87,7 @@ class Settings(Case):
             ("node --config", 'store-dir = "~other/d"', "utf-8", "give the full path"),
             ("node --config", "port: 4222\njetstream {}", "utf-8", "nats-server's format.*headwater -c"),
             ("-c", "port: 4222", "utf-16", "save it as UTF-8"),
-            ("-c", "\n# é", "latin-1", "line 2 is not UTF-8"),
+            ("node --config", "\n# é", "latin-1", "line 2 is not UTF-8"),
         ]:
             self.write("file", text, encoding)
             code, output = self.finish(f"{flag} file")

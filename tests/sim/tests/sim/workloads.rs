@@ -10,6 +10,7 @@ mod messages;
 mod modes;
 mod operator;
 mod queue;
+mod sums;
 
 use std::sync::Arc;
 
@@ -39,6 +40,7 @@ pub(crate) const WORKLOADS: &[Workload] = &[
     modes::WORKLOAD,
     copies::WORKLOAD,
     queue::WORKLOAD,
+    sums::WORKLOAD,
     operator::WORKLOAD,
 ];
 

@@ -71,6 +71,6 @@ async fn check_totals(total: &Stream, count: u64) -> Result<()> {
         }
         total.world.run_for(50).await?;
     }
-    total.world.journal.count("summed", count);
+    total.world.journal.count("summed", count as usize);
     Ok(())
 }
