@@ -298,9 +298,10 @@ impl Admission {
         if settings.allow_msg_ttl && FeatureHeaders::scan(&message.headers).is_marker() {
             flags = flags.with(RecordFlags::MARKER);
         }
-        if let Some(id) = found.msg_id {
-            // Two origins may use the same id, and a sum must not miss either's value.
-            let window_ns = if origin.is_mirror() || counter.is_some() { 0 } else { settings.duplicate_window_ns };
+        // Another origin or a client may use the same id, and a sum must not miss either's value.
+        let msg_id = found.msg_id.filter(|_| counter.is_none());
+        if let Some(id) = msg_id {
+            let window_ns = if origin.is_mirror() { 0 } else { settings.duplicate_window_ns };
             if window_ns > 0 && self.duplicate(state, id, now.max(self.last_ts), window_ns).is_some() {
                 return Ok(Some(false));
             }
@@ -324,7 +325,7 @@ impl Admission {
             self.skip_through(state, StreamSeq::new(message.seq - 1))?;
         }
         let plan = Plan { flags, net, counter, ..Plan::default() };
-        if let Err(why) = self.store(state, records, &publish, found.msg_id, plan) {
+        if let Err(why) = self.store(state, records, &publish, msg_id, plan) {
             self.last_seq = last_seq;
             return Err(rejected(why));
         }

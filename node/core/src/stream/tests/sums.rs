@@ -307,3 +307,13 @@ fn the_shares_count_against_the_size_of_an_atomic_batch() {
     }
     assert_eq!(add(&mut w, "n", "1"), "16");
 }
+
+#[test]
+fn a_copied_id_does_not_make_a_clients_increment_a_duplicate() {
+    let settings = Settings { duplicate_window_ns: 1 << 40, ..counters() };
+    let (mut w, origins) = world(settings, &[into("A", "sum")]);
+    let headers = [("Nats-Incr", "+5"), ("Nats-Msg-Id", "1")];
+    copy(&mut w, &origins[0], &[Message { headers: block(&headers).into(), ..counted(1, "a", 5) }]).unwrap();
+    w.publish("sum", &headers, b"").unwrap();
+    assert_eq!(add(&mut w, "sum", "+1"), "11");
+}
