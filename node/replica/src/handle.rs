@@ -22,7 +22,7 @@ use headwater_storage::FileError;
 pub use self::carried_pulls::CarriedPulls;
 pub use self::transfer::Parked;
 use crate::driver::Driver;
-use crate::machine::failure_of;
+use crate::machine::{Log, failure_of};
 use crate::{AckWriter, ReplicaSpec};
 
 /// One replica of one stream. Calls run directly on the caller's thread. Clones refer to the same replica.
@@ -111,6 +111,16 @@ impl Replica {
 
     pub fn is_recovered(&self) -> bool {
         self.0.read(|machine| machine.health().phase.is_recovered())
+    }
+
+    /// Whether it has no log, and is corrupt or has lost messages to corruption.
+    #[doc(hidden)]
+    pub fn is_corrupt_r1(&self) -> bool {
+        self.0.read(|machine| {
+            let health = machine.health();
+            matches!(machine.log(), Log::Local(_))
+                && health.integrity.corruption().or(health.corruption_loss(machine.state())).is_some()
+        })
     }
 
     /// Recovered, running and without known corruption.

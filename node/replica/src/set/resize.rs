@@ -18,7 +18,7 @@ use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
 use super::shrink;
-use crate::machine::{Log, Machine};
+use crate::machine::Machine;
 use crate::membership::{self, Change};
 use crate::ports::Env;
 use crate::{Replica, Replicas};
@@ -97,12 +97,7 @@ impl Replicas {
 /// Proposes the stream's next placement to the catalog. False if the placement stays as it is for now.
 async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) -> bool {
     let stream = &entry.key.name;
-    let is_corrupt_r1 = replica.0.read(|machine| {
-        let health = machine.health();
-        matches!(machine.log(), Log::Local(_))
-            && health.integrity.corruption().or(health.corruption_loss(machine.state())).is_some()
-    });
-    if is_corrupt_r1 {
+    if replica.is_corrupt_r1() {
         // New replicas cannot copy the messages that it has lost.
         tracing::debug!(stream, "a corrupt R1 stream is not copied");
         return false;

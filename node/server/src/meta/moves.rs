@@ -39,8 +39,9 @@ pub(crate) fn reversed(
     if stream.members().any(|member| votes(member) && must_move(member)) {
         return Err(NotReversible::Required);
     }
-    if let Some((old, new)) = relocation(stream) {
-        return if votes(new) { Err(NotReversible::Required) } else { Ok(vec![old.clone()]) };
+    // Also once the new replica votes, because a relocation never ends if that replica is corrupt.
+    if let Some((old, _)) = relocation(stream) {
+        return Ok(vec![old.clone()]);
     }
     if stream.replicas.len() != stream.wanted_replicas() {
         return Err(NotReversible::Required);
@@ -152,7 +153,7 @@ mod tests {
         assert_eq!(relocation(world.stream()), Some((&replica(1, 10), &replica(2, 20))));
         assert_eq!(world.reversal(), Ok(vec![replica(1, 10)]));
         world.promote(20);
-        assert_eq!(world.reversal(), Err(NotReversible::Required));
+        assert_eq!(world.reversal(), Ok(vec![replica(1, 10)]));
         world.resize(vec![replica(2, 20)]);
         assert_eq!(relocation(world.stream()), None);
     }

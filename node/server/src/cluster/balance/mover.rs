@@ -110,7 +110,7 @@ impl Mover {
 
     fn mode(&self) -> Mode {
         let is_unfit = self.space.is_low() || self.nodes.is_unfit(self.nodes.own_id());
-        let is_held = self.holds.is_paused() || self.nodes.is_stopping() || is_unfit;
+        let is_held = self.holds.is_paused() || self.nodes.is_leaving(self.nodes.own_id()) || is_unfit;
         match self.configured {
             _ if is_held => Mode::Off,
             // The memory that another replica would need is unknown, so only leaders move.
@@ -171,11 +171,11 @@ impl Mover {
             // During a move, the only change allowed is to cancel it by moving back to the replica that is leaving.
             replicas[at] = match &entry.leaving[..] {
                 [] if relocation(&entry).is_none() => catalog::Replica { node: to.clone(), raft_id: random_id() },
-                [old] if old.node == *to => old.clone(),
+                [old] if old.node == *to && !entry.votes(entry.replicas[at].raft_id) => old.clone(),
                 _ => return Err(BalanceError::MoveInProgress),
             };
             replicas
-        } else if self.streams.routes().replica(stream).is_some_and(|only| only.is_healthy()) {
+        } else if self.streams.routes().replica(stream).is_some_and(|only| only.is_healthy() && !only.is_corrupt_r1()) {
             relocated(from, to, random_id)
         } else {
             // A new replica could not copy the messages that it has lost.
