@@ -275,7 +275,7 @@ impl<'a> Fanout<'a> {
         }
         let body = peer_wire::routed_body(msg);
         while let Some(PeerShare { node, plain, queues }) = self.shares.pop() {
-            let bytes = msg.headers.len() + msg.payload.len();
+            let bytes = msg.payload.len();
             if matches!(self.envelope.source, Source::Client { .. }) && transport.is_too_large_for(node, bytes) {
                 tracing::warn!(%node, bytes, "a message above 32 MiB was not sent to a node without format level 4");
                 self.outcome.is_too_large = true;

@@ -198,7 +198,8 @@ impl OutQueue {
             return Err(NotQueued::Closed);
         }
         let queued = self.bytes.load(Ordering::Relaxed);
-        let is_large = frame_bytes > LARGE_BYTES;
+        // Nothing overtakes on the link to an older peer, so its heartbeats must not wait behind a longer queue.
+        let is_large = self.splits && frame_bytes > LARGE_BYTES;
         let (alike, bytes_max) = if is_large {
             (state.large_bytes, LARGE_QUEUED_BYTES_MAX)
         } else {
@@ -220,7 +221,7 @@ impl OutQueue {
             let before = state.tail.split().freeze();
             state.chunks.extend([Chunk::Bytes(before), Chunk::Large(shared().collect())]);
             state.large_bytes += frame_bytes;
-        } else if state.large_bytes > 0 && self.splits && may_overtake(role, kind, id) {
+        } else if state.large_bytes > 0 && may_overtake(role, kind, id) {
             state.overtaking.extend(shared());
         } else {
             state.push_small(&header, parts);
@@ -270,11 +271,9 @@ impl OutQueue {
         chunks.append(&mut state.overtaking);
         let mut left = rest.iter().map(Bytes::len).sum::<usize>().min(PIECE_BYTES);
         state.large_bytes -= left;
-        if self.splits {
-            let header = frame::header(Role::Piece, 0, 0, left).expect("a piece is within the limit");
-            self.bytes.fetch_add(header.len(), Ordering::Relaxed);
-            chunks.push(Bytes::copy_from_slice(&header));
-        }
+        let header = frame::header(Role::Piece, 0, 0, left).expect("a piece is within the limit");
+        self.bytes.fetch_add(header.len(), Ordering::Relaxed);
+        chunks.push(Bytes::copy_from_slice(&header));
         while left > 0
             && let Some(mut part) = rest.pop_front()
         {
@@ -428,7 +427,7 @@ mod tests {
         let orders =
             [(FormatLevel::FOUR, [1, 4, 6, 0, 2, 3, 5]), (FormatLevel::STREAM_FEATURES, [1, 2, 3, 4, 5, 6, 0])];
         for (level, order) in orders {
-            let queue = OutQueue::new(1 << 20, &pool(u64::MAX)).for_peer_at(level);
+            let queue = OutQueue::new(8 << 20, &pool(u64::MAX)).for_peer_at(level);
             let push = |role, kind: Kind, id| queue.push(role, kind as u8, id, &[]).unwrap();
             push(Role::Request, Kind::Heartbeats, 1);
             queue.push(Role::Request, Kind::Append as u8, 2, &large).unwrap();

@@ -79,7 +79,12 @@ impl Machine {
         let Self { state, store, leader: Some(leader), .. } = self else { return false };
         // A batch counts its messages even if nobody is answered.
         let to = to.filter(|to| !state.settings().no_ack || matches!(to, Recipient::Batch(_)));
-        if let Some(why) = leader.load(store, facts.is_low_on_space).rejection() {
+        let mut load = leader.load(store, facts.is_low_on_space);
+        if message.payload.len() > headwater_core::message_size::LARGE_BYTES {
+            // Only small messages get the discount, or several large ones could be in flight for each stream.
+            load.in_flight_bytes = leader.admission.in_flight_bytes();
+        }
+        if let Some(why) = load.rejection() {
             if let Some(to) = to {
                 fx.push(Effect::Ack(rejection(to, PublishOutcome::rejected(&why))));
             }
