@@ -31,6 +31,8 @@ pub(crate) struct ConnzQuery {
     acc: String,
     auth: String,
     cid: String,
+    /// `acc` is never the configured name of the system account.
+    exact_acc: bool,
     limit: String,
     mqtt_client: String,
     offset: String,
@@ -58,7 +60,7 @@ pub(crate) async fn connz(State(broker): State<Broker>, Query(q): Query<ConnzQue
         state,
         cid,
         user: query::text(&q.user).map(str::to_owned),
-        account: query::account(&broker, &q.acc),
+        account: if q.exact_acc { Some(Account::new(&q.acc)) } else { query::account(&broker, &q.acc) },
         mqtt_only: !q.mqtt_client.is_empty(),
         order: query::text(&q.sort).map(order).transpose()?,
         paging: if cid.is_some() { Paging { limit: 1, ..paging } } else { paging },
@@ -173,6 +175,8 @@ fn stats_of(broker: &Broker, account: &Account) -> BrokerStats {
 pub(crate) struct AccstatzQuery {
     /// Names, separated by commas.
     acc: String,
+    /// As in [`ConnzQuery`].
+    exact_acc: bool,
     unused: String,
 }
 
@@ -183,7 +187,8 @@ pub(crate) async fn accstatz(
     Query(q): Query<AccstatzQuery>,
 ) -> Result<Json<Value>, Refusal> {
     let (all, with_unused) = (broker.stats_by_account(), query::flag("unused", &q.unused)?);
-    let asked: BTreeSet<Account> = q.acc.split(',').map(|name| broker.account_named(name)).collect();
+    let named = |name| if q.exact_acc { Account::new(name) } else { broker.account_named(name) };
+    let asked: BTreeSet<Account> = q.acc.split(',').map(named).collect();
     let describe = |account: Account| {
         let stats = all.get(&account).copied().unwrap_or_default();
         let is_asked = q.acc.is_empty() || asked.contains(&account);

@@ -134,7 +134,9 @@ impl Inner {
         let subject = String::from_utf8_lossy(msg.subject);
         let (Some(target), Some(reply)) = (Target::parse(from.account().as_str(), &subject), msg.reply) else { return };
         // Peers of a released build know the system account only as `$SYS`.
-        let account = target.account.map(|name| self.broker.account_named(name));
+        let is_system = from.account().as_str() == SYSTEM_ACCOUNT;
+        let named = |name| if is_system { self.broker.account_named(name) } else { Account::new(name) };
+        let account = target.account.map(named);
         let target = Target { account: account.as_ref().map(Account::as_str), ..target };
         let options = match Options::parse(msg.payload) {
             Err(_) if matches!(target.page, Page::Unsupported(_)) => Ok(Options::default()),
@@ -144,6 +146,8 @@ impl Inner {
             Ok(parsed) => parsed,
             Err(why) => return self.fail(from, reply, 400, &why.to_string()),
         };
+        // A tenant's name may be that of the system account on a node with another configuration.
+        let path = if is_system { path } else { format!("{path}&exact_acc=true") };
         if target.page.is_action() {
             let (account, user, remote) = (from.account(), from.user(), from.remote().map(tracing::field::display));
             tracing::info!(target: "audit", %account, ?user, remote, ?subject, %path, audit = true, "change requested through the system account");
