@@ -15,7 +15,8 @@ IGNORED = {
         prof_block_rate: 1
         remote_syslog: "udp://127.0.0.1:514"; disable_sublist_cache: true; connect_error_reports: 1; ocsp_cache: false
         reconnect_error_reports: 1; no_header_support: true; no_sys_acc: true; write_timeout: retry
-        no_fast_producer_stall: true; max_closed_clients: 5; feature_flags: {}; log_size_limit: 1MB""",
+        no_fast_producer_stall: true; max_closed_clients: 5; feature_flags: {}; max_conn: 0
+        log_size_limit: 1MB""",
     "jetstream { %s }": """strict: false; cipher: aes; extension_hint: no_extend; max_outstanding_catchup: 8MB
         max_buffered_size: 1MB; max_buffered_msgs: 9; request_queue_limit: 9; info_queue_limit: 9; meta_compact: 9
         meta_compact_size: 1MB; meta_compact_sync: true; max_concurrent_io: 9; unique_tag: az""",
@@ -36,6 +37,7 @@ REJECTED = {
 }
 SILENT = {
     "%s": """proxy_protocol: false; allow_non_tls: true; http_base_path: "/"; ocsp: false; max_payload: 64MB
+        max_subs: -1; ocsp: {mode: never}
         lame_duck_duration: "30s"; max_pending: 4GB; server_metadata: {a: b}; write_deadline: "0s\"""",
     "jetstream { %s }": "strict: true; max_file_store: 0; domain: hub; limits: {max_ack_pending: -1}",
     ACCOUNT: "exports: []; limits: {max_subs: -1}",
@@ -53,7 +55,7 @@ class Keys(Case):
         """The exit code and the lines about the file, which nats-server must accept."""
         self.write("n.conf", text)
         code, output = self.finish("-t -js -sd d -c n.conf", NATS)
-        self.assertTrue(code == 0 or "warning" in output.lower(), output)
+        self.assertTrue(code == 0 or " 0 error(s)" in output, output)
         code, output = self.finish("-t -js -sd d -c n.conf")
         return code, [line for line in output.splitlines() if "n.conf:" in line]
 

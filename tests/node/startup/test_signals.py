@@ -1,7 +1,6 @@
 """`-sl`, lame duck mode, and the name nats-server."""
 
 import signal
-import time
 
 from launch import HEADWATER, Case, page
 from lib.client import Client
@@ -75,12 +74,13 @@ class Signals(Case):
         self.write("n.conf", LAME_DUCK % "100ms")
         server = self.start("-js -c n.conf")
         server.until()
-        clients = [self.enterContext(Client(4222)) for _ in range(3)]
-        start = time.monotonic()
+        clients = [self.enterContext(Client(4222)) for _ in range(20)]
         server.process.send_signal(signal.SIGUSR2)
+        self.assertRaises(Closed, clients[0].next, "never")
+        self.assertTrue(is_open(clients[-1]))
+        self.assertRaises(Closed, clients[1].next, "never")
         for client in clients:
-            self.assertRaises(Closed, client.next, "never")
-        self.assertGreaterEqual(time.monotonic() - start, 2)
+            client.close()
         self.assertEqual(server.process.wait(60), 0)
 
     def test_a_lame_duck_leads_nothing_and_sigint_ends_it(self):

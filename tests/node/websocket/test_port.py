@@ -127,24 +127,31 @@ class Port(Case):
         server = self.serve(conf("no_auth_user: guest", users % ("open", "{user: a, password: p}")))
         with Socket() as guest, Socket() as named:
             self.assertTrue(guest.login() and named.login(user="a", **{"pass": "p"}))
-            # The new file is safe only without the guest login, which stays until a restart.
-            self.write("n.conf", conf("", users % ('">"', "")))
-            server.process.send_signal(signal.SIGHUP)
+            # Each new file is safe only with a change of the port, which waits for a restart.
+            for more, key in [("", "no_auth_user"), ("no_auth_user: guest, same_origin: true", "same_origin")]:
+                self.write("n.conf", conf(more, users % ('">"', "")))
+                server.process.send_signal(signal.SIGHUP)
+                server.until(f"{key}: changing it needs a restart")
+                guest.send("PUB closed 0\r\n\r\n")
+                self.assertIn(b"Permissions Violation", guest.flush()[0])
             self.assertEqual(named.end(), (1008, "Authentication Failure"))
-            server.until("no_auth_user: changing it needs a restart")
-            guest.send("PUB closed 0\r\n\r\n")
-            self.assertIn(b"Permissions Violation", guest.flush()[0])
 
     def test_a_certificate_is_a_login_only_where_the_port_maps_it(self):
         ca = Authority(self.directory)
         ca.sign("node", "IP:127.0.0.1")
         app = ca.sign("app", "DNS:app")
         tls = "tls { cert_file: node.crt, key_file: node.key, ca_file: ca.crt, %s: true }"
-        for check, expected in [("verify_and_map", [True, False]), ("verify", [False, False])]:
-            top = tls % "verify_and_map" + "\nauthorization { users: [{user: app}] }"
-            text = f"{top}\nwebsocket {{ port: 8080, {tls % check} }}"
-            seen = self.on_both(text, lambda: [admits(tls=ca.trusted_by(own)) for own in (app, None)])
-            self.assertEqual(seen, expected)
+        top = tls % "verify_and_map" + "\nauthorization { users: [{user: app}] }"
+
+        def observe():
+            with Socket(tls=ca.trusted_by(app)) as client:
+                return client.status, client.login(), admits(tls=ca.trusted_by())
+
+        for check, is_admitted in [("verify_and_map", True), ("verify", False)]:
+            seen = self.on_both(f"{top}\nwebsocket {{ port: 8080, {tls % check} }}", observe)
+            self.assertEqual(seen, (101, is_admitted, False))
+        self.write("n.conf", f"{top}\nwebsocket {{ port: 8080, no_auth_user: app, {tls % 'verify_and_map'} }}")
+        self.assertIn("no_auth_user: cannot be combined with verify_and_map", self.finish("-t -c n.conf")[1])
 
     def test_own_flags_share_the_client_certificates_unless_told_not_to(self):
         ca = Authority(self.directory)
@@ -202,6 +209,16 @@ class Port(Case):
                 self.assertEqual(client.end(), expected)
         self.assertEqual(bystander.flush(), [])
         eventually(lambda: page("/varz")["connections"] == 1)
+
+    def test_unfinished_compressed_messages_cannot_fill_the_memory(self):
+        self.start("node --websocket-listen 127.0.0.1:8080 --websocket-compression --memory-limit 128Mi")
+        eventually(lambda: page("/readyz"))
+        clients = [self.enterContext(Socket(DEFLATE)) for _ in range(500)]
+        for client in clients:
+            client.sock.sendall(header(FIN | RSV1 | BINARY, 100))
+        self.assertEqual(clients[-1].end(), (1013, "the node is short of memory"))
+        with Socket() as other:
+            self.assertTrue(other.login())
 
     def test_both_ports_share_the_limit_of_connections(self):
         self.serve(conf(top="max_connections: 2"))

@@ -294,7 +294,7 @@ impl User<'_> {
 pub(crate) fn listed_logins(layers: &[&[Entry]]) -> HashSet<String> {
     const OTHER_KEYS: [&str; 5] = ["server_name", "no_auth_user", "system_account", "pass", "password"];
     let mut listed = HashSet::from([ANONYMOUS.to_owned()]);
-    let is_of_clients = |entry: &&Entry| !["cluster", "websocket"].contains(&entry.key.as_str());
+    let is_of_clients = |entry: &&Entry| !["cluster", "websocket", "ws"].contains(&entry.key.as_str());
     let mut pending: Vec<&Entry> = layers.iter().copied().flatten().filter(is_of_clients).collect();
     while let Some(entry) = pending.pop() {
         match &entry.value {

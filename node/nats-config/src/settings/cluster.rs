@@ -80,6 +80,7 @@ fn read_login(key: &str, entry: &Entry, to: &mut Settings, report: &mut Report) 
         }
         "pass" | "password" if entry.text()?.is_empty() => return Err("is empty"),
         "pass" | "password" => to.set("cluster-password", entry.text()?, entry),
+        "timeout" if entry.is_zero() => {}
         "timeout" => to.set("cluster-auth-timeout", entry.milliseconds()?, entry),
         "default_permission" | "default_permissions" | "permissions" => {
             return Err("permissions of routes are not supported");

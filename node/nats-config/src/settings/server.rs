@@ -37,6 +37,10 @@ pub(super) fn read(key: &str, entry: &Entry, to: &mut Settings, report: &mut Rep
         "client_advertise" => to.set("client-advertise", entry.host()?, entry),
         "store_dir" | "storedir" => to.set("store-dir", entry.text()?, entry),
         "max_payload" => to.set_number("max-payload", count()?, entry),
+        "max_connections" | "max_conn" if count() == Ok(0) => {
+            report.warn(&entry.origin, "0 is the default limit here, while nats-server 2.15 then admits no client");
+        }
+        "max_subscriptions" | "max_subs" if entry.integer()? < 0 => {}
         "max_connections" | "max_conn" => to.set_number("max-connections", count()?, entry),
         "max_subscriptions" | "max_subs" => to.set_number("max-subscriptions", count()?, entry),
         "max_control_line" => to.set_number("max-control-line", count()?, entry),
@@ -51,7 +55,8 @@ pub(super) fn read(key: &str, entry: &Entry, to: &mut Settings, report: &mut Rep
         "logfile_size_limit" | "log_size_limit" => to.set_number("log-size-limit", size()?, entry),
         "logfile_max_num" | "log_max_num" => to.set_number("log-max-num", size()?, entry),
         "lame_duck_duration" => to.set("lame-duck-duration", entry.milliseconds()?, entry),
-        "lame_duck_grace_period" if entry.is_zero() => {}
+        "lame_duck_grace_period" if entry.is_zero() => to.set(LAME_DUCK_MS[0].0, LAME_DUCK_MS[0].1, entry),
+        "ocsp" if entry.map().is_ok_and(|keys| keys.iter().any(|it| it.key == "mode" && it.text() == Ok("never"))) => {}
         "lame_duck_grace_period" => to.set("lame-duck-grace-period", entry.milliseconds()?, entry),
         "allow_non_tls" => to.set("allow-non-tls", entry.switch()?, entry),
         "logtime" => to.set("log-time", entry.switch()?, entry),

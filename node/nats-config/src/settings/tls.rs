@@ -14,6 +14,7 @@ pub(super) fn read(block: &Entry, to: &mut Settings, report: &mut Report) -> Che
             "ca_file" => to.set("tls-ca-file", entry.text()?, entry),
             "verify" => to.set("verify", entry.switch()?, entry),
             "verify_and_map" => to.set("map-certificates", entry.switch()?, entry),
+            "timeout" if entry.is_zero() => {}
             "timeout" => to.set("tls-timeout", entry.milliseconds()?, entry),
             "handshake_first" | "first" | "immediate" => {
                 let mode = match entry.text().map(str::to_ascii_lowercase).as_deref() {
@@ -49,6 +50,7 @@ pub(super) fn read_for_routes(block: &Entry, to: &mut Settings, report: &mut Rep
             "cert_file" => to.set("cluster-tls-cert-file", entry.text()?, entry),
             "key_file" => to.set("cluster-tls-key-file", entry.text()?, entry),
             "ca_file" => to.set("cluster-tls-ca-file", entry.text()?, entry),
+            "timeout" if entry.is_zero() => {}
             "timeout" => to.set("cluster-tls-timeout", entry.milliseconds()?, entry),
             // Nodes always verify each other, as in nats-server, and always use TLS 1.3.
             "verify" => _ = entry.switch()?,

@@ -82,7 +82,7 @@ pub(super) fn finish(settings: &mut Settings, has_users: bool, report: &mut Repo
     let Some(block) = settings.get("websocket").map(|given| given.origin.clone()) else { return };
     if settings.get("websocket-port").is_none() {
         report.warn(&block, "has no effect without a port");
-        return settings.values.retain(|name, _| !name.starts_with("websocket"));
+        return settings.values.retain(|name, _| !name.starts_with("websocket-"));
     }
     match (settings.is_on("websocket-tls"), settings.values.remove("websocket-no-tls")) {
         (false, Some(off)) if off.text == "true" => _ = settings.values.insert("websocket-no-tls", off),
@@ -97,6 +97,9 @@ pub(super) fn finish(settings: &mut Settings, has_users: bool, report: &mut Repo
         && !settings.is_on("map-certificates")
     {
         report.error(&map.origin, "supported only together with verify_and_map in the top-level tls block");
+    }
+    if let Some(guest) = settings.get("websocket-no-auth-user").filter(|_| settings.is_on("websocket-map-certificates")) {
+        report.error(&guest.origin, "cannot be combined with verify_and_map; remove it");
     }
     finish_login(settings, has_users, report);
 }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_broker::Broker;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::stop::Stopper;
 use crate::config::nats::LameDuck;
 use crate::runtime::Shutdown;
 
 const POLL: Duration = Duration::from_millis(100);
+const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
 /// A few clients are not spread over the whole duration.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -23,11 +24,19 @@ pub(super) async fn run(times: LameDuck, stopper: Arc<Stopper>, shutdown: Shutdo
         let (start, broker) = (Instant::now(), stopper.broker());
         tracing::info!("Entering lame duck mode, stop accepting new clients");
         broker.close_ports();
+        broker.lame_duck();
+        let clients = async {
+            while start.elapsed() < times.grace_period && broker.client_count() > 0 {
+                sleep(POLL).await;
+            }
+            close_gradually(broker, times.duration.saturating_sub(start.elapsed())).await;
+        };
+        // The node can win an election, and a peer forgets that it is leaving when their link goes down.
+        let mut clients = std::pin::pin!(clients);
         stopper.hand_over().await;
-        while start.elapsed() < times.grace_period && broker.client_count() > 0 {
-            sleep(POLL).await;
+        while timeout(HAND_OVER_EVERY, &mut clients).await.is_err() {
+            stopper.hand_over().await;
         }
-        close_gradually(broker, times.duration.saturating_sub(start.elapsed())).await;
     };
     shutdown.requested.run_until_cancelled(drain).await;
     shutdown.requested.cancel();

@@ -61,6 +61,7 @@ impl Stopper {
     /// Stops the node. The `clients` task ends when every client has received its remaining output or timed out.
     pub(super) async fn stop(&self, clients: JoinHandle<()>) {
         tracing::info!("stopping");
+        self.broker.lame_duck();
         self.hand_over().await;
         self.streams.on_each(self.streams.replicas().all(), Replica::close_intake).await;
         // A long purge must not use up the time in which the other streams are persisted.
@@ -98,9 +99,8 @@ impl Stopper {
         &self.broker
     }
 
-    /// Tells clients and peers that this node will leave, and transfers its leadership.
+    /// Tells the peers that this node will leave, and transfers its leadership.
     pub(super) async fn hand_over(&self) {
-        self.broker.lame_duck();
         peer::broadcast(&self.transport, &Leaving);
         tokio::time::sleep(LEAVING_DELAY).await;
         // A group that was not transferred elects a new leader, as after a crash.

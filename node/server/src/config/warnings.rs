@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use headwater_broker::client::tls::ClientTls;
 use headwater_credentials::{auth_file, credential_file, tls_files};
 use headwater_host::watched_files::Watched;
 use headwater_protocol::rfc3339::ApiTime;
@@ -23,10 +24,8 @@ pub(crate) async fn log(config: NodeConfig) {
             tracing::warn!("the variable {} is ignored: did you mean {meant}?", name.escape_debug());
         }
     }
-    if let Some(user) = config.websocket.as_ref().and_then(|port| port.no_auth_user.as_deref())
-        && !config.credentials.as_ref().is_some_and(|file| file.now().has_user(user))
-    {
-        tracing::warn!(user, "--websocket-no-auth-user names no user, so clients without credentials are refused");
+    for warning in of_websocket(&config) {
+        tracing::warn!("{warning}");
     }
     if config.budget.limit() / PAYLOADS_IN_MEMORY < config.max_payload as u64 {
         tracing::warn!("the memory limit is below 16 times max_payload: receivers of large messages may be closed");
@@ -43,6 +42,22 @@ pub(crate) async fn log(config: NodeConfig) {
         logged = expired;
         tokio::time::sleep(EXPIRY_POLL).await;
     }
+}
+
+fn of_websocket(config: &NodeConfig) -> Vec<String> {
+    let Some(port) = &config.websocket else { return Vec::new() };
+    let mut warnings = Vec::new();
+    if let Some(user) = &port.no_auth_user
+        && !config.credentials.as_ref().is_some_and(|file| file.now().has_user(user))
+    {
+        warnings.push(format!("no user is named {user:?}, so WebSocket clients without credentials are refused"));
+    }
+    let verifies = |tls: Option<&Watched<ClientTls>>| tls.is_some_and(|tls| tls.now().asks_for_certificates);
+    let has_logins = config.credentials.is_some() || port.credentials.is_some();
+    if verifies(config.tls.as_ref()) && !verifies(port.tls.as_ref()) && !has_logins {
+        warnings.push("WebSocket clients need neither the certificate that other clients need, nor a login".to_owned());
+    }
+    warnings
 }
 
 /// Logs the warnings about the credential files, now and after each reload.
@@ -72,7 +87,7 @@ fn follow<T: Send + Sync + 'static>(file: Option<Watched<T>>, find: fn(&str) -> 
 pub(super) fn of_credentials(config: &NodeConfig) -> Vec<String> {
     let tokens = of_file(config.admin_tokens.as_ref(), credential_file::warnings);
     let secrets = of_file(config.cluster_secret.as_ref(), credential_file::warnings);
-    [tokens, secrets, of_file(config.credentials.as_ref(), auth_file::warnings)].concat()
+    [tokens, secrets, of_file(config.credentials.as_ref(), auth_file::warnings), of_websocket(config)].concat()
 }
 
 /// The line numbers of what is left after a rejected change would not be those of the file.

@@ -91,10 +91,20 @@ impl Decoder {
                     self.release();
                     break;
                 }
-                Err(end) => *self = Self { ping: self.ping.take(), end: Some(end), ..Self::new(false) },
+                Err(end) => self.end_with(end),
             }
         }
         self.end.filter(|_| written == 0).map_or(Ok(written), Err)
+    }
+
+    /// Drops all input, and ends the stream.
+    pub(super) fn end_with(&mut self, end: End) {
+        *self = Self { ping: self.ping.take(), end: Some(end), ..Self::new(false) };
+    }
+
+    /// Whether a compressed message is incomplete.
+    pub(super) fn is_inflating(&self) -> bool {
+        self.message == Some(Message::Deflated)
     }
 
     /// The payload of the latest ping, once.

@@ -1,20 +1,24 @@
 //! The input of a WebSocket client, without its framing.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, ReadBuf};
+use tungstenite::protocol::frame::coding::CloseCode;
 
 use super::decoder::{Decoder, End};
 use super::{Close, SharedControl};
-use crate::memory::{Held, Use};
+use crate::memory::{Held, Memory, Use};
 use crate::{Broker, ConnHandle};
 
 /// The most bytes of one read from the socket. They are decoded before other tasks run.
 const READ_BYTES_MAX: usize = 128 << 10;
 /// The same with compression, where a byte can cost far more time.
 const COMPRESSED_READ_BYTES_MAX: usize = 16 << 10;
+/// Read buffers stay within two shares of the memory. Beyond this many, nobody may hold an inflater.
+const INPUT_SHARES_MAX: usize = 3;
 
 /// Once a close frame has been sent, it discards its input until the client closes the socket.
 pub(super) struct Reader<R> {
@@ -22,16 +26,21 @@ pub(super) struct Reader<R> {
     decoder: Decoder,
     conn: ConnHandle,
     control: SharedControl,
+    memory: Arc<Memory>,
     held: Held,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
     pub(super) fn new(from: R, decoder: Decoder, conn: ConnHandle, control: SharedControl, broker: &Broker) -> Self {
-        Self { from, decoder, conn, control, held: broker.inner.memory.hold(Use::Input, 0) }
+        let memory = Arc::clone(&broker.inner.memory);
+        Self { from, decoder, conn, control, held: memory.hold(Use::Input, 0), memory }
     }
 
     /// Decodes what has been read. `None` if that gives nothing.
     fn decode(&mut self, buf: &mut ReadBuf<'_>) -> Option<io::Result<()>> {
+        if self.decoder.is_inflating() && self.memory.used(Use::Input) / INPUT_SHARES_MAX > self.memory.share(Use::Input) {
+            self.decoder.end_with(End::Fault(Close { code: CloseCode::Again, reason: "the node is short of memory" }));
+        }
         let decoded = self.decoder.read(buf.initialize_unfilled());
         self.held.set(self.decoder.held_bytes());
         if let Some(ping) = self.decoder.take_ping() {
@@ -80,8 +89,9 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
                 return Poll::Ready(decoded);
             }
         }
-        // Frames without data count as no work for the session, so a flood of them must yield here.
-        cx.waker().wake_by_ref();
+        // Frames without data count as no work for the session, so a flood of them must yield here. Unlike a wake,
+        // this lets the runtime poll the other sockets first.
+        let _pending = pin!(tokio::task::yield_now()).poll(cx);
         Poll::Pending
     }
 }

@@ -125,6 +125,7 @@ impl Launch {
         let is_open = || {
             auth_file::parse(logins).is_ok_and(|file| {
                 file.no_auth_user.is_some()
+                    || new.get("websocket-no-auth-user").is_some()
                     || file.users.iter().any(|user| matches!(user.proof, Proof::None | Proof::Certificate(_)))
             })
         };

@@ -208,6 +208,11 @@ fn reject_conflicts(settings: &Settings, report: &mut Report) {
     for (key, conflicts, with) in [
         ("config", true, "nats-server's flags"),
         ("peers", settings.get("routes").is_some(), "routes"),
+        (
+            "websocket-listen",
+            settings.get("websocket").is_some() && settings.get("websocket-port").is_none(),
+            "a websocket block that has no port",
+        ),
         ("auth-file", settings.auth_file.is_some(), "authorization or accounts"),
         ("cluster-secret-file", settings.get("cluster-secret").is_some(), "the cluster's authorization"),
     ] {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use headwater_broker::client::tls::ClientTls;
 use headwater_broker::client::websocket::is_response_header;
 use headwater_host::watched_files::Watched;
 use headwater_nats_config::{Report, Settings};
@@ -30,13 +29,9 @@ pub(super) fn complete(config: &mut NodeConfig, settings: &Settings, report: &mu
             Err(why) => report.error(&logins.origin, why),
         }
     }
-    let mut warn = |why: &str| report.warnings.push(format!("{}: {why}", block.origin));
     let has_cookies = [&port.user_cookie, &port.password_cookie, &port.token_cookie].into_iter().any(Option::is_some);
     if has_cookies && !port.same_origin && port.allowed_origins.is_empty() {
-        warn("any web page can log in with its visitor's cookies; set allowed_origins or same_origin");
-    }
-    let verifies = |tls: &Option<Watched<ClientTls>>| tls.as_ref().is_some_and(|tls| tls.now().asks_for_certificates);
-    if verifies(&config.tls) && !verifies(&port.tls) && config.credentials.is_none() && port.credentials.is_none() {
-        warn("its clients need neither the certificate that other clients need, nor a login");
+        let why = "any web page can log in with its visitor's cookies; set allowed_origins or same_origin";
+        report.warnings.push(format!("{}: {why}", block.origin));
     }
 }
