@@ -140,7 +140,7 @@ fn contains(runs: &[Run], seq: u64) -> bool {
 }
 
 impl Consumer {
-    pub(crate) fn encode(&self) -> Result<Vec<u8>, serde_json::Error> {
+    pub(crate) fn encode(&self, keeps_messages: bool) -> Result<Vec<u8>, serde_json::Error> {
         let Self { delivered, ack_floor, .. } = *self;
         let mut state = BodyState { delivered, ack_floor, pending: BTreeMap::new(), redelivered: BTreeMap::new() };
         for entry in &self.pending {
@@ -153,7 +153,10 @@ impl Consumer {
         state.pending.extend(backfill.map(|seq| (seq, BodyPending { sequence: delivered.consumer_seq, timestamp: 0 })));
         let DeliveryLimit { max_deliver } = serde_json::from_str(&self.config)?;
         let deliveries = max_deliver.unwrap_or(1).max(1).cast_unsigned();
-        state.redelivered.extend(listed(&self.exhausted).map(|seq| (seq, deliveries)));
+        // Elsewhere they retain nothing, and a long list could make the archive too large to restore.
+        if keeps_messages {
+            state.redelivered.extend(listed(&self.exhausted).map(|seq| (seq, deliveries)));
+        }
         let headwater = self.details.clone().map(|details| Extension { details, exhausted: self.exhausted.clone() });
         serde_json::to_vec(&Body { config: serde_json::from_str(&self.config)?, state, headwater })
     }

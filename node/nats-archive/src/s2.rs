@@ -7,6 +7,9 @@ const IDENTIFIER: &[u8] = b"\xff\x06\x00\x00S2sTwO";
 const SNAPPY_IDENTIFIER: &[u8] = b"\xff\x06\x00\x00sNaPpY";
 const COMPRESSED: u8 = 0;
 const UNCOMPRESSED: u8 = 1;
+const PADDING: u8 = 0xfe;
+/// The most content that a written byte stands for. A client waits only seconds for each part of an upload to be stored.
+const RATIO_MAX: usize = 256;
 /// The format's limit for the content of a block.
 const BLOCK_BYTES_MAX: usize = 4 << 20;
 /// What an encoder may make of such a block at worst.
@@ -54,6 +57,11 @@ impl Encoder {
         // A fault of the compressor would otherwise show only when the backup is needed.
         let is_good = packed.len() < self.block.len() && decompress(&packed).as_ref() == Some(&self.block);
         let (kind, body) = if is_good { (COMPRESSED, &packed) } else { (UNCOMPRESSED, &self.block) };
+        if let Some(missing) = (self.block.len() / RATIO_MAX).checked_sub(8 + body.len()) {
+            self.out.push(PADDING);
+            self.out.extend_from_slice(&missing.to_le_bytes()[..3]);
+            self.out.resize(self.out.len() + missing, 0);
+        }
         self.out.push(kind);
         self.out.extend_from_slice(&(4 + body.len()).to_le_bytes()[..3]);
         self.out.extend_from_slice(&checksum(&self.block));
@@ -125,7 +133,7 @@ impl Decoder {
             0xff if is_identifier => {}
             COMPRESSED if (4..=CHUNK_BYTES_MAX).contains(&len) => {}
             UNCOMPRESSED if (4..=4 + BLOCK_BYTES_MAX).contains(&len) => {}
-            0x80..=0xfe => {
+            0x80..=PADDING => {
                 self.skipping = 4 + len;
                 return Ok(true);
             }

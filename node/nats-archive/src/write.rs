@@ -28,12 +28,13 @@ impl Writer {
         writer
     }
 
-    /// Adds a consumer.
+    /// Adds a consumer. Its exhausted messages are listed for nats-server only if it `keeps_messages`, as on a work
+    /// queue or an interest stream. The details have them in any case.
     ///
     /// # Errors
     /// If its configuration is not JSON.
-    pub fn consumer(&mut self, consumer: &Consumer) -> Result<(), serde_json::Error> {
-        self.json(&[CONSUMER_PREFIX, consumer.name.as_bytes()].concat(), &consumer.encode()?);
+    pub fn consumer(&mut self, consumer: &Consumer, keeps_messages: bool) -> Result<(), serde_json::Error> {
+        self.json(&[CONSUMER_PREFIX, consumer.name.as_bytes()].concat(), &consumer.encode(keeps_messages)?);
         Ok(())
     }
 

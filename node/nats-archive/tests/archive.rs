@@ -37,7 +37,7 @@ fn write(contents: &Contents) -> Vec<u8> {
         ..State::default()
     };
     let (mut writer, mut archive) = (Writer::new(&state, 1), Vec::new());
-    contents.consumers.iter().for_each(|consumer| writer.consumer(consumer).unwrap());
+    contents.consumers.iter().for_each(|consumer| writer.consumer(consumer, true).unwrap());
     for Stored { seq, time, parts: [subject, headers, payload], ignores } in &contents.messages {
         let [ignores_ttl, ignores_schedule] = *ignores;
         writer.message(&Message { seq: *seq, time: *time, subject, headers, payload, ignores_ttl, ignores_schedule });
@@ -240,7 +240,8 @@ fn a_stream_that_compresses_well_is_written_in_pieces_too() {
         writer.has_piece()
     });
     assert_eq!(written, Some(16));
-    assert!((1..10_000).contains(&writer.take().len()) && !writer.has_piece());
+    // Padding holds the ratio at 256.
+    assert!((65_536..70_000).contains(&writer.take().len()) && !writer.has_piece());
 }
 
 #[test]
@@ -341,4 +342,22 @@ fn a_long_run_of_exhausted_messages_is_listed_in_part_and_read_whole() {
     let content = decompress(&write(&contents), 1 << 20).unwrap();
     assert!(content.len() < 13 * LISTED_MAX);
     assert_eq!(parse(&content, 1 << 20), Ok(contents));
+}
+
+#[test]
+fn exhausted_messages_that_retain_nothing_take_no_space_and_are_read_whole() {
+    let consumer = Consumer {
+        name: "c".to_owned(),
+        config: "{}".to_owned(),
+        delivered: Position { consumer_seq: 1 << 20, stream_seq: 1 << 20 },
+        exhausted: vec![(1, 1 << 20)],
+        details: Some(ConsumerDetails::default()),
+        ..Consumer::default()
+    };
+    let mut writer = Writer::new(&State { consumer_count: 1, ..State::default() }, 1);
+    writer.consumer(&consumer, false).unwrap();
+    writer.end();
+    let content = decompress(&writer.take(), 100).unwrap();
+    assert!(content.len() < 1000);
+    assert_eq!(parse(&content, 100).unwrap().consumers, [consumer]);
 }

@@ -22,8 +22,8 @@ def varint(value):
     return bytes([value]) if value < 128 else bytes([value & 127 | 128]) + varint(value >> 7)
 
 
-def entry(name, body=b"", seq=0, time=1):
-    return b"".join(map(varint, (len(name), 2 * time, seq, 0, len(body)))) + name + body
+def entry(name, body=b"", seq=0, time=1, headers=b""):
+    return b"".join(map(varint, (len(name), 2 * time, seq, len(headers), len(body)))) + name + headers + body
 
 
 def content(*entries, **state):
@@ -189,6 +189,33 @@ class FromNatsServer(Case):
         self.assertEqual(store(self.client, "SUM.a", {"Nats-Incr": "2"})["val"], "42")
         eventually(lambda: {message[2] for message in messages(self.client, "T")} == {"T.timer", "T.tick"})
 
+    def test_a_schedule_behind_another_message_of_its_subject_does_not_fire(self):
+        def schedule(subject, seq, year, target):
+            lines = f"NATS/1.0\r\nNats-Schedule: @at {year}-01-01T00:00:00Z\r\nNats-Schedule-Target: {target}\r\n\r\n"
+            return entry(subject, seq=seq, headers=lines.encode())
+
+        def subjects():
+            return [message[2] for message in messages(self.client, "T")]
+
+        create(self.nats, "T", allow_msg_schedules=True, allow_rollup_hdrs=True)
+        path = self.back_up(self.theirs, "T")
+        # One shares a frame with the older message, and one follows a gap. The genuine one is due last.
+        entries = [entry(b"T.a", seq=1), entry(b"T.b", seq=2), schedule(b"T.a", 3, 2020, "T.no")]
+        entries += [schedule(b"T.b", 5, 2020, "T.no"), schedule(b"T.c", 6, 2021, "T.yes")]
+        next(path.glob("*.s2")).write_bytes(s2(content(*entries, END, first_seq=1, last_seq=6)))
+        self.restore(self.ours, path)
+        eventually(lambda: "will not fire: 2" in self.ours.log(0))
+        eventually(lambda: subjects() == ["T.a", "T.b", "T.a", "T.b", "T.yes"])
+
+    def test_consumers_that_could_not_be_created_here_arrive(self):
+        create(self.nats, "S", 1)
+        add_consumer(self.nats, "S", "grouped", deliver_group="q")
+        self.move("S")
+        self.assertEqual(fetch(self.client, "S", "grouped", "+ACK"), (1, 1))
+        update(self.client, "S", consumer_limits={"max_ack_pending": 5})
+        self.replace_by_backup("S")
+        self.assertEqual(self.client.api("CONSUMER.INFO.S.grouped")["config"]["max_ack_pending"], 1000)
+
     def test_mirrors_and_sources_continue_where_they_were(self):
         def sizes(client):
             return [state(client, name)["messages"] for name in ("MIRROR", "ALL")]
@@ -221,7 +248,10 @@ class FromHeadwater(Case):
     def test_nats_server_restores_it(self):
         fill(self.client)
         self.restore(self.theirs, self.back_up(self.ours, "S"))
-        self.assertEqual(summary(self.nats, "S"), summary(self.client, "S"))
+        expected = summary(self.client, "S")
+        # On a limits stream, nats-server is not told of the exhausted message.
+        expected[1]["retries"][3] = 1
+        self.assertEqual(summary(self.nats, "S"), expected)
         self.assertEqual(fetch(self.nats, "S", "retries", "+ACK"), (4, 1))
 
     def test_the_tools_of_the_cli_take_it(self):

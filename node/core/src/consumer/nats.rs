@@ -13,32 +13,49 @@ use crate::runs;
 use crate::stream::StreamState;
 
 impl ConsumerState {
+    /// Whether nats-server's entry can list all of its exhausted messages and its backfill.
+    pub(crate) fn fits_nats(&self) -> bool {
+        self.exhausted.len().max(self.backfill.len()) <= archive::LISTED_MAX as u64
+    }
+
     pub(crate) fn to_nats(&self) -> archive::Consumer {
+        // Without `..`, so that a new field does not compile until it is carried.
+        let Self {
+            config,
+            config_json,
+            created,
+            delivered,
+            last_delivered_at,
+            last_per_subject_through,
+            pending: window,
+            exhausted,
+            backfill,
+        } = self;
         let position =
             |pair: SequencePair| Position { consumer_seq: pair.consumer.get(), stream_seq: pair.stream.get() };
         let mut details = ConsumerDetails {
-            created: self.created.get(),
-            last_delivered_at: self.last_delivered_at.map(Timestamp::get),
-            last_per_subject_through: self.last_per_subject_through.map(StreamSeq::get),
-            backfill: runs::of(&self.backfill).collect(),
+            created: created.get(),
+            last_delivered_at: last_delivered_at.map(Timestamp::get),
+            last_per_subject_through: last_per_subject_through.map(StreamSeq::get),
+            backfill: runs::of(backfill).collect(),
             ..ConsumerDetails::default()
         };
-        let mut pending = Vec::with_capacity(self.pending.len());
-        for entry in self.pending.iter() {
+        let mut pending = Vec::with_capacity(window.len());
+        for entry in window.iter() {
             let (seq, deliveries, mut waits_since) = (entry.seq.get(), entry.deliveries, entry.delivered_at.get());
-            if entry.is_naked(&self.config) {
+            if entry.is_naked(config) {
                 details.naks.insert(seq, Nak { delivered_at: waits_since, due: entry.due.get() });
-                waits_since = entry.due.get().saturating_sub(self.config.wait_after_ns(deliveries));
+                waits_since = entry.due.get().saturating_sub(config.wait_after_ns(deliveries));
             }
             pending.push(archive::Pending { seq, consumer_seq: entry.cseq.get(), waits_since, deliveries });
         }
         archive::Consumer {
-            name: self.config.name.clone(),
-            config: self.config_json().to_owned(),
-            delivered: position(self.delivered),
+            name: config.name.clone(),
+            config: config_json.to_string(),
+            delivered: position(*delivered),
             ack_floor: position(self.ack_floor()),
             pending,
-            exhausted: runs::of(&self.exhausted).collect(),
+            exhausted: runs::of(exhausted).collect(),
             details: Some(details),
         }
     }

@@ -40,6 +40,9 @@ impl Backup {
             return piece;
         }
         let Self { export, shown, nats, .. } = self;
+        if nats.is_none() && !NatsExport::can_hold(export.state()) {
+            return Ok(Bytes::new());
+        }
         let nats = nats.get_or_insert_with(|| NatsExport::new(export.state(), shown, headwater_host::clock::now()));
         let last = export.state().last_seq();
         loop {
@@ -53,7 +56,9 @@ impl Backup {
     }
 
     fn prefetch_piece(&mut self) {
-        self.prefetched = Some(self.next_piece());
+        if self.prefetched.is_none() {
+            self.prefetched = Some(self.next_piece());
+        }
     }
 }
 

@@ -97,7 +97,8 @@ pub(crate) enum Step {
         from: StreamSeq,
         through: StreamSeq,
     },
-    /// The next piece of the stream as nats-server's archive, or nothing after the last. Format level 4.
+    /// The next piece of the stream as nats-server's archive, or nothing after the last. There is no first piece if
+    /// that format cannot hold the stream. Format level 4.
     ReadNatsArchive,
     Write {
         offset: u64,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use headwater_nats_archive::{LISTED_MAX, Message, RawValue, Run, State, Writer};
+use headwater_nats_archive::{LISTED_MAX, Message, RawValue, State, Writer};
 use headwater_protocol::api::stream::StreamState as ApiState;
 use headwater_protocol::rfc3339::ApiTime;
 
@@ -62,19 +62,63 @@ pub struct NatsExport {
 }
 
 impl NatsExport {
+    /// Whether the format can list every message that the stream keeps for its consumers.
+    pub fn can_hold(state: &StreamState) -> bool {
+        state.settings.retention == Retention::Limits
+            || state.consumers.iter().all(|(_, consumer)| consumer.fits_nats())
+    }
+
     /// `state` must be [read from an image](StreamState::from_image) and not rebuilt. `shown` provides what an image
     /// lacks: the first message's time and the number of subjects.
     pub fn new(state: &StreamState, shown: &ApiState, now: Timestamp) -> Self {
-        let removed = state.rebuild.iter().flat_map(|counts| &counts.ids);
+        // Without `..`, so that a new field does not compile until it is carried or listed here.
+        let StreamState {
+            settings,
+            config_json,
+            created,
+            log_time,
+            last_msg_id,
+            schedules,
+            cursors,
+            consumers,
+            rebuild,
+            // In the archive's state, or implied by its messages.
+            first_seq: _,
+            last_seq: _,
+            messages: _,
+            bytes: _,
+            last_ts: _,
+            deleted: _,
+            digest: _,
+            subjects: _,
+            history: _,
+            dedup: _,
+            ttls: _,
+            age_from: _,
+            // A restore resets these.
+            id: _,
+            generation: _,
+            durability: _,
+            rewound_at: _,
+            restored_from: _,
+            term: _,
+            ordinal: _,
+            applied: _,
+            removed: _,
+            damaged: _,
+            applying: _,
+            garbage: _,
+        } = state;
+        let removed = rebuild.iter().flat_map(|counts| &counts.ids);
         let carried = Carried {
-            settings: state.settings.clone(),
-            config_json: state.config_json.clone(),
-            created: state.created,
-            log_time: state.log_time,
-            last_msg_id: state.last_msg_id.as_deref().map(id_to_text),
+            settings: settings.clone(),
+            config_json: config_json.clone(),
+            created: *created,
+            log_time: *log_time,
+            last_msg_id: last_msg_id.as_deref().map(id_to_text),
             removed_ids: removed.map(|entry| (id_to_text(&entry.id), entry.seq, entry.ts)).collect(),
-            schedules: state.schedules.moved(),
-            cursors: state.cursors.clone(),
+            schedules: schedules.moved(),
+            cursors: cursors.clone(),
         };
         let carried = serde_json::to_string(&carried).and_then(RawValue::from_string);
         let counts = state.counts();
@@ -89,12 +133,12 @@ impl NatsExport {
             last_ts: Some(last_ts.to_string()),
             num_subjects: shown.num_subjects,
             num_deleted: counts.num_deleted,
-            consumer_count: state.consumers.len() as u64,
+            consumer_count: consumers.len() as u64,
             headwater: Some(carried.expect("numbers, strings and maps with number keys serialize")),
         };
         Self {
             writer: Writer::new(&head, now.get()),
-            consumers: state.consumers.iter().map(|(id, _)| id).collect(),
+            consumers: consumers.iter().map(|(id, _)| id).collect(),
             frames: VecDeque::new(),
             nth: 0,
             next: StreamSeq::FIRST,
@@ -137,13 +181,11 @@ impl NatsExport {
     }
 
     fn write_consumer(&mut self, consumer: &ConsumerState, retention: Retention) -> Result<(), NatsExportError> {
-        let entry = consumer.to_nats();
-        let is_long = |runs: &[Run]| runs.iter().map(|(_, len)| len).sum::<u64>() > LISTED_MAX as u64;
-        let has_long_backfill = entry.details.as_ref().is_some_and(|details| is_long(&details.backfill));
-        if retention != Retention::Limits && (is_long(&entry.exhausted) || has_long_backfill) {
+        let (entry, keeps_messages) = (consumer.to_nats(), retention != Retention::Limits);
+        if keeps_messages && !consumer.fits_nats() {
             return Err(NatsExportError::TooManyKept(entry.name));
         }
-        self.writer.consumer(&entry).map_err(|_| NatsExportError::Consumer(entry.name))
+        self.writer.consumer(&entry, keeps_messages).map_err(|_| NatsExportError::Consumer(entry.name))
     }
 
     fn write_message(&mut self, record: &OwnedRecord) {

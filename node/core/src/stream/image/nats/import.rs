@@ -1,5 +1,7 @@
 //! Builds a new stream's frames and state from the entries of nats-server's archive, which may be forged.
 
+use std::collections::BTreeSet;
+
 use headwater_nats_archive::{Consumer, Error, Message, State};
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::rfc3339::ApiTime;
@@ -38,6 +40,8 @@ pub struct NatsImport {
     carried: Option<Carried>,
     consumers: Vec<(Consumer, UpdateConsumer)>,
     open: Option<FrameBuilder>,
+    /// The subjects of the open frame, which are not indexed yet. Only kept if the stream allows schedules.
+    open_subjects: BTreeSet<Box<[u8]>>,
     compressor: Compressor,
     sources: SourceNames,
     schedules: Replay,
@@ -93,6 +97,7 @@ impl NatsImport {
             carried,
             consumers: Vec::new(),
             open: None,
+            open_subjects: BTreeSet::new(),
             compressor: Compressor::default(),
             sources: SourceNames::of(config),
             schedules: Replay::default(),
@@ -154,6 +159,9 @@ impl NatsImport {
         let closed = if follows && fits { None } else { self.close() };
         self.skip_to(seq)?;
         let (flags, id) = (self.flags_of(message), self.state.id);
+        if self.state.settings.allow_msg_schedules && !self.open_subjects.contains(message.subject) {
+            self.open_subjects.insert(message.subject.into());
+        }
         let (payload, flags) = match self.compressor.compress(message.payload) {
             Some(compressed) => (compressed, flags.with(RecordFlags::COMPRESSED)),
             None => (message.payload, flags),
@@ -202,7 +210,7 @@ impl NatsImport {
         let applied = LogPosition { term: Term::new(1), index: LogIndex::new(1) };
         let warnings = [
             (raised_times, "messages that were older than the one before them, and now have its time"),
-            (dead_schedules, "messages with an invalid schedule, which will not fire"),
+            (dead_schedules, "schedules that are invalid or not the first message of their subject, and will not fire"),
         ];
         let warnings = warnings.into_iter().filter(|(count, _)| *count > 0);
         Ok(NatsImported {
@@ -237,7 +245,11 @@ impl NatsImport {
         let (settings, found) = (&self.state.settings, FeatureHeaders::scan(message.headers));
         let has_ttl = settings.allow_msg_ttl && !message.ignores_ttl && headers::ttl(message.headers).is_some();
         let has_schedule = settings.allow_msg_schedules && !message.ignores_schedule && found.schedule.is_some();
-        let fires = has_schedule && can_fire(&found);
+        // Only the oldest message of a subject is ever advanced, so a later schedule would stay due for ever.
+        let fires = has_schedule
+            && can_fire(&found)
+            && self.state.subjects.get(message.subject).is_none()
+            && !self.open_subjects.contains(message.subject);
         self.dead_schedules += u64::from(has_schedule && !fires);
         let flags = [
             (RecordFlags::HAS_MSG_ID, headers::msg_id(message.headers).is_some()),
@@ -250,6 +262,7 @@ impl NatsImport {
 
     fn close(&mut self) -> Option<Frame> {
         let frame = Frame::parse_trusted(self.open.take()?.finish()).expect("a frame that was just built is valid");
+        self.open_subjects.clear();
         for record in frame.records() {
             self.index(&record);
         }

@@ -94,12 +94,22 @@ impl Sender {
         timeout(INTEREST_TIMEOUT, subscribed).await.map_err(|_| NO_INTEREST)?;
         // Below that level, a node may be rolled back to a build that could not restore it.
         if self.session.api.backups.formats.allows(FormatLevel::FOUR) {
-            self.send_nats_format(&pinned.transfer.id).await
-        } else {
-            self.send_own_format(pinned).await
+            self.send_nats_format(&pinned.transfer.id).await?;
+            if self.chunks_sent > 0 {
+                return Ok(());
+            }
+            let (account, stream) = (&self.session.account, &pinned.stream.config.name);
+            tracing::warn!(
+                %account,
+                %stream,
+                "the backup has Headwater's own format, which nats-server cannot restore: a consumer has too many \
+                 exhausted or backfill messages for nats-server's"
+            );
         }
+        self.send_own_format(pinned).await
     }
 
+    /// Sends nothing if that format cannot hold the stream.
     async fn send_nats_format(&mut self, id: &str) -> Result<(), ApiError> {
         let backups = Arc::clone(&self.session.api.backups);
         loop {

@@ -13,8 +13,8 @@ use headwater_storage::blocks::bulk::BlockWriter;
 use super::rules::{Rules, bad_consumer, consumer_config};
 use super::write_frame;
 
-/// A state takes about this many times more bytes as JSON than as an image.
-const JSON_FACTOR: u64 = 4;
+/// A state takes up to this many times more bytes as JSON than as an image: about 147 against 22 for a naked message.
+const JSON_FACTOR: u64 = 8;
 const HOLDER_DESCRIPTION: &str =
     "Kept messages for a mirror or source in nats-server. Delete it once that stream is restored and has caught up";
 
@@ -110,6 +110,10 @@ fn add_consumer(import: &mut NatsImport, mut consumer: Consumer, rules: &Rules) 
     if consumer.details.is_none() {
         check_consumer(&config, None).map_err(|why| bad_consumer(&name, why.description))?;
         config.name.clone_from(&name);
+        // nats-server accepts it on a pull consumer, and ignores it.
+        if !config.is_push() {
+            config.deliver_group.clear();
+        }
         // Such a consumer delivers nothing here. It only records what has been copied.
         if config.ack_policy == AckPolicy::FlowControl {
             consumer.delivered = consumer.ack_floor;

@@ -9,7 +9,7 @@ use headwater_core::message_size::exceeds_level;
 use headwater_core::stream::Settings;
 use headwater_protocol::api::backup::{RestoreOptions, rejected};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
-use headwater_protocol::api::consumer_rules::validate_consumer_config;
+use headwater_protocol::api::consumer_rules::validate_consumer_update;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::limits::check_stream;
 use headwater_protocol::api::stream_config::StreamConfig;
@@ -92,7 +92,9 @@ impl Rules {
         if !self.caller.is_admin {
             // Clients cannot create the implicit consumer of a mirror or source, so only that flag is exempt.
             let sourcing = std::mem::take(&mut config.sourcing);
-            let valid = validate_consumer_config(config, stream, true);
+            // As an update that changes nothing, because `consumer_limits` may have been lowered since.
+            let current = config.clone();
+            let valid = validate_consumer_update(config, &current, stream, true);
             config = ConsumerConfig { sourcing, ..valid.map_err(|why| bad_consumer(name, why.description))? };
         }
         let config_json = serde_json::to_string(&config).expect("a configuration is plain data");
