@@ -13,7 +13,7 @@ use headwater_crds::conditions::AccessReason;
 use headwater_crds::{StreamClusterSpec, UserSettings};
 
 #[doc(hidden)]
-pub use self::connection_types::{withheld_logins, withholds_logins};
+pub use self::connection_types::{withheld_logins, withheld_warning, withholds_logins};
 #[doc(hidden)]
 pub use self::file::render_shared;
 pub use self::file::{ADMIN_LOGIN, Admitted, Credentials, Rendered, Sources, Verdict, render};

@@ -8,9 +8,10 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use headwater_admin_client::{auth_file, credential_file};
-use headwater_crds::{Account, ClusterReason, StreamCluster, User, UserSettings};
+use headwater_crds::{Account, ClusterReason, Condition, StreamCluster, User, UserSettings};
 use headwater_plan::access::{
-    ADMIN_LOGIN, Credentials as _, Sources, Verdict, auth_file_secret, render_shared, withheld_logins, withholds_logins,
+    ADMIN_LOGIN, Credentials as _, Sources, Verdict, auth_file_secret, render_shared, withheld_logins,
+    withheld_warning, withholds_logins,
 };
 use headwater_plan::cluster::Problem;
 
@@ -64,13 +65,14 @@ pub(crate) async fn ensure(context: &Context, cluster: &StreamCluster) -> kube_c
 ///
 /// # Errors
 /// The API server's.
-pub(crate) async fn withheld(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Option<Problem>> {
+pub(crate) async fn withheld(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Option<Condition>> {
     let auth = cluster.spec.enabled_users().and(cluster.spec.auth.as_ref());
     let level = format_level(cluster).filter(|level| withholds_logins(*level));
     let Some((auth, level)) = auth.zip(level) else { return Ok(None) };
     let api: Api<Secret> = Api::namespaced(context.client.clone(), &cluster.namespace().unwrap_or_default());
     let own = readable(&api, &auth.secret_name).await?;
-    Ok(text(own.as_ref(), FILE_KEY).and_then(|file| withheld_logins(&file, level)))
+    let message = text(own.as_ref(), FILE_KEY).and_then(|file| withheld_logins(&file, level));
+    Ok(message.map(|message| withheld_warning(cluster, message, now())))
 }
 
 fn format_level(cluster: &StreamCluster) -> Option<i32> {

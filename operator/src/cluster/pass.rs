@@ -197,7 +197,6 @@ impl Pass<'_> {
         let nodes = Nodes { pods: &observation.pods, loaded: &loaded };
         let mut certificates = self.resume_rotation(nodes).await?;
         let problem = problem.or(certificates.problem.take()).or_else(|| seen.volumes.plan.problem.clone());
-        let problem = problem.or(Box::pin(crate::access::auth_file::withheld(self.context, self.cluster)).await?);
         let details = Details {
             security: Some(Box::pin(self.security_status(nodes, certificates)).await?),
             revisions: seen.rollout.state.clone(),
@@ -223,6 +222,7 @@ impl Pass<'_> {
         computed.conditions.extend(observation.cluster_warnings(self.cluster));
         computed.conditions.extend(seen.volumes.plan.conditions(self.cluster, now()));
         computed.conditions.extend(Box::pin(self.address_warning()).await?);
+        computed.conditions.extend(Box::pin(crate::access::auth_file::withheld(self.context, self.cluster)).await?);
         headwater_plan::cluster::addresses::report(&mut computed, self.cluster, seen.members);
         if let Some(deferral) = &seen.rollout.deferred {
             deferral.report(&mut computed);

@@ -5,13 +5,14 @@
 
 use headwater_crds::conditions::AccessReason;
 use headwater_crds::user::ConnectionType;
-use headwater_crds::{ClusterReason, User};
+use headwater_crds::{Condition, ConditionStatus, StreamCluster, User};
 use toml::{Table, Value};
 
 use super::Obstacle;
-use crate::cluster::Problem;
+use crate::Now;
 
 pub(super) const KEY: &str = "connection_types";
+const LOGINS_WITHHELD: &str = "LoginsWithheld";
 const LEVEL: i32 = 4;
 const LOGINS_NAMED_MAX: usize = 8;
 
@@ -61,11 +62,24 @@ pub fn withholds_logins(format_level: i32) -> bool {
     format_level < LEVEL
 }
 
-/// The problem that names the logins of the cluster's own file that are left out at this level.
-pub fn withheld_logins(own_file: &str, format_level: i32) -> Option<Problem> {
+/// The message that names the logins of the cluster's own file that are left out at this level.
+pub fn withheld_logins(own_file: &str, format_level: i32) -> Option<String> {
     let file: Table = own_file.parse().ok()?;
     let users = file.get("users")?.as_array()?;
     let logins: Vec<&str> = users.iter().filter_map(restricted_login).take(LOGINS_NAMED_MAX).collect();
     let why = format!("auth.secretName: {} cannot log in, because {KEY} {}", logins.join(", "), needs(format_level));
-    (withholds_logins(format_level) && !logins.is_empty()).then(|| Problem::new(ClusterReason::SecretInvalid, why))
+    (withholds_logins(format_level) && !logins.is_empty()).then_some(why)
+}
+
+/// The condition with that message. It only warns, so it hides no outage and holds up neither a rollout nor scaling.
+pub fn withheld_warning(cluster: &StreamCluster, message: String, now: Now) -> Condition {
+    let known = cluster.status.iter().flat_map(|status| &status.conditions).find(|old| old.r#type == LOGINS_WITHHELD);
+    Condition {
+        r#type: LOGINS_WITHHELD.to_owned(),
+        status: ConditionStatus::True,
+        observed_generation: Some(cluster.metadata.generation.unwrap_or(0)),
+        last_transition_time: known.map_or_else(|| now.to_string(), |old| old.last_transition_time.clone()),
+        reason: "FormatLevelTooLow".to_owned(),
+        message,
+    }
 }

@@ -36,7 +36,7 @@ fn below_level_4_the_file_has_neither_the_key_nor_a_login_that_needs_it() {
         assert_eq!((logins(&file), file.no_auth_user.is_some()), (vec!["_admin", "old", "any"], false));
         assert!(!rendered.succeed("", 7).1.contains("connection_types"));
     }
-    let why = access::withheld_logins(OWN, 3).unwrap().why;
+    let why = access::withheld_logins(OWN, 3).unwrap();
     assert!(why.starts_with("auth.secretName: guest cannot log in") && why.contains("at level 3"), "{why}");
 }
 
