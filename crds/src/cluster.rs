@@ -146,17 +146,20 @@ pub use window::{RolloutWindow, Weekday};
     ).message("allowedNamespaces needs security.tokenForReads: true, or a team could read about the others' streams \
          from the admin port").field_path(".allowedNamespaces"),
     validation = Rule::new(
-        "!has(self.websocket) || !has(self.websocket.tls) || has(self.websocket.tls.secretName) || has(self.tls) \
+        "!has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) \
+         || !has(self.websocket.tls) || has(self.websocket.tls.secretName) || has(self.tls) \
          || (has(self.websocket.tls.enabled) ? !self.websocket.tls.enabled : !has(self.websocket.tls.clientCertificates))"
     ).message("websocket.tls has no certificate: set websocket.tls.secretName or tls.secretName").field_path(".websocket"),
     validation = Rule::new(
         "!(has(self.tls) && has(self.tls.clientCertificates) && self.tls.clientCertificates) \
-         || !has(self.websocket) || !has(self.websocket.tls) || has(self.websocket.tls.clientCertificates) \
+         || !has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) \
+         || !has(self.websocket.tls) || has(self.websocket.tls.clientCertificates) \
          || !(has(self.websocket.tls.secretName) || (has(self.websocket.tls.enabled) && !self.websocket.tls.enabled))"
     ).message("tls.clientCertificates does not cover a WebSocket port with another Secret or without TLS: set \
          websocket.tls.clientCertificates, where false admits WebSocket clients without a certificate").field_path(".websocket"),
     validation = Rule::new(
-        "!has(self.websocket) || !has(self.websocket.noAuthUser) || has(self.auth) || (has(self.users) && self.users.enabled)"
+        "!has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) \
+         || !has(self.websocket.noAuthUser) || has(self.auth) || (has(self.users) && self.users.enabled)"
     ).message("websocket.noAuthUser needs auth or users.enabled; without them, every client may do everything").field_path(".websocket"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
