@@ -175,7 +175,7 @@ impl Mover {
                 _ => return Err(BalanceError::MoveInProgress),
             };
             replicas
-        } else if self.streams.routes().replica(stream).is_some_and(|only| only.is_healthy() && !only.is_corrupt_r1()) {
+        } else if self.streams.routes().replica(stream).is_some_and(|only| only.leads() && !only.is_corrupt_r1()) {
             relocated(from, to, random_id)
         } else {
             // A new replica could not copy the messages that it has lost.
