@@ -57,9 +57,9 @@ pub(crate) fn run(data: &[u8]) {
     assert_eq!(again.consumers().image(), state.consumers().image());
 }
 
-fn outline(state: &StreamState) -> ([u64; 4], [Timestamp; 2], Option<&[u8]>) {
+fn outline(state: &StreamState) -> ([u64; 4], Timestamp, Option<&[u8]>) {
     let counts = [state.messages(), state.bytes(), state.first_seq().get(), state.last_seq().get()];
-    (counts, [state.last_ts(), state.log_time()], state.last_msg_id())
+    (counts, state.last_ts(), state.last_msg_id())
 }
 
 fn decompress(compressed: &[u8]) -> Result<Vec<u8>, Error> {

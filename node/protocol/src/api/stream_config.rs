@@ -454,7 +454,7 @@ mod tests {
         assert_eq!(StreamConfig { allow_atomic: true, ..Default::default() }.required_level(), 2);
         assert_eq!(StreamConfig { allow_batched: true, ..Default::default() }.required_level(), 4);
         let shown = StreamConfig::default().for_response();
-        assert_eq!(shown.metadata.get("_nats.level").map(String::as_str), Some("4"));
+        assert_eq!(shown.metadata.get("_nats.level").map(String::as_str), Some("5"));
     }
 
     prop_compose! {
