@@ -68,7 +68,17 @@ impl ClientTls {
     /// # Errors
     /// The file that cannot be used, and why.
     pub fn parse(texts: &[String]) -> Result<ClientTls, Unusable> {
-        let config = tls_files::server_config(texts).map_err(|(file, why)| Unusable { file, why })?;
+        Self::parse_with(texts, false)
+    }
+
+    /// As [`Self::parse`], but TLS 1.2 is refused if `needs_tls13`.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_with(texts: &[String], needs_tls13: bool) -> Result<ClientTls, Unusable> {
+        let newest = [&rustls::version::TLS13];
+        let versions = if needs_tls13 { &newest } else { rustls::DEFAULT_VERSIONS };
+        let config = tls_files::server_config_for(texts, versions).map_err(|(file, why)| Unusable { file, why })?;
         Ok(ClientTls { config: Arc::new(config), asks_for_certificates: texts.len() > 2 })
     }
 

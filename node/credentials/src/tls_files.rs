@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
@@ -66,10 +66,21 @@ fn trust(
 /// # Errors
 /// The index of the text that cannot be used, and why.
 pub fn server_config(texts: &[String]) -> Result<ServerConfig, Blame> {
+    server_config_for(texts, rustls::DEFAULT_VERSIONS)
+}
+
+/// As [`server_config`], for only these versions of TLS.
+///
+/// # Errors
+/// As [`server_config`].
+pub fn server_config_for(
+    texts: &[String],
+    versions: &[&'static SupportedProtocolVersion],
+) -> Result<ServerConfig, Blame> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let own = Arc::new(SingleCertAndKey::from(certified_key(texts, &provider)?));
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
-    let builder = builder.with_safe_default_protocol_versions().map_err(blame(CHAIN))?;
+    let builder = builder.with_protocol_versions(versions).map_err(blame(CHAIN))?;
     Ok(match texts.get(AUTHORITIES) {
         None => builder.with_no_client_auth().with_cert_resolver(own),
         Some(_) => {

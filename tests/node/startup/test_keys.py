@@ -1,6 +1,8 @@
 """Keys of nats-server beyond the usual ones: honored, ignored with a warning, or rejected by name."""
 
 import signal
+import socket
+import ssl
 
 from launch import HEADWATER, NATS, Case, page
 from lib.certificates import Authority
@@ -33,7 +35,7 @@ REJECTED = {
     ACCOUNT: "exports: [{stream: a}]",
     ACCOUNT % "limits { %s }": "max_payload: 0; max_subs: 9",
     ACCOUNT % "jetstream { %s }": "max_bytes_required: true; max_ack_pending: 9",
-    TLS: 'min_version: "1.3"; connection_rate_limit: 9',
+    TLS: "connection_rate_limit: 9",
 }
 SILENT = {
     "%s": """proxy_protocol: false; allow_non_tls: true; http_base_path: "/"; ocsp: false; max_payload: 64MB
@@ -95,10 +97,34 @@ class Keys(Case):
                 self.assertIn("Permissions Violation", client.request("$JS.hub.API.STREAM.DELETE.KV_b"))
             server.kill()
 
+    def test_min_version_holds_on_every_port_with_tls(self):
+        ca = Authority(self.directory)
+        ca.sign("node", "IP:127.0.0.1")
+
+        def connects(port, version):
+            context = ca.trusted_by()
+            context.maximum_version = version
+            with socket.create_connection(("127.0.0.1", port), 30) as plain:
+                try:
+                    context.wrap_socket(plain, server_hostname="127.0.0.1").close()
+                except OSError:
+                    return False
+            return True
+
+        for least in ("1.2", "1.3"):
+            tls = f'cert_file: node.crt, key_file: node.key, min_version: "{least}"'
+            self.write("n.conf", f"tls {{ {tls}, first: true }}, https: 8222, ws {{ port: 8080, tls {{ {tls} }} }}")
+            server = self.start("-js -c n.conf")
+            server.until()
+            for port in (4222, 8222, 8080):
+                seen = [connects(port, version) for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3)]
+                self.assertEqual(seen, [least == "1.2", True], port)
+            server.kill()
+
     def test_the_unique_tag_is_the_zone(self):
         self.write("n.conf", 'server_tags: ["cloud:a", "AZ:West"], jetstream { unique_tag: "az:" }')
         self.start("-m 8222 -c n.conf").until()
-        self.assertIn("'zone': 'az:west'", str(page("/v1/nodes")))
+        self.assertIn("'zone': 'az:west'", str(page("/v1/topology")))
 
     def test_the_log_is_rotated_at_its_limit_and_old_files_are_deleted(self):
         self.write("n.conf", "log_file: own, log_size_limit: 1, log_max_num: 2")

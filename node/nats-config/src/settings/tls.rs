@@ -26,6 +26,7 @@ pub(super) fn read(block: &Entry, to: &mut Settings, report: &mut Report) -> Che
                 };
                 to.set("tls-handshake-first", mode, entry);
             }
+            "min_version" => to.set("needs-tls13", needs_tls13(entry)?, entry),
             _ => other(key, entry, report)?,
         }
         Ok(())
@@ -34,11 +35,17 @@ pub(super) fn read(block: &Entry, to: &mut Settings, report: &mut Report) -> Che
     Ok(())
 }
 
-/// The keys that mean the same on both ports for clients.
+pub(super) fn needs_tls13(min_version: &Entry) -> Checked<bool> {
+    match min_version.text() {
+        Ok("1.2") => Ok(false),
+        Ok("1.3") => Ok(true),
+        _ => Err("use \"1.2\" or \"1.3\""),
+    }
+}
+
+/// The keys that mean the same on every port.
 pub(super) fn other(key: &str, entry: &Entry, report: &mut Report) -> Checked {
     match key {
-        "min_version" if entry.text()? == "1.2" => Ok(()),
-        "min_version" => Err("not supported; clients may use TLS 1.2 or 1.3"),
         "insecure" if !entry.switch()? => Ok(()),
         _ => entry.not_honored(Block::Tls, report),
     }
@@ -54,7 +61,7 @@ pub(super) fn read_for_routes(block: &Entry, to: &mut Settings, report: &mut Rep
             "timeout" => to.set("cluster-tls-timeout", entry.milliseconds()?, entry),
             // Nodes always verify each other, as in nats-server, and always use TLS 1.3.
             "verify" => _ = entry.switch()?,
-            "min_version" if ["1.2", "1.3"].contains(&entry.text()?) => {}
+            "min_version" => _ = needs_tls13(entry)?,
             "insecure" if entry.switch()? => {
                 return Err("not supported; nodes always verify each other's certificates");
             }

@@ -56,6 +56,7 @@ fn read_tls(block: &Entry, to: &mut Settings, report: &mut Report) -> Checked {
             "timeout" | "handshake_first" | "first" | "immediate" => {
                 report.warn(&entry.origin, "ignored: TLS always comes first here, within handshake_timeout");
             }
+            "min_version" => to.set("websocket-needs-tls13", tls::needs_tls13(entry)?, entry),
             _ => tls::other(key, entry, report)?,
         }
         Ok(())
@@ -98,7 +99,8 @@ pub(super) fn finish(settings: &mut Settings, has_users: bool, report: &mut Repo
     {
         report.error(&map.origin, "supported only together with verify_and_map in the top-level tls block");
     }
-    if let Some(guest) = settings.get("websocket-no-auth-user").filter(|_| settings.is_on("websocket-map-certificates")) {
+    if let Some(guest) = settings.get("websocket-no-auth-user").filter(|_| settings.is_on("websocket-map-certificates"))
+    {
         report.error(&guest.origin, "cannot be combined with verify_and_map; remove it");
     }
     finish_login(settings, has_users, report);

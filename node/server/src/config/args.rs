@@ -216,6 +216,17 @@ pub struct NodeArgs {
     /// TOML file of other clusters that mirrors and sources may copy from, with their credentials. Reloaded on change
     #[arg(long, env = "HEADWATER_REMOTES_FILE", value_name = "FILE", help_heading = "Mirrors and sources")]
     pub(crate) remotes_file: Option<String>,
+    /// Only nats-server's format can set these.
+    #[arg(skip)]
+    pub(crate) needs_tls13: NeedsTls13,
+}
+
+/// The ports that refuse TLS 1.2.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NeedsTls13 {
+    pub(crate) clients: bool,
+    pub(crate) websocket: bool,
+    pub(crate) http: bool,
 }
 
 impl NodeArgs {
@@ -223,6 +234,7 @@ impl NodeArgs {
     pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 55] {
         let Self {
             config: _,
+            needs_tls13: _,
             name,
             listen,
             http,

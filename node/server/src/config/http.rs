@@ -29,7 +29,9 @@ impl HttpSettings {
             (Some(cert), Some(key)) => {
                 let files = [("--http-tls-cert-file", cert), ("--http-tls-key-file", key)];
                 let files = files.map(|(flag, path)| WatchedFile { flag, path: path.into() }).into();
-                Watched::open_or_restore(files, ClientTls::parse, backup).map(Some).map_err(|why| why.to_string())
+                let needs_tls13 = args.needs_tls13.http;
+                let parse = move |texts: &[String]| ClientTls::parse_with(texts, needs_tls13);
+                Watched::open_or_restore(files, parse, backup).map(Some).map_err(|why| why.to_string())
             }
         };
         Self { tls: tls.map_err(|why| problems.push(why)).ok().flatten(), reads_need_token }

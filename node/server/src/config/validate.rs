@@ -170,8 +170,9 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         (Some(cert), Some(key), ca) => {
             let files = [("--tls-cert-file", Some(cert)), ("--tls-key-file", Some(key)), ("--tls-ca-file", ca)];
             let file = |(flag, path): (_, Option<String>)| Some(WatchedFile { flag, path: path?.into() });
+            let parse = move |texts: &[String]| ClientTls::parse_with(texts, args.needs_tls13.clients);
             Some(
-                Watched::open_or_restore(files.into_iter().filter_map(file).collect(), ClientTls::parse, &backup)
+                Watched::open_or_restore(files.into_iter().filter_map(file).collect(), parse, &backup)
                     .map_err(anyhow::Error::from),
             )
         }

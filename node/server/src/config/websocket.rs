@@ -23,7 +23,9 @@ pub(super) fn tls_files(args: &NodeArgs, backup: &Contents, problems: &mut Vec<S
         return None;
     }
     let file = |(flag, path): (_, &Option<String>)| Some(WatchedFile { flag, path: path.as_ref()?.into() });
-    let opened = Watched::open_or_restore(files.into_iter().filter_map(file).collect(), ClientTls::parse, backup);
+    let needs_tls13 = args.needs_tls13.websocket;
+    let parse = move |texts: &[String]| ClientTls::parse_with(texts, needs_tls13);
+    let opened = Watched::open_or_restore(files.into_iter().filter_map(file).collect(), parse, backup);
     opened.map_err(|why| problems.push(why.to_string())).ok()
 }
 

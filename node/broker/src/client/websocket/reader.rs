@@ -38,7 +38,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     /// Decodes what has been read. `None` if that gives nothing.
     fn decode(&mut self, buf: &mut ReadBuf<'_>) -> Option<io::Result<()>> {
-        if self.decoder.is_inflating() && self.memory.used(Use::Input) / INPUT_SHARES_MAX > self.memory.share(Use::Input) {
+        if self.decoder.is_inflating()
+            && self.memory.used(Use::Input) / INPUT_SHARES_MAX > self.memory.share(Use::Input)
+        {
             self.decoder.end_with(End::Fault(Close { code: CloseCode::Again, reason: "the node is short of memory" }));
         }
         let decoded = self.decoder.read(buf.initialize_unfilled());

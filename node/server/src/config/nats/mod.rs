@@ -20,6 +20,7 @@ use headwater_nats_config::{Flags, Given, Report, Settings, Sources};
 use headwater_transport::{ClusterSecret, InvalidSecret, Timing};
 
 pub(crate) use self::launch::Launch;
+use super::args::NeedsTls13;
 use super::{AdminTokens, NodeArgs, NodeConfig, Routes, StoreLimit};
 
 /// The settings that `headwater node` has no flags for. It runs with their defaults.
@@ -96,7 +97,9 @@ impl Sources for Host {
 /// Reads and validates everything, and writes nothing. `Err` lists every problem.
 pub fn load(flags: Flags) -> Result<Loaded, Vec<String>> {
     let (settings, mut report) = headwater_nats_config::load(&flags, &Host);
-    let mut args = NodeArgs::default();
+    let (clients, websocket) = (settings.is_on("needs-tls13"), settings.is_on("websocket-needs-tls13"));
+    let needs_tls13 = NeedsTls13 { clients, websocket, http: clients && settings.get("https-port").is_some() };
+    let mut args = NodeArgs { needs_tls13, ..NodeArgs::default() };
     for (key, field) in args.fields() {
         *field = settings.text(key).map(str::to_owned).or_else(|| Host.variable(&variable_of(key)));
     }
