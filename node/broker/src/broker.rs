@@ -137,6 +137,11 @@ impl Broker {
         self.inner.standard.credentials.as_ref()
     }
 
+    /// The JetStream domain, if the node has one.
+    pub fn domain(&self) -> Option<&str> {
+        self.inner.domain.as_deref()
+    }
+
     /// The TLS configuration, if clients must use TLS.
     pub fn tls(&self) -> Option<&Watched<ClientTls>> {
         self.inner.tls.as_ref()

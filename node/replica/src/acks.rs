@@ -43,7 +43,7 @@ pub(crate) struct PendingAck {
 pub struct AckWriter {
     clients: Arc<dyn Clients>,
     peers: Arc<dyn Peers>,
-    /// `{"stream":"NAME","seq":`
+    /// `{"stream":"NAME","seq":`, with the domain if there is one.
     prefix: Bytes,
     /// `,"stream":"NAME","seq":0}`
     refusal_tail: Bytes,
@@ -52,10 +52,12 @@ pub struct AckWriter {
 impl AckWriter {
     pub fn new(clients: Arc<dyn Clients>, peers: Arc<dyn Peers>, stream: &str) -> Self {
         let name = serde_json::to_string(stream).expect("a string serializes");
+        let domain = clients.domain().map(|domain| format!("\"domain\":{},", serde_json::Value::from(domain)));
+        let domain = domain.unwrap_or_default();
         Self {
             clients,
             peers,
-            prefix: Bytes::from(format!("{{\"stream\":{name},\"seq\":")),
+            prefix: Bytes::from(format!("{{\"stream\":{name},{domain}\"seq\":")),
             refusal_tail: Bytes::from(format!(",\"stream\":{name},\"seq\":0}}")),
         }
     }

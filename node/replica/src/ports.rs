@@ -168,6 +168,11 @@ pub trait Clients: Send + Sync {
     fn generation(&self) -> u64;
     /// Calls `on_change` when `subject` gains or loses a subscriber, until the result is dropped.
     fn watch(&self, subject: &[u8], on_change: Arc<dyn Fn() + Send + Sync>) -> Box<dyn Any + Send>;
+    /// The JetStream domain, which acks name.
+    #[doc(hidden)]
+    fn domain(&self) -> Option<&str> {
+        None
+    }
 }
 
 /// One-way messages that replicas send.

@@ -91,7 +91,9 @@ class Keys(Case):
             with self.subTest(binary), Client(4222, "a") as client:
                 config = {"name": "KV_b", "subjects": ["$KV.b.>"]}
                 self.assertNotIn("error", client.request("$JS.hub.API.STREAM.CREATE.KV_b", config))
-                self.assertEqual(client.request("$JS.hub.API.$KV.b.key", "x")["seq"], 1)
+                self.assertEqual(
+                    client.request("$JS.hub.API.$KV.b.key", "x"), {"stream": "KV_b", "domain": "hub", "seq": 1}
+                )
                 self.assertEqual((client.info["domain"], client.api("INFO")["domain"]), ("hub", "hub"))
                 self.assertIn("503", client.request("$JS.other.API.INFO"))
                 self.assertIn("Permissions Violation", client.request("$JS.hub.API.STREAM.DELETE.KV_b"))

@@ -26,6 +26,10 @@ impl Clients for ClientsPort {
         Self::new(&self.broker, &Account::new(account))
     }
 
+    fn domain(&self) -> Option<&str> {
+        self.broker.domain()
+    }
+
     fn reply(&self, connection: Option<&Connection>, subject: &[u8], payload: &[u8]) {
         if !connection.is_some_and(|connection| ConnHandle::reply_erased(&**connection, subject, &[], payload)) {
             self.router.publish(&Inbound { subject, reply: None, headers: &[], payload });
