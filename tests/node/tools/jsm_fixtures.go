@@ -11,16 +11,19 @@ import (
 	"github.com/nats-io/jsm.go"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	ntfclient "github.com/synadia-io/orbit.go/ntf-client"
 )
 
-func withJSServer(t testing.TB, test func(testing.TB, *nats.Conn, *jsm.Manager, *ntfclient.Instance)) {
-	nc, manager := connectToStandIns(t, 1)
-	test(t, nc, manager, nil)
+type standIns struct{ Servers []*standIn }
+
+func (*standIns) StopServer(_ testing.TB, s *standIn) { s.Shutdown() }
+
+func withJSServer(t testing.TB, test func(testing.TB, *nats.Conn, *jsm.Manager, *standIns)) {
+	nc, manager, last := connectToStandIns(t, 1)
+	test(t, nc, manager, &standIns{Servers: []*standIn{last}})
 }
 
 func withJSCluster(t testing.TB, test func(testing.TB, *nats.Conn, *jsm.Manager)) {
-	nc, manager := connectToStandIns(t, 3)
+	nc, manager, _ := connectToStandIns(t, 3)
 	test(t, nc, manager)
 }
 
@@ -41,7 +44,7 @@ func runStandIn(t testing.TB, options *server.Options, config string) *standIn {
 }
 
 // The tests expect this system user, and a cluster's name to start with "C_".
-func connectToStandIns(t testing.TB, count int) (*nats.Conn, *jsm.Manager) {
+func connectToStandIns(t testing.TB, count int) (*nats.Conn, *jsm.Manager, *standIn) {
 	system := server.NewAccount("SYS")
 	options := server.Options{
 		Accounts:      []*server.Account{system},
@@ -73,7 +76,7 @@ func connectToStandIns(t testing.TB, count int) (*nats.Conn, *jsm.Manager) {
 		probe, err := manager.NewStream("PROBE", jsm.Replicas(count))
 		if err == nil {
 			checkErr(t, probe.Delete(), "deleting the probe")
-			return nc, manager
+			return nc, manager, last
 		}
 		if time.Now().After(deadline) {
 			t.Fatalf("JetStream is not ready: %v", err)

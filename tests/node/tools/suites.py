@@ -62,6 +62,8 @@ def with_stand_in(source: str) -> str:
         replaced = re.sub(rf"\b{package}\.Server\b", "standIn", replaced)
         if replaced != source:
             source = f"{replaced}\nvar _ = {package}.VERSION\n"
+    if "ntfclient.Instance" in source:
+        source = source.replace("ntfclient.Instance", "standIns") + "\nvar _ ntfclient.Instance\n"
     return source
 
 
