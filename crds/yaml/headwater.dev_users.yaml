@@ -77,6 +77,19 @@ spec:
                   rule: self.name == oldSelf.name
                 - message: clusterRef.namespace is immutable
                   rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
+              connectionTypes:
+                description: |-
+                  The ports that the user may log in on: `Standard` for the client port, and `WebSocket`. With only one of them,
+                  the user cannot log in until the cluster is at format level 4. Default: both.
+                items:
+                  description: How a client connects.
+                  enum:
+                  - Standard
+                  - WebSocket
+                  type: string
+                maxItems: 2
+                minItems: 1
+                type: array
               grants:
                 description: Access to objects of the same namespace, cluster and account.
                 properties:

@@ -197,13 +197,15 @@ spec:
                         type: integer
                     type: object
                   maxPayload:
-                    description: 'Maximum message payload, such as `8Mi`; at most 32Mi. Default: 1Mi.'
+                    description: |-
+                      Maximum message payload, such as `8Mi`; at most 64Mi. More than 32Mi needs format level 4, and nodes of release
+                      0.1.0 do not start with it. Default: 1Mi.
                     maxLength: 32
                     pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
-                    - message: config.maxPayload is a number of bytes from 1 to 32Mi
-                      rule: quantity(string(self)).compareTo(quantity('1')) >= 0 && quantity(string(self)).compareTo(quantity('32Mi')) <= 0
+                    - message: config.maxPayload is a number of bytes from 1 to 64Mi
+                      rule: quantity(string(self)).compareTo(quantity('1')) >= 0 && quantity(string(self)).compareTo(quantity('64Mi')) <= 0
                   maxRoundTrip:
                     description: |-
                       Longest network round trip between two nodes, from 200ms to 500ms. A higher value makes failover slower. Nodes of
@@ -251,6 +253,9 @@ spec:
                     - message: config.scrubRate is a number of bytes, such as 0, 64Mi or 1G
                       rule: '!string(self).startsWith(''-'') && !string(self).endsWith(''m'')'
                 type: object
+                x-kubernetes-validations:
+                - message: 'config.maxPayload above 32Mi needs format level 4: raise or remove config.formatLevel'
+                  rule: '!has(self.maxPayload) || !has(self.formatLevel) || self.formatLevel >= 4 || quantity(string(self.maxPayload)).compareTo(quantity(''32Mi'')) <= 0'
               external:
                 description: |-
                   Connects to nodes that the operator does not run. Excludes every other field but `allowedNamespaces`,
@@ -791,11 +796,82 @@ spec:
                 required:
                 - enabled
                 type: object
+              websocket:
+                description: |-
+                  A port for WebSocket clients, such as browsers. A change triggers a rolling restart. Nodes of release 0.1.0 do not
+                  start with it. Default: none.
+                properties:
+                  advertise:
+                    description: |-
+                      `HOST:PORT` that each node advertises to WebSocket clients, with `{pod}` for its pod's name or `{ordinal}` for the
+                      number in it. Default: none, so clients reconnect to the address that they were given.
+                    maxLength: 260
+                    type: string
+                    x-kubernetes-validations:
+                    - message: websocket.advertise must be HOST:PORT, and its only placeholders are {pod} and {ordinal}
+                      rule: self.matches('^([A-Za-z0-9.-]|[{]pod[}]|[{]ordinal[}])+:([0-9]|[{]ordinal[}])+$')
+                  allowedOrigins:
+                    description: 'Origins of the web pages that may connect, like `https://app.example.com`, without a path. Default: any.'
+                    items:
+                      maxLength: 270
+                      pattern: ^https?://([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\])(:[1-9][0-9]{0,4})?$
+                      type: string
+                    maxItems: 64
+                    type: array
+                  compression:
+                    description: 'Compress messages for clients that ask for it. Default: false.'
+                    type: boolean
+                  enabled:
+                    description: 'With false, the port is closed and the other fields have no effect. Default: true.'
+                    type: boolean
+                  noAuthUser:
+                    description: |-
+                      The login that WebSocket clients without credentials become: a User's `status.name`, or a user in the file of
+                      `auth`. They are refused while it does not exist. Default: as on the client port.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                  port:
+                    description: 'Port of the pods and of the client Service, where it is named `websocket`. Default: 8080.'
+                    format: int32
+                    maximum: 65535.0
+                    minimum: 1024.0
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: 'websocket.port cannot be 4222, 6222 or 8222: those are the client, cluster and admin ports'
+                      rule: '!(self in [4222, 6222, 8222])'
+                  sameOrigin:
+                    description: 'Admit a web page only if its origin is the address that it connects to. Default: false.'
+                    type: boolean
+                  tls:
+                    description: 'TLS on the WebSocket port. Default: as on the client port, including its client certificates.'
+                    properties:
+                      clientCertificates:
+                        description: |-
+                          Require client certificates signed by that Secret's `ca.crt`. If the client port requires them, this must be given
+                          with `secretName` or `enabled: false`. Default: `spec.tls.clientCertificates`.
+                        type: boolean
+                      enabled:
+                        description: |-
+                          With false, the port has no TLS, for use behind an Ingress that terminates it. Default: true if there is a
+                          certificate.
+                        type: boolean
+                      secretName:
+                        description: 'Secret with `tls.crt` and `tls.key`. Reloaded on change. Default: `spec.tls.secretName`.'
+                        maxLength: 253
+                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'websocket.tls can have neither secretName nor clientCertificates: true when enabled is false'
+                      rule: '!has(self.enabled) || self.enabled || !(has(self.secretName) || (has(self.clientCertificates) && self.clientCertificates))'
+                type: object
             type: object
             x-kubernetes-validations:
             - fieldPath: .external
               message: 'external excludes every other field but allowedNamespaces, awaitRestore and streamPolicy: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes))'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes) || has(self.websocket))'
             - fieldPath: .users
               message: 'this cluster admits clients without credentials: set users.allowAnonymous to true to keep them, or to false to lock them out'
               rule: '!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)'
@@ -805,6 +881,15 @@ spec:
             - fieldPath: .allowedNamespaces
               message: 'allowedNamespaces needs security.tokenForReads: true, or a team could read about the others'' streams from the admin port'
               rule: has(self.external) || !has(self.allowedNamespaces) || size(self.allowedNamespaces) == 0 || (has(self.security) && has(self.security.tokenForReads) && self.security.tokenForReads)
+            - fieldPath: .websocket
+              message: 'websocket.tls has no certificate: set websocket.tls.secretName or tls.secretName'
+              rule: '!has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) || !has(self.websocket.tls) || has(self.websocket.tls.secretName) || has(self.tls) || (has(self.websocket.tls.enabled) ? !self.websocket.tls.enabled : !has(self.websocket.tls.clientCertificates))'
+            - fieldPath: .websocket
+              message: 'tls.clientCertificates does not cover a WebSocket port with another Secret or without TLS: set websocket.tls.clientCertificates, where false admits WebSocket clients without a certificate'
+              rule: '!(has(self.tls) && has(self.tls.clientCertificates) && self.tls.clientCertificates) || !has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) || !has(self.websocket.tls) || has(self.websocket.tls.clientCertificates) || !(has(self.websocket.tls.secretName) || (has(self.websocket.tls.enabled) && !self.websocket.tls.enabled))'
+            - fieldPath: .websocket
+              message: websocket.noAuthUser needs auth or users.enabled; without them, every client may do everything
+              rule: '!has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) || !has(self.websocket.noAuthUser) || has(self.auth) || (has(self.users) && self.users.enabled)'
             - fieldPath: .external
               message: 'external can neither be added nor removed: data does not move between clusters; create another StreamCluster'
               rule: has(self.external) == has(oldSelf.external)
@@ -1171,7 +1256,7 @@ spec:
                       description: One certificate or CA bundle.
                       properties:
                         name:
-                          description: '`peer`, `peer-ca`, `admin`, `admin-ca` or `client`.'
+                          description: '`peer`, `peer-ca`, `admin`, `admin-ca`, `client` or `websocket`.'
                           type: string
                         notAfter:
                           description: When it expires. A chain expires with its first certificate, and a CA bundle with its last.
@@ -1204,6 +1289,9 @@ spec:
                 type: integer
               version:
                 description: Version that all nodes run, or several while they differ.
+                type: string
+              websocketURL:
+                description: URL for WebSocket clients inside Kubernetes. Absent if the client Service has no WebSocket port.
                 type: string
             type: object
         required:
