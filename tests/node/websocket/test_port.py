@@ -1,5 +1,6 @@
 """The WebSocket port of one node, frame by frame. What nats-server does too is tried on both."""
 
+import select
 import signal
 import socket
 
@@ -211,12 +212,15 @@ class Port(Case):
         eventually(lambda: page("/varz")["connections"] == 1)
 
     def test_unfinished_compressed_messages_cannot_fill_the_memory(self):
-        self.start("node --websocket-listen 127.0.0.1:8080 --websocket-compression --memory-limit 128Mi")
+        server = self.start("node --websocket-listen 127.0.0.1:8080 --websocket-compression --memory-limit 128Mi")
         eventually(lambda: page("/readyz"))
         clients = [self.enterContext(Socket(DEFLATE)) for _ in range(500)]
         for client in clients:
             client.sock.sendall(header(FIN | RSV1 | BINARY, 100))
-        self.assertEqual(clients[-1].end(), (1013, "the node is short of memory"))
+        server.until("the node is short of memory")
+        by_socket = {client.sock: client for client in clients}
+        closed = select.select(by_socket, [], [], 30)[0]
+        self.assertEqual(by_socket[closed[0]].end(), (1013, "the node is short of memory"))
         with Socket() as other:
             self.assertTrue(other.login())
 
