@@ -25,8 +25,8 @@ max-payload = "8MiB"
 scrub-every = "12h"
 ```
 
-Sizes take binary units: `8MiB`, `8Mi` and `8MB` are the same. `peers`, `tags` and origins may be lists, and a path may start
-with `~/`. A node also [starts with nats-server's flags and file](../from-nats-server.md).
+Sizes take binary units: `8MiB`, `8Mi` and `8MB` are the same. `peers`, `tags` and origins may be lists, and a path
+may start with `~/`. A node also [starts with nats-server's flags and file](../from-nats-server.md).
 
 On Kubernetes, configure nodes through the [StreamCluster](crds.md#streamcluster) instead."""
 
