@@ -33,6 +33,7 @@ _PATHS = {
     "job": "/apis/batch/v1/namespaces/{}/jobs",
     "lease": "/apis/coordination.k8s.io/v1/namespaces/{}/leases",
     "namespace": "/api/v1/namespaces",
+    "networkpolicy": "/apis/networking.k8s.io/v1/namespaces/{}/networkpolicies",
     "pod": "/api/v1/namespaces/{}/pods",
     "pv": "/api/v1/persistentvolumes",
     "pvc": "/api/v1/namespaces/{}/persistentvolumeclaims",
