@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::frame::Role;
 use super::hello::{self, HandshakeError, PeerHello, Purpose};
 use super::incoming::Incoming;
-use super::keepalive::Pulse;
+use super::keepalive::{Busy, Pulse};
 use super::link_threads::{Direction, MovableTcp, Mover};
 use super::outqueue::OutQueue;
 use super::tls::{self, Socket};
@@ -183,7 +183,7 @@ async fn serve_link(
     let ended = tokio::select! {
         biased;
         () = stop.cancelled() => Ok(()),
-        ended = receive(inner, incoming, peer.node_id, &out, &stop) => ended,
+        ended = receive(inner, incoming, peer.node_id, &out, &pulse, &stop) => ended,
         ended = &mut writing => ended,
         () = pulse.until_silent(&inner.timing, None) => Err(io::Error::new(io::ErrorKind::TimedOut, "peer is silent")),
     };
@@ -201,12 +201,14 @@ async fn serve_link(
     }
 }
 
-async fn end_turn(inner: &Inner, from: NodeId) {
+async fn end_turn(inner: &Inner, from: NodeId, busy: &mut Busy<'_>) {
     inner.handler.on_turn_end(from);
+    busy.keep_link_up();
     if inner.handler.is_behind() {
         let deadline = Instant::now() + inner.handler.behind_wait_max();
         while inner.handler.is_behind() && Instant::now() < deadline {
             sleep(BEHIND_POLL).await;
+            busy.keep_link_up();
         }
     }
 }
@@ -216,8 +218,10 @@ async fn receive(
     mut incoming: Incoming,
     from: NodeId,
     out: &Arc<OutQueue>,
+    pulse: &Pulse,
     stop: &CancellationToken,
 ) -> io::Result<()> {
+    let mut busy = Busy::new(pulse, out, &inner.timing);
     while let Some(has_more) = incoming.fill().await? {
         let (mut handled, mut received) = (0, Tally::default());
         while let Some(frame) = incoming.next()? {
@@ -246,14 +250,14 @@ async fn receive(
             }
             handled += 1;
             if handled == TURN_FRAMES_MAX {
-                end_turn(inner, from).await;
+                end_turn(inner, from, &mut busy).await;
                 tokio::task::yield_now().await;
                 handled = 0;
             }
         }
         out.meter.add_received(received);
         if handled > 0 {
-            end_turn(inner, from).await;
+            end_turn(inner, from, &mut busy).await;
         }
         if has_more {
             tokio::task::yield_now().await;

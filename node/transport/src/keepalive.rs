@@ -79,6 +79,32 @@ impl Pulse {
     }
 }
 
+/// Keeps an incoming link up while its frames are handled slowly. The peer's pings wait behind those frames, so each end
+/// would otherwise take the other for silent, and the rest of the frames would be lost with the link.
+pub(super) struct Busy<'a> {
+    pulse: &'a Pulse,
+    out: &'a OutQueue,
+    interval: Duration,
+    due: Instant,
+}
+
+impl<'a> Busy<'a> {
+    pub(super) fn new(pulse: &'a Pulse, out: &'a OutQueue, timing: &Timing) -> Self {
+        Self { pulse, out, interval: timing.ping_after, due: Instant::now() + timing.ping_after }
+    }
+
+    /// Call it while frames are being handled. Once in each interval, it acts as if a ping had arrived.
+    pub(super) fn keep_link_up(&mut self) {
+        let now = Instant::now();
+        if now >= self.due {
+            self.due = now + self.interval;
+            self.pulse.note_received();
+            // If the queue is full, its bytes already show the peer that this node is alive.
+            let _ = self.out.push(Role::Pong, 0, 0, &[]);
+        }
+    }
+}
+
 /// Returns when a counter has stayed the same for too long. Until then, each tick tells `on_tick` for how many it has.
 async fn until_unchanged(counter: &AtomicU64, timing: &Timing, mut on_tick: impl FnMut(u32)) {
     let mut ticks = interval_at(Instant::now() + timing.ping_after, timing.ping_after);

@@ -35,6 +35,7 @@ struct Recorder {
     held: Mutex<Vec<Respond>>,
     refuse: Mutex<Option<Refusal>>,
     secret: Mutex<Option<Arc<ClusterSecret>>>,
+    is_behind: Mutex<bool>,
 }
 
 impl Recorder {
@@ -59,6 +60,7 @@ impl Recorder {
             held: Mutex::default(),
             refuse: Mutex::default(),
             secret: Mutex::default(),
+            is_behind: Mutex::default(),
         })
     }
 
@@ -109,6 +111,12 @@ impl PeerHandler for Recorder {
     }
     fn on_turn_end(&self, from: NodeId) {
         self.events.lock().push(Event::TurnEnd(from));
+    }
+    fn is_behind(&self) -> bool {
+        *self.is_behind.lock()
+    }
+    fn behind_wait_max(&self) -> Duration {
+        PATIENCE
     }
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
         self.events.lock().push(Event::Bulk(from, bulk.header));
@@ -330,6 +338,22 @@ async fn an_idle_link_stays_up() {
     sleep(quick().ping_after * (quick().silent_intervals_max + 4)).await;
     assert!(one.transport.is_up(NodeId::new(2)) && two.transport.is_up(NodeId::new(1)));
     assert_eq!(one.handler.events(), [Event::Up(NodeId::new(2))]);
+}
+
+#[tokio::test]
+async fn a_link_stays_up_and_loses_nothing_while_its_receiver_is_behind() {
+    let (one, two) = pair().await;
+    let send = || one.transport.send(NodeId::new(2), Kind::Service, &[]).unwrap();
+    *two.handler.is_behind.lock() = true;
+    send();
+    until("the first message", || two.handler.messages().len() == 1).await;
+    send();
+    for _ in 0..3 * quick().silent_intervals_max {
+        sleep(quick().ping_after).await;
+    }
+    assert_eq!(one.handler.count(&Event::Down(NodeId::new(2))), 0);
+    *two.handler.is_behind.lock() = false;
+    until("the second message", || two.handler.messages().len() == 2).await;
 }
 
 #[tokio::test]
