@@ -5,17 +5,19 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use headwater_core::cluster::admission::WalSynced;
 use headwater_core::codec::SharedReader;
-use headwater_core::ids::{NodeId, StreamId, Term};
+use headwater_core::ids::{GroupId, NodeId, StreamId, Term};
 use headwater_core::memory::Reading;
 use headwater_transport::Kind;
 
 use super::{Malformed, Message, Payload, words};
 
-/// `stream u64 | term u64`: the sender leads this stream.
+/// `stream u64 | term u64 | group u64`: the sender leads this stream. Builds without format level 4 neither send nor
+/// read the group.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Leads {
     pub(crate) stream: StreamId,
     pub(crate) term: Term,
+    pub(crate) group: Option<GroupId>,
 }
 
 impl Message for Leads {
@@ -24,12 +26,12 @@ impl Message for Leads {
 
 impl Payload for Leads {
     fn encode(&self) -> Bytes {
-        words([self.stream.get(), self.term.get()])
+        words([self.stream.get(), self.term.get(), self.group.map_or(0, GroupId::get)])
     }
 
     fn decode(body: Bytes) -> Result<Self, Malformed> {
         let mut body = SharedReader::new(body);
-        Ok(Self { stream: StreamId::new(body.u64()?), term: Term::new(body.u64()?) })
+        Ok(Self { stream: StreamId::new(body.u64()?), term: Term::new(body.u64()?), group: last_group(&mut body) })
     }
 }
 
@@ -110,6 +112,22 @@ impl super::JsonPayload for AccountUsage {}
 pub(crate) struct LeaderAnnouncement {
     pub(crate) term: Term,
     pub(crate) node: NodeId,
+    pub(crate) group: Option<GroupId>,
+}
+
+impl LeaderAnnouncement {
+    /// Whether this replaces `known`. A stream's later group has a higher id, but may begin with a lower term.
+    pub(crate) fn supersedes(self, known: Self) -> bool {
+        match self.group.zip(known.group) {
+            Some((group, known_group)) => (known_group, known.term) <= (group, self.term),
+            None => known.term <= self.term,
+        }
+    }
+}
+
+/// Reads the group that may end a message. No stream's group has the id 0.
+fn last_group(body: &mut SharedReader) -> Option<GroupId> {
+    body.u64().ok().filter(|group| *group != 0).map(GroupId::new)
 }
 
 /// Distinguishes the pauses of one stream.
@@ -125,7 +143,8 @@ pub(crate) enum PauseStep {
     Resume = 2,
 }
 
-/// `step u64 | stream u64 | pause u64 | term u64 | leader u64`, around a leadership transfer. Format level 3.
+/// `step u64 | stream u64 | pause u64 | term u64 | leader u64 | group u64`, around a leadership transfer. Format level
+/// 3, and the group as in [`Leads`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TransferStep {
     pub(crate) step: PauseStep,
@@ -143,7 +162,8 @@ impl Payload for TransferStep {
     fn encode(&self) -> Bytes {
         let (term, leader) =
             self.announcement.map_or((0, 0), |announcement| (announcement.term.get(), announcement.node.get()));
-        words([self.step as u64, self.stream.get(), self.pause.0, term, leader])
+        let group = self.announcement.and_then(|announcement| announcement.group).map_or(0, GroupId::get);
+        words([self.step as u64, self.stream.get(), self.pause.0, term, leader, group])
     }
 
     fn decode(body: Bytes) -> Result<Self, Malformed> {
@@ -155,7 +175,8 @@ impl Payload for TransferStep {
             _ => return Err(Malformed::Not("a transfer step")),
         };
         let (stream, pause) = (StreamId::new(body.u64()?), PauseId(body.u64()?));
-        let announcement = LeaderAnnouncement { term: Term::new(body.u64()?), node: NodeId::new(body.u64()?) };
+        let (term, node) = (Term::new(body.u64()?), NodeId::new(body.u64()?));
+        let announcement = LeaderAnnouncement { term, node, group: last_group(&mut body) };
         Ok(Self { step, stream, pause, announcement: (announcement.node.get() != 0).then_some(announcement) })
     }
 }

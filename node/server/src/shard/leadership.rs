@@ -118,9 +118,10 @@ impl Leadership {
     }
 
     /// Tells every peer that this node leads the stream.
-    pub(super) fn announce(&self, stream: StreamId, term: Term) {
-        self.routes.record_announcement(stream, LeaderAnnouncement { term, node: self.nodes.own_id() });
-        peer::broadcast(&self.transport, &Leads { stream, term });
+    pub(super) fn announce(&self, replica: &Replica, term: Term) {
+        let (stream, group) = (replica.spec().stream, Some(replica.spec().group));
+        self.routes.record_announcement(stream, LeaderAnnouncement { term, node: self.nodes.own_id(), group });
+        peer::broadcast(&self.transport, &Leads { stream, term, group });
     }
 
     /// Repeats the announcement for a peer whose link has come up, if the replica leads.
@@ -129,7 +130,8 @@ impl Leadership {
         if replica.leads() && state.as_ref().is_none_or(|state| state.role == Role::Leader) {
             // An R1 stream has no Raft group, and so no term of its own.
             let term = state.map_or(Term::new(1), |state| state.term);
-            peer::send(&self.transport, to, &Leads { stream: replica.spec().stream, term });
+            let spec = replica.spec();
+            peer::send(&self.transport, to, &Leads { stream: spec.stream, term, group: Some(spec.group) });
         }
     }
 

@@ -106,14 +106,14 @@ impl Routes {
         self.table.read().by_id.keys().copied().collect()
     }
 
-    /// The leader announcement with the highest term.
+    /// The newest leader announcement.
     pub(crate) fn announcement(&self, stream: StreamId) -> Option<LeaderAnnouncement> {
         self.table.read().by_id.get(&stream)?.announcement
     }
 
     pub(crate) fn record_announcement(&self, stream: StreamId, announcement: LeaderAnnouncement) {
         let mut table = self.table.write();
-        let is_newer = |known: Option<LeaderAnnouncement>| known.is_none_or(|known| known.term <= announcement.term);
+        let is_newer = |known: Option<LeaderAnnouncement>| known.is_none_or(|known| announcement.supersedes(known));
         if let Some(route) = table.by_id.get_mut(&stream) {
             if is_newer(route.announcement) {
                 (route.announcement, route.unserved) = (Some(announcement), None);
@@ -216,7 +216,7 @@ fn is_in_term(replica: &Replica, announcement: LeaderAnnouncement) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use headwater_core::ids::Term;
+    use headwater_core::ids::{GroupId, Term};
 
     use super::*;
 
@@ -224,7 +224,7 @@ mod tests {
     fn an_announcement_may_arrive_before_its_stream() {
         let (routes, stream) = (Routes::new(NodeId::new(1)), StreamId::new(7));
         let announce = |term, node| {
-            routes.record_announcement(stream, LeaderAnnouncement { term: Term::new(term), node: NodeId::new(node) })
+            routes.record_announcement(stream, LeaderAnnouncement { term: Term::new(term), node: NodeId::new(node), group: None })
         };
         announce(3, 30);
         announce(2, 20);
@@ -233,6 +233,17 @@ mod tests {
         assert!(matches!(routes.leader(stream), LeaderLocation::Node(node) if node.get() == 30));
         announce(4, 40);
         assert!(matches!(routes.leader(stream), LeaderLocation::Node(node) if node.get() == 40));
+    }
+
+    #[test]
+    fn the_leader_of_a_later_group_is_followed_even_in_a_lower_term() {
+        let (routes, stream) = (Routes::new(NodeId::new(1)), StreamId::new(7));
+        routes.upsert(stream, &Account::GLOBAL, "S", None);
+        for (group, term, node, leader) in [(4, 9, 20, 20), (5, 2, 30, 30), (4, 10, 40, 30), (5, 1, 40, 30)] {
+            let (term, node, group) = (Term::new(term), NodeId::new(node), Some(GroupId::new(group)));
+            routes.record_announcement(stream, LeaderAnnouncement { term, node, group });
+            assert!(matches!(routes.leader(stream), LeaderLocation::Node(node) if node.get() == leader));
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ impl Routing for RoutingPort {
     }
 
     fn elected(&self, replica: &Replica, term: Term) {
-        self.leadership.announce(replica.spec().stream, term);
+        self.leadership.announce(replica, term);
         self.advisories.stream_leader_elected(replica);
     }
 
