@@ -19,6 +19,8 @@ use std::sync::Arc;
 #[cfg(debug_assertions)]
 pub(crate) mod faulty;
 mod guard;
+#[doc(hidden)]
+pub mod memory;
 mod real;
 #[cfg(any(test, feature = "sim"))]
 mod sim;

@@ -21,6 +21,7 @@ mod cold;
 mod crash;
 mod damage;
 mod erasure;
+mod in_memory;
 mod indexes;
 mod model;
 mod overlap;
