@@ -22,6 +22,7 @@ use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::wal::{AppendBatch, Done, Need, Wal, WalEntry};
 
 use super::codec::{self, ENTRY_MEMBERS};
+use super::in_memory::check_payloads;
 use super::types::*;
 
 /// Bytes of a log that are read at a time. A copy fsyncs after each such chunk.
@@ -30,7 +31,8 @@ const COPY_BYTES: usize = 4 << 20;
 /// Replaces the log of group `to` with the entries of group `from` that follow `base`, the position of the replica's
 /// checkpoint. Without a checkpoint, the whole log is copied.
 ///
-/// `from` is not changed, and `to` is emptied first, so a copy that a crash interrupted can be repeated.
+/// `from` is not changed, and `to` is emptied first, so a copy that a crash interrupted can be repeated. The log of a
+/// stream that is kept in memory needs the handle from `in_memory_log`, or the copy's payloads are written to the disk.
 pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> io::Result<()> {
     wal.drop_group(to).map_err(io::Error::other)?;
     if let Some(base) = base {
@@ -48,6 +50,7 @@ pub fn copy_log(wal: &Wal, from: GroupId, to: GroupId, base: Option<LogPos>) -> 
         let Some(end) = entries.last().map(|entry| entry.index) else {
             return Err(io::Error::other(format!("the Raft log of group {from} has no entry {next}")));
         };
+        check_payloads(from, &entries)?;
         append(wal, to, entries)?;
         next = end.next();
     }

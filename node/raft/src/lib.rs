@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `poll`, `registration`, `mpsc`, `watch`, `containment`, `runtime` | The tasks and channels that openraft runs on |
 //! | `types`, `codec` | The types of this crate, and the encoding of Raft messages |
+//! | `in_memory` | The log of a stream that is kept in memory |
 //! | [`timing`], `elections` | Timeouts and leases, and elections that must not overtake each other |
 //! | `liveness` | Probes between nodes, and the promises that answer them |
 //! | [`transfer`] | Sending and staging snapshots |
@@ -44,6 +45,7 @@ mod elections;
 pub mod force_recovery;
 mod group;
 mod heartbeats;
+mod in_memory;
 mod liveness;
 mod log_pins;
 mod log_store;
@@ -84,6 +86,8 @@ pub const LOG_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 pub use containment::{is_in_group_task, panic_message};
 pub use decode_any::decode_any;
 pub use group::{GroupParams, Proposed, RaftGroup, StartError, WriteError};
+#[doc(hidden)]
+pub use in_memory::in_memory_log;
 #[doc(hidden)]
 pub use liveness::Liveness;
 pub use log_store::EffectiveSync;

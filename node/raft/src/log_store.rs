@@ -33,6 +33,7 @@ use tokio::sync::oneshot;
 use super::codec;
 use super::containment::uncontained;
 use super::elections::VoteSyncs;
+use super::in_memory::check_payloads;
 use super::types::*;
 
 /// A read for replication or apply returns at most this many payload bytes, but at least one entry. This bounds the
@@ -137,6 +138,7 @@ impl LogStore {
             });
             prefetched = result.await.map_err(|_| io::Error::other("the read pool stopped"))?;
         };
+        check_payloads(self.group, &found)?;
         found
             .into_iter()
             .map(|e| codec::entry_from(e.term.get(), e.index.get(), e.kind, e.payload).map_err(io::Error::other))

@@ -35,6 +35,8 @@ use headwater_transport::{
     BulkStream, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Respond, Target, Transport,
 };
 
+mod in_memory;
+
 const GROUP: GroupId = GroupId::new(7);
 /// The id of a member whose node drops every append of a replication stream.
 const TAKES_NO_ENTRIES: u64 = 9;

@@ -19,6 +19,7 @@
 //! * While the disk is idle, the caller writes a few small records itself, because waking the writer would cost more. A
 //!   thread that must not block does so through its [`DirectWriter`].
 //! * The payloads of a busy stream can go straight to its blocks, and the WAL then holds references (`sideload.rs`).
+//! * The payloads of a stream that is kept in memory reach no file, and the WAL then holds stubs (`withheld.rs`).
 //!
 //! A [`Wal`] is a handle; clones share the WAL. Appends and votes never wait for a sync, but report through a callback.
 //! Callbacks run on the WAL's threads, or within the call. An *inline* WAL has no threads, and works only when its
@@ -64,6 +65,7 @@ mod tests;
 mod threads;
 mod types;
 mod window;
+mod withheld;
 
 pub use direct::{DirectWrite, DirectWriter, Written};
 #[doc(hidden)]
@@ -82,6 +84,7 @@ pub use sideload::{SideloadStats, Sideloads};
 pub use state::Done;
 pub(crate) use threads::wait_for;
 pub use types::{AppendBatch, GroupState, Need, PinnedGroup, WalEntry, WalStats, WalWatermarks};
+pub(crate) use withheld::STUB_FLAG;
 
 use self::index::{GroupLog, Lsn};
 use self::record::{Head, RecordType};
@@ -95,6 +98,8 @@ use crate::resources::Resources;
 pub struct Wal {
     shared: Arc<Shared>,
     threads: Arc<Threads>,
+    /// Set if this handle withholds payloads: the kind of entry that it writes all the same.
+    except_kind: Option<u8>,
 }
 
 impl Wal {
@@ -112,7 +117,7 @@ impl Wal {
         let shared = Arc::new(shared);
         let threads = Threads::start(&shared).map_err(|error| WalError::io("start threads for", dir, error))?;
         let threads = Arc::new(threads);
-        Ok((Self { shared, threads }, scan))
+        Ok((Self { shared, threads, except_kind: None }, scan))
     }
 
     /// As [`open`](Self::open), but without threads: work is done where [`drive`](Self::drive) and its
@@ -124,7 +129,7 @@ impl Wal {
         let (shared, scan) = open::open(disk, dir, options, true)?;
         let shared = Arc::new(shared);
         let threads = Arc::new(Threads::none(&shared));
-        Ok((Self { shared, threads }, scan))
+        Ok((Self { shared, threads, except_kind: None }, scan))
     }
 
     /// Reads a WAL without changing it. Corruption is reported in the result, along with everything that precedes it.
@@ -141,7 +146,8 @@ impl Wal {
         self.shared.fail_on_panic(|| self.enqueue(batch, &[]));
     }
 
-    fn enqueue(&self, AppendBatch { group, entries, need, done }: AppendBatch, targets: &[Option<Target>]) {
+    fn enqueue(&self, AppendBatch { group, mut entries, need, done }: AppendBatch, targets: &[Option<Target>]) {
+        let withheld = self.except_kind.map(|except_kind| withheld::replace_with_stubs(&mut entries, except_kind));
         let mut state = self.shared.state.lock();
         let refused = state.refusal().or_else(|| {
             let mut expected = entries.first()?.index;
@@ -166,9 +172,14 @@ impl Wal {
         let (was_idle, was_wanted) = (state.queue.is_empty(), state.write_wanted);
         for (nth, entry) in entries.into_iter().enumerate() {
             state.append(group, entry.index, entry.term, entry.kind, entry.payload);
-            if let Some(Some(target)) = targets.get(nth) {
+            if let Some(Some(target)) = targets.get(nth)
+                && withheld.is_none()
+            {
                 state.aim_last(target);
             }
+        }
+        if let Some(withheld) = withheld.filter(|withheld| !withheld.is_empty()) {
+            state.group(group).withheld.add(withheld);
         }
         if need == Need::Memory {
             // No caller waits for these records, so they do not end the writer's wait for a larger batch.

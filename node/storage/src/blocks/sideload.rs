@@ -155,6 +155,10 @@ impl StreamStore {
         need: Need,
         is_cached: bool,
     ) -> Sideloads {
+        // A lease is a file in the WAL's directory. Failing to link it would also end sideloading for all streams.
+        if wal.withholds() {
+            return Sideloads::default();
+        }
         let Some(mut run) = self.take_run(entries) else { return Sideloads::default() };
         if run.end.is_none() && self.accepted.map_or_else(LogIndex::default, LogIndex::next) >= run.first {
             let end = run.end.insert(self.end());

@@ -10,7 +10,7 @@ use crate::disk::Disk;
 use crate::wal::link::Reference;
 use crate::wal::record::{ALIGN, Found, HEADER_LEN, Parsed, RecordType, parse, u64_at};
 use crate::wal::segment::SegmentHeader;
-use crate::wal::{ScanEnd, scan};
+use crate::wal::{STUB_FLAG, ScanEnd, scan};
 
 /// A summary of the whole WAL: how it ends, and each group's state.
 pub(super) fn summary(disk: &dyn Disk, dir: &Path, page: &mut Page) {
@@ -109,6 +109,7 @@ fn record(found: &Found<'_>) -> String {
                 0 => "blank".to_owned(),
                 1 => "command".to_owned(),
                 2 => format!("members {}", String::from_utf8_lossy(found.payload)),
+                stub if stub == (STUB_FLAG | 1) => "command, kept in memory".to_owned(),
                 other => format!("kind {other}"),
             };
             format!("append group {} index {index} term {term} {kind}, {len} bytes{rewritten}", head.group)

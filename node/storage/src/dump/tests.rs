@@ -253,6 +253,22 @@ wal/0000000002.spare (0 bytes)
 }
 
 #[test]
+fn a_command_that_was_kept_in_memory_is_no_damage() {
+    let (disk, dir) = (SimDisk::new(), Path::new("/store/wal"));
+    let options = WalOptions { segment_bytes: 16 << 10, ..WalOptions::default() };
+    let (wal, _) = Wal::open_inline(Arc::new(disk.clone()), dir, options).unwrap();
+    let payload = Bytes::from_static(b"hello");
+    let entries = vec![WalEntry { index: LogIndex::new(3), term: Term::new(1), kind: 1, payload }];
+    let group = GroupId::new(9);
+    wal.withholding(2).append(AppendBatch { group, entries, need: Need::Memory, done: Box::new(|_| {}) });
+    wal.shutdown().unwrap();
+    let Dump { text, is_damaged } = inspect(&disk, dir).unwrap();
+    let line = text.lines().find(|line| line.contains("append")).unwrap();
+    assert!(shown_in(include_str!("../../../../docs/formats/wal.md"), &format!("{line}\n")), "{text}");
+    assert!(!is_damaged, "{text}");
+}
+
+#[test]
 fn the_owner_of_a_wal_is_shown_unless_it_is_corrupt() {
     let (disk, path) = (store(), Path::new("/store/wal/owner"));
     let owner = crate::wal_owner::Owner { node_name: "n1".into(), node_incarnation: 8 };

@@ -11,6 +11,7 @@ use headwater_core::ids::{LogIndex, LogPosition, Term};
 
 use super::link::Location;
 use super::segment::SegmentSeq;
+use super::withheld::Withheld;
 
 /// A log sequence number: a record's position among all that this process has enqueued. Records found at open have
 /// zero, so they count as written and synced.
@@ -56,6 +57,8 @@ pub(crate) struct GroupLog {
     /// Index of `slots[0]`; meaningless while empty.
     first: LogIndex,
     slots: VecDeque<Slot>,
+    /// The entries that this process's stubs among `slots` stand for.
+    pub(super) withheld: Withheld,
     pub(crate) purged: Option<LogPosition>,
     pub(crate) purge_record: StateRecord,
     pub(crate) vote: Option<Bytes>,
@@ -120,6 +123,7 @@ impl GroupLog {
 
     /// Removes everything after `index` (`None`: everything).
     pub(crate) fn truncate_after(&mut self, index: Option<LogIndex>) -> Vec<Slot> {
+        self.withheld.truncate_after(index);
         let keep = match index {
             None => 0,
             Some(index) if self.slots.is_empty() || index < self.first => 0,
@@ -133,6 +137,7 @@ impl GroupLog {
 
     /// Removes everything up to and including `upto`.
     pub(crate) fn purge(&mut self, upto: LogIndex) -> Vec<Slot> {
+        self.withheld.purge(upto);
         if self.slots.is_empty() || upto < self.first {
             return Vec::new();
         }

@@ -11,6 +11,7 @@ use super::link::{Link, Location};
 use super::record::{HEADER_LEN, Parsed, parse};
 use super::shared::Shared;
 use super::state::State;
+use super::withheld::is_stub;
 use super::{Damage, Wal, WalEntry, WalReadError};
 use crate::disk::DiskFile;
 
@@ -186,12 +187,15 @@ impl Shared {
             return Err(WalReadError::Purged { group, wanted: range.start, first });
         }
         for (index, slot) in log.entries_from(range.start).take_while(|(index, _)| *index < range.end) {
-            if slot.payload.is_none() {
+            let payload = slot.payload.clone().unwrap_or_default();
+            let mut entry = WalEntry { index, term: slot.term, kind: slot.kind, payload };
+            if is_stub(slot.kind, slot.len as usize) {
+                entry = log.withheld.get(index).cloned().unwrap_or(entry);
+            } else if slot.payload.is_none() {
                 cold.push(Cold { nth: entries.len(), source: state.source(slot) });
             }
-            let payload = slot.payload.clone().unwrap_or_default();
-            entries.push(WalEntry { index, term: slot.term, kind: slot.kind, payload });
-            bytes += slot.len as usize;
+            bytes += entry.payload.len().max(slot.len as usize);
+            entries.push(entry);
             if bytes >= bytes_max {
                 break;
             }

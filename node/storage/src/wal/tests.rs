@@ -24,6 +24,7 @@ mod roll;
 mod slow_disk;
 mod tail;
 mod threads;
+mod withheld;
 
 fn dir() -> PathBuf {
     PathBuf::from("/store/wal")

@@ -76,6 +76,15 @@ fn nothing_is_sideloaded_below_format_level_4_or_unless_the_node_allows_it() {
 }
 
 #[test]
+fn nothing_is_sideloaded_through_a_handle_that_withholds_payloads() {
+    let mut node = Node::new();
+    node.wal = node.wal.withholding(2);
+    node.publish(20);
+    assert_eq!((node.applied(), node.sideloaded(), node.wal.sideload_stats().links), (17, 0, 0));
+    assert!(node.disk.list(&wal_dir()).unwrap().iter().all(|file| !file.name.ends_with(".link")));
+}
+
+#[test]
 fn an_fsynced_append_is_sideloaded_only_with_enough_in_flight() {
     for (need, in_flight, is_sideloaded) in
         [(wal::Need::Synced, 1, false), (wal::Need::Synced, 8, true), (wal::Need::Written, 1, true)]
