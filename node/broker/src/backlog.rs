@@ -9,7 +9,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use crate::fanout::{Fanout, Lagging, Outcome};
+use crate::fanout::{Behind, Fanout, Lagging, Outcome};
 use crate::memory::Use;
 use crate::message::{Envelope, Inbound, Source};
 use crate::state::interest::Interest;
@@ -36,7 +36,7 @@ impl Routes {
         let (done, wait) = matches!(source, Source::Client { .. }).then(oneshot::channel).unzip();
         let (waiting, share) = (memory.used(Use::Backlog), memory.share(Use::Backlog));
         if backlog.messages.is_empty() {
-            self.node.runtime.spawn(Arc::clone(self).drain_backlog());
+            self.node.runtime.spawn(Arc::clone(self).drain_backlog(outcome.behind.clone()));
         } else if done.is_none() && waiting >= share {
             backlog.dropped += 1;
             if backlog.dropped.is_power_of_two() {
@@ -65,13 +65,18 @@ impl Routes {
         wait
     }
 
-    async fn drain_backlog(self: Arc<Self>) {
+    async fn drain_backlog(self: Arc<Self>, mut behind: Option<Behind>) {
         loop {
+            // Each turn renews the publishers' credit, so the first one waits too.
+            if let Some(receiver) = behind {
+                receiver.wait().await;
+            }
             tokio::task::yield_now().await;
             let mut outcome = Outcome::default();
             if !self.backlog_turn(&mut outcome) {
                 return;
             }
+            behind = outcome.behind;
             if let Some(lagging @ Lagging::Client(_)) = outcome.lagging
                 && self.node.memory.is_tight()
             {

@@ -25,6 +25,10 @@ const UNIT_BYTES: usize = 256;
 const QUEUE_UNITS: usize = 4;
 /// Extra units for removing a subscription that has reached its maximum.
 const REMOVAL_UNITS: usize = 64;
+/// A delivery costs this many times more if the node is behind with its receiver, so that the turn ends sooner.
+const BEHIND_FACTOR: usize = 8;
+/// The longest wait for the node's own threads.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The wire format counts a message's queue groups in one byte.
 const ROUTED_QUEUES_MAX: usize = 255;
 
@@ -61,11 +65,33 @@ impl Lagging {
     }
 }
 
+/// The receiver with the most output among those that the node is behind with. TLS and compression serve their clients
+/// in turn, so waiting for this one is waiting for all.
+#[derive(Clone)]
+pub(crate) struct Behind {
+    conn: ConnHandle,
+    waiting: usize,
+}
+
+impl Behind {
+    pub(crate) fn keep_if_worst(self, worst: &mut Option<Behind>) {
+        if worst.as_ref().is_none_or(|worst| worst.waiting <= self.waiting) {
+            *worst = Some(self);
+        }
+    }
+
+    /// Waits until the node has caught up, or the client's socket is full.
+    pub(crate) async fn wait(self) {
+        let _timed_out = tokio::time::timeout(CATCH_UP_TIMEOUT, self.conn.0.out.until_caught_up()).await;
+    }
+}
+
 /// What a fan-out has done.
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) reach: Reach,
     pub(crate) lagging: Option<Lagging>,
+    pub(crate) behind: Option<Behind>,
     /// Subscriptions that have reached their maximum.
     pub(crate) ended: Vec<Arc<Subscription>>,
     /// A peer wanted the message, but a subject of it is too long to be sent there.
@@ -139,6 +165,10 @@ impl<'a> Fanout<'a> {
         let hits = hits.iter().map(|all| S::as_ref(all));
         let stopped = self.serve_plain(hits.clone(), from).break_value();
         let stopped = stopped.or_else(|| self.serve_queues(&hits, from).break_value());
+        if self.outcome.behind.is_some() {
+            // The message that finds the credit spent must reach a receiver, or the backlog would have none to wait for.
+            *self.budget = (*self.budget).max(usize::from(stopped.is_none()));
+        }
         // Sent before the lock is released, so that no change of interest overtakes the message.
         self.send_shares();
         stopped
@@ -253,6 +283,10 @@ impl<'a> Fanout<'a> {
         }
         let Some(waiting) = conn.deliver(subscription, msg) else { return false };
         self.spend(msg.size() / UNIT_BYTES);
+        if conn.out.is_behind(waiting) {
+            self.spend((BEHIND_FACTOR - 1) * (1 + msg.size() / UNIT_BYTES));
+            Behind { conn: ConnHandle(Arc::clone(conn)), waiting }.keep_if_worst(&mut self.outcome.behind);
+        }
         self.reached(waiting, conn.out.is_crowded(waiting), || Lagging::Client(ConnHandle(Arc::clone(conn))));
         true
     }

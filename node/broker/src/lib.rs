@@ -8,6 +8,7 @@
 //!
 //! | Layer | Holds |
 //! |---|---|
+//! | `observed` | A socket that reports when it is full |
 //! | `credentials`, `tls`, `settings` | Who may connect, how, and within which limits |
 //! | `message`, `peer_wire`, `decode_any` | A message, and the encoding of messages and interest between nodes |
 //! | `memory` | The broker's shares of the memory budget |
@@ -31,6 +32,7 @@ mod emitted;
 mod fanout;
 mod memory;
 mod message;
+mod observed;
 mod outbox;
 mod peer_wire;
 mod peers;

@@ -14,6 +14,8 @@ pub(crate) const RESERVED_SUBSCRIPTIONS: usize = 16;
 const RESERVED_COST_BYTES_MAX: usize = 4 << 10;
 /// A longer queue only adds delay, however much memory there is.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
+/// The same for output that waits for TLS or compression.
+const HELD_UP_BYTES_MAX: usize = 16 << 20;
 
 /// What the broker holds of [`Pool::Clients`].
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +37,8 @@ pub(crate) enum Admission {
 pub(crate) struct Memory {
     budget: Arc<MemoryBudget>,
     used: [AtomicUsize; 4],
+    /// Output that waits for TLS or compression, and not for its client.
+    held_up_bytes: AtomicUsize,
     /// The estimated size of all local and remote interest.
     interest_bytes: AtomicUsize,
     reserved_interest_bytes: AtomicUsize,
@@ -47,6 +51,7 @@ impl Memory {
         Arc::new(Memory {
             budget,
             used: Default::default(),
+            held_up_bytes: AtomicUsize::new(0),
             interest_bytes,
             reserved_interest_bytes,
             reserved_connections,
@@ -83,6 +88,21 @@ impl Memory {
     /// Whether output has used half of its share, so that senders should pause for clients that lag.
     pub(crate) fn is_tight(&self) -> bool {
         self.used(Use::Output) > self.share(Use::Output) / 2
+    }
+
+    pub(crate) fn held_up_changed(&self, before: usize, after: usize) {
+        self.held_up_bytes.fetch_add(after.wrapping_sub(before), Relaxed);
+    }
+
+    /// Whether so much output waits for TLS or compression that publishers should wait too. Its buffers can take four
+    /// times its size.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.held_up_bytes.load(Relaxed) > (self.share(Use::Output) / 8).min(HELD_UP_BYTES_MAX)
+    }
+
+    /// Whether output or unfinished fan-outs have grown so far that clients would soon be closed, or messages dropped.
+    pub(crate) fn is_overrun(&self) -> bool {
+        self.used(Use::Output) > self.share(Use::Output) || self.used(Use::Backlog) > self.share(Use::Backlog) / 4
     }
 
     /// The bytes that one monitoring page may take while it is built.

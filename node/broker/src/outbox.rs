@@ -1,7 +1,12 @@
 //! Bytes on their way to one client.
+//!
+//! With TLS or compression they pass another thread. Such an outbox is *held up* unless its socket is full: what waits
+//! in it then waits for the node, so publishers are slowed and the client is not to blame.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use headwater_core::message_size::LARGE_BYTES;
 use parking_lot::{Mutex, MutexGuard};
@@ -21,6 +26,8 @@ const LAGGING_BYTES_MIN: usize = 32 << 10;
 /// A large message counts for at most this fraction of a connection's limit. With its framing, or in base64, it can
 /// exceed the whole limit, and a client that reads at once is no slow consumer.
 const LARGE_DIVISOR: usize = 4;
+/// Held-up output counts in whole steps, so that few messages change the node's total, and small replies never wait.
+const HELD_UP_STEP_BYTES: usize = 1 << 10;
 
 /// The part of a pending large message that does not count against the connection's limit.
 #[derive(Debug)]
@@ -36,6 +43,8 @@ pub(super) struct Outbox<S> {
     state: Mutex<OutState<S>>,
     memory: Arc<Memory>,
     pending_bytes_max: usize,
+    /// Changes under the lock.
+    is_held_up: AtomicBool,
     wake: Notify,
     drained: Notify,
 }
@@ -48,6 +57,10 @@ pub(super) struct OutState<S> {
     tail: Vec<u8>,
     /// Bytes that the kernel has not taken yet, including the writer's batch.
     pending: usize,
+    /// Bytes that it has taken.
+    written: u64,
+    /// This outbox's part of the node's held-up output.
+    held_up: usize,
     exempt: Vec<Exempt>,
     /// The capacity of `full`, `tail` and the writer's batch.
     allocated: usize,
@@ -127,6 +140,8 @@ impl<S> Outbox<S> {
             full: VecDeque::new(),
             tail: Vec::new(),
             pending: 0,
+            written: 0,
+            held_up: 0,
             exempt: Vec::new(),
             allocated: 0,
             held: memory.hold(Use::Output, 0),
@@ -135,7 +150,8 @@ impl<S> Outbox<S> {
             message_bytes: 0,
             replies: ReplyCache::new(),
         });
-        Outbox { state, memory: Arc::clone(memory), pending_bytes_max, wake: Notify::new(), drained: Notify::new() }
+        let (memory, is_held_up) = (Arc::clone(memory), AtomicBool::new(false));
+        Outbox { state, memory, pending_bytes_max, is_held_up, wake: Notify::new(), drained: Notify::new() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, OutState<S>> {
@@ -162,12 +178,14 @@ impl<S> Outbox<S> {
         if state.tail.capacity() != capacity {
             state.set_allocated(state.allocated + state.tail.capacity() - capacity);
         }
+        self.count_held_up(state);
         let exceeds = |shares| {
             state.allocated > allocated && self.memory.used(Use::Output) / shares > self.memory.share(Use::Output)
         };
         // At twice the share there is no time left to search for the slowest client.
         if state.counted() > self.pending_bytes_max || (pending > LAGGING_BYTES_MIN && exceeds(2)) {
             state.discard();
+            self.count_held_up(state);
             return Pushed::Overflow;
         }
         // A busy writer checks again by itself.
@@ -202,6 +220,62 @@ impl<S> Outbox<S> {
         }
     }
 
+    pub(super) fn is_held_up(&self) -> bool {
+        self.is_held_up.load(Relaxed)
+    }
+
+    pub(super) fn set_held_up(&self, is_held_up: bool) {
+        let state = &mut *self.state.lock();
+        self.is_held_up.store(is_held_up, Relaxed);
+        self.count_held_up(state);
+        self.drained.notify_waiters();
+    }
+
+    fn count_held_up(&self, state: &mut OutState<S>) {
+        let bytes = if self.is_held_up() { state.pending / HELD_UP_STEP_BYTES * HELD_UP_STEP_BYTES } else { 0 };
+        if bytes != state.held_up {
+            self.memory.held_up_changed(std::mem::replace(&mut state.held_up, bytes), bytes);
+        }
+    }
+
+    /// The memory that the buffers are charged for.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.state.lock().held.bytes()
+    }
+
+    /// Whether publishers should wait for the node to catch up with this outbox.
+    pub(super) fn is_behind(&self, waiting: usize) -> bool {
+        self.is_held_up()
+            && waiting >= HELD_UP_STEP_BYTES
+            && (waiting > self.pending_bytes_max / 4 || self.memory.is_behind())
+    }
+
+    /// Whether output has outrun the node although publishers wait.
+    pub(super) fn is_overrun(&self) -> bool {
+        self.state.lock().counted() > self.pending_bytes_max / 2 || self.memory.is_overrun()
+    }
+
+    /// Returns once the outbox is no longer behind, or has written what it holds now, which others cannot delay.
+    pub(super) async fn until_caught_up(&self) {
+        let end = {
+            let state = self.state.lock();
+            state.written + state.pending as u64
+        };
+        self.until(|state| state.written >= end || !self.is_behind(state.pending)).await;
+    }
+
+    /// Returns once `holds`, which is checked after each write.
+    pub(super) async fn until(&self, holds: impl Fn(&OutState<S>) -> bool) {
+        loop {
+            let drained = self.drained.notified();
+            let is_done = holds(&self.state.lock());
+            if is_done {
+                return;
+            }
+            drained.await;
+        }
+    }
+
     /// Accepts no more bytes. The writer ends after the pending ones.
     pub(super) fn finish(&self) {
         self.state.lock().finished = true;
@@ -211,7 +285,10 @@ impl<S> Outbox<S> {
 
     /// Drops all output and accepts no more.
     pub(super) fn discard(&self) {
-        self.state.lock().discard();
+        let mut state = self.state.lock();
+        state.discard();
+        self.count_held_up(&mut state);
+        drop(state);
         self.finish();
     }
 
@@ -252,6 +329,8 @@ impl<S> Outbox<S> {
     pub(super) fn written(&self, bytes: usize) -> u64 {
         let mut state = self.state.lock();
         state.pending = state.pending.saturating_sub(bytes);
+        state.written += bytes as u64;
+        self.count_held_up(&mut state);
         state.exempt.retain_mut(|exempt| {
             exempt.until_end = exempt.until_end.saturating_sub(bytes);
             exempt.until_end > 0
@@ -263,6 +342,12 @@ impl<S> Outbox<S> {
     /// Returns when there may be something to write, or the end was reached.
     pub(super) async fn woken(&self) {
         self.wake.notified().await;
+    }
+}
+
+impl<S> Drop for Outbox<S> {
+    fn drop(&mut self) {
+        self.memory.held_up_changed(self.state.get_mut().held_up, 0);
     }
 }
 

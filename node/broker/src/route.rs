@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 pub use crate::fanout::Reach;
-use crate::fanout::{Fanout, Lagging, Outcome};
+use crate::fanout::{Behind, Fanout, Lagging, Outcome};
 use crate::memory::Use;
 use crate::message::{Envelope, Inbound, Source};
 use crate::peer_wire::Routed;
@@ -75,6 +75,7 @@ pub(crate) struct Publisher {
     cache: RouteCache,
     pub(crate) turn: Turn,
     pub(crate) lagging: Option<Lagging>,
+    pub(crate) behind: Option<Behind>,
     /// Resolves when the last message has left the backlog.
     pub(crate) deferred: Option<oneshot::Receiver<()>>,
 }
@@ -165,7 +166,7 @@ impl Routes {
 impl Router {
     /// Routes a client's message, and notes in `publisher` what its session has to wait for.
     pub(crate) fn publish_from(&self, publisher: &mut Publisher, from: &ConnHandle, msg: &Inbound<'_>) {
-        let Publisher { cache, turn, lagging, deferred } = publisher;
+        let Publisher { cache, turn, lagging, behind, deferred } = publisher;
         if self.inner.syncing.load(Ordering::Relaxed) {
             self.inner.announce_reply(&from.0, msg);
         }
@@ -213,6 +214,9 @@ impl Router {
         *deferred = after.deferred;
         if after.outcome.lagging.is_some() {
             *lagging = after.outcome.lagging;
+        }
+        if let Some(receiver) = after.outcome.behind {
+            receiver.keep_if_worst(behind);
         }
     }
 

@@ -25,6 +25,8 @@ use tokio_rustls::TlsAcceptor;
 
 use headwater_host::watched_files::Unusable;
 
+use crate::observed::{Observed, OnBlocked};
+
 /// How long a closing client has to read the session's remaining output.
 const CLOSING_MAX: Duration = Duration::from_secs(2);
 /// The size of each direction of the pipe, and of each of the two copy buffers. A client holds all four for as long as
@@ -144,6 +146,7 @@ impl TlsThread {
         tls: &ClientTls,
         handshake: Handshake,
         deadline: Duration,
+        on_blocked: Option<OnBlocked>,
     ) -> io::Result<(DuplexStream, Tunnel)> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let remote = stream.peer_addr()?;
@@ -153,7 +156,7 @@ impl TlsThread {
         let certificate = PeerCertificate::default();
         let seen = Arc::clone(&certificate);
         let carrying = self.runtime.spawn(async move {
-            if let Err(error) = carry(stream, far, acceptor, handshake, deadline, seen).await {
+            if let Err(error) = carry(stream, far, acceptor, handshake, deadline, seen, on_blocked).await {
                 match error.kind() {
                     // Normal for a client that disconnects, and for a port probe.
                     io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
@@ -174,6 +177,7 @@ async fn carry(
     handshake: Handshake,
     deadline: Duration,
     certificate: PeerCertificate,
+    on_blocked: Option<OnBlocked>,
 ) -> io::Result<()> {
     let mut stream = TcpStream::from_std(stream)?;
     let is_first = match handshake {
@@ -197,7 +201,7 @@ async fn carry(
         _ if first[0] != TLS_HANDSHAKE => return refuse(stream).await,
         _ => {}
     }
-    let mut tls = timeout(deadline, acceptor.accept(stream)).await.map_err(slow)??;
+    let mut tls = timeout(deadline, acceptor.accept(Observed::new(stream, on_blocked))).await.map_err(slow)??;
     if let Some([leaf, ..]) = tls.get_ref().1.peer_certificates() {
         certificate.get_or_init(|| leaf.to_vec());
     }
@@ -330,6 +334,30 @@ mod tests {
         plain.expect_end("-ERR 'Secure Connection - TLS Required'\r\n").await;
         assert!(connect(&server, &Authority::new().client(None)).await.is_err());
         crate::test_support::until("all gone", || server.broker.stats().connections == 0).await;
+    }
+
+    #[tokio::test]
+    async fn output_is_held_up_by_the_node_unless_the_socket_is_full() {
+        let (dir, authority) = (tempfile::tempdir().unwrap(), Authority::new());
+        let Signed { certificate, key } = authority.sign("node");
+        let (server, _) = server(dir.path(), &[("cert", &certificate), ("key", &key)]);
+        let mut client = connect(&server, &authority.client(None)).await.unwrap();
+        client.send("SUB a 1\r\n").await;
+        client.expect_nothing().await;
+        let (conn, payload) = (server.broker.inner.all_conns().remove(0), vec![0; 1 << 20]);
+        assert!(conn.out.is_held_up());
+        for _ in 0..16 {
+            server.broker.global.publish(&crate::Inbound {
+                subject: b"a",
+                reply: None,
+                headers: b"",
+                payload: &payload,
+            });
+        }
+        crate::test_support::until("a full socket", || !conn.out.is_held_up()).await;
+        let mut all = vec![0; 16 * ("MSG a 1 1048576\r\n\r\n".len() + payload.len())];
+        client.stream().read_exact(&mut all).await.unwrap();
+        crate::test_support::until("an empty socket", || conn.out.is_held_up()).await;
     }
 
     #[tokio::test]

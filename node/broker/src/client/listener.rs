@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::buffer::BufferPool;
 use super::login::Presented;
 use super::tls::{Handshake, PeerCertificate, TlsThread};
+use super::websocket::Compressor;
 use super::writer::Plain;
 use super::{session, websocket};
 use crate::settings::WebSocketSettings;
@@ -35,6 +36,7 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 struct Shard {
     runtime: tokio::runtime::Handle,
     tls: Option<TlsThread>,
+    compressor: Option<Compressor>,
     pool: BufferPool,
 }
 
@@ -62,7 +64,8 @@ pub async fn run_on(
     // If TLS is configured and its thread cannot start, no client is served.
     let shard = |index| {
         let tls = needs_thread.then(TlsThread::start).transpose()?;
-        Ok(Shard { runtime: threads.runtime(index).clone(), tls, pool: pool.clone() })
+        let compressor = tls.as_ref().map(|thread| Compressor::new(thread.runtime()));
+        Ok(Shard { runtime: threads.runtime(index).clone(), tls, compressor, pool: pool.clone() })
     };
     let shards = match (0..threads.count()).map(shard).collect::<io::Result<Vec<_>>>() {
         Ok(shards) => shards,
@@ -148,7 +151,12 @@ impl Clients {
         self.sessions.len() < self.broker.inner.conns.lock().len() + LINGERING_MAX
     }
 
-    fn start(&mut self, stream: TcpStream, conn: ConnHandle, Shard { runtime, tls, pool }: &Shard) -> io::Result<()> {
+    fn start(
+        &mut self,
+        stream: TcpStream,
+        conn: ConnHandle,
+        Shard { runtime, tls, pool, .. }: &Shard,
+    ) -> io::Result<()> {
         let (broker, pool, shutdown) = (self.broker.clone(), pool.clone(), self.shutdown.clone());
         let Some((thread, tls)) = tls.as_ref().zip(self.broker.tls()) else {
             let (read, write) = move_to(runtime, stream)?.into_split();
@@ -156,7 +164,8 @@ impl Clients {
             self.sessions.spawn_on(session, runtime);
             return Ok(());
         };
-        let (plain, tunnel) = thread.carry(stream, &tls.now(), broker.inner.handshake, broker.limits().tls_deadline)?;
+        let (handshake, deadline) = (broker.inner.handshake, broker.limits().tls_deadline);
+        let (plain, tunnel) = thread.carry(stream, &tls.now(), handshake, deadline, Some(conn.on_blocked()))?;
         let (read, write) = tokio::io::split(plain);
         let session = async move {
             let presented = Presented { certificate: tunnel.certificate(), ..Presented::default() };
@@ -172,14 +181,14 @@ impl Clients {
         stream: TcpStream,
         conn: Option<ConnHandle>,
         settings: &Arc<WebSocketSettings>,
-        Shard { runtime, tls: thread, pool }: &Shard,
+        Shard { runtime, tls: thread, compressor, pool }: &Shard,
     ) -> io::Result<()> {
         let mut client = websocket::Client {
             conn,
             certificate: PeerCertificate::default(),
             broker: self.broker.clone(),
             settings: Arc::clone(settings),
-            compressor: thread.as_ref().map(TlsThread::runtime),
+            compressor: compressor.clone(),
             pool: pool.clone(),
             shutdown: self.shutdown.clone(),
         };
@@ -188,7 +197,9 @@ impl Clients {
             self.sessions.spawn_on(client.run(read, write), runtime);
             return Ok(());
         };
-        let (plain, tunnel) = thread.carry(stream, &tls.now(), Handshake::First, settings.handshake_timeout)?;
+        let on_blocked = client.conn.as_ref().map(ConnHandle::on_blocked);
+        let (plain, tunnel) =
+            thread.carry(stream, &tls.now(), Handshake::First, settings.handshake_timeout, on_blocked)?;
         let (read, write) = tokio::io::split(plain);
         client.certificate = tunnel.certificate();
         let session = async move {

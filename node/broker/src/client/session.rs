@@ -208,6 +208,9 @@ impl Session {
         if std::mem::take(&mut self.must_pace) {
             Box::pin(self.conn.0.router().inner.pace()).await;
         }
+        if let Some(receiver) = self.publisher.behind.take() {
+            receiver.wait().await;
+        }
         if let Some(lagging) = self.publisher.lagging.take() {
             lagging.wait(&self.broker.inner, CROWD_PAUSE_MAX).await;
         }

@@ -1,6 +1,7 @@
 //! Writes a connection's output in batches.
 
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -89,7 +90,15 @@ async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimit
         }
         let mut written = 0;
         while written < batch.len() {
-            match timeout(limits.write_deadline, to.write(&batch[written..])).await {
+            let mut write = pin!(to.write(&batch[written..]));
+            let result = loop {
+                let result = timeout(limits.write_deadline, &mut write).await;
+                // A write that the node itself holds up gets more time.
+                if result.is_ok() || !conn.0.out.is_held_up() {
+                    break result;
+                }
+            };
+            match result {
                 Ok(Ok(0)) => return conn.closing("Write Error"),
                 Ok(Ok(bytes)) => {
                     written += bytes;

@@ -21,6 +21,7 @@ use super::router::Router;
 use super::subscription::Subscription;
 use crate::memory::Admission;
 use crate::message::Inbound;
+use crate::observed::OnBlocked;
 use crate::outbox::{LINE_BYTES, OutState, Outbox, Pushed, Taken};
 
 const HEADERS: u8 = 1;
@@ -258,6 +259,12 @@ impl ConnHandle {
     pub(crate) fn count_in(&self, messages: u64, bytes: u64) {
         self.0.in_messages.fetch_add(messages, Ordering::Relaxed);
         self.0.in_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// For the socket of a connection whose output passes another thread.
+    pub(crate) fn on_blocked(&self) -> OnBlocked {
+        let conn = Arc::clone(&self.0);
+        Box::new(move |is_blocked: bool| conn.out.set_held_up(!is_blocked))
     }
 
     pub(crate) fn take_output(&self, batch: &mut Vec<u8>) -> Taken {

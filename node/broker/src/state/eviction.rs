@@ -1,4 +1,5 @@
-//! Closes the slowest clients when the output of all clients exceeds its share of memory.
+//! Closes the slowest clients when the output of all clients exceeds its share of memory. Output that the node itself
+//! holds up is no client's fault, and closes one only at twice the share.
 
 use std::collections::BinaryHeap;
 use std::sync::Arc;
@@ -22,9 +23,12 @@ impl Node {
     async fn evict(self: Arc<Self>) {
         tokio::time::sleep(GRACE).await;
         let conns = self.all_conns();
-        let mut largest = BinaryHeap::new();
+        let (mut largest, mut held_up) = (BinaryHeap::new(), 0);
         for (at, conn) in conns.iter().enumerate() {
             conn.out.trim();
+            if conn.out.is_held_up() {
+                held_up += conn.out.held_bytes();
+            }
             largest.push((conn.out.pending_bytes(), at));
             tokio::task::consume_budget().await;
         }
@@ -32,7 +36,13 @@ impl Node {
         while self.memory.used(Use::Output) > self.memory.share(Use::Output) / 8 * 7
             && let Some((1.., at)) = largest.pop()
         {
-            if conns[at].out.pending_bytes() > 0 {
+            let (used, share) = (self.memory.used(Use::Output), self.memory.share(Use::Output));
+            let must_close = if conns[at].out.is_held_up() {
+                used / 2 > share
+            } else {
+                used.saturating_sub(held_up) > share / 8 * 7
+            };
+            if must_close && conns[at].out.pending_bytes() > 0 {
                 conns[at].out.discard();
                 conns[at].slow(SLOW_PENDING);
             }

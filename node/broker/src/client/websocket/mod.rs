@@ -1,6 +1,7 @@
 //! WebSocket clients (ADR 72). After the HTTP upgrade, the payloads of the frames form the same byte stream that a TCP
 //! client sends, and the same session serves it.
 
+mod compressor;
 mod decoder;
 mod fuzzing;
 mod reader;
@@ -15,12 +16,12 @@ use headwater_protocol::encode;
 use headwater_protocol::wire_error::WireError;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tungstenite::http::StatusCode;
 use tungstenite::protocol::frame::coding::CloseCode;
 
+pub(super) use self::compressor::Compressor;
 use self::decoder::Decoder;
 pub use self::fuzzing::decode_any;
 use self::reader::Reader;
@@ -32,6 +33,7 @@ use super::login::Presented;
 use super::session::{self, LINGER};
 use super::writer::Output as _;
 use crate::memory::Use;
+use crate::observed::Observed;
 use crate::settings::WebSocketSettings;
 use crate::tls::PeerCertificate;
 use crate::{Broker, ConnHandle};
@@ -65,8 +67,7 @@ pub(super) struct Client {
     pub(super) certificate: PeerCertificate,
     pub(super) broker: Broker,
     pub(super) settings: Arc<WebSocketSettings>,
-    /// Where output is compressed, so that it delays no stream.
-    pub(super) compressor: Option<Handle>,
+    pub(super) compressor: Option<Compressor>,
     pub(super) pool: BufferPool,
     pub(super) shutdown: CancellationToken,
 }
@@ -86,6 +87,9 @@ impl Client {
         };
         let control = SharedControl::default();
         let compressor = compressor.filter(|_| is_compressed);
+        // With TLS, `write` is a pipe, and the other thread observes the socket.
+        let observer = conn.as_ref().filter(|_| compressor.is_some() && settings.tls.is_none());
+        let write = Observed::new(write, observer.map(ConnHandle::on_blocked));
         let mut writer = Writer::new(write, conn.clone(), &control, compressor, &broker);
         let Some(conn) = conn else {
             control.lock().close = Some(Close { code: CloseCode::Again, reason: "Maximum Connections Exceeded" });

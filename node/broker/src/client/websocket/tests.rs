@@ -1,11 +1,13 @@
 //! Tests of the framing and of the upgrade. `tests/node/websocket` has those with real clients.
 
+mod backpressure;
+
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
+use super::compressor::deflate;
 use super::decoder::{Decoder, End, unmask};
 use super::fuzzing::decode;
-use super::writer::deflate;
 use super::*;
 
 const FIN: u8 = 0x80;

@@ -1,36 +1,31 @@
 //! Frames the output of a WebSocket client. Each frame is a whole message.
 
-use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf as _;
-use flate2::{Compress, Compression, FlushCompress};
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 
-use super::{Close, SharedControl};
+use super::{Close, Compressor, SharedControl};
 use crate::client::session::LINGER;
 use crate::client::writer::Output;
 use crate::memory::{Held, Use};
 use crate::{Broker, ConnHandle};
 
 /// A browser shows nothing of a message before it has all of it.
-const FRAME_BYTES_MAX: usize = 64 << 10;
+pub(super) const FRAME_BYTES_MAX: usize = 64 << 10;
 /// A shorter frame gains too little from compression.
-const COMPRESSED_BYTES_MIN: usize = 256;
-/// A flush ends with these bytes, which the receiver adds back (RFC 7692).
-const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
+pub(super) const COMPRESSED_BYTES_MIN: usize = 256;
 
 pub(super) struct Writer<W> {
     to: W,
     conn: Option<ConnHandle>,
     control: SharedControl,
-    compressor: Option<Handle>,
+    compressor: Option<Compressor>,
     /// The copies that compression makes.
     held: Held,
     write_deadline: Duration,
@@ -43,7 +38,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         to: W,
         conn: Option<ConnHandle>,
         control: &SharedControl,
-        compressor: Option<Handle>,
+        compressor: Option<Compressor>,
         broker: &Broker,
     ) -> Self {
         let (held, write_deadline) = (broker.inner.memory.hold(Use::Output, 0), broker.limits().write_deadline);
@@ -80,10 +75,10 @@ impl<W: AsyncWrite + Send + Unpin + 'static> Output for Writer<W> {
     async fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
         let mut compressed = None;
-        if let Some(thread) = self.compressor.as_ref().filter(|_| bytes.len() >= COMPRESSED_BYTES_MIN) {
-            self.held.set(bytes.len());
-            let copy = bytes.to_vec();
-            compressed = thread.spawn(async move { deflate(&copy) }).await.map_err(io::Error::other)?;
+        if bytes.len() >= COMPRESSED_BYTES_MIN
+            && let (Some(compressor), Some(conn)) = (&self.compressor, &self.conn)
+        {
+            compressed = compressor.compress(conn, bytes, &mut self.held).await?;
         }
         self.send(OpCode::Data(Data::Binary), compressed.is_some(), compressed.as_deref().unwrap_or(bytes)).await?;
         self.held.set(0);
@@ -105,19 +100,4 @@ impl<W: AsyncWrite + Send + Unpin + 'static> Output for Writer<W> {
         }
         self.to.shutdown().await
     }
-}
-
-/// One compressed message, unless it would be no shorter.
-pub(super) fn deflate(bytes: &[u8]) -> Option<Vec<u8>> {
-    thread_local! {
-        static DEFLATER: RefCell<Compress> = RefCell::new(Compress::new(Compression::fast(), false));
-    }
-    DEFLATER.with_borrow_mut(|deflater| {
-        let mut out = Vec::with_capacity(bytes.len());
-        let status = deflater.compress_vec(bytes, &mut out, FlushCompress::Sync);
-        let is_whole = status.is_ok() && deflater.total_in() == bytes.len() as u64 && out.len() < bytes.len();
-        deflater.reset();
-        out.truncate(out.strip_suffix(&FLUSH_END).filter(|_| is_whole)?.len());
-        Some(out)
-    })
 }
