@@ -28,12 +28,14 @@ pub(super) struct Reader<R> {
     control: SharedControl,
     memory: Arc<Memory>,
     held: Held,
+    /// The last read was as much as one turn may inflate.
+    must_yield: bool,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
     pub(super) fn new(from: R, decoder: Decoder, conn: ConnHandle, control: SharedControl, broker: &Broker) -> Self {
         let memory = Arc::clone(&broker.inner.memory);
-        Self { from, decoder, conn, control, held: memory.hold(Use::Input, 0), memory }
+        Self { from, decoder, conn, control, held: memory.hold(Use::Input, 0), memory, must_yield: false }
     }
 
     /// Decodes what has been read. `None` if that gives nothing.
@@ -77,6 +79,10 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         if is_open && let Some(decoded) = this.decode(buf) {
             return Poll::Ready(decoded);
         }
+        // The session would read on for milliseconds, while the compressor waits for the writers of this thread.
+        if std::mem::take(&mut this.must_yield) {
+            return yield_now(cx);
+        }
         // The caller's buffer holds the frames until the decoder has them, so an idle connection needs none.
         let limit = if this.decoder.allows_compression() { COMPRESSED_READ_BYTES_MAX } else { READ_BYTES_MAX };
         let length = buf.remaining().min(limit);
@@ -85,15 +91,21 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         if frames.filled().is_empty() {
             return Poll::Ready(Ok(()));
         }
+        this.must_yield = this.decoder.allows_compression() && frames.filled().len() == limit;
         if is_open {
             this.decoder.push(frames.filled());
             if let Some(decoded) = this.decode(buf) {
                 return Poll::Ready(decoded);
             }
         }
-        // Frames without data count as no work for the session, so a flood of them must yield here. Unlike a wake,
-        // this lets the runtime poll the other sockets first.
-        let _pending = pin!(tokio::task::yield_now()).poll(cx);
-        Poll::Pending
+        // Frames without data count as no work for the session, so a flood of them must yield here.
+        this.must_yield = false;
+        yield_now(cx)
     }
+}
+
+/// Unlike a wake, this lets the runtime poll the other sockets first.
+fn yield_now<T>(cx: &mut Context<'_>) -> Poll<T> {
+    let _pending = pin!(tokio::task::yield_now()).poll(cx);
+    Poll::Pending
 }
