@@ -52,7 +52,7 @@ fn signed(n: u64) -> i64 {
 }
 
 impl From<Replay> for ReplayStatus {
-    fn from(Replay { bytes, max_bytes, bytes_per_second, estimated_ms }: Replay) -> Self {
+    fn from(Replay { bytes, max_bytes, bytes_per_second, estimated_ms, .. }: Replay) -> Self {
         Self {
             bytes: signed(bytes),
             max_bytes: max_bytes.map(signed),

@@ -1,5 +1,6 @@
 //! What planners read from a stream's JetStream configuration.
 
+use headwater_protocol::api::in_memory;
 #[doc(hidden)]
 pub use headwater_protocol::api::replay_limit;
 use headwater_protocol::api::stream_config::StreamSource;
@@ -18,7 +19,7 @@ pub const META_SYNC_MODE: &str = "headwater.sync_mode";
 /// Stream metadata key of `syncInterval`; a Go duration.
 pub const META_SYNC_INTERVAL: &str = "headwater.sync_interval";
 
-/// `memory` is accepted, but messages are always stored in files. Immutable. Default: file.
+/// `memory` is also stored in files, unless the nodes have `HEADWATER_MEMORY_STREAMS=memory`. Immutable. Default: file.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum Storage {
@@ -105,6 +106,12 @@ pub fn sync_interval_ms(config: &Value) -> Option<u64> {
 /// `allowAsyncFlush` of a JetStream configuration; true where the key is absent.
 pub fn allow_async_flush(config: &Value) -> bool {
     metadata_text(config, META_ALLOW_ASYNC_FLUSH) != Some("false")
+}
+
+/// Whether the stream lives in memory, where its durability settings have no effect.
+#[doc(hidden)]
+pub fn is_in_memory(config: &Value) -> bool {
+    metadata_text(config, in_memory::KEY) == Some(in_memory::ON)
 }
 
 fn metadata_text<'a>(config: &'a Value, key: &str) -> Option<&'a str> {

@@ -3,7 +3,7 @@
 mod check;
 mod history;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -169,7 +169,10 @@ async fn poll_in_detail(client: &AdminClient, members: &[Member]) -> Vec<Seen<Fu
 /// The table, the recovery records and, if the table has a replica, its legend.
 fn render_text(seen: &[Seen], detailed: &[Seen<FullReport>]) -> String {
     let has_replicas = seen.iter().any(|node| node.report.as_ref().is_ok_and(|report| !report.groups.is_empty()));
-    let mut text = render(seen, None);
+    let replays = detailed.iter().filter_map(|node| node.report.as_ref().ok()).flat_map(|full| &full.replays);
+    let in_memory: BTreeSet<u64> =
+        replays.filter(|(_, now)| now.replay.is_some_and(|replay| replay.in_memory)).map(|(group, _)| *group).collect();
+    let mut text = render_table(seen, None, &in_memory);
     for (node, group) in check::unreported_voters(seen) {
         text += &format!("{node}: {}: has not opened its replica yet\n", stream_name(group));
     }
@@ -210,6 +213,11 @@ fn render_json<R: serde::Serialize>(seen: &[Seen<R>]) -> String {
 
 /// The table, with one row per replica, sorted by stream. Warnings follow it.
 pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
+    render_table(seen, only, &BTreeSet::new())
+}
+
+/// `in_memory` has the groups of the streams that live in memory.
+fn render_table(seen: &[Seen], only: Option<&str>, in_memory: &BTreeSet<u64>) -> String {
     let mut table = Table::new(&[
         ("NODE", false),
         ("STREAM", false),
@@ -236,7 +244,7 @@ pub(crate) fn render(seen: &[Seen], only: Option<&str>) -> String {
         *highest = group.watermarks.committed.max(*highest);
     }
     for (node, group) in &rows {
-        table.row(cells(node, group, committed[&group.group]));
+        table.row(cells(node, group, committed[&group.group], in_memory.contains(&group.group)));
     }
     for node in seen {
         if let Err(why) = &node.report {
@@ -267,8 +275,9 @@ fn stream_name(group: &GroupReport) -> String {
     if group.stream.is_empty() { CATALOG_ROW.to_owned() } else { escape(&group.qualified_name()) }
 }
 
-fn cells(node: &str, group: &GroupReport, committed: u64) -> Vec<String> {
+fn cells(node: &str, group: &GroupReport, committed: u64, is_in_memory: bool) -> Vec<String> {
     let marks = &group.watermarks;
+    let promise = if group.knows_promise() { group.promise.to_string() } else { "-".to_owned() };
     vec![
         node.to_owned(),
         stream_name(group),
@@ -281,7 +290,7 @@ fn cells(node: &str, group: &GroupReport, committed: u64) -> Vec<String> {
         group.snapshot.map_or_else(|| "-".to_owned(), snapshot),
         if group.effective.allow_async_flush { "async" } else { "sync" }.to_owned(),
         sync(group.effective),
-        if group.knows_promise() { group.promise.to_string() } else { "-".to_owned() },
+        if is_in_memory { "memory".to_owned() } else { promise },
     ]
 }
 
@@ -321,6 +330,7 @@ pub(crate) fn is_recovered(seen: &[Seen], stream: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use headwater_crds::SyncMode;
+    use headwater_plan::wire::replay::{Replay, ReplayDetails};
     use headwater_plan::wire::{StoreSpace, Voter, Watermarks};
 
     use super::*;
@@ -392,6 +402,19 @@ mod tests {
         all[1].report.iter_mut().for_each(|report| report.groups[0].voters.clear());
         let table = render(&all, None);
         assert_eq!(table.lines().filter(|row| row.ends_with(" -")).count(), 2, "{table}");
+    }
+
+    #[test]
+    fn an_in_memory_stream_does_not_promise_its_sync_mode() {
+        let node = seen("n1", ReplicaRole::Leader, 7, Snapshot { index: 5, r#async: false, missing: 0 });
+        let report = node.report.as_ref().unwrap().clone();
+        let detailed = DetailedReport { report, details: Default::default(), resources: None };
+        let replays = [(3, ReplayDetails { replay: Some(Replay::IN_MEMORY), ..ReplayDetails::default() })].into();
+        let sent = serde_json::to_string(&FullReport { detailed, replays }).unwrap();
+        let full: FullReport = serde_json::from_str(&sent).unwrap();
+        let text = render_text(&[node], &[Seen { name: "n1".into(), url: String::new(), report: Ok(full) }]);
+        assert!(text.lines().nth(1).unwrap().trim_end().ends_with(" memory"), "{text}");
+        assert!(text.contains("n1: ORDERS: lives in memory") && !text.contains("would replay"), "{text}");
     }
 
     #[test]

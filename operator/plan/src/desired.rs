@@ -10,8 +10,8 @@ use headwater_crds::{
     AdoptionPolicy, DeletionPolicy, GoDuration, PAUSED_ANNOTATION, Storage, Stream, StreamCluster, StreamSpec,
     SyncMode, UpdatePolicy, jetstream,
 };
-use headwater_protocol::api::replay_limit;
 use headwater_protocol::api::stream_rules::SUBJECTS_WORK_MAX;
+use headwater_protocol::api::{in_memory, replay_limit};
 use headwater_protocol::subject::FilterSet;
 use serde_json::Value;
 
@@ -321,7 +321,9 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
     }
     for key in spec.metadata.iter().flatten().map(|(key, _)| key) {
         let is_ours = key.starts_with("headwater.") || jetstream::is_bookkeeping(&format!("metadata.{key}"));
-        if is_ours || key.starts_with("_nats.") {
+        if key == in_memory::KEY {
+            found.add("metadata", &format!("key {key:?} is reserved; set HEADWATER_MEMORY_STREAMS on the nodes"));
+        } else if is_ours || key.starts_with("_nats.") {
             found.add("metadata", &format!("key {key:?} is reserved; use the spec's own field"));
         }
     }

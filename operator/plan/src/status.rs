@@ -11,6 +11,7 @@ mod overrides;
 mod warnings;
 mod write;
 
+use headwater_admin::config::is_in_memory;
 use headwater_crds::{
     Condition, ConditionStatus, ConditionType, DurabilityStatus, FlushMode, FlushStatus, GoDuration, LastApplied,
     OperationStatus, Reason, ReplicaRole, ReplicaStatus, SnapshotStatus, Storage, StreamStatus, SyncMode,
@@ -41,6 +42,12 @@ pub(crate) use warnings::raised;
 pub use warnings::sharing_warning;
 pub use warnings::{copy_warning, resource_warnings, subject_warning};
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
+
+/// What a status says of an in-memory stream, in place of its durability settings.
+pub(crate) const IN_MEMORY: &str = "the stream lives in memory, so syncMode and allowAsyncFlush have no effect";
+/// The promise of an in-memory stream. Like the weakest sync mode, it acknowledges what a quorum has in memory.
+pub(crate) const IN_MEMORY_PROMISE: Durability =
+    Durability { sync_mode: SyncMode::NoWait, sync_interval_ms: None, allow_async_flush: false };
 
 /// The status that follows from the desired state, the observation and the plan.
 pub fn report(
@@ -132,7 +139,7 @@ impl Report<'_> {
             name: Some(self.desired.name.clone()),
             account: self.previous.and_then(|previous| previous.account.clone()),
             leader: self.observed.leader().map(str::to_owned),
-            promise: self.confirmed_group().map(|group| durability_status(group.promise)),
+            promise: self.promise().map(durability_status),
             flush: self.flush(),
             commit_index: self.observed.group.as_ref().map(|group| index(group.committed)),
             max_persist_lag: applied.max().map(index),
@@ -173,6 +180,21 @@ impl Report<'_> {
         let knows_term = |voter: &&ReplicaView| voter.reach.is_reachable() && voter.role != ReplicaRole::Unknown;
         let is_confirmed = self.observed.voters().filter(knows_term).count() * 2 > self.observed.voters().count();
         self.observed.group.as_ref().filter(|_| is_confirmed)
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.server.is_some_and(|server| is_in_memory(&server.config))
+    }
+
+    /// The nodes report the settings of an in-memory stream like any other's, although they have no effect.
+    fn promise(&self) -> Option<Durability> {
+        let group = self.confirmed_group()?;
+        match (self.server, self.desired.new_config()) {
+            (Some(server), _) if is_in_memory(&server.config) => Some(IN_MEMORY_PROMISE),
+            // Only the catalog says whether a memory stream lives in memory.
+            (None, Some(config)) if Desired::storage(config) == Storage::Memory => None,
+            _ => Some(group.promise),
+        }
     }
 
     fn config_synced(&self) -> Answer {
@@ -268,7 +290,11 @@ impl Report<'_> {
             return (YES, config.1, config.2.clone());
         }
         let promise = self.confirmed_group().map(|group| wording::durability(group.promise, None));
-        let promise = promise.map(|promise| format!("; durability is {promise}")).unwrap_or_default();
+        let promise = match promise {
+            _ if self.is_in_memory() => format!("; {IN_MEMORY}"),
+            Some(promise) => format!("; durability is {promise}"),
+            None => String::new(),
+        };
         let text = format!("{} leads in term {}{promise}", group.leader, group.term);
         (YES, Reason::Available, text)
     }
@@ -404,7 +430,10 @@ impl Report<'_> {
             texts.push(format!("{} {stage}", voter.node));
         }
         if texts.is_empty() {
-            let text = format!("every voter uses {}", wording::durability(target, None));
+            let text = match self.is_in_memory() {
+                true => IN_MEMORY.to_owned(),
+                false => format!("every voter uses {}", wording::durability(target, None)),
+            };
             return (YES, Reason::InSync, text);
         }
         (NO, reason, format!("changing to {}: {}", wording::durability(target, None), texts.join(", ")))
@@ -432,7 +461,7 @@ impl Report<'_> {
         });
         Some(FlushStatus {
             mode,
-            note: flush_note(group.desired, acting),
+            note: flush_note(group.desired, acting, self.is_in_memory()),
             barrier_index: group.barrier.filter(|_| draining).map(index),
             started_at: draining.then(|| earlier.unwrap_or_else(|| self.now.clone())),
             replicas_past_barrier: draining.then(|| count(past.count())),
@@ -561,6 +590,8 @@ impl Report<'_> {
             StreamView::Absent => {
                 Some(format!("the stream created {known} is gone from the server; its messages are lost"))
             }
+            // An in-memory stream gets a new creation time whenever it starts empty. A replacement would have no owner.
+            StreamView::Present(server) if self.is_in_memory() && self.desired.manages(server) => None,
             StreamView::Present(server) if server.created != known => Some(format!(
                 "the stream created {known} was replaced by one created {}; earlier messages are lost",
                 server.created
@@ -586,9 +617,16 @@ fn recorded(voter: &ReplicaView, group: &GroupView, acting: Acting) -> bool {
     voter.recorded.is_some_and(|recorded| recorded.granted.is_none() && acting.same(recorded.effective, group.desired))
 }
 
-fn flush_note(desired: Durability, acting: Acting) -> Option<String> {
-    let text = if acting.storage == Storage::Memory {
-        "allowAsyncFlush has no effect: a memory stream has no files"
+/// Whether a status is that of an in-memory stream. It cannot tell while the stream has no leader.
+pub(crate) fn shows_in_memory(status: &StreamStatus) -> bool {
+    status.flush.as_ref().is_some_and(|flush| flush.note.as_deref() == Some(IN_MEMORY))
+}
+
+fn flush_note(desired: Durability, acting: Acting, lives_in_memory: bool) -> Option<String> {
+    let text = if lives_in_memory {
+        IN_MEMORY
+    } else if acting.storage == Storage::Memory {
+        "allowAsyncFlush has no effect: a memory stream never waits for its files"
     } else if acting.replicas <= 1 {
         "allowAsyncFlush has no effect: with one replica there is no Raft log for the store to lag behind"
     } else if desired.sync_mode == SyncMode::NoWait && !desired.allow_async_flush {

@@ -41,14 +41,21 @@ pub struct Replay {
     /// The time for `bytes` at that rate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub estimated_ms: Option<u64>,
+    /// The replica lives in memory, so any stop takes its whole copy, and it replays nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub in_memory: bool,
 }
 
 impl Replay {
+    /// Of a replica that lives in memory.
+    pub const IN_MEMORY: Self =
+        Self { bytes: 0, max_bytes: None, bytes_per_second: None, estimated_ms: None, in_memory: true };
+
     /// Computes the estimate, rounded up.
     pub fn new(bytes: u64, max_bytes: Option<u64>, bytes_per_second: Option<u64>) -> Self {
         let bytes_per_second = bytes_per_second.filter(|rate| *rate > 0);
         let estimated_ms = bytes_per_second.map(|rate| bytes.saturating_mul(1_000).div_ceil(rate));
-        Self { bytes, max_bytes, bytes_per_second, estimated_ms }
+        Self { bytes, max_bytes, bytes_per_second, estimated_ms, in_memory: false }
     }
 }
 
@@ -135,6 +142,9 @@ fn about(ms: u64) -> GoDuration {
 impl fmt::Display for Replay {
     /// The text of command-line tools; it follows the replica's name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.in_memory {
+            return f.write_str("lives in memory, so any stop takes this copy, whatever the sync mode");
+        }
         write!(f, "would replay {} after a crash", size(self.bytes))?;
         if let Some(max) = self.max_bytes {
             write!(f, " ({} {})", if self.bytes > max { "above its limit of" } else { "limit" }, size(max))?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use headwater_admin::config::is_in_memory;
 use headwater_admin::safety::{self, Progress};
 use headwater_admin::wire::Durability;
 use headwater_admin::{GoDuration, Observed, Step, StreamView, WaitingOn, rollout};
@@ -85,7 +86,9 @@ pub(super) fn waiting(kind: Kind, waiting: &WaitingOn) -> String {
 
 /// The line for a stream or consumer that matches its manifest.
 pub(super) fn in_sync(observed: &Observed) -> String {
+    let lives_in_memory = matches!(&observed.stream, StreamView::Present(server) if is_in_memory(&server.config));
     match &observed.group {
+        Some(group) if lives_in_memory => format!("in sync (in memory, leader {})", group.leader),
         Some(group) => format!("in sync ({}, leader {})", durability(group.promise, None), group.leader),
         None => "in sync".to_owned(),
     }
@@ -154,6 +157,14 @@ mod tests {
         assert_eq!(lines([SYNC; 3]), ["n1 switched to sync flush (2 of 3)", "n3 switched to sync flush (3 of 3)"]);
         assert!(lines([SYNC; 3]).is_empty());
         assert_eq!(in_sync(&observed(SYNC, [SYNC; 3])), "in sync (syncMode always, sync flush, leader n1)");
+    }
+
+    #[test]
+    fn an_in_memory_stream_is_in_sync_without_a_sync_mode() {
+        let config = json!({"storage": "memory", "metadata": {"headwater.in_memory": "true"}});
+        let server = ServerStream { config, owner: None, generation: 1, created: String::new() };
+        let in_memory = Observed { stream: StreamView::Present(server), ..observed(SYNC, [SYNC; 3]) };
+        assert_eq!(in_sync(&in_memory), "in sync (in memory, leader n1)");
     }
 
     #[test]

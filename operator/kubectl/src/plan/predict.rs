@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use headwater_crds::conditions::find;
 use headwater_crds::{
-    Bucket as _, ConditionStatus, ConditionType, Consumer, DEFAULT_CLUSTER, KeyValue, ObjectStore, Reason, Stream,
-    StreamStatus, UpdatePolicy,
+    Bucket as _, ConditionStatus, ConditionType, Consumer, DEFAULT_CLUSTER, KeyValue, ObjectStore, Reason, Storage,
+    Stream, StreamStatus, UpdatePolicy,
 };
 use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
 use headwater_plan::preview::restart::{self, Running};
@@ -189,6 +189,11 @@ impl<'a> Predictor<'a> {
             entry.notes.push(without_nodes(&why));
             implied(entry.id.kind, stored, cluster)
         });
+        if observed.stream == StreamView::Absent && desired.new_config().map(Desired::storage) == Some(Storage::Memory)
+        {
+            let note = "if the nodes have HEADWATER_MEMORY_STREAMS=memory, it lives in memory, and can lose everything";
+            entry.notes.push(note.to_owned());
+        }
         self.resolve_owner(&desired, &mut observed.stream, Kind::Stream, key).await;
         // Only a cluster that is known says whether two namespaces share an account.
         let first = self.declared.get(&(key.clone(), account.clone(), name.clone())).filter(|_| cluster.is_known);

@@ -118,9 +118,7 @@ impl Entry {
             self.changes.iter().map(|it| json!({"field": it.field, "from": it.from, "to": it.to})).collect();
         let kept: Value = self.kept.iter().map(|it| json!({"field": it.field, "value": it.to})).collect();
         let steps: Value = steps.iter().map(|it| json!({"type": it.kind, "description": it.description})).collect();
-        let guarantee = |it: &Option<Guarantee>| {
-            it.map(|it| json!({"replicas": it.replicas, "promise": it.durability.to_string()}))
-        };
+        let guarantee = |it: &Option<Guarantee>| it.map(|it| json!({"replicas": it.replicas, "promise": it.promise()}));
         let loss = |(fault, before, after): (&str, Option<String>, String)| json!({"fault": fault, "before": before, "after": after});
         json!({
             "kind": self.id.kind.name(), "namespace": self.id.namespace, "name": self.id.name,

@@ -34,12 +34,17 @@ impl ClusterEvent {
 pub fn of_step(decision: &Decision, replicas: usize) -> Option<ClusterEvent> {
     match &decision.step {
         RollStep::Evict { pod, .. } if replicas == 1 => {
-            let note = format!("{pod} is restarting; it is the only node, so nothing is served until it is back");
+            let note = format!(
+                "{pod} is restarting, which empties any in-memory stream; it is the only node, so nothing is served \
+                 until it is back"
+            );
             Some(ClusterEvent::of(pod, Reason::OnlyPodEvicted, note))
         }
         RollStep::Evict { pod, .. } => {
-            let without =
-                decision.interrupted().map(|streams| format!("; unavailable meanwhile (too few replicas): {streams}"));
+            let emptied = "any in-memory stream with one replica there is emptied";
+            let without = decision
+                .interrupted()
+                .map(|streams| format!("; unavailable meanwhile (too few replicas): {streams}; {emptied}"));
             let without = without.unwrap_or_default();
             Some(ClusterEvent::of(
                 pod,

@@ -15,6 +15,8 @@ const R1_TIMER_MS: u64 = 100;
 pub struct Guarantee {
     pub durability: Durability,
     pub replicas: usize,
+    /// The stream lives in memory, so every kind of stop takes a replica's whole copy.
+    pub is_in_memory: bool,
 }
 
 /// How nodes stop.
@@ -45,8 +47,21 @@ pub const FAULTS: [(Fault, Extent, &str); 6] = [
 ];
 
 impl Guarantee {
+    /// The promise, as `headwater recovery` prints it.
+    pub fn promise(self) -> String {
+        if self.is_in_memory { "memory".to_owned() } else { self.durability.to_string() }
+    }
+
     /// What the fault can lose.
     pub fn loss(self, fault: Fault, extent: Extent) -> String {
+        if self.is_in_memory {
+            let text = match extent {
+                Extent::OneNode if self.replicas > 1 => "nothing",
+                Extent::Majority if self.replicas > 2 => "what the replicas that stay up had not received",
+                _ => "all messages and consumers",
+            };
+            return text.to_owned();
+        }
         // One node of two is no minority, so the contract promises no more for it than for a majority.
         if extent == Extent::OneNode && self.replicas > 2 {
             return "nothing".to_owned();
@@ -72,7 +87,7 @@ impl Guarantee {
 
 impl fmt::Display for Guarantee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "R{} {}", self.replicas, self.durability)
+        write!(f, "R{} {}", self.replicas, self.promise())
     }
 }
 
@@ -81,7 +96,8 @@ mod tests {
     use super::*;
 
     fn guarantee(sync_mode: SyncMode, sync_interval_ms: Option<u64>, replicas: usize) -> Guarantee {
-        Guarantee { durability: Durability { sync_mode, sync_interval_ms, allow_async_flush: true }, replicas }
+        let durability = Durability { sync_mode, sync_interval_ms, allow_async_flush: true };
+        Guarantee { durability, replicas, is_in_memory: false }
     }
 
     /// The cells of a row of the contract, without markup and without the remarks after "nothing".
@@ -110,6 +126,26 @@ mod tests {
                     // No replica stays up if all nodes stop.
                     let cell = if extent == AllNodes { cell.split(';').next().unwrap() } else { &cell };
                     assert_eq!(guarantee(mode, None, replicas).loss(fault, extent), cell, "{title}, {mode}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn an_in_memory_stream_loses_what_the_contract_says_in_every_sync_mode() {
+        use Extent::{AllNodes, Majority, OneNode};
+        let rows: [(&str, &[(Extent, usize)]); 3] = [
+            ("in memory: any stop of a minority", &[(OneNode, 2), (OneNode, 3), (OneNode, 5)]),
+            ("in memory: any stop of a majority", &[(Majority, 3), (Majority, 5)]),
+            ("in memory: any stop of all replicas, or of R1", &[(OneNode, 1), (Majority, 2), (AllNodes, 3)]),
+        ];
+        for (title, cases) in rows {
+            for (mode, cell) in [SyncMode::Always, SyncMode::Interval, SyncMode::NoWait].into_iter().zip(row(title)) {
+                for &(extent, replicas) in cases {
+                    let in_memory = Guarantee { is_in_memory: true, ..guarantee(mode, None, replicas) };
+                    for fault in [Fault::ProcessCrash, Fault::PowerLoss] {
+                        assert_eq!(in_memory.loss(fault, extent), cell, "{title}, {mode}, R{replicas}");
+                    }
                 }
             }
         }

@@ -2,13 +2,16 @@
 
 use serde_json::json;
 
+use headwater_admin::config::is_in_memory;
 use headwater_crds::jetstream::{META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE};
 use headwater_crds::{ConditionType, DurabilityStatus, GoDuration, ReplicaPhase, ReplicaRole, StreamStatus};
+use headwater_protocol::api::in_memory;
 
 use super::Forecast;
 use super::loss::Guarantee;
 use crate::conditions::holding;
 use crate::observed::{GroupView, Recorded};
+use crate::status::{IN_MEMORY_PROMISE, shows_in_memory};
 use crate::wire::Durability;
 use crate::wording::{self, Kind};
 use crate::{
@@ -67,8 +70,10 @@ pub fn create_first(creator: &Desired, observed: &mut Observed, now: Now) {
 fn guarantee(observed: &Observed, promise: Option<Durability>) -> Option<Guarantee> {
     let StreamView::Present(server) = &observed.stream else { return None };
     let acting = rollout::acting(server);
+    let is_in_memory = is_in_memory(&server.config);
     let durability = promise.unwrap_or_else(|| Durability::from_config(&server.config));
-    Some(Guarantee { durability: durability.acting(acting.storage, acting.replicas), replicas: acting.replicas })
+    let durability = if is_in_memory { IN_MEMORY_PROMISE } else { durability.acting(acting.storage, acting.replicas) };
+    Some(Guarantee { durability, replicas: acting.replicas, is_in_memory })
 }
 
 /// The group's promise, which is that of the log once every voter has switched.
@@ -220,6 +225,9 @@ pub fn from_status(stored: Option<(&Desired, &StreamStatus)>, now: Now) -> Obser
     config["metadata"][META_ALLOW_ASYNC_FLUSH] = json!(logged.allow_async_flush.to_string());
     if let Some(ms) = logged.sync_interval_ms {
         config["metadata"][META_SYNC_INTERVAL] = json!(GoDuration::from_millis(ms).to_string());
+    }
+    if shows_in_memory(status) {
+        config["metadata"][in_memory::KEY] = json!(in_memory::ON);
     }
     let size = status.ready_replicas.as_deref().and_then(|ready| ready.split_once('/')?.1.parse::<usize>().ok());
     config["num_replicas"] = json!(size.unwrap_or(desired.replicas()));

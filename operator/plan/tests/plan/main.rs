@@ -4,6 +4,7 @@ mod access;
 mod backup;
 mod features;
 mod floor;
+mod in_memory;
 mod kinds;
 mod lint;
 mod origins;
