@@ -66,7 +66,8 @@ pub struct KeyValueSpec {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
     pub max_bytes: Option<i64>,
 
-    /// `memory` is accepted, but data is always stored in files. Immutable. Default: file.
+    /// `memory` is also stored in files, unless the nodes have `HEADWATER_MEMORY_STREAMS=memory`. Immutable.
+    /// Default: file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 
@@ -193,7 +194,8 @@ pub struct ObjectStoreSpec {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
     pub max_bytes: Option<i64>,
 
-    /// `memory` is accepted, but data is always stored in files. Immutable. Default: file.
+    /// `memory` is also stored in files, unless the nodes have `HEADWATER_MEMORY_STREAMS=memory`. Immutable.
+    /// Default: file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 

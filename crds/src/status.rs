@@ -137,7 +137,7 @@ pub struct DurabilityStatus {
 pub struct FlushStatus {
     /// `Async`: some voter's store may lag. `Draining`: a change to sync is under way. `Sync`: none lags.
     pub mode: FlushMode,
-    /// Why `allowAsyncFlush` has no effect here, if it has none.
+    /// Why `allowAsyncFlush` or `syncMode` has no effect here, if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
     /// Index up to which every store must be persisted before the change is complete.

@@ -213,7 +213,8 @@ pub struct StreamSpec {
     #[x_kube(merge_strategy = ListMerge::Set)]
     pub subjects: Option<Vec<String>>,
 
-    /// `memory` is accepted, but messages are always stored in files. Immutable. Default: file.
+    /// `memory` is also stored in files, unless the nodes have `HEADWATER_MEMORY_STREAMS=memory`. Immutable.
+    /// Default: file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
 

@@ -28,7 +28,8 @@
 //! - A log that ends before the checkpoint is found by `node/replica/src/files/log_check.rs`.
 //! - A disk that was rolled back is rejected for the whole node, by [`crate::cluster::admission`].
 //! - A wiped node has a new Raft id anyway, so its replicas need no quarantine.
-//! - A `memory` stream is stored in files, and recovers like any other.
+//! - A replica that lives in memory is not opened again after a restart (`node/replica/src/set/in_memory.rs`). Other
+//!   `memory` streams are stored in files, and recover as usual.
 
 use serde::{Deserialize, Serialize};
 
@@ -121,7 +122,7 @@ pub struct OpenFacts {
     pub rolled_back: bool,
     /// Whether the replica belongs to a Raft group. An R1 stream has neither a group nor a Raft log.
     pub is_replicated: bool,
-    /// Whether the stream lives in memory only. No stream does, not even with `storage: memory`.
+    /// Whether the replica's copy was in the memory of an earlier process. The node never opens such a replica.
     pub in_memory: bool,
 }
 

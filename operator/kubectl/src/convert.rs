@@ -354,7 +354,8 @@ impl Work<'_> {
         }
         if kind == Kind::Stream && !spec.contains_key("storage") {
             spec.insert("storage".into(), "memory".into());
-            let why = "was not set, so it keeps the NACK default, memory; Headwater keeps both kinds in files";
+            let why =
+                "was not set, so it keeps the NACK default, memory; by default, Headwater keeps both kinds in files";
             self.warn(place, "spec.storage", why.to_owned());
         }
         if !spec.contains_key("deletionPolicy") {

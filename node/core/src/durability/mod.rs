@@ -78,7 +78,7 @@ impl Default for Durability {
 pub enum NoEffect {
     /// An R1 stream has no Raft log.
     SingleReplica,
-    /// A `memory` stream is stored in files like any other, but its acknowledgements never wait for a flush mode.
+    /// The acknowledgements of a `memory` stream never wait for its store, whether that is in files or in memory.
     MemoryStorage,
     /// `noWait` acknowledges before anything is written, so it cannot wait for the store.
     NoWaitImpliesAsync,
@@ -91,7 +91,7 @@ impl NoEffect {
             Self::SingleReplica => {
                 "no effect: a stream with one replica has no Raft log, so acknowledgements follow syncMode straight from the store"
             }
-            Self::MemoryStorage => "no effect: a memory stream has no files to flush",
+            Self::MemoryStorage => "no effect: a memory stream never waits for its files",
             Self::NoWaitImpliesAsync => {
                 "no effect: syncMode noWait acknowledges before anything is written, which implies asynchronous flush"
             }

@@ -5,11 +5,11 @@ use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_position::CreateAtRequest;
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
-use headwater_protocol::api::limits;
 use headwater_protocol::api::stream_config::{
     Compression, ExternalStream, Retention, Storage, StreamConfig, StreamSource,
 };
 use headwater_protocol::api::stream_rules::{Context, validate_stream_config, validate_stream_update};
+use headwater_protocol::api::{in_memory, limits};
 use headwater_protocol::copy::IMPORT_API;
 use headwater_protocol::count::counted;
 use headwater_remote::StreamInfo;
@@ -245,7 +245,11 @@ fn notes(config: &StreamConfig, setting: &Setting<'_>) -> Vec<String> {
         (largest > target_max_payload, too_large.as_str()),
         (setting.is_clustered && config.num_replicas > nodes as i64, too_few.as_str()),
         (config.placement.as_ref().is_some_and(|own| *own != Default::default()), "placement is dropped"),
-        (config.storage == Storage::Memory, "Headwater stores memory streams in files"),
+        (
+            config.storage == Storage::Memory && !config.metadata.contains_key(in_memory::KEY),
+            "Headwater stores memory streams in files, unless the target's nodes have --memory-streams memory",
+        ),
+        (in_memory::is_on(config), "the copy lives in memory too, which needs format level 4"),
         (config.compression != Compression::None, "s2 compression has no effect, so the copy can need more disk space"),
         (config.allow_msg_schedules, "stored schedules are copied but do not run; publish them again"),
         (

@@ -131,7 +131,7 @@ items:
   metadata: {name: other}
 "#;
     insta::assert_snapshot!(run(text, false), @r"
-    # spec.storage: was not set, so it keeps the NACK default, memory; Headwater keeps both kinds in files
+    # spec.storage: was not set, so it keeps the NACK default, memory; by default, Headwater keeps both kinds in files
     apiVersion: headwater.dev/v1alpha1
     kind: Stream
     metadata:
@@ -167,7 +167,7 @@ items:
       ackPolicy: none
       deletionPolicy: Delete
     ======
-    a.yaml, document 1, item 1 (Stream web/clicks), spec.storage: was not set, so it keeps the NACK default, memory; Headwater keeps both kinds in files
+    a.yaml, document 1, item 1 (Stream web/clicks), spec.storage: was not set, so it keeps the NACK default, memory; by default, Headwater keeps both kinds in files
     a.yaml, document 1, item 2 (Consumer web/reader), spec.ackPolicy: was not set, so it keeps the NACK default, none; the default here is explicit
     a.yaml, document 1, item 3 (ConfigMap other): left out: it is not NACK's
     ");
