@@ -4,9 +4,15 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use anyhow::anyhow;
 use headwater_sim::Process;
 use headwater_storage::disk::{Disk, DiskEntry, DiskFile, Fault, LockGuard, SimDisk};
 use parking_lot::Mutex;
+
+use crate::journal::Journal;
+
+/// Every message of an in-memory stream has this in its subject, its id and its payload. No write may have it (I-16).
+pub(crate) const MARKER: &str = "IN-MEMORY-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
@@ -40,6 +46,7 @@ pub(crate) struct Mount {
     process: Process,
     rule: Arc<Mutex<Option<Rule>>>,
     links: Links,
+    journal: Arc<Journal>,
 }
 
 /// What becomes of the WAL's links to blocks.
@@ -53,8 +60,8 @@ pub(crate) enum Links {
 }
 
 impl Mount {
-    pub(crate) fn new(disk: SimDisk, process: Process, links: Links) -> Self {
-        Self { disk, process, rule: Arc::default(), links }
+    pub(crate) fn new(disk: SimDisk, process: Process, links: Links, journal: Arc<Journal>) -> Self {
+        Self { disk, process, rule: Arc::default(), links, journal }
     }
 
     pub(crate) fn set_rule(&self, rule: Option<Rule>) {
@@ -80,6 +87,15 @@ impl Mount {
             self.process.kill();
         }
         result
+    }
+
+    /// Ends the run at the next poll if `bytes` have the [`MARKER`].
+    fn check_unmarked(&self, path: &Path, bytes: &[u8]) {
+        if let Some(at) = bytes.windows(MARKER.len()).position(|window| window == MARKER.as_bytes()) {
+            let (host, seen) = (self.process.host(), bytes[at..bytes.len().min(at + 40)].escape_ascii());
+            self.journal
+                .check(Err(anyhow!("n{host} writes data of an in-memory stream to {}: {seen}", path.display())));
+        }
     }
 
     fn file(&self, path: &Path, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
@@ -155,6 +171,7 @@ struct File {
 
 impl DiskFile for File {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.mount.check_unmarked(&self.path, bytes);
         self.mount.change(Op::Write, &self.path, || self.file.write_at(offset, bytes))
     }
 

@@ -4,6 +4,7 @@ mod consumers;
 mod effects;
 mod history;
 mod ledger;
+mod memory;
 mod retention;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ pub(crate) use self::consumers::CONSUMERS;
 use self::effects::Effects;
 use self::history::{Fingerprint, History, weakest_mode};
 use self::ledger::Ledger;
+use self::memory::MemoryAudit;
 use crate::journal::Journal;
 
 pub(crate) struct Audit {
@@ -28,13 +30,15 @@ pub(crate) struct Audit {
     pub(crate) has_ledger: bool,
     pub(crate) ledger: Ledger,
     pub(crate) effects: Effects,
+    /// Follows an in-memory stream, in place of the history and the ledger.
+    pub(crate) memory: MemoryAudit,
     leaders: BTreeMap<(GroupId, Term), RaftNodeId>,
 }
 
 impl Audit {
     pub(crate) fn new(journal: Arc<Journal>, has_ledger: bool) -> Self {
-        let (history, ledger, effects, leaders) = Default::default();
-        Self { journal, history, has_ledger, ledger, effects, leaders }
+        let (history, ledger, effects, memory, leaders) = Default::default();
+        Self { journal, history, has_ledger, ledger, effects, memory, leaders }
     }
 
     /// I-10: an index holds the same entry, with the same result, on every replica and in every boot.

@@ -80,7 +80,7 @@ impl Node {
             this: Weak::clone(this),
             world: Arc::clone(world),
             host,
-            mount: Mount::new(world.host(host).disk.clone(), process.clone(), links),
+            mount: Mount::new(world.host(host).disk.clone(), process.clone(), links, Arc::clone(&world.journal)),
             started: Start::new(process.enter(headwater_host::clock::now)),
             sigterm: CancellationToken::new(),
             io: IoThreads::new(world, &process),

@@ -107,13 +107,18 @@ impl Poller {
             let describe = || format!("n{host} reports {group:?} and {record:?}");
             // The group tells a stream from its predecessor of the same name.
             let stream = streams.iter().find(|(_, stream)| stream.entry().group.get() == group.group);
+            // An in-memory stream promises no fsync, and its recovery begins without files.
+            let is_in_memory = stream.is_some_and(|(_, stream)| stream.is_in_memory);
             if let Some((before, stream)) = stream {
-                promise::check(stream, before, group).with_context(describe)?;
+                if !is_in_memory {
+                    promise::check(stream, before, group).with_context(describe)?;
+                }
                 losses::check_none_false(stream, host, group).with_context(describe)?;
             }
             if stream.is_some() || group.stream.is_empty() {
                 let stream = stream.map(|(_, stream)| &**stream);
-                recoveries::check(world, stream, host, group, record).with_context(describe)?;
+                recoveries::check(world, stream, host, group, record.filter(|_| !is_in_memory))
+                    .with_context(describe)?;
             }
         }
         Ok(Some(detailed))
@@ -150,7 +155,9 @@ impl Poller {
             return Ok(());
         }
         let (report, entry) = (serde_json::from_value::<StreamReport>(answer.body)?, stream.entry());
-        if report.created != headwater_protocol::rfc3339::ApiTime::from_ns(entry.created.get()).to_string() {
+        // An in-memory stream gets a new `created` whenever it starts empty.
+        let created = headwater_protocol::rfc3339::ApiTime::from_ns(entry.created.get()).to_string();
+        if report.created != created && !stream.is_in_memory {
             ensure!(shown.is_none(), "n{host} shows a predecessor of {path}: {report:?}");
             return Ok(());
         }

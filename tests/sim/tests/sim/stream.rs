@@ -2,6 +2,7 @@
 
 mod health;
 mod load;
+mod memory;
 mod modes;
 mod sampling;
 
@@ -19,7 +20,8 @@ use headwater_sim::{random, sleep_ms};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::modes::{ALWAYS, INTERVAL, MODES, Mode, NO_WAIT, config, set_max_age, set_mode};
+pub(crate) use self::memory::Contents;
+pub(crate) use self::modes::{ALWAYS, INTERVAL, MODES, Mode, NO_WAIT, config, in_memory, set_max_age, set_mode};
 use crate::client::{Client, Connection};
 use crate::invariants::Audit;
 use crate::world::{World, name_of};
@@ -42,6 +44,7 @@ pub(crate) struct Stream {
     pub(crate) world: Arc<World>,
     pub(crate) id: StreamId,
     pub(crate) name: String,
+    pub(crate) is_in_memory: bool,
     pub(crate) audit: Mutex<Audit>,
     pub(crate) client: Arc<Client>,
     /// Its newest record in the catalog.
@@ -60,14 +63,16 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// Starts to follow a stream that has appeared in the catalog. It gets a ledger if its name begins with `S`.
+    /// Starts to follow a stream that has appeared in the catalog. It gets a ledger if its name begins with `S`, unless
+    /// it is in memory.
     pub(crate) fn new(world: &Arc<World>, entry: &StreamEntry) -> Arc<Self> {
-        let name = config_in(entry).name;
+        let (name, is_in_memory) = (config_in(entry).name, entry.is_in_memory());
         Arc::new(Self {
             world: Arc::clone(world),
             id: entry.id,
-            audit: Mutex::new(Audit::new(Arc::clone(&world.journal), name.starts_with('S'))),
+            audit: Mutex::new(Audit::new(Arc::clone(&world.journal), name.starts_with('S') && !is_in_memory)),
             name,
+            is_in_memory,
             client: Client::new(world),
             entry: Mutex::new(entry.clone()),
             is_deleted: AtomicBool::new(false),
@@ -142,6 +147,9 @@ impl Stream {
     }
 
     pub(crate) fn on_entry(&self, entry: &StreamEntry, is_newest: bool) {
+        if is_newest && self.is_in_memory {
+            self.check(|audit| audit.memory.on_entry(&self.entry(), entry, &self.world.journal));
+        }
         if is_newest {
             self.entry.lock().clone_from(entry);
         }

@@ -275,6 +275,7 @@ impl World {
         if !self.has_stopped_cleanly(host) {
             self.expose(host, if how == Crash::Kill { SyncMode::NoWait } else { SyncMode::Interval });
         }
+        self.streams().iter().for_each(|stream| stream.audit.lock().memory.on_down(host));
         self.witness.on_down(self, host, node.as_deref(), how, was_faulty);
     }
 
@@ -411,6 +412,9 @@ impl World {
         for stream in streams {
             self.until(HEAL_MS, "the stream is idle", || stream.is_idle()).await?;
             stream.check_content().await.with_context(|| stream.name.clone())?;
+        }
+        for stream in self.streams().into_iter().filter(|stream| stream.is_in_memory) {
+            stream.audit_memory().await.with_context(|| stream.name.clone())?;
         }
         for stream in self.streams().into_iter().filter(|stream| !stream.has_ledger()) {
             stream.compare_replicas().await.with_context(|| stream.name.clone())?;

@@ -113,7 +113,9 @@ impl Damage {
     /// Follows the runbook for streams that wait for an administrator: one replica is damaged, and another one is
     /// quarantined or has discarded its files, or the stream has shrunk to two replicas before the damage was found.
     pub(super) fn force_quorums(&mut self) {
-        let is_hit = |stream: &Arc<Stream>| self.has_hit_store || self.flipped.contains(&stream.id);
+        // An in-memory stream has no files to damage, and must recover by itself once every node is back.
+        let is_hit =
+            |stream: &Arc<Stream>| !stream.is_in_memory && (self.has_hit_store || self.flipped.contains(&stream.id));
         for stream in self.world.streams().into_iter().filter(is_hit) {
             let is_out = |replica: &Replica| {
                 replica.report().phase == ReplicaPhase::Quarantined || !stream.entry().votes(replica.spec().raft_id)

@@ -44,6 +44,11 @@ impl Node {
         }
     }
 
+    /// Such a stream has an audit of its own, and the witness's facts about files do not apply to it.
+    fn is_in_memory(&self, stream: StreamId) -> bool {
+        self.world.stream(stream).is_some_and(|stream| stream.is_in_memory)
+    }
+
     /// The term with which the member's saved vote begins. Raft cannot be asked, because it replays the log before it
     /// has started.
     fn raft_term(&self, spec: &ReplicaSpec) -> Option<u64> {
@@ -83,8 +88,15 @@ impl Host for Tap<dyn Host> {
     }
 
     fn applied(&self, spec: &ReplicaSpec, frame: &[u8], state: &StreamState) {
-        self.node.world.witness.on_applied(self.node.host, spec, state);
         let (term, world) = (self.node.raft_term(spec), &self.node.world);
+        if self.node.is_in_memory(spec.stream) {
+            return self.node.audit(spec.stream, |audit| {
+                // Only its vote tells the next process that this one was a member.
+                anyhow::ensure!(term.is_some() || !spec.is_replicated, "{spec:?} applies without a vote in the WAL");
+                audit.memory.applied(self.node.host, spec, frame, state, &world.journal)
+            });
+        }
+        world.witness.on_applied(self.node.host, spec, state);
         let is_voter = world.stream(spec.stream).is_some_and(|stream| stream.has_voter(spec));
         self.node.audit(spec.stream, |audit| audit.applied(spec, frame, state, term, is_voter, world.latest_clock()));
     }
@@ -138,9 +150,14 @@ impl Host for Tap<dyn Host> {
 impl Routing for Tap<dyn Routing> {
     fn replica_changed(&self, stream: StreamId, replica: Option<Replica>) {
         if let Some(replica) = replica.as_ref().filter(|replica| !replica.is_stopped()) {
-            replica.read(|view| self.node.audit(stream, |audit| audit.opened(replica.spec(), view.state)));
-            if !self.node.process.is_killed() {
-                self.node.world.witness.on_opened(&self.node.world, self.node.host, replica);
+            let (node, spec) = (&self.node, replica.spec());
+            if node.is_in_memory(stream) {
+                replica.read(|view| node.audit(stream, |audit| audit.memory.opened(node.host, spec, view.state)));
+            } else {
+                replica.read(|view| node.audit(stream, |audit| audit.opened(spec, view.state)));
+                if !node.process.is_killed() {
+                    node.world.witness.on_opened(&node.world, node.host, replica);
+                }
             }
         }
         let _replaced = match replica.clone() {
@@ -182,11 +199,14 @@ impl CatalogAccess for Tap<dyn CatalogAccess> {
                 sleep_ms(30).await;
                 return Err("the proposal was lost".into());
             }
-            if let CatalogCommand::RejoinReplica { id, from, .. } = &command {
+            if let CatalogCommand::RejoinReplica { id, from, .. } = &command
+                && !self.node.is_in_memory(*id)
+            {
                 world.witness.on_rejoin(world, self.node.host, *id, *from);
             }
             let response = self.port.propose(command.clone()).await?;
             let kind = match command {
+                CatalogCommand::RejoinReplica { id, .. } if self.node.is_in_memory(id) => "memory-rejoined",
                 CatalogCommand::RejoinReplica { .. } => "rejoined",
                 CatalogCommand::ResizeStream { .. } => "replicas-changed",
                 CatalogCommand::LeaveGroup { .. } => "became-r1",

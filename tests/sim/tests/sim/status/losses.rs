@@ -10,6 +10,9 @@ pub(super) fn check_none_false(stream: &Stream, host: usize, group: &GroupReport
     let all = stream.world.witness.facts();
     for loss in &group.losses {
         match loss.kind {
+            LossKind::Unsynced if stream.is_in_memory => {
+                ensure!(stream.audit.lock().memory.has_regrouped(), "it has never continued without a quorum");
+            }
             LossKind::Unsynced => ensure!(
                 all.streams.get(&stream.id).is_some_and(|facts| facts.may_have_lost),
                 "no fault has hit a majority in a mode that allows a loss"

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::Stream;
 use crate::client::{Connection, Message, TIMEOUT_MS};
+use crate::disk::MARKER;
 use crate::invariants::Audit;
 
 const PULL_EXPIRES_MS: u64 = 500;
@@ -37,8 +38,9 @@ impl Exchange {
 impl Stream {
     /// Publishes one message of at least `size` bytes, retrying under the same id until it is acknowledged.
     async fn publish(self: &Arc<Self>, subject: &str, size: usize) -> u64 {
-        let id = self.next_message.fetch_add(1, Ordering::Relaxed).to_string();
-        let (subject, mut payload) = (format!("{}.{subject}", self.name), format!("{id}-"));
+        let marker = if self.is_in_memory { MARKER } else { "" };
+        let id = format!("{marker}{}", self.next_message.fetch_add(1, Ordering::Relaxed));
+        let (subject, mut payload) = (format!("{}.{subject}{marker}", self.name), format!("{id}-"));
         while payload.len() < size {
             payload += &format!("{:x}", random::next());
         }
@@ -46,7 +48,10 @@ impl Stream {
             let (connection, exchange) = (self.connection().await, Exchange::begin(self));
             let ack = connection.request(&subject, &[("Nats-Msg-Id", &id)], payload.as_bytes()).await;
             if let Some(seq) = ack.and_then(|ack| ack.acked_seq()) {
-                exchange.check(|audit| audit.revealed(seq, payload.as_bytes()));
+                exchange.check(|audit| match self.is_in_memory {
+                    true => audit.memory.revealed(seq, payload.as_bytes()),
+                    false => audit.revealed(seq, payload.as_bytes()),
+                });
                 self.acknowledged.lock()[connection.host] += 1;
                 self.world.journal.count("acknowledged", 1);
                 return seq;
@@ -72,7 +77,8 @@ impl Stream {
     }
 
     pub(crate) fn start_publisher(self: &Arc<Self>, pause_ms_max: u64) {
-        assert!(self.has_ledger(), "{} has no ledger, because its name does not begin with S", self.name);
+        let is_audited = self.has_ledger() || self.is_in_memory;
+        assert!(is_audited, "{} has no ledger, because its name does not begin with S", self.name);
         let stream = Arc::clone(self);
         self.spawn_load(async move {
             loop {

@@ -1,7 +1,8 @@
 //! Stream configurations in each durability setting.
 
 use headwater_core::durability::{ALLOW_ASYNC_FLUSH_KEY, FlushMode, SYNC_INTERVAL_KEY, SYNC_MODE_KEY, SyncMode};
-use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_protocol::api::in_memory::KEY as IN_MEMORY_KEY;
+use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 
 use crate::machine::SYNC_INTERVAL_MS;
 
@@ -20,8 +21,15 @@ pub(crate) fn config(mode: Mode) -> StreamConfig {
     config
 }
 
+/// A stream that lives in memory. Its sync mode has no effect.
+pub(crate) fn in_memory(mode: Mode) -> StreamConfig {
+    let mut config = StreamConfig { storage: Storage::Memory, ..config(mode) };
+    config.metadata.insert(IN_MEMORY_KEY.into(), "true".into());
+    config
+}
+
 pub(crate) fn set_mode(config: &mut StreamConfig, (sync, flush): Mode) {
-    config.metadata.clear();
+    config.metadata.retain(|key, _| key == IN_MEMORY_KEY);
     config.metadata.insert(SYNC_MODE_KEY.into(), sync.to_string());
     config.metadata.insert(ALLOW_ASYNC_FLUSH_KEY.into(), (flush == FlushMode::Async).to_string());
     if sync == SyncMode::Interval {

@@ -55,6 +55,9 @@ impl Stream {
 
     /// Samples every replica.
     pub(crate) fn poll(&self) -> Result<()> {
+        if self.is_in_memory {
+            return self.poll_memory();
+        }
         for (host, replica) in self.replicas() {
             self.sample(host, &replica).with_context(|| name_of(host))?;
         }
