@@ -1,5 +1,6 @@
 //! Random runs. `make sim SEEDS=n FIRST=s` runs more of them, and a failure names its seed.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
@@ -9,11 +10,12 @@ use headwater_sim::random;
 use crate::faults::{FAULTS, Nemesis, partition};
 use crate::journal::{Counts, Report};
 use crate::status::{self, Status};
-use crate::workloads::{WORKLOADS, Workload};
+use crate::workloads::{SEPARATE_WORKLOADS, WORKLOADS, Workload};
 use crate::world::{Crash, HEAL_MS, Settings};
 use crate::{env_number, run};
 
 const SEEDS: u64 = 100;
+const WORKLOADS_VARIABLE: &str = "HEADWATER_SIM_WORKLOADS";
 /// How long a run injects faults. Later faults can repair what earlier ones broke, so many runs are short.
 const FAULTS_MS: [u64; 4] = [6000, 12_000, 12_000, 30_000];
 
@@ -53,27 +55,30 @@ fn settings() -> Settings {
     }
 }
 
-/// One or two workloads, and in half of the runs `messages` too. `HEADWATER_SIM_WORKLOADS=a,b` names them instead.
-fn workloads() -> Vec<Workload> {
-    if let Ok(names) = std::env::var("HEADWATER_SIM_WORKLOADS") {
-        let all = Vec::from_iter(WORKLOADS.iter().map(|workload| workload.name)).join(", ");
-        let find = |name| {
-            let found = WORKLOADS.iter().find(|workload| workload.name == name);
-            *found
-                .unwrap_or_else(|| panic!("HEADWATER_SIM_WORKLOADS: no workload is named {name:?}; choose from {all}"))
-        };
-        return names.split(',').map(find).collect();
-    }
+/// The workloads in a list such as `kv,queue`.
+fn named(names: &str) -> Vec<Workload> {
+    let known = || WORKLOADS.iter().chain(SEPARATE_WORKLOADS);
+    let all = Vec::from_iter(known().map(|workload| workload.name)).join(", ");
+    let find = |name: &str| {
+        let found = known().find(|workload| workload.name == name);
+        *found.unwrap_or_else(|| panic!("{WORKLOADS_VARIABLE}: no workload is named {name:?}; choose from {all}"))
+    };
+    names.split(',').map(find).collect()
+}
+
+/// One or two workloads, and in half of the runs `messages` too.
+fn random_workloads() -> Vec<Workload> {
     let mut names = vec![random::pick(WORKLOADS).name, random::pick(WORKLOADS).name];
     names.extend(random::one_in(2).then_some("messages"));
     WORKLOADS.iter().copied().filter(|workload| names.contains(&workload.name)).collect()
 }
 
-fn cluster(seed: u64) -> Result<Report> {
+/// One run, of the workloads in `names` or else of random ones.
+fn cluster(seed: u64, names: Option<&str>) -> Result<Report> {
     run(seed, settings, async |world| {
         world.hosts().for_each(|host| world.set_clock(host, random::below(500) as i64));
         let mut checks = Vec::new();
-        for workload in workloads() {
+        for workload in names.map_or_else(random_workloads, named) {
             world.journal.event("workload", workload.name);
             checks.push((workload.name, (workload.start)(Arc::clone(world)).await.context(workload.name)?));
         }
@@ -101,34 +106,61 @@ fn cluster(seed: u64) -> Result<Report> {
     })
 }
 
+/// Returns in how many of the runs each thing happened, and their failures.
+fn run_seeds(seeds: Range<u64>, names: Option<&str>) -> (Counts, Vec<String>) {
+    let (mut total, mut failures) = (Counts::new(), Vec::new());
+    let variable = names.map_or(String::new(), |names| format!("{WORKLOADS_VARIABLE}={names} "));
+    for seed in seeds {
+        match cluster(seed, names) {
+            Ok(report) => report.counts.into_iter().for_each(|(kind, n)| *total.entry(kind).or_default() += n.min(1)),
+            Err(error) => failures.push(format!("seed {seed}: {error}again: {variable}make sim FIRST={seed} SEEDS=1")),
+        }
+    }
+    (total, failures)
+}
+
+fn assert_exercised(total: &Counts, kinds: &[&'static str]) {
+    let missing = Vec::from_iter(kinds.iter().filter(|kind| total.get(**kind).is_none_or(|seeds| *seeds == 0)));
+    assert!(missing.is_empty(), "no seed had these: {missing:?}");
+}
+
 #[test]
 fn invariants_hold_under_random_faults() {
     let (first, count) = (env_number("HEADWATER_SIM_FIRST", 1), env_number("HEADWATER_SIM_SEEDS", SEEDS));
     assert!(count > 0, "HEADWATER_SIM_SEEDS=0 would test nothing");
-    let (mut total, mut failures) = (Counts::new(), Vec::new());
-    for seed in first..first + count {
-        match cluster(seed) {
-            Ok(report) => report.counts.into_iter().for_each(|(kind, n)| *total.entry(kind).or_default() += n.min(1)),
-            Err(error) => failures.push(format!("seed {seed}: {error}again: make sim FIRST={seed} SEEDS=1")),
-        }
+    let names = std::env::var(WORKLOADS_VARIABLE).ok();
+    let (total, failures) = run_seeds(first..first + count, names.as_deref());
+    let workloads = names.as_deref().map_or_else(|| WORKLOADS.to_vec(), named);
+    let mut expected = Vec::from_iter(workloads.iter().flat_map(|workload| workload.effects).copied());
+    if names.is_none() {
+        expected.extend(FAULTS.iter().map(|fault| fault.name));
+        expected.extend(EFFECTS.iter().chain(status::EFFECTS).copied());
     }
-    let effects = WORKLOADS.iter().flat_map(|workload| workload.effects).chain(EFFECTS).chain(status::EFFECTS);
-    let expected = Vec::from_iter(FAULTS.iter().map(|fault| &fault.name).chain(effects));
     for kind in &expected {
         println!("seeds with {kind} {}", total.get(*kind).unwrap_or(&0));
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // Only the first batch is held to this, because among hundreds of batches one would be unlucky.
-    if first == 1 && count >= SEEDS && std::env::var_os("HEADWATER_SIM_WORKLOADS").is_none() {
-        let is_missing = |kind: &&&str| !RARE.contains(kind) && total.get(**kind).is_none_or(|seeds| *seeds == 0);
-        let missing = Vec::from_iter(expected.into_iter().filter(is_missing));
-        assert!(missing.is_empty(), "no seed had these: {missing:?}");
+    if first == 1 && count >= SEEDS {
+        expected.retain(|kind| !RARE.contains(kind));
+        assert_exercised(&total, &expected);
     }
+}
+
+/// `make sim` runs more. With `messages`, the WAL also has entries with payloads.
+#[test]
+fn in_memory_streams_hold_under_random_faults() {
+    let (total, mut failures) = run_seeds(1..9, Some("memory"));
+    failures.extend(run_seeds(9..13, Some("memory,messages")).1);
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    assert_exercised(&total, &["acknowledged", "memory-emptied"]);
 }
 
 #[test]
 fn a_seed_replays() {
-    for seed in 1..=3 {
-        assert_eq!(cluster(seed).unwrap(), cluster(seed).unwrap(), "seed {seed}");
+    let names = std::env::var(WORKLOADS_VARIABLE).ok();
+    let runs = (1..=3).map(|seed| (seed, names.as_deref())).chain([(1, Some("memory"))]);
+    for (seed, names) in runs {
+        assert_eq!(cluster(seed, names).unwrap(), cluster(seed, names).unwrap(), "seed {seed} of {names:?}");
     }
 }

@@ -6,6 +6,7 @@ mod catalog;
 mod copies;
 mod durable;
 mod kv;
+mod memory;
 mod messages;
 mod modes;
 mod operator;
@@ -43,6 +44,9 @@ pub(crate) const WORKLOADS: &[Workload] = &[
     sums::WORKLOAD,
     operator::WORKLOAD,
 ];
+
+/// Those that run only when they are named, under seeds of their own. Adding one changes no other seed.
+pub(crate) const SEPARATE_WORKLOADS: &[Workload] = &[memory::WORKLOAD];
 
 /// Mostly three replicas.
 fn random_replicas(world: &World) -> i64 {
