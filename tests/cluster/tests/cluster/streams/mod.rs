@@ -7,6 +7,7 @@ mod events;
 mod failovers;
 mod features;
 mod large_requests;
+mod memory;
 mod push;
 mod rules;
 mod shards;
