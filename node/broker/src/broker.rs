@@ -21,7 +21,7 @@ use crate::emitted::Emitted;
 use crate::memory::{Admission, Memory};
 use crate::settings::{ClientLimits, ServerInfo, WebSocketSettings};
 use crate::state::closed::Closed;
-use crate::state::conn::{Conn, ConnHandle};
+use crate::state::conn::{CloseReason, Conn, ConnHandle};
 use crate::state::handlers::JetStream;
 use crate::state::node::Node;
 use crate::state::port::Port;
@@ -288,9 +288,19 @@ impl Broker {
 
     /// Closes every client after its pending output is written.
     pub fn close_clients(&self) {
-        let conns = self.inner.all_conns();
-        for conn in conns {
-            ConnHandle(conn).finish();
+        self.close_all(CloseReason::ServerShutdown);
+    }
+
+    /// As [`Self::close_clients`], for a node that keeps running but is cut off from its cluster.
+    #[doc(hidden)]
+    pub fn shed_clients(&self) {
+        self.close_all(CloseReason::CutOff);
+    }
+
+    fn close_all(&self, reason: CloseReason) {
+        for conn in self.inner.all_conns().into_iter().map(ConnHandle) {
+            conn.closing(reason);
+            conn.finish();
         }
     }
 }

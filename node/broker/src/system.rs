@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::broker::Broker;
 use crate::message::Inbound;
-use crate::state::conn::{AUTHENTICATION_FAILURE, ConnHandle};
+use crate::state::conn::{CloseReason, ConnHandle};
 use crate::state::handlers::SystemRequests;
 use crate::state::labels::Labels;
 
@@ -45,7 +45,7 @@ impl Broker {
     #[doc(hidden)]
     pub fn kick(&self, cid: u64) -> bool {
         let Some(conn) = self.inner.conns.lock().get(&cid).cloned().map(ConnHandle) else { return false };
-        conn.closing("Kicked");
+        conn.closing(CloseReason::Kicked);
         conn.close();
         true
     }
@@ -86,7 +86,7 @@ impl Broker {
 
     /// A client that never logged in is announced only if its login failed.
     pub(crate) fn announce_disconnect(&self, conn: &ConnHandle) {
-        let reason = conn.0.activity.lock().close_reason.unwrap_or("Server Shutdown");
+        let reason = conn.0.close_reason();
         let fields = || {
             let mut client = conn.client_info();
             client["stop"] = now();
@@ -95,12 +95,12 @@ impl Broker {
                 "client": client,
                 "sent": {"msgs": conn.0.in_messages.load(Relaxed), "bytes": conn.0.in_bytes.load(Relaxed)},
                 "received": {"msgs": out.messages, "bytes": out.message_bytes},
-                "reason": reason,
+                "reason": reason.name(),
             })
         };
         if conn.0.is_logged_in() {
             self.announce(|| self.account_subjects(conn, "DISCONNECT"), "client_disconnect", fields);
-        } else if reason == AUTHENTICATION_FAILURE {
+        } else if reason == CloseReason::AuthenticationFailure {
             self.announce(|| self.server_subjects("CLIENT.AUTH.ERR"), "client_disconnect", fields);
         }
     }

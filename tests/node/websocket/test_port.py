@@ -221,6 +221,8 @@ class Port(Case):
         by_socket = {client.sock: client for client in clients}
         closed = select.select(by_socket, [], [], 30)[0]
         self.assertEqual(by_socket[closed[0]].end(), (1013, "the node is short of memory"))
+        listed = eventually(lambda: page("/connz?state=closed")["connections"])
+        self.assertEqual({it["reason"] for it in listed}, {"Insufficient Memory"})
         with Socket() as other:
             self.assertTrue(other.login())
 

@@ -20,6 +20,7 @@ use super::login::{Challenge, Presented};
 use super::writer::{self, Output};
 use crate::broker::Greeting;
 use crate::route::Publisher;
+use crate::state::conn::CloseReason;
 use crate::{Broker, ConnHandle, Inbound};
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
@@ -105,9 +106,9 @@ pub(super) async fn run<O: Output>(
     let stopped = conn.stopped().clone();
     tokio::select! {
         // Any other reason for ending has been recorded by now.
-        () = session.serve(challenge, &mut read, &pool) => conn.closing("Client Closed"),
+        () = session.serve(challenge, &mut read, &pool) => conn.closing(CloseReason::ClientClosed),
         () = stopped.cancelled() => {}
-        () = shutdown.cancelled() => {}
+        () = shutdown.cancelled() => conn.closing(CloseReason::ServerShutdown),
     }
     // The writer still sends the queued output, as long as the client keeps reading.
     conn.finish();
@@ -158,7 +159,7 @@ impl Session {
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(client = self.conn.id(), %error, "cannot read from a client");
-                    self.conn.closing("Read Error");
+                    self.conn.closing(CloseReason::ReadError);
                     return;
                 }
             }

@@ -641,3 +641,18 @@ async fn random_bytes_close_only_their_own_connection() {
     healthy.expect_nothing().await;
     until("others gone", || server.broker.stats().connections == 1).await;
 }
+
+#[tokio::test]
+async fn a_node_that_sheds_its_clients_does_not_claim_to_stop() {
+    let server = server();
+    for (close, reason) in [
+        (Broker::shed_clients as fn(&Broker), "Server Cut Off From Cluster"),
+        (Broker::close_clients as fn(&Broker), "Server Shutdown"),
+    ] {
+        let mut client = Client::new(&server).await;
+        close(&server.broker);
+        client.expect_end("").await;
+        until("the close", || server.broker.client_count() == 0).await;
+        assert_eq!(server.broker.inner.closed.0.lock().back().unwrap().close_reason, Some(reason));
+    }
+}

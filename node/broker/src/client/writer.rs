@@ -8,6 +8,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::outbox::Taken;
+use crate::state::conn::CloseReason;
 use crate::{ClientLimits, ConnHandle};
 
 /// How often a connection with nothing to write frees its spare buffer.
@@ -65,7 +66,7 @@ async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimit
     let mut turn_bytes = 0;
     loop {
         if to.answer_ping().await.is_err() {
-            return conn.closing("Write Error");
+            return conn.closing(CloseReason::WriteError);
         }
         match conn.take_output(&mut batch) {
             Taken::Bytes => {}
@@ -99,14 +100,14 @@ async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimit
                 }
             };
             match result {
-                Ok(Ok(0)) => return conn.closing("Write Error"),
+                Ok(Ok(0)) => return conn.closing(CloseReason::WriteError),
                 Ok(Ok(bytes)) => {
                     written += bytes;
                     conn.output_written(bytes);
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(client = conn.id(), %error, "cannot write to a client");
-                    conn.closing("Write Error");
+                    conn.closing(CloseReason::WriteError);
                     return;
                 }
                 Err(_) => {

@@ -2,6 +2,7 @@
 
 mod access;
 mod activity;
+mod close_reason;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use headwater_protocol::wire_error::WireError;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::close_reason::CloseReason;
 use super::port::Port;
 use super::router::Router;
 use super::subscription::Subscription;
@@ -30,10 +32,6 @@ const ECHO: u8 = 4;
 const ASYNC_INFO: u8 = 8;
 /// The first PING was answered, so the client has finished connecting and accepts INFO at any time.
 const GREETED: u8 = 16;
-
-pub(crate) const SLOW_PENDING: &str = "Slow Consumer (Pending Bytes)";
-pub(crate) const AUTHENTICATION_FAILURE: &str = "Authentication Failure";
-const SLOW_WRITE: &str = "Slow Consumer (Write Deadline)";
 
 /// Shared state of one client connection.
 pub(crate) struct Conn {
@@ -165,17 +163,17 @@ impl Conn {
             }
             Pushed::Closed => None,
             Pushed::Overflow => {
-                self.slow(SLOW_PENDING);
+                self.slow(CloseReason::SlowPending);
                 None
             }
         }
     }
 
     /// Ends a connection that does not read its messages fast enough.
-    pub(crate) fn slow(&self, why: &'static str) {
+    pub(crate) fn slow(&self, why: CloseReason) {
         self.router().inner.retired.slow_consumers.fetch_add(1, Ordering::Relaxed);
         self.closing(why);
-        tracing::info!(client = self.id, why, "slow consumer closed");
+        tracing::info!(client = self.id, why = why.name(), "slow consumer closed");
         self.stop.cancel();
     }
 }
@@ -233,7 +231,7 @@ impl ConnHandle {
     /// Sends an `-ERR`. The caller must close the connection if [`WireError::closes`] is true.
     pub(crate) fn send_error(&self, error: &WireError) {
         if error.closes() {
-            self.closing(activity::close_reason(error));
+            self.closing(CloseReason::of(error));
         }
         self.send_control(|bytes| encode::err(bytes, error));
     }
@@ -249,7 +247,7 @@ impl ConnHandle {
     }
 
     pub(crate) fn close_slow(&self) {
-        self.0.slow(SLOW_WRITE);
+        self.0.slow(CloseReason::SlowWrite);
     }
 
     pub(crate) fn stopped(&self) -> &CancellationToken {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::conn::SLOW_PENDING;
+use super::conn::CloseReason;
 use super::node::Node;
 use crate::memory::Use;
 
@@ -44,7 +44,7 @@ impl Node {
             };
             if must_close && conns[at].out.pending_bytes() > 0 {
                 conns[at].out.discard();
-                conns[at].slow(SLOW_PENDING);
+                conns[at].slow(CloseReason::SlowPending);
             }
             tokio::task::consume_budget().await;
         }

@@ -181,7 +181,7 @@ impl Broker {
     pub(crate) fn record_closed(&self, conn: &ConnHandle) {
         let conn = &conn.0;
         let mut snapshot = Snapshot::of(conn, Instant::now());
-        snapshot.close_reason = conn.activity.lock().close_reason.or(Some("Server Shutdown"));
+        snapshot.close_reason = Some(conn.close_reason().name());
         let mut bytes = 0;
         let fits = |detail: &SubscriptionDetail| {
             bytes += detail.memory_bytes();

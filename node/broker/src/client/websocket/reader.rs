@@ -11,6 +11,7 @@ use tungstenite::protocol::frame::coding::CloseCode;
 use super::decoder::{Decoder, End};
 use super::{Close, SharedControl};
 use crate::memory::{Held, Memory, Use};
+use crate::state::conn::CloseReason;
 use crate::{Broker, ConnHandle};
 
 /// The most bytes of one read from the socket. They are decoded before other tasks run.
@@ -19,6 +20,7 @@ const READ_BYTES_MAX: usize = 128 << 10;
 const COMPRESSED_READ_BYTES_MAX: usize = 16 << 10;
 /// Read buffers stay within two shares of the memory. Beyond this many, nobody may hold an inflater.
 const INPUT_SHARES_MAX: usize = 3;
+const OUT_OF_MEMORY: Close = Close { code: CloseCode::Again, reason: "the node is short of memory" };
 
 /// Once a close frame has been sent, it discards its input until the client closes the socket.
 pub(super) struct Reader<R> {
@@ -43,7 +45,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         if self.decoder.is_inflating()
             && self.memory.used(Use::Input) / INPUT_SHARES_MAX > self.memory.share(Use::Input)
         {
-            self.decoder.end_with(End::Fault(Close { code: CloseCode::Again, reason: "the node is short of memory" }));
+            self.decoder.end_with(End::Fault(OUT_OF_MEMORY));
         }
         let decoded = self.decoder.read(buf.initialize_unfilled());
         self.held.set(self.decoder.held_bytes());
@@ -64,7 +66,11 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             }
             Err(End::Fault(close)) => {
                 tracing::info!(client = self.conn.id(), why = close.reason, "WebSocket client closed");
-                self.conn.closing("Protocol Violation");
+                self.conn.closing(if close == OUT_OF_MEMORY {
+                    CloseReason::OutOfMemory
+                } else {
+                    CloseReason::ProtocolViolation
+                });
                 self.control.lock().close = Some(close);
                 Some(Err(io::Error::new(io::ErrorKind::InvalidData, close.reason)))
             }

@@ -14,6 +14,7 @@ use super::{Close, Compressor, SharedControl};
 use crate::client::session::LINGER;
 use crate::client::writer::Output;
 use crate::memory::{Held, Use};
+use crate::state::conn::CloseReason;
 use crate::{Broker, ConnHandle};
 
 /// A browser shows nothing of a message before it has all of it.
@@ -57,15 +58,28 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
 
     /// The reader's reason, or else the session's.
     fn why_closed(&self) -> Close {
-        let reason = self.conn.as_ref().and_then(|conn| conn.0.activity.lock().close_reason);
-        let code = match reason {
-            None | Some("Read Error" | "Write Error") => CloseCode::Away,
-            Some("Client Closed") => CloseCode::Normal,
-            Some("Maximum Message Payload Exceeded" | "Maximum Control Line Exceeded") => CloseCode::Size,
-            Some("Protocol Violation" | "Parse Error") => CloseCode::Protocol,
-            Some(_) => CloseCode::Policy,
-        };
-        self.control.lock().close.unwrap_or(Close { code, reason: reason.unwrap_or("Server Shutdown") })
+        let reason = self.conn.as_ref().map(|conn| conn.0.close_reason()).unwrap_or_default();
+        self.control.lock().close.unwrap_or(Close { code: close_code(reason), reason: reason.name() })
+    }
+}
+
+fn close_code(reason: CloseReason) -> CloseCode {
+    use CloseReason as Why;
+    match reason {
+        Why::ClientClosed => CloseCode::Normal,
+        Why::Unknown | Why::ServerShutdown | Why::CutOff | Why::ReadError | Why::WriteError => CloseCode::Away,
+        Why::ParseError | Why::ProtocolViolation => CloseCode::Protocol,
+        Why::PayloadTooLarge | Why::ControlLineTooLong => CloseCode::Size,
+        Why::OutOfMemory => CloseCode::Again,
+        Why::Kicked
+        | Why::SlowPending
+        | Why::SlowWrite
+        | Why::Stale
+        | Why::AuthenticationFailure
+        | Why::AuthenticationTimeout
+        | Why::AccountConnectionsExceeded
+        | Why::BadProtocolVersion
+        | Why::NoRespondersRequiresHeaders => CloseCode::Policy,
     }
 }
 

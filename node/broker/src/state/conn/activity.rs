@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use headwater_protocol::encode;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_protocol::wire_error::WireError;
 use serde_json::{Value, json};
 
-use super::{Conn, ConnHandle, GREETED};
+use super::{CloseReason, Conn, ConnHandle, GREETED};
 
 /// Listing a connection measures its round trip again if the last PING is older than this.
 const RTT_AGE_MAX: Duration = Duration::from_secs(60);
@@ -17,7 +16,7 @@ pub(crate) struct Activity {
     /// The last message or subscription change. PING and PONG do not count.
     pub(crate) last: Option<Instant>,
     pub(crate) rtt: Option<Duration>,
-    pub(crate) close_reason: Option<&'static str>,
+    close_reason: Option<CloseReason>,
     /// The connection's outgoing message count at its last write.
     messages_written: u64,
     pinged: Option<Instant>,
@@ -26,8 +25,12 @@ pub(crate) struct Activity {
 
 impl Conn {
     /// Records why the connection ends; the first reason counts.
-    pub(super) fn closing(&self, reason: &'static str) {
+    pub(super) fn closing(&self, reason: CloseReason) {
         self.activity.lock().close_reason.get_or_insert(reason);
+    }
+
+    pub(crate) fn close_reason(&self) -> CloseReason {
+        self.activity.lock().close_reason.unwrap_or_default()
     }
 
     pub(super) fn note_write(&self, messages: u64) {
@@ -39,8 +42,8 @@ impl Conn {
 }
 
 impl ConnHandle {
-    /// Records why the connection ends, as `/connz` names it; the first reason counts.
-    pub(crate) fn closing(&self, reason: &'static str) {
+    /// Records why the connection ends; the first reason counts.
+    pub(crate) fn closing(&self, reason: CloseReason) {
         self.0.closing(reason);
     }
 
@@ -100,21 +103,5 @@ impl ConnHandle {
             info["rtt"] = json!(rtt.as_nanos());
         }
         info
-    }
-}
-
-/// nats-server's name for closing a connection with this error.
-pub(super) fn close_reason(error: &WireError) -> &'static str {
-    match error {
-        WireError::AuthorizationViolation => super::AUTHENTICATION_FAILURE,
-        WireError::AccountConnectionsExceeded => "Maximum Account Connections Exceeded",
-        WireError::AuthenticationTimeout => "Authentication Timeout",
-        WireError::StaleConnection => "Stale Connection",
-        WireError::PayloadTooLarge => "Maximum Message Payload Exceeded",
-        WireError::ControlLineTooLong => "Maximum Control Line Exceeded",
-        WireError::InvalidClientProtocol => "Bad Client Protocol Version",
-        WireError::NoRespondersRequiresHeaders => "No Responders Requires Headers",
-        WireError::ClientError => "Parse Error",
-        _ => "Protocol Violation",
     }
 }
