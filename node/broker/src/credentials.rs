@@ -56,6 +56,14 @@ impl Login {
     }
 }
 
+/// Why a client may not connect.
+#[derive(Debug)]
+pub(crate) enum Refusal {
+    WrongCredentials,
+    /// This user may not use the port.
+    ConnectionType(String),
+}
+
 /// An authenticated client's user, account and permissions.
 #[derive(Debug)]
 pub struct Identity {
@@ -200,11 +208,14 @@ impl Credentials {
 
     /// The user that a client without credentials becomes on this port.
     pub(crate) fn anonymous_on(&self, port: &PortKind) -> Option<&Arc<Identity>> {
-        let identity = match port {
+        self.no_auth_user(port).filter(|identity| identity.may_use(port))
+    }
+
+    fn no_auth_user(&self, port: &PortKind) -> Option<&Arc<Identity>> {
+        match port {
             PortKind::WebSocket { no_auth_user: Some(name) } => self.users.get(name),
             _ => self.anonymous.as_ref(),
-        };
-        identity.filter(|identity| identity.may_use(port))
+        }
     }
 
     /// Whether a user logs in with a client certificate.
@@ -239,7 +250,13 @@ impl Credentials {
 
     /// Authenticates a client. `None` if it may not connect.
     pub(crate) async fn admit(self: &Arc<Self>, login: &Login) -> Option<Arc<Identity>> {
-        self.identify(login).await.filter(|identity| identity.may_use(&login.port))
+        self.check(login).await.ok()
+    }
+
+    /// As [`Self::admit`], with the reason.
+    pub(crate) async fn check(self: &Arc<Self>, login: &Login) -> Result<Arc<Identity>, Refusal> {
+        let identity = self.identify(login).await.ok_or(Refusal::WrongCredentials)?;
+        if identity.may_use(&login.port) { Ok(identity) } else { Err(Refusal::ConnectionType(identity.user.clone())) }
     }
 
     async fn identify(self: &Arc<Self>, login: &Login) -> Option<Arc<Identity>> {
@@ -251,7 +268,7 @@ impl Credentials {
             return Some(Arc::clone(identity));
         }
         if [&login.user, &login.password, &login.token, &login.nkey].iter().all(|given| given.is_empty()) {
-            return self.anonymous_on(&login.port).cloned();
+            return self.no_auth_user(&login.port).cloned();
         }
         let ((wanted, identity), given) = if login.user.is_empty() {
             (self.token.as_ref()?, &login.token)

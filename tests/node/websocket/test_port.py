@@ -123,6 +123,14 @@ class Port(Case):
         seen = self.on_both(conf("no_auth_user: guest", users), observe)
         self.assertEqual(seen, (errors, [False, False, True], [False, True, False, True], False))
 
+    def test_a_forbidden_connection_type_is_not_logged_as_wrong_credentials(self):
+        users = "authorization { users: [{user: tcp, password: p, allowed_connection_types: [STANDARD]}] }"
+        server = self.serve(conf(top=users))
+        self.assertFalse(admits(user="tcp", **{"pass": "p"}))
+        self.assertNotIn("wrong credentials", server.until("its user may not use this connection type"))
+        self.assertFalse(admits(user="tcp", **{"pass": "other"}))
+        server.until("wrong credentials")
+
     def test_a_reload_closes_a_revoked_client_and_never_widens_the_guest(self):
         users = "authorization { users: [{user: guest, password: p, permissions: {publish: %s}}, %s] }"
         server = self.serve(conf("no_auth_user: guest", users % ("open", "{user: a, password: p}")))

@@ -10,7 +10,7 @@ use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
 use super::buffer::ReadBuffer;
-use crate::credentials::{Credentials, Login};
+use crate::credentials::{Credentials, Login, Refusal};
 use crate::tls::PeerCertificate;
 use crate::{Broker, ConnHandle};
 
@@ -73,11 +73,14 @@ impl Challenge {
         let certificate = self.presented.certificate.get().map(Vec::as_slice);
         let login = Login::new(options, &self.nonce, certificate, conn.0.port().kind.clone());
         let mut checked_against = self.credentials.now();
-        let Some(identity) = checked_against.admit(&login).await else {
-            let user = checked_against.known_name(&login);
-            tracing::info!(client = conn.id(), remote = ?conn.remote(), ?user, "client refused: wrong credentials");
-            return Err(WireError::AuthorizationViolation);
-        };
+        let identity = checked_against.check(&login).await.map_err(|refusal| {
+            let (user, why) = match &refusal {
+                Refusal::WrongCredentials => (checked_against.known_name(&login), "wrong credentials"),
+                Refusal::ConnectionType(user) => (Some(user.as_str()), "its user may not use this connection type"),
+            };
+            tracing::info!(client = conn.id(), remote = ?conn.remote(), ?user, "client refused: {why}");
+            WireError::AuthorizationViolation
+        })?;
         broker.log_in(conn, login.clone(), identity)?;
         // If the file changed during the login, `follow_credentials` may have skipped this client, so it is checked
         // again.
