@@ -80,6 +80,12 @@ class Port(Case):
         text = conf('allowed_origins: ["https://app.example"], headers { X-Own: "a b" }')
         self.assertEqual(self.on_both(text, observe), ([101, 101, 403, 403, 400, 400, 101, 404], "a b", False))
 
+    def test_an_origin_with_a_wildcard_matches_no_host_and_gets_a_warning(self):
+        text = conf('allowed_origins: ["https://*.example.com"]')
+        origin = {"Origin": "https://a.example.com"}
+        self.assertEqual(self.on_both(text, lambda: self.enterContext(Socket(origin)).status), 403)
+        self.serve(text).until('the allowed origin "https://*.example.com" is no pattern')
+
     def test_a_refused_upgrade_says_why(self):
         server = self.serve(conf('same_origin: true, handshake_timeout: "1s"'))
         with Socket({"Origin": "https://other.example"}) as client:

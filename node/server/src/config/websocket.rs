@@ -29,6 +29,14 @@ pub(super) fn tls_files(args: &NodeArgs, backup: &Contents, problems: &mut Vec<S
     opened.map_err(|why| problems.push(why.to_string())).ok()
 }
 
+/// nats-server accepts an origin with a wildcard too, and compares it literally.
+pub(super) fn origin_warnings(settings: &WebSocketSettings) -> Vec<String> {
+    let with_wildcard = settings.allowed_origins.iter().filter(|origin| origin.contains('*'));
+    with_wildcard
+        .map(|origin| format!("the allowed origin {origin:?} is no pattern: '*' matches no host, so list each one"))
+        .collect()
+}
+
 /// `tls` is the port's own files, or else those of the client port.
 pub(super) fn parse(
     args: &NodeArgs,
