@@ -10,6 +10,7 @@ use axum::extract::State;
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::process::StopSignals;
 use crate::admin::monitoring::health::{Probes, readyz};
 use crate::config::{NodeConfig, WebSocketSettings};
 use crate::meta::Meta;
@@ -23,7 +24,7 @@ const READY_POLL: Duration = Duration::from_millis(10);
 /// `headwater node` has nothing to reload, but administrators send SIGHUP out of habit after they edit a file.
 pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow::Result<()> {
     let catch = |kind| signal(kind).context("cannot catch signals");
-    let (mut term, mut interrupt) = (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);
+    let mut stop = StopSignals::catch()?;
     let (mut reload, mut lame_duck) = (catch(SignalKind::hangup())?, catch(SignalKind::user_defined2())?);
     let _stays_caught = catch(SignalKind::user_defined1())?;
     let (has_lame_duck, shutdown) = (config.nats.lame_duck.is_some(), shutdown.clone());
@@ -33,9 +34,8 @@ pub(super) fn handle_signals(config: &NodeConfig, shutdown: &Shutdown) -> anyhow
             tokio::select! {
                 biased;
                 _ = lame_duck.recv() => if has_lame_duck { shutdown.lame_duck.cancel() } else { break },
-                _ = interrupt.recv() => break,
-                _ = term.recv() => {
-                    if !shutdown.lame_duck.is_cancelled() {
+                kind = stop.recv() => {
+                    if kind == SignalKind::interrupt() || !shutdown.lame_duck.is_cancelled() {
                         break;
                     }
                     tracing::info!("SIGTERM is ignored in lame duck mode; SIGINT stops the node at once");

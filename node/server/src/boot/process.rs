@@ -4,24 +4,41 @@ use std::sync::OnceLock;
 
 use anyhow::Context as _;
 use headwater_replica::recorder::Start;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::runtime::spawn;
 
+/// SIGTERM and Ctrl-C.
+pub(super) struct StopSignals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl StopSignals {
+    pub(super) fn catch() -> anyhow::Result<Self> {
+        Ok(Self {
+            terminate: signal(SignalKind::terminate()).context("cannot catch SIGTERM")?,
+            interrupt: signal(SignalKind::interrupt()).context("cannot catch Ctrl-C")?,
+        })
+    }
+
+    /// Cancel safe.
+    pub(super) async fn recv(&mut self) -> SignalKind {
+        tokio::select! {
+            biased;
+            _ = self.interrupt.recv() => SignalKind::interrupt(),
+            _ = self.terminate.recv() => SignalKind::terminate(),
+        }
+    }
+}
+
 /// Installs the signal handlers, and returns a token that SIGTERM or Ctrl-C cancels.
 pub fn stop_signal() -> anyhow::Result<CancellationToken> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (mut term, mut int) = (
-        signal(SignalKind::terminate()).context("cannot catch SIGTERM")?,
-        signal(SignalKind::interrupt()).context("cannot catch Ctrl-C")?,
-    );
-    let token = CancellationToken::new();
+    let (mut signals, token) = (StopSignals::catch()?, CancellationToken::new());
     let stop = token.clone();
     spawn(async move {
-        tokio::select! {
-            _ = term.recv() => {}
-            _ = int.recv() => {}
-        }
+        signals.recv().await;
         stop.cancel();
     });
     Ok(token)
