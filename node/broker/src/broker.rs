@@ -91,6 +91,7 @@ impl Broker {
             websocket_settings: websocket_settings.map(Arc::new),
             websocket_urls: Mutex::default(),
             ports_closed: CancellationToken::new(),
+            is_lame_duck: AtomicBool::new(false),
             domain,
             tls: server.tls,
             handshake: server.handshake,
@@ -266,6 +267,7 @@ impl Broker {
 
     /// Tells clients that this node will leave.
     pub fn lame_duck(&self) {
+        self.inner.is_lame_duck.store(true, Ordering::Relaxed);
         self.inner.info.lock().ldm = true;
         self.push_info_to(self.inner.all_conns());
     }
@@ -280,10 +282,15 @@ impl Broker {
         self.inner.conns.lock().len()
     }
 
-    /// Closes the oldest `count` clients after their pending output is written.
+    /// Closes the oldest `count` clients, each once its publishes since [`Self::lame_duck`] have been answered. Streams
+    /// take no further ones that ask for an answer.
     pub fn close_oldest_clients(&self, count: usize) {
-        let is_open = |conn: &&Arc<Conn>| !conn.out.lock().is_finished();
-        self.inner.all_conns().iter().filter(is_open).take(count).for_each(|conn| conn.out.finish());
+        let (mut conns, mut left) = (self.inner.all_conns().into_iter().map(ConnHandle), count);
+        while left > 0
+            && let Some(conn) = conns.next()
+        {
+            left -= usize::from(conn.dismiss());
+        }
     }
 
     /// Closes every client after its pending output is written.

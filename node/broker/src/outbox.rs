@@ -3,7 +3,7 @@
 //! With TLS or compression they pass another thread. Such an outbox is *held up* unless its socket is full: what waits
 //! in it then waits for the node, so publishers are slowed and the client is not to blame.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -70,6 +70,10 @@ pub(super) struct OutState<S> {
     pub(super) messages: u64,
     pub(super) message_bytes: u64,
     pub(super) replies: ReplyCache<S>,
+    /// The reply subjects of publishes that streams have yet to answer. Kept only in lame duck mode.
+    pub(super) unanswered: BTreeSet<Box<[u8]>>,
+    /// The connection ends once those are answered.
+    pub(super) is_dismissed: bool,
 }
 
 impl<S> OutState<S> {
@@ -149,6 +153,8 @@ impl<S> Outbox<S> {
             messages: 0,
             message_bytes: 0,
             replies: ReplyCache::new(),
+            unanswered: BTreeSet::new(),
+            is_dismissed: false,
         });
         let (memory, is_held_up) = (Arc::clone(memory), AtomicBool::new(false));
         Outbox { state, memory, pending_bytes_max, is_held_up, wake: Notify::new(), drained: Notify::new() }

@@ -181,7 +181,8 @@ impl Router {
         } else if msg.subject.starts_with(SYSTEM_PREFIX) {
             serviced = self.inner.node.system.get().is_some_and(|system| system.serve(from, msg));
         } else if let Some(stream) = cache.get(msg.subject, self.inner.generation.load(Ordering::Acquire)) {
-            if !jetstream.is_some_and(|js| js.publish(turn, account, Some(from), stream, msg)) {
+            let may_store = from.0.may_store(msg.reply);
+            if !jetstream.is_some_and(|js| may_store && js.publish(turn, account, Some(from), stream, msg)) {
                 self.send_no_responders(from, msg);
             }
             return;
@@ -193,6 +194,7 @@ impl Router {
             && let Some(js) = jetstream
             // A stored subject with wildcards could not be distinguished from a filter.
             && subject::is_valid_literal(msg.subject)
+            && from.0.may_store(msg.reply)
         {
             for &stream in &after.streams {
                 reached |= js.publish(turn, account, Some(from), stream, msg);

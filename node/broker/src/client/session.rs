@@ -114,8 +114,8 @@ pub(super) async fn run<O: Output>(
     conn.finish();
     // The writer only fails by a panic, which the runtime has reported.
     let _ = writer.await;
-    if session.refused || O::AWAITS_CLOSE {
-        // Closing a socket with unread input resets the connection, and the client might never see the error.
+    if session.refused || O::AWAITS_CLOSE || conn.is_dismissed() {
+        // Closing a socket with unread input resets the connection, and the client might never see the last output.
         let _ = timeout(LINGER, drain(&mut read, &pool)).await;
     }
     broker.announce_disconnect(&conn);

@@ -3,6 +3,7 @@
 mod access;
 mod activity;
 mod close_reason;
+mod dismissal;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -148,6 +149,9 @@ impl Conn {
             .out
             .push_locked(state, size, |bytes| encode::deliver(bytes, address, msg.headers, msg.payload, headers));
         let waiting = self.after_push(pushed)?;
+        if !state.unanswered.is_empty() {
+            state.unanswered.remove(msg.subject);
+        }
         state.messages += 1;
         let headers_bytes = if headers { msg.headers.len() } else { 0 };
         state.message_bytes += (headers_bytes + msg.payload.len()) as u64;

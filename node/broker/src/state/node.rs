@@ -33,6 +33,8 @@ pub(crate) struct Node {
     pub(crate) websocket_urls: Mutex<Vec<String>>,
     /// No new clients are accepted.
     pub(crate) ports_closed: CancellationToken,
+    /// The clients have been told that this node will leave.
+    pub(crate) is_lame_duck: AtomicBool,
     /// The JetStream domain that clients may name.
     pub(crate) domain: Option<String>,
     pub(crate) tls: Option<Watched<ClientTls>>,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_broker::Broker;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::stop::Stopper;
 use crate::config::nats::LameDuck;
@@ -21,38 +21,101 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) async fn run(times: LameDuck, stopper: Arc<Stopper>, shutdown: Shutdown) {
     let drain = async {
         shutdown.lame_duck.cancelled().await;
-        let (start, broker) = (Instant::now(), stopper.broker());
+        let broker = stopper.broker();
         tracing::info!("Entering lame duck mode, stop accepting new clients");
         broker.close_ports();
         broker.lame_duck();
-        let clients = async {
-            while start.elapsed() < times.grace_period && broker.client_count() > 0 {
-                sleep(POLL).await;
-            }
-            close_gradually(broker, times.duration.saturating_sub(start.elapsed())).await;
-        };
-        // The node can win an election, and a peer forgets that it is leaving when their link goes down.
-        let mut clients = std::pin::pin!(clients);
-        stopper.hand_over().await;
-        while timeout(HAND_OVER_EVERY, &mut clients).await.is_err() {
-            stopper.hand_over().await;
-        }
+        move_away(times, broker, || stopper.hand_over()).await;
     };
     shutdown.requested.run_until_cancelled(drain).await;
     shutdown.requested.cancel();
 }
 
-/// Leaves the last clients to the stop, which first answers what they have in flight.
-async fn close_gradually(broker: &Broker, time: Duration) {
-    let (start, total, mut closed) = (Instant::now(), broker.client_count(), 0);
+/// The node's clients.
+trait Clients {
+    fn count(&self) -> usize;
+    fn close_oldest(&self, count: usize);
+}
+
+impl Clients for Broker {
+    fn count(&self) -> usize {
+        self.client_count()
+    }
+
+    fn close_oldest(&self, count: usize) {
+        self.close_oldest_clients(count);
+    }
+}
+
+/// Keeps to the times however long a hand-over takes. The stop that follows completes an unfinished one.
+async fn move_away<F: Future<Output = ()>>(times: LameDuck, clients: &impl Clients, hand_over: impl Fn() -> F) {
+    let start = Instant::now();
+    let close = async {
+        while start.elapsed() < times.grace_period && clients.count() > 0 {
+            sleep(POLL).await;
+        }
+        close_gradually(clients, times.duration.saturating_sub(start.elapsed())).await;
+    };
+    // The node can win an election, and a peer forgets that it is leaving when their link goes down.
+    let hand_overs = async {
+        loop {
+            hand_over().await;
+            sleep(HAND_OVER_EVERY).await;
+        }
+    };
+    tokio::select! {
+        () = close => {}
+        () = hand_overs => {}
+    }
+}
+
+/// Leaves the last client to the stop.
+async fn close_gradually(clients: &impl Clients, time: Duration) {
+    let (start, total, mut closed) = (Instant::now(), clients.count(), 0);
     let time = time.min(PAUSE_MAX * u32::try_from(total.saturating_sub(1)).unwrap_or(u32::MAX));
     tracing::info!(clients = total, ?time, "Closing existing clients");
-    while start.elapsed() < time && broker.client_count() > 0 {
+    while start.elapsed() < time && clients.count() > 0 {
         let due = 1 + (start.elapsed().div_duration_f64(time) * (total - 1) as f64) as usize;
         if due > closed {
-            broker.close_oldest_clients(due - closed);
+            clients.close_oldest(due - closed);
             closed = due;
         }
         sleep(POLL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use super::*;
+
+    const TOTAL: usize = 100;
+
+    /// When each client was closed.
+    impl Clients for RefCell<Vec<Instant>> {
+        fn count(&self) -> usize {
+            TOTAL - self.borrow().len()
+        }
+
+        fn close_oldest(&self, count: usize) {
+            self.borrow_mut().extend(vec![Instant::now(); count]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_hand_overs_delay_neither_the_clients_nor_the_end() {
+        let times = LameDuck { grace_period: Duration::from_secs(1), duration: Duration::from_secs(30) };
+        let (start, closed, hand_overs) = (Instant::now(), RefCell::new(Vec::<Instant>::new()), Cell::new(0));
+        let hand_over = || {
+            hand_overs.set(hand_overs.get() + 1);
+            sleep(Duration::from_secs(5))
+        };
+        move_away(times, &closed, hand_over).await;
+        assert!(start.elapsed() <= times.duration + 2 * POLL, "{:?}", start.elapsed());
+        let closed = closed.into_inner();
+        assert_eq!((closed.len(), hand_overs.get()), (TOTAL - 1, 5));
+        assert!(closed[0] - start <= times.grace_period + 2 * POLL);
+        assert!(closed.windows(2).all(|pair| pair[1] - pair[0] <= PAUSE_MAX));
     }
 }
