@@ -166,7 +166,7 @@ impl<'a> Fanout<'a> {
         let stopped = self.serve_plain(hits.clone(), from).break_value();
         let stopped = stopped.or_else(|| self.serve_queues(&hits, from).break_value());
         if self.outcome.behind.is_some() {
-            // The message that finds the credit spent must reach a receiver, or the backlog would have none to wait for.
+            // The next message must reach a receiver before it is deferred, or the backlog has none to wait for.
             *self.budget = (*self.budget).max(usize::from(stopped.is_none()));
         }
         // Sent before the lock is released, so that no change of interest overtakes the message.
