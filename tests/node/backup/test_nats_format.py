@@ -177,6 +177,8 @@ class FromNatsServer(Case):
         create(self.nats, "PURGED", 5)
         self.nats.api("STREAM.PURGE.PURGED")
         self.move("NEW", "PURGED")
+        # A new stream shows 0, but nats-server shows 1 for a restored one.
+        self.assertEqual([state(self.client, name)["first_seq"] for name in ("NEW", "PURGED")], [1, 6])
         self.assertEqual([store(self.client, f"{name}.a")["seq"] for name in ("NEW", "PURGED")], [1, 6])
 
     def test_ttls_schedules_and_counters_are_rebuilt_from_the_messages(self):

@@ -205,6 +205,10 @@ impl NatsImport {
             state.log_time = state.log_time.max(carried.log_time);
             state.restored_from = Some(Cursor { incarnation: carried.created.get(), seq: state.last_seq });
         }
+        if state.last_seq == StreamSeq::ZERO {
+            // It shares no sequence with any stream. Stream info tells it from a new one by this, as nats-server does.
+            state.restored_from = Some(Cursor::default());
+        }
         let consumers = ConsumerSet::from_nats(consumers, &state, now);
         // Above zero, so that further replicas start from a snapshot and not from an empty log.
         let applied = LogPosition { term: Term::new(1), index: LogIndex::new(1) };
