@@ -1,14 +1,20 @@
 //! Changes the membership of the Raft groups that this node leads, one step at a time, until it matches the catalog.
 //!
 //! A *pass* visits the groups and derives each one's next step from its current state, so nothing has to be remembered
-//! across a crash or a change of leader. It also finishes a bootstrap, and raises the format level.
+//! across a crash or a change of leader. It also finishes a bootstrap, and raises the format level. An R1 stream that
+//! moves does not wait for passes (see `r1_moves`).
 
+mod r1_moves;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use headwater_core::catalog::CatalogCommand;
 use headwater_core::cluster::membership::{MetaMembers, MetaStep, next_meta_step, replicas_on_new_stores};
-use headwater_core::ids::{LogIndex, NodeId};
+use headwater_core::ids::{LogIndex, NodeId, StreamId};
 use headwater_replica::membership::{Change, carry_out, next_change};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OwnedMutexGuard};
 
 use super::join::Joiner;
 use super::level_raiser::LevelRaiser;
@@ -37,6 +43,10 @@ pub(crate) struct MemberKeeper {
     joiner: Arc<Joiner>,
     level_raiser: Arc<LevelRaiser>,
     pass: tokio::sync::Mutex<Passes>,
+    /// The locks of the streams whose members are being changed. They are taken after `pass`.
+    stream_locks: Mutex<BTreeMap<StreamId, Arc<tokio::sync::Mutex<()>>>>,
+    /// The R1 streams that a task of their own is moving, each with the signal that wakes it.
+    moving: Mutex<BTreeMap<StreamId, Arc<Notify>>>,
 }
 
 impl MemberKeeper {
@@ -56,6 +66,8 @@ impl MemberKeeper {
             joiner: Arc::clone(joiner),
             level_raiser: Arc::clone(level_raiser),
             pass: tokio::sync::Mutex::default(),
+            stream_locks: Mutex::default(),
+            moving: Mutex::default(),
         })
     }
 
@@ -79,17 +91,33 @@ impl MemberKeeper {
         passes.turn = (passes.turn + 1) % IDLE_PASSES;
         let (turn, mut slice) = (passes.turn, TimeSlice::start());
         for replica in self.streams.replicas().busy_or(|id| has_changed || id.get() % IDLE_PASSES == turn) {
-            if replica.leads() {
+            let stream = replica.spec().stream;
+            if replica.leads() && !self.is_moving(stream) {
+                let _exclusive = self.lock_stream(stream).await;
                 self.streams.replicas().keep_members(&replica).await;
             }
             slice.yield_if_spent().await;
         }
     }
 
-    /// Runs a membership change that must not overlap with a pass.
-    pub(super) async fn between_passes<T>(&self, change: impl Future<Output = T>) -> T {
-        let _exclusive = self.pass.lock().await;
+    /// Runs a change of a stream's members that must not overlap with a pass, or with a step of that stream.
+    pub(super) async fn between_steps<T>(&self, stream: StreamId, change: impl Future<Output = T>) -> T {
+        let _no_pass = self.pass.lock().await;
+        let _exclusive = self.lock_stream(stream).await;
         change.await
+    }
+
+    async fn lock_stream(&self, stream: StreamId) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.stream_locks.lock();
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(stream).or_default())
+        };
+        lock.lock_owned().await
+    }
+
+    fn is_moving(&self, stream: StreamId) -> bool {
+        self.moving.lock().contains_key(&stream)
     }
 
     /// Takes one step in changing the members of the catalog's Raft group. This needs the leader lease: without it the

@@ -24,9 +24,21 @@ pub(crate) fn relocated(from: &NodeName, to: &NodeName, mut new_id: impl FnMut()
 
 /// The old and the new replica of a stream that is being relocated.
 pub(crate) fn relocation(stream: &StreamEntry) -> Option<(&Replica, &Replica)> {
-    let [new, old] = &stream.replicas[..] else { return None };
-    let was_only = stream.regrouped.is_some_and(|regrouped| regrouped.had_no_log && regrouped.founder == old.raft_id);
-    (was_only && stream.wanted_replicas() == 1 && stream.leaving.is_empty()).then_some((old, new))
+    r1_move(stream, |_| false)
+}
+
+/// The old and the new replica of an R1 stream that lists both, because it is being relocated or the old one
+/// `must_move`.
+pub(crate) fn r1_move(stream: &StreamEntry, must_move: impl Fn(&Replica) -> bool) -> Option<(&Replica, &Replica)> {
+    let [first, last] = &stream.replicas[..] else { return None };
+    let founder = stream.regrouped.filter(|regrouped| regrouped.had_no_log)?.founder;
+    if stream.wanted_replicas() != 1 || !stream.leaving.is_empty() {
+        None
+    } else if last.raft_id == founder {
+        Some((last, first))
+    } else {
+        (first.raft_id == founder && must_move(first)).then_some((first, last))
+    }
 }
 
 /// The replicas that cancel a move whose new replica is still catching up. A replica that `must_move` would only start
@@ -39,7 +51,7 @@ pub(crate) fn reversed(
     if stream.members().any(|member| votes(member) && must_move(member)) {
         return Err(NotReversible::Required);
     }
-    // Also once the new replica votes, because a relocation never ends if that replica is corrupt.
+    // Also once the new replica votes, because a relocation goes no further if that replica is corrupt.
     if let Some((old, _)) = relocation(stream) {
         return Ok(vec![old.clone()]);
     }
@@ -147,6 +159,8 @@ mod tests {
         let mut resized = World::new(1);
         resized.resize(vec![replica(1, 10), replica(2, 20)]);
         assert_eq!(relocation(resized.stream()), None);
+        let off = |node| r1_move(resized.stream(), |must_move| must_move.node == replica(node, 0).node);
+        assert_eq!([off(1), off(2)], [Some((&replica(1, 10), &replica(2, 20))), None]);
 
         let (mut world, mut ids) = (World::new(1), [20, 10].into_iter().map(RaftNodeId::new));
         world.resize(relocated(&NodeName::new("n1"), &NodeName::new("n2"), || ids.next().unwrap()));
@@ -156,5 +170,6 @@ mod tests {
         assert_eq!(world.reversal(), Ok(vec![replica(1, 10)]));
         world.resize(vec![replica(2, 20)]);
         assert_eq!(relocation(world.stream()), None);
+        assert_eq!(world.reversal(), Err(NotReversible::Required));
     }
 }

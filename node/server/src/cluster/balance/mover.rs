@@ -1,6 +1,7 @@
 //! One node's part in balancing: it reports its load, and makes the moves of the streams that it leads.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use headwater_core::balance::{Leadership, Mode, Move, NodeLoad};
 use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, NodeName, StreamEntry};
@@ -23,6 +24,8 @@ use crate::store::space::Space;
 /// A follower counts as current if it answered within this time and is at most `LAG_ENTRIES_MAX` behind.
 const SILENCE_MS_MAX: u64 = 3_000;
 const LAG_ENTRIES_MAX: u64 = 256;
+/// How long a cancellation waits for this node's copy of the catalog.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Moves leaders and replicas, as far as `--balance` and the current [`Holds`] allow.
 pub(crate) struct Mover {
@@ -147,19 +150,33 @@ impl Mover {
     /// Starts to move a replica of a stream that is led here, by recording the move in the catalog. [`MemberKeeper`]
     /// then carries it out, and the old replica keeps its vote until the new one has caught up.
     pub(crate) async fn replace(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
-        self.member_keeper.between_passes(self.record_move(stream, from, to)).await
+        self.member_keeper.between_steps(stream, self.record_move(stream, from, to)).await
     }
 
-    /// Reverses the move of a stream that is led here, while its new replica is catching up.
+    /// Reverses the move of a stream that is led here.
+    ///
+    /// A replicated stream can return until the catalog records the new replica's vote. An R1 stream can return until
+    /// the catalog lists only the new replica, which is normally one write later. If both of its replicas vote by then,
+    /// the cancellation needs both nodes, like the move: the stream is unavailable while either is down, until the old
+    /// replica has verified its blocks and removed the new one.
     pub(crate) async fn cancel(&self, stream: StreamId) -> Result<(), BalanceError> {
         let cancellation = async {
             let entry = self.entry(stream)?;
             let replicas = self.meta.read(|c| reversed(&entry, |replica| c.must_move(&entry, replica)))?;
-            self.record(&entry, replicas).await?;
+            self.record(&entry, replicas.clone()).await?;
             tracing::info!(stream = entry.key.name, "cancelled the move of a replica");
+            // A step that still saw the move would continue it.
+            let _behind = tokio::time::timeout(CATALOG_TIMEOUT, self.until_listed(stream, &replicas)).await;
             Ok::<(), BalanceError>(())
         };
-        self.member_keeper.between_passes(cancellation).await
+        self.member_keeper.between_steps(stream, cancellation).await
+    }
+
+    /// Waits until this node's copy of the catalog gives the stream these replicas.
+    async fn until_listed(&self, stream: StreamId, replicas: &[catalog::Replica]) {
+        while let Some(applied) = self.meta.read(|c| (c.stream(stream)?.replicas != replicas).then(|| c.applied())) {
+            self.streams.routes().reconciled(applied.next()).await;
+        }
     }
 
     async fn record_move(&self, stream: StreamId, from: &NodeName, to: &NodeName) -> Result<(), BalanceError> {
