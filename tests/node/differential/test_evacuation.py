@@ -11,6 +11,7 @@ class Evacuation(unittest.TestCase):
     def setUp(self):
         nodes = self.enterContext(Configured("headwater", self.enterContext(scratch()), "", "", ""))
         nodes.wait_ready()
+        self.directory = nodes.directory
         self.client, self.system = self.enterContext(nodes.client()), self.enterContext(nodes.client(1, "sys"))
 
     def nodes_of(self, stream):
@@ -60,3 +61,26 @@ class Evacuation(unittest.TestCase):
         for name in ("ONE", "TWO"):
             found = eventually(lambda name=name: self.client.api(f"STREAM.MSG.GET.{name}", {"seq": 1}))
             self.assertEqual(found["message"]["subject"], name)
+
+    def test_a_stream_whose_newest_block_turns_out_to_be_corrupt_stays_and_keeps_serving(self):
+        self.client.api("STREAM.CREATE.BAD", {"name": "BAD"})
+        for payload in ("first", "to be corrupted", "third"):
+            self.client.request("BAD", payload)
+        (home,) = self.nodes_of("BAD")
+
+        def corrupt():
+            for block in self.directory.rglob("*.blk"):
+                if b"third" in (content := block.read_bytes()):
+                    with block.open("r+b") as file:
+                        file.seek(content.index(b"to be corrupted"))
+                        return file.write(b"!")
+            return 0
+
+        def evacuate():
+            return self.client.request("$JS.API.STREAM.PEER.EVACUATE.BAD", {"peer": home}).get("error", {})
+
+        eventually(corrupt)
+        self.assertEqual(evacuate(), {})
+        eventually(lambda: "corrupt" in evacuate().get("description", ""), 60)
+        self.assertEqual(self.listed("BAD"), {home})
+        self.assertEqual(self.client.request("BAD", "fourth")["seq"], 4)
