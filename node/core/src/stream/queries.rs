@@ -10,7 +10,7 @@ use headwater_protocol::subject;
 use roaring::RoaringTreemap;
 
 use super::state::{StreamState, Summary};
-use super::{FRAME_COUNT_MAX, Live, Load, Records};
+use super::{Cursor, FRAME_COUNT_MAX, Live, Load, Records};
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::seq_set::SeqSet;
@@ -48,7 +48,8 @@ pub struct StreamCounts {
     pub messages: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// First sequence; zero for a stream that never stored anything, as nats-server shows it.
+    /// First sequence. As in nats-server, it is zero for a stream that never stored anything, unless that was restored
+    /// from nats-server's archive.
     pub first_seq: u64,
     /// Last sequence.
     pub last_seq: u64,
@@ -71,10 +72,11 @@ impl StreamState {
     /// Counters as stream info shows them.
     pub fn counts(&self) -> StreamCounts {
         let Summary { first_seq, last_seq, messages, bytes, subjects, last_ts, .. } = self.summary();
+        let is_new = last_seq == StreamSeq::ZERO && self.restored_from != Some(Cursor::default());
         StreamCounts {
             messages,
             bytes,
-            first_seq: if last_seq == StreamSeq::ZERO { 0 } else { first_seq.get() },
+            first_seq: if is_new { 0 } else { first_seq.get() },
             last_seq: last_seq.get(),
             num_subjects: subjects,
             num_deleted: (last_seq.get() + 1).saturating_sub(first_seq.get() + messages),

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use headwater_core::catalog::{self, CatalogCommand, CatalogRefusal, CatalogResponse, Rejoined, StreamEntry};
 use headwater_core::ids::{RaftNodeId, StreamId};
+use headwater_raft::force_recovery::last_members;
 use headwater_raft::{GroupState, RaftGroup};
+use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
@@ -180,6 +182,40 @@ pub(super) async fn ask_to_leave(env: &Arc<Env>, entry: &StreamEntry, file: Repl
         Ok(_) => {}
         Err(error) => tracing::debug!(stream, %error, "the replica has not left its group yet"),
     }
+}
+
+/// The member file of `own`, if that is an R1 stream's replica whose new group has never run: beyond the checkpoint,
+/// its log holds only the bootstrap.
+pub(super) async fn unused_founder(env: &Arc<Env>, entry: &StreamEntry, own: RaftNodeId) -> Option<ReplicaFile> {
+    let was_r1 = entry.regrouped.is_some_and(|regrouped| regrouped.had_no_log && regrouped.founder == own);
+    if !was_r1 || entry.members().any(|member| member.raft_id != own && entry.votes(member.raft_id)) {
+        return None;
+    }
+    let (id, group) = (entry.id, entry.group);
+    env.blocking(move |env| {
+        let persisted = Checkpoint::load(&*env.disk, &env.dir_of(id)).ok()??.state.applied.index;
+        let is_unused = env.wal.group(group)?.last?.index == persisted.next()
+            && last_members(&env.wal, group, persisted)?.nodes == BTreeSet::from([own]);
+        ReplicaFile::load(&*env.disk, &env.node.store_dir, id).ok()?.filter(|file| is_unused && file.raft_id == own)
+    })
+    .await
+}
+
+/// Makes an [`unused_founder`] the last member of its group, which then leaves it. A member does not open corrupt files
+/// and this one has no peer to repair them, but an R1 stream serves what is intact. False if it must be repeated.
+pub(super) async fn undo_bootstrap(env: &Arc<Env>, entry: &StreamEntry, file: ReplicaFile) -> bool {
+    let (id, own) = (entry.id, file.raft_id);
+    tracing::warn!(stream = entry.key.name, "the R1 stream is corrupt, so it gets no other replicas");
+    let replicas = entry.members().filter(|member| member.raft_id == own).cloned().collect();
+    let raft_ids = entry.members().map(|member| member.raft_id).filter(|member| *member != own).collect();
+    let shrink = CatalogCommand::ResizeStream { id, from: entry.group, replicas };
+    for command in [shrink, CatalogCommand::MembersLeft { id, raft_ids }] {
+        if !matches!(env.catalog.propose(command).await, Ok(CatalogResponse::Done)) {
+            return false;
+        }
+    }
+    let file = ReplicaFile { leaves_group: true, ..file };
+    env.blocking(move |env| file.save(&*env.disk, &env.node.store_dir, id)).await.is_ok()
 }
 
 /// Stops a replica whose files now belong to another member, or to none. An R1 stream first persists what it has

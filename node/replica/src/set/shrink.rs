@@ -2,12 +2,13 @@
 //!
 //! Corruption in an old block shows only when the block is read. So before a group shrinks, its leader, which by then
 //! is one of the replicas that stay, reads all of its own blocks. The other replicas that stay are only asked whether
-//! they know of corruption.
+//! they know of corruption. The new replica of an R1 stream that moves need not read its blocks again.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::catalog::{self, CatalogCommand, StreamEntry};
+use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::rejoin::Standing;
 use headwater_raft::GroupState;
 use headwater_storage::FileError;
@@ -32,9 +33,20 @@ pub(crate) enum Verification {
     Due,
     Running,
     Passed(Instant),
+    /// The replica opened empty as the target of an R1 stream's move, so each block was read when it arrived or is
+    /// freshly written. A later configuration may keep the group for long, and ends this.
+    Copied(Generation),
 }
 
 impl Verification {
+    /// The member `own` has opened without files.
+    pub(super) fn begin_empty(&mut self, entry: &StreamEntry, own: RaftNodeId) {
+        let joins_r1 = entry.regrouped.is_some_and(|regrouped| regrouped.had_no_log && regrouped.founder != own);
+        if joins_r1 && entry.wanted_replicas() == 1 {
+            *self = Self::Copied(entry.generation);
+        }
+    }
+
     pub(crate) fn is_valid(self) -> bool {
         matches!(self, Self::Passed(at) if at.elapsed() < VALID_FOR)
     }
@@ -51,7 +63,11 @@ impl Replicas {
     /// Whether all of the replica's blocks were found intact within [`VALID_FOR`]. Otherwise starts to verify them in
     /// the background.
     pub(super) fn poll_verified(&self, replica: &Replica) -> bool {
+        let generation = self.env.entry(replica.spec().stream).map(|entry| entry.generation);
         let mut verification = replica.0.verification.lock();
+        if matches!(*verification, Verification::Copied(at) if Some(at) == generation) {
+            return true;
+        }
         if verification.is_valid() || matches!(*verification, Verification::Running) {
             return verification.is_valid();
         }

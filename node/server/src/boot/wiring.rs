@@ -293,7 +293,7 @@ pub(super) fn assemble(
     let mut member_tasks: Vec<BoxFuture<'static, ()>> = vec![
         Box::pin(
             CatalogFollower::new(&config, &transport, &broker, &meta, &formats, &streams, &quarantine)
-                .run(shutdown.clone()),
+                .run(Arc::clone(&member_keeper), shutdown.clone()),
         ),
         Box::pin(Registration::new(&config, &store, &meta, &quarantine, &shutdown).run()),
         Box::pin(Planner::new(&meta, &nodes, &streams, &fences, &reporter, &admin_relay, &steps).run(shutdown.clone())),

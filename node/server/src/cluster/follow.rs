@@ -9,6 +9,7 @@ use headwater_core::catalog::{Catalog, NodeName, NodeState};
 use headwater_core::ids::NodeId;
 use headwater_transport::{NodeTransport, Target};
 
+use super::members::MemberKeeper;
 use super::quarantine::Quarantine;
 use crate::config::NodeConfig;
 use crate::meta::Meta;
@@ -52,7 +53,7 @@ impl CatalogFollower {
     }
 
     /// Runs until the node stops or its catalog fails.
-    pub(crate) async fn run(self: Arc<Self>, shutdown: Shutdown) {
+    pub(crate) async fn run(self: Arc<Self>, keeper: Arc<MemberKeeper>, shutdown: Shutdown) {
         loop {
             self.hang_up_on_removed();
             update_targets(&self.config, &self.meta, &self.transport);
@@ -65,7 +66,7 @@ impl CatalogFollower {
             if let Err(why) = self.formats.follow().await {
                 tracing::warn!(%why, "cannot switch to the cluster's format level yet");
             }
-            self.streams.reconcile(&self.meta, &self.broker).await;
+            self.streams.reconcile(&self.meta, &self.broker, |entry| keeper.on_stream_changed(entry, &shutdown)).await;
             tokio::select! {
                 () = self.meta.replica().changed() => {}
                 () = tokio::time::sleep(RECHECK) => {}

@@ -14,7 +14,8 @@ use crate::runtime::TimeSlice;
 
 impl LocalStreams {
     /// Handles the streams that changed since the last call. One that changes during the pass is marked for the next.
-    pub(crate) async fn reconcile(&self, meta: &Meta, broker: &Broker) {
+    /// `on_change` is called for each that still exists.
+    pub(crate) async fn reconcile(&self, meta: &Meta, broker: &Broker, on_change: impl Fn(&StreamEntry)) {
         let (index, changed) = meta.replica().take_changes();
         let changed = changed.unwrap_or_else(|| {
             let known = self.routes.known();
@@ -35,6 +36,7 @@ impl LocalStreams {
         }
         for id in changed {
             if let Some(entry) = meta.read(|c| c.stream(id).cloned()) {
+                on_change(&entry);
                 self.reconcile_stream(meta, broker, entry);
             } else if !self.routes.contains(id) {
                 self.threads.release(id);
