@@ -33,7 +33,8 @@ pub const QUORUM_SILENT_MS: u64 = 3_000;
 /// After this long, a leader that still has a quorum has it without the quarantined replica.
 const QUORUM_PROVEN_AFTER: Duration = Duration::from_millis(QUORUM_SILENT_MS + 1_000);
 /// After this long without a leader, an election in progress no longer explains it.
-const LEADERLESS_AFTER: Duration = QUORUM_PROVEN_AFTER.saturating_mul(2);
+#[doc(hidden)]
+pub const LEADERLESS_AFTER: Duration = QUORUM_PROVEN_AFTER.saturating_mul(2);
 
 /// The condition that a replica reports to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,8 @@ pub mod consumer_position;
 pub mod consumer_rules;
 pub mod envelope;
 pub mod error;
+#[doc(hidden)]
+pub mod in_memory;
 pub mod level;
 #[doc(hidden)]
 pub mod limits;

@@ -37,6 +37,11 @@ impl Env {
         self.read_catalog(|catalog| catalog.stream(stream).cloned())
     }
 
+    /// Whether these are the files and the log of streams that live in memory.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.wal.withholds()
+    }
+
     /// A stream's directory is named by its id, because names are reused.
     pub(crate) fn dir_of(&self, stream: StreamId) -> PathBuf {
         self.node.store_dir.join("streams").join(stream.to_string())

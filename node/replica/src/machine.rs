@@ -77,6 +77,8 @@ pub(crate) struct Machine {
     /// Tracks the sync mode in the member file, which must allow a mode before it is used (see `durability`).
     weakest_mode: WeakestMode,
     health: Health,
+    /// Its files and the payloads of its log are in memory. Set before the first turn.
+    pub(crate) is_in_memory: bool,
     allows_direct: bool,
     /// The last tick has not finished moving messages out of the in-memory indexes, or back in.
     is_reindexing: bool,
@@ -153,6 +155,7 @@ impl Machine {
             weakest_mode: WeakestMode::new(SyncMode::Always),
             health,
             cold_reads: ColdReads::default(),
+            is_in_memory: false,
             allows_direct: false,
             is_reindexing: false,
             slices: Slices::default(),

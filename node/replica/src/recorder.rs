@@ -21,6 +21,10 @@ impl Start {
         Self(ApiTime::from_ns(now.get() / NS_PER_MS * NS_PER_MS), Instant::now())
     }
 
+    pub(crate) fn time(&self) -> Timestamp {
+        Timestamp::new(self.0.ns().unwrap_or_default())
+    }
+
     pub fn elapsed(&self) -> std::time::Duration {
         self.1.elapsed()
     }

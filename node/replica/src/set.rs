@@ -2,6 +2,7 @@
 //! placements. A supervisor task for each stream opens, repairs and removes its replica.
 
 mod history;
+mod in_memory;
 mod open;
 mod peers;
 mod rejoin;
@@ -40,6 +41,8 @@ const OPENING_MAX: usize = 8;
 #[derive(Clone)]
 pub struct Replicas {
     env: Arc<Env>,
+    /// Takes the place of `env` for a stream that lives in memory.
+    memory_env: Arc<Env>,
     slots: Arc<Mutex<Slots>>,
     opening: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
@@ -52,6 +55,7 @@ impl Replicas {
         let opening = Arc::new(Semaphore::new(OPENING_MAX));
         let verifying = Arc::new(Semaphore::new(shrink::VERIFYING_MAX));
         Self {
+            memory_env: Arc::new(in_memory::env_of(&env)),
             env: Arc::new(env),
             slots: Arc::default(),
             opening,
@@ -59,6 +63,12 @@ impl Replicas {
             ticks: Arc::default(),
             histories: Arc::default(),
         }
+    }
+
+    /// The same set, with the files and the log that this stream uses.
+    fn for_stream(&self, entry: &StreamEntry) -> Self {
+        let env = if entry.is_in_memory() { &self.memory_env } else { &self.env };
+        Self { env: Arc::clone(env), ..self.clone() }
     }
 
     /// Opens, reconfigures or retires this node's replica of a stream. Call it for every new or changed record.
@@ -85,7 +95,7 @@ impl Replicas {
             if is_on_former_store(env, entry) || (is_here && was_reassigned(env, entry, is_new)) {
                 recovery.recorder.lock().begin(RecoveryCause::Repair, env.node.started);
             }
-            env.spawn(entry.id, Supervisor::new(self.clone(), entry.id, recovery).run());
+            env.spawn(entry.id, Supervisor::new(self.for_stream(entry), entry.id, recovery).run());
         }
     }
 
@@ -108,13 +118,13 @@ impl Replicas {
                 catalog.removals().filter(|removal| removal.awaiting.contains(name)).map(|removal| &removal.stream);
             awaited
                 .filter(|entry| catalog.verdict(entry.id, name) == Verdict::Removed)
-                .map(|entry| (entry.id, groups_of(entry)))
+                .map(|entry| (self.for_stream(entry), entry.id, groups_of(entry)))
                 .collect()
         });
-        for (stream, groups) in due {
+        for (set, stream, groups) in due {
             // The record may be newer than the caller's last reconciliation.
             self.close(stream).await;
-            if let Err(error) = remove_files(self, stream, groups).await {
+            if let Err(error) = remove_files(&set, stream, groups).await {
                 tracing::error!(%stream, %error, "the removed stream's data could not be deleted");
             }
         }

@@ -15,9 +15,9 @@ use super::compare::same_config;
 use super::fence::FenceNumber;
 use super::node::{NodeEntry, NodeName, NodeState};
 use super::restore::RestoreCommand;
-use super::stream::{Owner, Regrouped, Rejoined, Removal, Replica, StreamEntry, StreamKey, StreamState};
+use super::stream::{Owner, Rejoined, Removal, Replica, StreamEntry, StreamKey, StreamState};
 use crate::format_level::FormatLevel;
-use crate::ids::{Generation, GroupId, LogIndex, RaftNodeId, StreamId};
+use crate::ids::{Generation, LogIndex, RaftNodeId, StreamId};
 
 type Outcome = Result<CatalogResponse, CatalogRefusal>;
 
@@ -377,50 +377,6 @@ impl Catalog {
         stream.rejoined.insert(to, Rejoined { incarnation, votes: false });
         stream.replaced = true;
         Ok(CatalogResponse::Done)
-    }
-
-    /// Forced recovery. Only the replica `source` starts as a voter, so the others cannot outvote its log. The group
-    /// and all Raft ids are new, so no vote or entry of the old group reaches the new one.
-    fn regroup_stream(&mut self, id: StreamId, from: GroupId, source: RaftNodeId, replicas: Vec<Replica>) -> Outcome {
-        let stream = self.streams.get(&id).ok_or(CatalogRefusal::StreamNotFound)?;
-        if stream.group != from {
-            return Err(CatalogRefusal::WrongGroup { current: stream.group });
-        }
-        let used = self.raft_ids();
-        let mut given = BTreeSet::new();
-        if let Some(again) = replicas.iter().find(|new| used.contains(&new.raft_id) || !given.insert(new.raft_id)) {
-            return Err(CatalogRefusal::IncarnationReused { incarnation: again.raft_id });
-        }
-        let mut founder = None;
-        let mut members = BTreeMap::new();
-        // Include the leaving replicas, which may be the only survivors.
-        for old in stream.members() {
-            let mut on_node = replicas.iter().filter(|new| new.node == old.node);
-            let (Some(new), None) = (on_node.next(), on_node.next()) else {
-                return Err(CatalogRefusal::BadReplica { node: old.node.clone() });
-            };
-            if old.raft_id == source && self.hosts(stream, old) {
-                founder = Some(new.raft_id);
-            }
-            let votes = old.raft_id == source;
-            members.insert(new.raft_id, Rejoined { incarnation: stream.incarnation_of(old), votes });
-        }
-        if let Some(extra) = replicas.iter().find(|new| !members.contains_key(&new.raft_id)) {
-            return Err(CatalogRefusal::BadReplica { node: extra.node.clone() });
-        }
-        let founder = founder.ok_or(CatalogRefusal::NotAMember { raft_id: source })?;
-        let group = self.next_group();
-        if let Some(stream) = self.streams.get_mut(&id) {
-            stream.past_groups.insert(from);
-            stream.group = group;
-            stream.keeps_group = replicas.len() == 1;
-            stream.replicas = replicas;
-            stream.leaving = Vec::new();
-            stream.rejoined = members;
-            stream.regrouped = Some(Regrouped { from, source, founder, had_no_log: false });
-            stream.replaced = true;
-        }
-        Ok(CatalogResponse::Regrouped { group })
     }
 
     fn remove_stream(&mut self, index: LogIndex, id: StreamId, expected_owner: Option<&Owner>) -> Outcome {

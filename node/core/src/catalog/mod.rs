@@ -23,6 +23,7 @@ mod index;
 pub mod moves;
 mod node;
 pub mod placement;
+mod regroup;
 mod resize;
 mod restore;
 mod stream;

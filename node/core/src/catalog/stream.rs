@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use headwater_protocol::api::in_memory;
 use serde::{Deserialize, Serialize};
 
 use super::node::NodeName;
@@ -68,6 +69,14 @@ pub struct Regrouped {
     /// The stream was R1, so it had a store and no Raft log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub had_no_log: bool,
+}
+
+impl Regrouped {
+    /// Whether no replica had data to continue from. Only a stream that lives in memory starts again that way.
+    #[doc(hidden)]
+    pub fn starts_empty(&self) -> bool {
+        self.source == self.founder
+    }
 }
 
 /// The Kubernetes object that owns a stream.
@@ -137,7 +146,7 @@ pub struct StreamEntry {
     /// Its earlier groups, whose Raft logs are obsolete.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub past_groups: BTreeSet<GroupId>,
-    /// When it was created, by log time.
+    /// When it was created, by log time. For a stream that lives in memory, when its group last started empty.
     pub created: Timestamp,
     /// Always [`StreamState::Active`] in [`super::Catalog::streams`].
     #[serde(default)]
@@ -148,6 +157,12 @@ impl StreamEntry {
     /// Whether the stream has a Raft group and a Raft log. An R1 stream has neither.
     pub fn is_replicated(&self) -> bool {
         self.replicas.len() > 1 || self.keeps_group
+    }
+
+    /// Whether its messages and consumers are kept off the disk. This never changes.
+    #[doc(hidden)]
+    pub fn is_in_memory(&self) -> bool {
+        self.config["metadata"][in_memory::KEY] == in_memory::ON
     }
 
     /// How many replicas its configuration asks for.

@@ -14,7 +14,7 @@ use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
     Discard, PersistMode, Retention, SETTING_KEYS, Storage, StreamConfig, keep_unnamed_settings, unknown_setting,
 };
-use crate::api::{level, replay_limit, unsupported};
+use crate::api::{in_memory, level, replay_limit, unsupported};
 use crate::subject::{self, FilterSet};
 
 /// Most replicas of a stream.
@@ -136,6 +136,9 @@ fn check_transition(current: &StreamConfig, next: &StreamConfig) -> Result<(), A
     if current.storage != next.storage {
         return update("change storage type");
     }
+    if in_memory::is_on(current) != in_memory::is_on(next) {
+        return update(&format!("change {}", in_memory::KEY));
+    }
     if ends_import(current, next) {
         return Ok(());
     }
@@ -196,6 +199,7 @@ fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfi
         return invalid(format_args!("metadata key {key:?} is not known; there are {}", SETTING_KEYS.join(", ")));
     }
     replay_limit::normalize(&mut config)?;
+    in_memory::check(&config)?;
     normalize_limits(&mut config, context)?;
     normalize_windows(&mut config, context.pedantic)?;
     check_replicas(&mut config, context)?;

@@ -15,6 +15,7 @@ use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_core::loss::Losses;
 use headwater_core::stream::{Command, decode_command};
+use headwater_raft::force_recovery::force_single_voter;
 use headwater_storage::replica_file::{REPLICAS_DIR, ReplicaFile};
 use headwater_storage::wal::{Wal, WalEntry};
 use headwater_storage::{FileError, loss_file};
@@ -48,7 +49,10 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
         return Ok(file);
     }
     // The stream continues from this replica's data, in a new group or in none.
-    if let Some(regrouped) = entry.regrouped.filter(|regrouped| regrouped.founder == spec.raft_id) {
+    let regrouped = entry.regrouped.filter(|regrouped| regrouped.founder == spec.raft_id);
+    let founds_empty_group = regrouped.is_some_and(|regrouped| regrouped.starts_empty());
+    let has_restarted_r1 = env.is_in_memory() && !spec.is_replicated && found.is_none();
+    if let Some(regrouped) = regrouped.filter(|_| !founds_empty_group && !has_restarted_r1) {
         return if spec.is_replicated {
             regroup::bootstrap_group(&env.disk, &env.wal, store, dir, spec, &regrouped)
         } else {
@@ -63,6 +67,10 @@ pub(crate) fn claim(env: &Env, spec: &ReplicaSpec, entry: &StreamEntry) -> Resul
         // it.
         folders::remove(disk, dir)?;
         clear_log(&env.wal, spec.group).map_err(|error| OpenError::Log(spec.name.clone(), error))?;
+    }
+    if founds_empty_group {
+        force_single_voter(&env.wal, spec.group, spec.raft_id, &BTreeSet::new(), None)
+            .map_err(|error| OpenError::Regroup(spec.name.clone(), error))?;
     }
     let restored = folders::restoring(dir);
     if folders::exists(disk, &restored).map_err(unusable)? {

@@ -25,6 +25,8 @@ use crate::ports::Env;
 
 /// Bytes of written frames that a stream keeps in memory for consumers at its tail.
 const CACHE_BYTES: usize = 8 << 20;
+/// The block size of an in-memory stream. Memory is freed a block at a time.
+const MEMORY_BLOCK_BYTES: u64 = 4 << 20;
 
 pub(crate) struct Loaded {
     pub(crate) state: StreamState,
@@ -94,7 +96,12 @@ impl Rebuild for TimedRebuild<'_> {
 fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> LoadOptions {
     let log = if spec.is_replicated { StoreLog::Wal } else { StoreLog::Own };
     let last_stop = if unsynced_lost { LastStop::PowerLost } else { LastStop::PageCacheKept };
-    let store = StoreOptions { cache_bytes_max: CACHE_BYTES, last_stop, ..StoreOptions::new(log) };
+    let store = StoreOptions { last_stop, ..StoreOptions::new(log) };
+    let store = if env.is_in_memory() {
+        StoreOptions { block_bytes_max: MEMORY_BLOCK_BYTES, ..store }
+    } else {
+        StoreOptions { cache_bytes_max: CACHE_BYTES, ..store }
+    };
     LoadOptions { store: env.host.store_options(store), allows_cold: env.host.allows_cold_messages(), wal: None }
 }
 

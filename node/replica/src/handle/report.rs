@@ -48,16 +48,10 @@ impl Replica {
         let accepted = at(log.accepted);
         // Raft's figure lags behind apply, and a leader may announce more than this replica holds.
         let committed = group.committed.max(applied).min(accepted);
-        Watermarks {
-            purged,
-            persisted,
-            stored,
-            applied,
-            committed,
-            accepted,
-            synced: at(log.synced),
-            written: at(log.written),
-        }
+        // An entry in memory never becomes more durable than it is when it is accepted.
+        let (synced, written) =
+            if machine.is_in_memory { (accepted, accepted) } else { (at(log.synced), at(log.written)) };
+        Watermarks { purged, persisted, stored, applied, committed, accepted, synced, written }
     }
 
     /// The last recovery and the stream's counts, for `GET /v1/recovery`.
@@ -94,7 +88,8 @@ impl Replica {
                 }
                 _ => None,
             });
-            let replay = Some(Replay::new(flush.replay_bytes(), flush.max_replay_bytes, rate));
+            let replay = Replay::new(flush.replay_bytes(), flush.max_replay_bytes, rate);
+            let replay = Some(if machine.is_in_memory { Replay::IN_MEMORY } else { replay });
             ReplayDetails { replay, progress, previous_recovery_at }
         })
     }

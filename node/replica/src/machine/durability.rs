@@ -47,10 +47,12 @@ impl Machine {
     }
 
     /// The mode in use: the configured one, but with sync mode `always` until a weak one is recorded in the member
-    /// file.
+    /// file. An in-memory replica has nothing to wait for, and is replaced after any stop.
     pub(super) fn acting_mode(&self) -> Durability {
         let mode = self.configured_mode();
-        if self.weakest_mode.allows(mode.sync) {
+        if self.is_in_memory {
+            Durability { sync: SyncMode::NoWait, interval_ms: 0, ..mode }
+        } else if self.weakest_mode.allows(mode.sync) {
             mode
         } else {
             Durability { sync: SyncMode::Always, interval_ms: 0, ..mode }

@@ -9,9 +9,15 @@ use headwater_raft::SnapshotHead;
 
 use super::{Log, Machine};
 
-const WHY: &str = "most replicas stopped before fsync";
-
 impl Machine {
+    fn loss_cause(&self) -> &'static str {
+        if self.is_in_memory {
+            "most replicas of this in-memory stream stopped"
+        } else {
+            "most replicas stopped before fsync"
+        }
+    }
+
     /// Whether the replica has yet to decide, and must do so before it advances to `at`.
     pub(crate) fn ends_resumption(&self, at: LogPosition) -> bool {
         let resumption = self.log.raft().and_then(|log| log.resumption.as_ref());
@@ -23,7 +29,7 @@ impl Machine {
         if let Some(resumption) = self.take_resumption(at)
             && resumption.may_have_lost(self.state.applied(), &self.members.configs)
         {
-            self.health.record_unsynced(&self.state, WHY, now);
+            self.health.record_unsynced(&self.state, self.loss_cause(), now);
         }
     }
 
@@ -38,7 +44,7 @@ impl Machine {
         if resumption.may_have_lost_between(&self.members.configs, &head.members.configs)
             && !resumption.is_reported(&self.health.losses, earliest)
         {
-            self.health.record_unsynced_from(&self.state, earliest, WHY, now);
+            self.health.record_unsynced_from(&self.state, earliest, self.loss_cause(), now);
         }
     }
 

@@ -58,9 +58,15 @@ pub(super) fn open(
         env.wal.drop_group(*group).map_err(|error| OpenError::Log(spec.name.clone(), std::io::Error::other(error)))?;
     }
     let (unclean_boots, judged) = (env.host.doubts(), file.judged);
-    let mut loaded = load::recover(env, &spec, entry.created, unclean_boots.since(judged, file.weakest).unsynced_lost)?;
+    // An R1 stream in memory begins again with each process, so mirrors, sources and backups must see another stream.
+    let is_renewed = env.is_in_memory() && !spec.is_replicated;
+    let created = if is_renewed { entry.created.max(env.node.started.time()) } else { entry.created };
+    let mut loaded = load::recover(env, &spec, created, unclean_boots.since(judged, file.weakest).unsynced_lost)?;
     stale_mode::correct(env, &spec, &loaded.state, &mut file)?;
     let last_run = unclean_boots.since(judged, file.weakest);
+    if is_renewed && created > entry.created && loaded.state.created() == created {
+        tracing::info!(stream = spec.name, "this R1 stream was in memory, so it starts empty");
+    }
     let (mark, lost) = (SnapshotMark::read(disk, &dir), loaded.lost.take());
     let checkpoint = loaded.head.as_ref().map(|head| head.at.index);
     let log_end = env.wal.group(spec.group).and_then(|log| log.last);
@@ -97,8 +103,12 @@ pub(super) fn open(
     });
     let (health, unflushed) = (Health::new(phase, losses), env.budget.charge(Pool::Unflushed));
     let mut machine = Machine::new(Arc::clone(&spec), loaded, mark, health, unflushed, Instant::now());
+    machine.is_in_memory = env.is_in_memory();
     machine.record_load(lost, verdict.may_be_short, env.host.now());
     let driver = Driver::new(Arc::clone(env), spec, machine, file, recovery, ticks);
+    if checkpoint.is_none() {
+        driver.verification.lock().begin_empty(entry, driver.spec.raft_id);
+    }
     // Losses are saved before a checkpoint can hide them. After a failure the next start judges the files again.
     if driver.save_losses().is_ok() && verdict.is_final {
         driver.update_member_file(|file| file.judged = env.node.boot_epoch);
@@ -137,8 +147,8 @@ fn judge(
     let (log, persisted) = (env.wal.group(spec.group), checkpoint.unwrap_or_default());
     // The constants stand for faults that are handled elsewhere. The node checks the WAL's end when it starts, and its
     // peers detect a rolled-back disk. A corrupt checkpoint has already failed the load. `log_check` detects a log that
-    // ends before the checkpoint, and unlike `decide` allows for an installed snapshot. Memory streams are stored in
-    // files like any other.
+    // ends before the checkpoint, and unlike `decide` allows for an installed snapshot. An in-memory replica is opened
+    // only with files of this process (see `in_memory`).
     let facts = OpenFacts {
         last_run: env.node.has_run_before.then_some(last_run),
         checkpoint: checkpoint.map_or(CheckpointFound::None, |persisted| CheckpointFound::Sound { persisted }),

@@ -123,10 +123,10 @@ impl Replicas {
         // membership, the first configuration holds the former voters, on which the promotion still depends.
         if is_rejoining && !group.members.configs.first().is_some_and(|voters| voters.contains(&own)) {
             // Once its own log makes this member a voter, it rejects candidates with shorter logs, so peers must take
-            // its log into account.
-            let has_vote = group.members.voters().contains(&own);
+            // its log into account. So they must if it is in memory, because the voters may have lost theirs.
+            let counts = group.members.voters().contains(&own) || replica.0.env.is_in_memory();
             let standing =
-                if has_vote { Standing::MayHaveLost { last: replica.0.log_end() } } else { Standing::Rejoining };
+                if counts { Standing::MayHaveLost { last: replica.0.log_end() } } else { Standing::Rejoining };
             // While it leads, its peers must neither resume nor count on it. It gives no answer, which makes them wait.
             return (!leads).then_some((own, standing));
         }

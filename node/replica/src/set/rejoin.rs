@@ -12,6 +12,7 @@
 //!   is quarantined as corrupt. All replicas restart with the logs and ids that they have, and only the one with the
 //!   *longest* log (by term, then index) may campaign. At most a suffix of the stream is lost. If that one is lost
 //!   before its election, the quarantine begins again (see `driver::resumed`).
+//!   An in-memory stream gets a new group instead (see `in_memory`).
 //! - Otherwise the replica waits, and its status says why.
 //!
 //! A restart does not end the quarantine for a possible loss, because a flag on disk records it. The files are
@@ -21,12 +22,14 @@ use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::RaftNodeId;
-use headwater_core::rejoin::{Next, Resumption, Standing, confirm_resume, decide, decide_by_leader};
+use headwater_core::ids::{RaftNodeId, StreamId};
+use headwater_core::rejoin::{LEADERLESS_AFTER, Next, Resumption, Standing, confirm_resume, decide, decide_by_leader};
+use headwater_raft::Members;
 use headwater_raft::force_recovery::last_members;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
+use super::in_memory;
 use crate::Replicas;
 use crate::driver::Recovery;
 use crate::env::{PEER_TIMEOUT, encode_numbers};
@@ -57,7 +60,7 @@ impl Quarantine<'_> {
         let Self { set, entry, own, .. } = self;
         let (env, stream) = (&set.env, &entry.key.name);
         let votes_by_log = self.votes_by_log().await;
-        let (began, mut logged) = (Instant::now(), None);
+        let (began, mut logged, mut leaderless_since) = (Instant::now(), None, None);
         while set.is_known(entry.id) && !env.stopping.is_cancelled() {
             let (is_catalog_current, current) = (env.catalog.is_current(), env.entry(entry.id));
             let votes_by_catalog = current.as_ref().is_none_or(|entry| entry.votes(own));
@@ -72,7 +75,9 @@ impl Quarantine<'_> {
                 if current.regrouped.is_none_or(|regrouped| regrouped.source != own) {
                     self.remove_member_file().await;
                 }
-                *self.recovery.quarantine.lock() = Some((own, Standing::Rejoining));
+                // An in-memory learner may come to hold the only copy, so its peers must be told of its log.
+                *self.recovery.quarantine.lock() = (!env.is_in_memory()).then_some((own, Standing::Rejoining));
+                set.report_waiting(entry.id, None);
                 return Release::NewMember;
             }
             // Members may have left or been replaced since the quarantine began, and those would never answer.
@@ -96,6 +101,10 @@ impl Quarantine<'_> {
                 latest.show(why, &next, is_catalog_current);
                 logged = Some((next.clone(), is_catalog_current));
             }
+            leaderless_since =
+                matches!(next, Next::Resume { .. }).then(|| leaderless_since.unwrap_or_else(Instant::now));
+            // During a membership change, the other voters may be a quorum that the catalog does not show.
+            let may_elect = members_change && leaderless_since.is_some_and(|since| since.elapsed() < LEADERLESS_AFTER);
             match next {
                 // An outdated catalog may list members that were replaced or have left.
                 _ if !is_catalog_current => {}
@@ -104,6 +113,14 @@ impl Quarantine<'_> {
                     Ok(()) => self.ask_for_new_id().await,
                     Err(error) => tracing::info!(stream, %error, "the leader has not removed this learner yet"),
                 },
+                Next::Resume { .. } if env.is_in_memory() && may_elect => {}
+                Next::Resume { leader, .. } if env.is_in_memory() => {
+                    // One round of answers may mix moments before and after an entry was copied.
+                    let others = env.ask_standings(latest.entry, own).await;
+                    if let Some(longest) = confirm_resume(own, why, &others, leader) {
+                        in_memory::regroup(env, latest.entry, leader, longest).await;
+                    }
+                }
                 Next::Resume { leader, .. } => {
                     latest.restart_others(leader);
                     // A link delivers in order, so a peer that answers this has handled the restart request.
@@ -124,12 +141,10 @@ impl Quarantine<'_> {
     }
 
     /// Whether the replica's log or checkpoint makes it a voter. The catalog learns of a promotion only later.
+    /// A member that has lost its in-memory copy cannot tell, so it assumes that it votes.
     async fn votes_by_log(&self) -> bool {
-        let Some(replica) = self.set.get(self.entry.id) else { return false };
-        let group = replica.spec().group;
-        let (applied, persisted) = replica.0.read(|machine| (machine.head().members, machine.flush().persisted()));
-        let logged = self.set.env.blocking(move |env| last_members(&env.wal, group, persisted)).await;
-        logged.unwrap_or(applied).voters().contains(&self.own)
+        let members = logged_members(self.set, self.entry.id).await;
+        members.map_or(self.set.env.is_in_memory(), |members| members.voters().contains(&self.own))
     }
 
     async fn ask_for_new_id(&self) {
@@ -157,7 +172,9 @@ impl Quarantine<'_> {
     /// corruption.
     fn show(&self, why: Standing, next: &Next, is_catalog_current: bool) {
         let entry = self.entry;
-        let Some(replica) = self.set.get(entry.id).filter(|_| why != Standing::Damaged) else { return };
+        if why == Standing::Damaged {
+            return;
+        }
         let waits = match next {
             Next::Wait { silent } if silent.is_empty() => "waits for its leader to keep a quorum without it".to_owned(),
             Next::Wait { silent } => {
@@ -168,11 +185,18 @@ impl Quarantine<'_> {
             Next::Stuck => "most replicas are unhealthy, and a corrupt one may have the longest log".to_owned(),
             _ if !is_catalog_current => "waits for the catalog to catch up".to_owned(),
             Next::Rejoin | Next::RejoinWithout(_) => "rejoins as a new member".to_owned(),
+            Next::Resume { .. } if self.set.env.is_in_memory() => {
+                "moves to a new group with all other replicas".to_owned()
+            }
             Next::Resume { .. } => "resuming with all other replicas".to_owned(),
         };
-        replica
-            .0
-            .turn(|machine, _| machine.show_quarantined(&format!("it may have lost acknowledged entries; {waits}")));
+        match self.set.get(entry.id) {
+            Some(replica) => {
+                let why = format!("it may have lost acknowledged entries; {waits}");
+                replica.0.turn(|machine, _| machine.show_quarantined(&why));
+            }
+            None => self.set.report_waiting(entry.id, Some(format!("its copy was in memory; {waits}"))),
+        }
     }
 
     /// Removes the member file, which names the owner of the replica's files. The remaining files then belong to no
@@ -197,4 +221,12 @@ impl Quarantine<'_> {
             }
         }
     }
+}
+
+/// The newest membership in the log or checkpoint of the stream's replica, which may have stopped.
+pub(super) async fn logged_members(set: &Replicas, stream: StreamId) -> Option<Members> {
+    let replica = set.get(stream)?;
+    let group = replica.spec().group;
+    let (applied, persisted) = replica.0.read(|machine| (machine.head().members, machine.flush().persisted()));
+    Some(set.env.blocking(move |env| last_members(&env.wal, group, persisted)).await.unwrap_or(applied))
 }

@@ -20,6 +20,8 @@ struct Slot {
     /// Present while a supervisor runs.
     recovery: Option<Arc<Recovery>>,
     open_error: Option<String>,
+    /// What a member waits for that is quarantined without being opened.
+    waiting: Option<String>,
     /// When the files of an R1 stream were found to be gone.
     lost_since: Option<Timestamp>,
     /// When the stream became known, or its replica was last opened.
@@ -90,13 +92,19 @@ impl Replicas {
         self.with_slot(stream, |slot| slot.lost_since)?
     }
 
+    /// Why the stream's replica is quarantined, if it is not open.
+    #[doc(hidden)]
+    pub fn waiting(&self, stream: StreamId) -> Option<String> {
+        self.with_slot(stream, |slot| slot.waiting.clone())?
+    }
+
     /// Whether the stream is being created or opened, so that a request should wait for its leader.
     pub fn is_starting(&self, stream: StreamId) -> bool {
         let is_starting = |slot: &mut Slot| {
             let is_opening = match &slot.replica {
                 Some(replica) if replica.is_stopped() => return false,
                 Some(replica) => replica.is_replicated() && replica.raft().is_none() && slot.quarantine().is_none(),
-                None => slot.recovery.is_some(),
+                None => slot.recovery.is_some() && slot.waiting.is_none(),
             };
             slot.open_error.is_none() && (is_opening || slot.since.elapsed() < STARTING)
         };
@@ -116,7 +124,14 @@ impl Replicas {
         let mut is_new = false;
         self.slots.lock().by_stream.entry(stream).or_insert_with(|| {
             is_new = true;
-            Slot { replica: None, recovery: None, open_error: None, lost_since: None, since: Instant::now() }
+            Slot {
+                replica: None,
+                recovery: None,
+                open_error: None,
+                waiting: None,
+                lost_since: None,
+                since: Instant::now(),
+            }
         });
         is_new
     }
@@ -162,6 +177,10 @@ impl Replicas {
 
     pub(super) fn report_unopened(&self, stream: StreamId, why: String) {
         self.with_slot(stream, |slot| (slot.open_error, slot.lost_since) = (Some(why), None));
+    }
+
+    pub(super) fn report_waiting(&self, stream: StreamId, why: Option<String>) {
+        self.with_slot(stream, |slot| slot.waiting = why);
     }
 
     pub(super) fn report_lost(&self, stream: StreamId, why: String) {

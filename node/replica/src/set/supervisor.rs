@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use headwater_admin::RecoveryCause;
 use headwater_core::catalog::{PlacedHere, Regrouped, StreamEntry};
-use headwater_core::ids::{RaftNodeId, StreamId};
+use headwater_core::ids::{LogPosition, RaftNodeId, StreamId};
 use headwater_core::rejoin::Standing;
 use headwater_core::replica::lifecycle::{Failure, Lifecycle};
 use headwater_storage::replica_file::ReplicaFile;
 
 use super::open::{Opened, open};
 use super::rejoin::{Quarantine, Release};
-use super::{groups_of, is_on_former_store, remove_files, resize};
+use super::{groups_of, in_memory, is_on_former_store, remove_files, resize};
 use crate::driver::{Recovery, pass_on_losses};
 use crate::files::{OpenError, claim};
 use crate::machine::Machine;
@@ -43,11 +43,13 @@ pub(super) struct Supervisor {
     recovery: Arc<Recovery>,
     repairs: u32,
     is_first_attempt: bool,
+    /// No attempt has found a member to run yet, so whatever the WAL has of the stream is from an earlier process.
+    has_run_no_member: bool,
 }
 
 impl Supervisor {
     pub(super) fn new(set: Replicas, stream: StreamId, recovery: Arc<Recovery>) -> Self {
-        Self { set, stream, recovery, repairs: 0, is_first_attempt: true }
+        Self { set, stream, recovery, repairs: 0, is_first_attempt: true, has_run_no_member: true }
     }
 
     pub(super) async fn run(mut self) {
@@ -79,9 +81,19 @@ impl Supervisor {
         }
         let own = match entry.at(name, env.node.id, on_disk, env.catalog.is_current()) {
             PlacedHere::Member(own) => own,
-            PlacedHere::Nothing => return self.withdraw(&entry, file.is_some()).await,
+            PlacedHere::Nothing => {
+                let has_files = file.is_some() || (env.is_in_memory() && in_memory::has_log(&env, &entry));
+                return self.withdraw(&entry, has_files).await;
+            }
             PlacedHere::Unclear => return self.await_catalog(&entry).await,
         };
+        let has_run_no_member = std::mem::take(&mut self.has_run_no_member);
+        if env.is_in_memory() && entry.is_replicated() {
+            let has_restarted = has_run_no_member && file.is_none() && in_memory::was_member(&env, &entry);
+            if has_restarted || in_memory::lacks_source(&entry, own, file) {
+                return self.replace_lost_member(&entry, own).await;
+            }
+        }
         // The last member of a group has persisted everything to become an R1 stream, and stays closed until the
         // catalog decides.
         if let Some(file) = file.filter(|file| file.leaves_group && file.raft_id == own) {
@@ -98,9 +110,27 @@ impl Supervisor {
             self.set.report_unopened(stream, why);
             return Continue(RETRY);
         }
+        let may_have_lost = env.is_in_memory() && in_memory::may_inherit_a_loss(&self.set, &entry, own, file).await;
         match self.open(&entry, spec_of(&entry, own)).await {
-            Ok(opened) => self.serve(&entry, opened).await,
+            Ok(opened) => {
+                if may_have_lost {
+                    in_memory::record_inherited_loss(&opened.replica);
+                }
+                self.serve(&entry, opened).await
+            }
             Err(error) => self.open_failed(&entry, own, error).await,
+        }
+    }
+
+    /// Quarantines a member whose copy was in memory when its node restarted, until it has a successor.
+    async fn replace_lost_member(&self, entry: &StreamEntry, own: RaftNodeId) -> Next {
+        let env = &self.set.env;
+        self.recovery.recorder.lock().begin(cause_of(env.node.last_stop), env.node.started);
+        in_memory::purge_lost_log(env, entry);
+        match self.quarantine(entry, own, Standing::MayHaveLost { last: LogPosition::default() }).await {
+            Release::NewMember => AT_ONCE,
+            // An in-memory stream never resumes.
+            Release::Resume { .. } | Release::Cancelled => Break(()),
         }
     }
 
@@ -202,6 +232,10 @@ impl Supervisor {
         }
         tracing::error!(stream = entry.key.name, %error, "replica not opened; its files stay as they are");
         if error.is_corruption() {
+            if let Some(file) = resize::unused_founder(&self.set.env, entry, own).await {
+                let is_undone = Box::pin(resize::undo_bootstrap(&self.set.env, entry, file)).await;
+                return if is_undone { AT_ONCE } else { Continue(RETRY) };
+            }
             self.recovery.recorder.lock().begin(RecoveryCause::Repair, Start::new(self.set.env.host.now()));
             if self.may_repair(entry) {
                 return self.repair(entry, own).await;

@@ -2,13 +2,14 @@
 //!
 //! All groups share the WAL, so an idle group must drop the entries that it keeps for lagging followers. A group whose
 //! log is pinned for a member that catches up by snapshot is spared, for as long as the node can afford a longer WAL.
-//! A node that is short of memory breaks pins even if its WAL is short.
+//! A node that is short of memory breaks pins even if its WAL is short. The logs of in-memory streams are also purged
+//! when their payloads exceed their share of the memory budget.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Once};
 
 use headwater_core::ids::{GroupId, LogIndex};
-use headwater_core::memory::{MemoryBudget, pinned_entries_max};
+use headwater_core::memory::{MemoryBudget, Pool, Pressure, pinned_entries_max};
 use headwater_core::space::pinned_wal_bytes_max;
 use headwater_raft::RaftNet;
 use headwater_storage::wal::PinnedGroup;
@@ -18,6 +19,9 @@ use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
 use crate::store::Store;
 use crate::store::space::Space;
+
+/// The most that the logs of in-memory streams keep for lagging followers, however much memory there is.
+const IN_MEMORY_LOG_BYTES_MAX: usize = 256 << 20;
 
 pub(crate) struct WalRelease {
     store: Arc<Store>,
@@ -57,9 +61,12 @@ impl WalRelease {
             });
         }
         let mut pinned_groups = self.store.wal().pinned_groups_except(&self.spared());
+        // Raft keeps what a follower has yet to be sent, so one that lags this far must be cut off.
+        pinned_groups.extend(self.long_in_memory_logs(2));
         self.net.release_log(pinned_groups.iter().filter_map(|pinned| Some((pinned.group, pinned.release_index?))));
         // These are not passed to `release_log`, which would end replication to every follower that is a little behind.
         pinned_groups.extend(self.pins_without_memory());
+        pinned_groups.extend(self.long_in_memory_logs(1));
         let mut slice = TimeSlice::start();
         for pinned in pinned_groups {
             if pinned.group == meta::GROUP {
@@ -95,6 +102,18 @@ impl WalRelease {
             })
         };
         self.net.pinned_logs().into_iter().filter_map(release).collect()
+    }
+
+    /// The largest logs of in-memory streams, if all together take more than `shares` times their share of memory. One
+    /// that is pinned for a snapshot transfer is spared until memory is short.
+    fn long_in_memory_logs(&self, shares: usize) -> Vec<PinnedGroup> {
+        let bytes_max = shares * self.budget.capacity(Pool::LogCache).min(IN_MEMORY_LOG_BYTES_MAX);
+        let mut long = self.store.wal().withheld_beyond(bytes_max);
+        if !long.is_empty() && self.budget.pressure() == Pressure::Normal {
+            let spared = self.net.pinned_logs();
+            long.retain(|log| !spared.contains(&log.group));
+        }
+        long
     }
 
     /// `None` unless memory is short.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, NodeName, Replica, StreamEntry};
+use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, NodeName, StreamEntry};
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, NodeId, RaftNodeId};
 use headwater_core::regroup::{Known, Member, Order, RegroupRefusal, decide};
 use headwater_core::rejoin::Standing;
@@ -158,14 +158,11 @@ impl ForcedRecovery {
         if !matches!(probed, Ok(Ok(_))) {
             return Err(ForcedRecoveryError::NoMajority);
         }
-        let with_new_id = |replica: &Replica| Replica { node: replica.node.clone(), raft_id: random_id() };
-        let replicas = entry.members().map(with_new_id).collect();
-        let (id, from, source) = (entry.id, entry.group, plan.source_id);
-        match self.meta.write(None, CatalogCommand::RegroupStream { id, from, source, replicas }).await? {
+        match self.meta.write(None, entry.regroup(plan.source_id, plan.known.last, random_id)).await? {
             CatalogResponse::Regrouped { group } => {
                 tracing::warn!(
                     stream = entry.key.name,
-                    %from,
+                    from = %entry.group,
                     %group,
                     source = %plan.source,
                     last = %plan.known.last.index,

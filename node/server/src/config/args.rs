@@ -170,6 +170,10 @@ pub struct NodeArgs {
     #[arg(long, env = "HEADWATER_SNAPSHOT_RATE", value_name = "BYTES", allow_negative_numbers = true)]
     #[arg(help_heading = "Storage")]
     pub(crate) snapshot_rate: Option<String>,
+    /// Where new streams with storage type memory keep their messages: files, which outlive a restart of every replica,
+    /// or memory [default: files]
+    #[arg(long, env = "HEADWATER_MEMORY_STREAMS", value_name = "files|memory", help_heading = "Storage")]
+    pub(crate) memory_streams: Option<String>,
     /// Memory that the node may use, in bytes or like 512MiB; above 70 % of it the node rejects requests that need
     /// more. 0 disables the limit [default: the cgroup's limit, or the machine's memory]
     #[arg(long, env = "HEADWATER_MEMORY_LIMIT", value_name = "SIZE", allow_negative_numbers = true)]
@@ -231,7 +235,7 @@ pub(crate) struct NeedsTls13 {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 55] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 56] {
         let Self {
             config: _,
             needs_tls13: _,
@@ -284,6 +288,7 @@ impl NodeArgs {
             scrub_rate,
             scrub_every,
             snapshot_rate,
+            memory_streams,
             format_level,
             max_round_trip,
             topology_host,
@@ -341,6 +346,7 @@ impl NodeArgs {
             ("scrub-rate", scrub_rate),
             ("scrub-every", scrub_every),
             ("snapshot-rate", snapshot_rate),
+            ("memory-streams", memory_streams),
             ("format-level", format_level),
             ("topology-host", topology_host),
             ("topology-zone", topology_zone),

@@ -90,6 +90,8 @@ pub struct NodeConfig {
     pub(crate) scrub_every: Duration,
     /// Bytes per second; 0 means no limit.
     pub(crate) snapshot_rate: u64,
+    /// The default for new streams with storage type `memory`.
+    pub(crate) keeps_memory_streams_in_memory: bool,
     pub(crate) max_round_trip_ms: u64,
     pub(crate) threads: usize,
     pub(crate) format_level: FormatLevel,

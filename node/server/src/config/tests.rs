@@ -16,6 +16,7 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         scrub_rate: Some("-1".into()),
         scrub_every: Some("0s".into()),
         snapshot_rate: Some("fast".into()),
+        memory_streams: Some("ram".into()),
         format_level: Some("0".into()),
         threads: Some("0".into()),
         ..NodeArgs::default()
@@ -33,6 +34,7 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         "--scrub-rate",
         "--scrub-every",
         "--snapshot-rate",
+        "--memory-streams",
         "--format-level",
         "--threads",
     ] {

@@ -226,6 +226,10 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             0
         })
     });
+    if let Some(text) = args.memory_streams.as_deref().filter(|text| !matches!(*text, "files" | "memory")) {
+        problems.push(format!("--memory-streams {text:?}: use files or memory"));
+    }
+    let keeps_memory_streams_in_memory = args.memory_streams.as_deref() == Some("memory");
     let max_round_trip_ms = args.max_round_trip.map_or(*ROUND_TRIP_MS.start(), |text| {
         let ms = humantime::parse_duration(&text).ok().and_then(|time| u64::try_from(time.as_millis()).ok());
         ms.filter(|ms| ROUND_TRIP_MS.contains(ms)).unwrap_or_else(|| {
@@ -276,6 +280,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             scrub_rate,
             scrub_every,
             snapshot_rate,
+            keeps_memory_streams_in_memory,
             threads,
             format_level,
             spread,

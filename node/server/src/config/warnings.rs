@@ -46,7 +46,7 @@ pub(crate) async fn log(config: NodeConfig) {
 
 fn of_websocket(config: &NodeConfig) -> Vec<String> {
     let Some(port) = &config.websocket else { return Vec::new() };
-    let mut warnings = Vec::new();
+    let mut warnings = super::websocket::origin_warnings(port);
     if let Some(user) = &port.no_auth_user
         && !config.credentials.as_ref().is_some_and(|file| file.now().has_user(user))
     {

@@ -17,7 +17,7 @@ use headwater_core::memory::{Limit, MemoryBudget};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
-use headwater_protocol::api::{error, level, limits, replay_limit, stream_rules};
+use headwater_protocol::api::{error, in_memory, level, limits, replay_limit, stream_rules};
 use headwater_raft::Receiver;
 
 use super::account_limits;
@@ -46,6 +46,7 @@ pub(crate) struct StreamCatalog {
     budget: Arc<MemoryBudget>,
     groups: Receiver,
     sync_interval: Option<Duration>,
+    keeps_memory_streams_in_memory: bool,
     remotes: Arc<Remotes>,
     /// Serializes the changes whose checks depend on other streams: a creation near the limit on streams, and a change
     /// in an account with limits or to a stream with origins.
@@ -128,6 +129,7 @@ impl StreamCatalog {
             budget: Arc::clone(&config.budget),
             groups: groups.clone(),
             sync_interval: config.nats.sync_interval,
+            keeps_memory_streams_in_memory: config.keeps_memory_streams_in_memory,
             remotes: Arc::clone(remotes),
             creating: tokio::sync::Mutex::default(),
         })
@@ -187,6 +189,10 @@ impl StreamCatalog {
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         if owner.is_none() {
             self.apply_sync_interval(&mut config);
+        }
+        if self.keeps_memory_streams_in_memory {
+            in_memory::turn_on_by_default(&mut config);
+            self.require_format_level(&config).await?;
         }
         let mut stored = config.clone();
         level::stamp_stored(&mut stored.metadata, config.required_level());
@@ -411,6 +417,10 @@ impl StreamCatalog {
         if config.metadata.contains_key(replay_limit::KEY) {
             // An older node would ignore the limit, and drop it at the next update.
             self.formats.require(FormatLevel::FOUR, replay_limit::KEY).await.map_err(error::stream_invalid_config)?;
+        }
+        if config.metadata.contains_key(in_memory::KEY) {
+            // An older node would write the messages to its disk.
+            self.formats.require(FormatLevel::FOUR, in_memory::KEY).await.map_err(error::stream_invalid_config)?;
         }
         if config.allow_msg_counter && !config.sources.is_empty() {
             // An older leader would store each origin's total in place of the sum.

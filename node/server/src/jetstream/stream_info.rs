@@ -96,7 +96,8 @@ impl StreamInfos {
         loop {
             let info = self.ask(account, &entry.key.name).await;
             if let Some(WithOrigins { info, origins }) = info
-                && info.created == ApiTime::from_ns(entry.created.get())
+                // An in-memory stream has a later creation time once it has started again.
+                && (info.created == ApiTime::from_ns(entry.created.get()) || entry.is_in_memory())
             {
                 // An interest stream keeps messages for a copier only after their first contact.
                 let is_connecting = origins.iter().any(|o| o.external.is_none() && o.active < 0 && o.error.is_none());

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt as _;
 use headwater_core::catalog::NodeName;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::{NodeId, RaftNodeId, StreamId, Term};
+use headwater_core::ids::{NodeId, RaftNodeId, Term};
 use headwater_raft::{RaftGroup, Role};
 use headwater_replica::Replica;
 use headwater_transport::{Kind, NodeTransport};

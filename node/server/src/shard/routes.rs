@@ -224,7 +224,10 @@ mod tests {
     fn an_announcement_may_arrive_before_its_stream() {
         let (routes, stream) = (Routes::new(NodeId::new(1)), StreamId::new(7));
         let announce = |term, node| {
-            routes.record_announcement(stream, LeaderAnnouncement { term: Term::new(term), node: NodeId::new(node), group: None })
+            routes.record_announcement(
+                stream,
+                LeaderAnnouncement { term: Term::new(term), node: NodeId::new(node), group: None },
+            )
         };
         announce(3, 30);
         announce(2, 20);

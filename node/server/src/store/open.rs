@@ -23,6 +23,7 @@ use headwater_core::recovery::{Doubts, Stop};
 use headwater_replica::log_check;
 use headwater_storage::FileError;
 use headwater_storage::disk::Disk;
+use headwater_storage::disk::memory::with_memory;
 use headwater_storage::failure_note::FailureNote;
 use headwater_storage::hard_state::{DATA_FOLDERS, HardState, empty_store, lock_store};
 use headwater_storage::identity::Identity;
@@ -69,7 +70,7 @@ pub(crate) fn open_store(
     config: &NodeConfig,
     last: &mut Option<LastRunFacts>,
 ) -> anyhow::Result<Store> {
-    let disk = machine.disk();
+    let disk = with_memory(machine.disk(), Arc::clone(&config.budget));
     let store = config.store_dir.clone();
     let shown = store.display().to_string();
     let advice = format!(

@@ -177,6 +177,37 @@ fn a_forced_recovery_continues_from_one_replica_in_a_new_group() {
     assert!(matches!(refusal(regroup(&mut log, from, 200, &[911, 912, 913])), CatalogRefusal::WrongGroup { .. }));
 }
 
+#[test]
+fn only_an_in_memory_stream_whose_logs_are_all_empty_starts_again_with_a_new_creation_time() {
+    for (in_memory, last, starts_empty) in [("true", 0, true), ("true", 1, false), ("false", 0, false)] {
+        let mut log = Log::with_nodes(3);
+        let config = json!({"storage": "memory", "metadata": {"headwater.in_memory": in_memory}});
+        let replicas = replicas_of(&[("n1", 100), ("n2", 200), ("n3", 300)]);
+        let key = StreamKey::new("$G", "S");
+        let created =
+            log.run(CatalogCommand::CreateStream { key, subjects: Vec::new(), config, replicas, owner: None });
+        let CatalogResponse::Created { id, .. } = created else { panic!("{created:?}") };
+        let before = log.catalog.stream(id).unwrap().clone();
+        let last = crate::ids::LogPosition { index: LogIndex::new(last), ..Default::default() };
+        let regroup = |first: u64| {
+            let mut ids = (first..).map(RaftNodeId::new);
+            before.regroup(RaftNodeId::new(200), last, || ids.next().unwrap())
+        };
+        if in_memory == "false" {
+            let (source, replicas) = (RaftNodeId::new(902), replicas_of(&[("n1", 901), ("n2", 902), ("n3", 903)]));
+            let forged = CatalogCommand::RegroupStream { id, from: before.group, source, replicas };
+            assert_eq!(refusal(log.run(forged)), CatalogRefusal::NotAMember { raft_id: source });
+        }
+        assert!(matches!(log.run(regroup(901)), CatalogResponse::Regrouped { .. }));
+        assert!(matches!(refusal(log.run(regroup(911))), CatalogRefusal::WrongGroup { .. }));
+        let after = log.catalog.stream(id).unwrap();
+        let regrouped = after.regrouped.unwrap();
+        assert_eq!((regrouped.founder.get(), regrouped.starts_empty()), (902, starts_empty));
+        assert_eq!(after.created > before.created, starts_empty);
+        assert_eq!(after.members().map(|member| after.votes(member.raft_id)).collect::<Vec<_>>(), [false, true, false]);
+    }
+}
+
 /// An R1 stream on n1, in a cluster of `nodes`.
 fn r1_stream(nodes: u64) -> (Log, StreamId) {
     let mut log = Log::with_nodes(nodes);

@@ -218,8 +218,8 @@ fn absent_durability_settings_stay() {
 fn settings_that_do_not_exist_are_refused_by_name() {
     for key in ["headwater.sync-mode", "headwater.syncMode", "headwater.bogus", "headwater.", "Headwater.sync_mode"] {
         let config = format!(r#"{{"name":"s","metadata":{{"team":"a","{key}":"noWait"}}}}"#);
-        let known =
-            "headwater.allow_async_flush, headwater.max_replay_bytes, headwater.sync_interval, headwater.sync_mode";
+        let known = "headwater.allow_async_flush, headwater.in_memory, headwater.max_replay_bytes, \
+                     headwater.sync_interval, headwater.sync_mode";
         let text = format!("metadata key \"{key}\" is not known; there are {known}");
         let create = validate_stream_config(parse(&config), &ALONE).unwrap_err();
         assert_eq!((create.err_code, create.description.as_ref()), (10052, text.as_str()));
@@ -243,6 +243,23 @@ fn a_replay_limit_stays_until_an_update_changes_or_removes_it() {
         let why = after(&with(bad)).unwrap_err();
         assert!(why.starts_with(KEY) && why.ends_with(&format!("not {bad:?}")), "{why}");
     }
+}
+
+#[test]
+fn whether_a_stream_lives_in_memory_is_settled_at_its_creation() {
+    const PLAIN: &str = r#"{"name":"s","storage":"memory"}"#;
+    let with =
+        |value: &str| format!(r#"{{"name":"s","storage":"memory","metadata":{{"{}":"{value}"}}}}"#, in_memory::KEY);
+    let after = |current: &str, wanted: &str| update(current, wanted).map(|next| in_memory::is_on(&next));
+    assert_eq!(after(&with("true"), PLAIN), Ok(true));
+    assert_eq!(after(PLAIN, &with("false")), Ok(false));
+    assert!(parse(PLAIN).is_same_request(&parse(&with("true"))));
+    let rejected = Err("stream configuration update can not change headwater.in_memory".to_owned());
+    assert_eq!(after(PLAIN, &with("true")), rejected);
+    assert_eq!(after(&with("true"), &with("false")), rejected);
+    let why = |json: &str| validate_stream_config(parse(json), &ALONE).unwrap_err().description.into_owned();
+    assert_eq!(why(&with("yes")), r#"headwater.in_memory must be true or false, not "yes""#);
+    assert_eq!(why(&with("true").replace(r#""memory""#, r#""file""#)), "headwater.in_memory needs storage type memory");
 }
 
 #[test]

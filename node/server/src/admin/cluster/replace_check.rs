@@ -117,7 +117,7 @@ impl ReplaceChecker {
     }
 }
 
-/// An R1 memory stream has nothing in the store, nor has an R1 stream that was lost with an earlier one.
+/// An R1 `memory` stream is expendable even if it is in files. One that was lost with an earlier store has nothing here.
 fn is_held(catalog: &Catalog, stream: &StreamEntry, name: &str, incarnation: NodeId) -> bool {
     let is_in_memory = matches!(catalog.config(stream.id), Some(Ok(config)) if config.api.storage == Storage::Memory);
     stream.replica_on(name).is_some_and(|replica| {

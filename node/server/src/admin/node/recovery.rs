@@ -149,7 +149,9 @@ impl Reporter {
         // The report has no value for an unknown durability, so `phase_why` explains the placeholder.
         let desired = config.as_ref().map_or(META_DURABILITY, |config| report::durability(config.durability));
         let lost = self.streams.replicas().lost_since(id).zip(why.clone());
+        let waiting = self.streams.replicas().waiting(id);
         let (phase, phase_why) = match why {
+            None if waiting.is_some() => (ReplicaPhase::Quarantined, waiting),
             Some(_) => (ReplicaPhase::Failed, why),
             // A node whose catalog has failed opens no more replicas, so they report the catalog's phase.
             None if self.meta.replica().failure().is_some() => report::phase(&self.meta.replica().phase()),

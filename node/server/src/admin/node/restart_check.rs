@@ -1,5 +1,6 @@
 //! `GET /v1/restart-check`: would every group keep a quorum of recovered voters without this node?
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use headwater_admin::restart_check::{FetchError, Reports, check};
+use headwater_admin::wire::{RecoveryReport, RestartCheck, RiskKind};
 use headwater_core::catalog::NodeState;
 use headwater_core::ids::NodeId;
 
@@ -29,7 +31,32 @@ pub(crate) async fn get(
     // The local report is taken first, so the peers' reports are at least as recent.
     let own = reporter.report().await;
     let reports = ask(&meta, &nodes, &admin_relay).await;
-    blocking(move || Json(check(&own, &reports)).into_response()).await
+    let in_memory: BTreeMap<u64, usize> = meta.read(|c| {
+        c.streams()
+            .filter(|entry| entry.is_in_memory())
+            .map(|entry| (entry.group.get(), entry.members().count()))
+            .collect()
+    });
+    blocking(move || Json(with_in_memory_risks(check(&own, &reports), &own, &in_memory)).into_response()).await
+}
+
+/// Corrects the risks of in-memory streams whose only voter is here: a restart takes their messages. `members` has the
+/// number of members of each such stream's group.
+fn with_in_memory_risks(mut check: RestartCheck, own: &RecoveryReport, members: &BTreeMap<u64, usize>) -> RestartCheck {
+    let alone: BTreeSet<u64> =
+        own.groups.iter().filter(|group| group.voters.len() == 1).map(|group| group.group).collect();
+    for risk in check.blocked.iter_mut().filter(|risk| alone.contains(&risk.group)) {
+        match members.get(&risk.group) {
+            None => {}
+            Some(1) => "its only replica is here, in memory: a restart empties it".clone_into(&mut risk.why),
+            Some(_) => {
+                risk.kind = RiskKind::OthersUnfit;
+                "its only full copy is here, in memory, until the other replicas are refilled"
+                    .clone_into(&mut risk.why);
+            }
+        }
+    }
+    check
 }
 
 async fn ask(meta: &Meta, nodes: &Nodes, admin_relay: &AdminRelay) -> Reports {

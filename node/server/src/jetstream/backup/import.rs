@@ -82,7 +82,9 @@ impl Backups {
                 return Err(NO_MEMORY_FOR_STREAM);
             }
             staging.write(offset, &data)?;
-            this.check_space(stored + staging.bytes())?;
+            if !staging.is_in_memory() {
+                this.check_space(stored + staging.bytes())?;
+            }
             this.stream_catalog.check_account_limit(&staging.size())
         };
         self.transfers.with(id, write).await

@@ -4,7 +4,7 @@ mod nats;
 mod rules;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,11 +17,13 @@ use headwater_core::ids::{GroupId, StreamId, StreamSeq, Timestamp};
 use headwater_core::stream::{Restoration, RestorePoint};
 use headwater_protocol::api::backup::{RestoreOptions, WRITE_BYTES_MAX, bad_archive, rejected, unavailable};
 use headwater_protocol::api::error::ApiError;
+use headwater_protocol::api::in_memory;
 use headwater_raft::Members;
 use headwater_replica::folders;
 use headwater_storage::blocks::bulk::BlockWriter;
 use headwater_storage::checkpoint::{Checkpoint, CheckpointImage};
 use headwater_storage::disk::Disk;
+use headwater_storage::disk::memory::MEMORY_ROOT;
 use headwater_storage::layout;
 
 use self::nats::NatsStaging;
@@ -83,7 +85,8 @@ impl Staging {
         options: RestoreOptions,
         limits: Limits,
     ) -> Result<Self, ApiError> {
-        let path = folders::restoring(&layout::stream_dir(store.dir(), stream));
+        let root = if in_memory::is_on(&options.config) { Path::new(MEMORY_ROOT) } else { store.dir() };
+        let path = folders::restoring(&layout::stream_dir(root, stream));
         let dir = StagedDir { disk: Arc::clone(store.disk()), path, is_sealed: false };
         let blocks = BlockWriter::create(Arc::clone(&dir.disk), &dir.path, stream).map_err(not_written)?;
         Ok(Self {
@@ -106,6 +109,10 @@ impl Staging {
             Some(nats) => nats.bytes(),
             None => self.restoration.as_ref().map_or(0, Restoration::bytes),
         }
+    }
+
+    pub(super) fn is_in_memory(&self) -> bool {
+        in_memory::is_on(&self.rules.options.config)
     }
 
     pub(super) fn size(&self) -> StreamSize {

@@ -1,12 +1,14 @@
 //! Ends idle transfers, and removes what interrupted restores leave in the catalog and on disk.
 
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::catalog::{CatalogCommand, RestoreCommand};
 use headwater_core::ids::StreamId;
 use headwater_replica::folders;
+use headwater_storage::disk::memory::MEMORY_ROOT;
 use headwater_storage::layout;
 
 use super::Backups;
@@ -48,12 +50,15 @@ impl Backups {
     /// Returns whether a directory remains that no transfer uses.
     async fn remove_abandoned(&self) -> io::Result<bool> {
         let mut remains = false;
-        for id in self.store.with_files(folders::list_restoring).await? {
-            if self.meta.read(|c| c.is_abandoned(id)) {
-                let dir = folders::restoring(&layout::stream_dir(self.store.dir(), id));
-                self.store.with_files(move |disk, _| disk.remove_dir_all(&dir)).await?;
-            } else {
-                remains |= !self.transfers.is_restoring(id);
+        for root in [self.store.dir(), Path::new(MEMORY_ROOT)] {
+            let listed = root.to_owned();
+            for id in self.store.with_files(move |disk, _| folders::list_restoring(disk, &listed)).await? {
+                if self.meta.read(|c| c.is_abandoned(id)) {
+                    let dir = folders::restoring(&layout::stream_dir(root, id));
+                    self.store.with_files(move |disk, _| disk.remove_dir_all(&dir)).await?;
+                } else {
+                    remains |= !self.transfers.is_restoring(id);
+                }
             }
         }
         Ok(remains)

@@ -24,7 +24,7 @@ impl Probes {
             polls = if is_partitioned || self.nodes.is_cut_off() { polls.saturating_add(1) } else { 0 };
             if polls == CUT_OFF_POLLS {
                 tracing::warn!("this node is cut off from its cluster, and disconnects its clients");
-                broker.close_clients();
+                broker.shed_clients();
             }
         }
     }
