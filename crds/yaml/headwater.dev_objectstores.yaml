@@ -190,7 +190,9 @@ spec:
                 minimum: 1.0
                 type: integer
               storage:
-                description: '`memory` is accepted, but data is always stored in files. Immutable. Default: file.'
+                description: |-
+                  `memory` is also stored in files, unless the nodes have `HEADWATER_MEMORY_STREAMS=memory`. Immutable.
+                  Default: file.
                 enum:
                 - file
                 - memory
@@ -337,7 +339,7 @@ spec:
                     - Draining
                     type: string
                   note:
-                    description: Why `allowAsyncFlush` has no effect here, if it has none.
+                    description: Why `allowAsyncFlush` or `syncMode` has no effect here, if it has none.
                     type: string
                   replicasPastBarrier:
                     description: Replicas persisted past the barrier.

@@ -67,8 +67,10 @@ impl Routes {
 
     async fn drain_backlog(self: Arc<Self>, mut behind: Option<Behind>) {
         loop {
-            // Each turn renews the publishers' credit, so the first one waits too.
-            if let Some(receiver) = behind {
+            // Each turn renews the publishers' credit, so the first one waits too. A long backlog does not wait, because
+            // it would hold up the links, which carry Raft.
+            let memory = &self.node.memory;
+            if let Some(receiver) = behind.filter(|_| memory.used(Use::Backlog) <= memory.share(Use::Backlog) / 4) {
                 receiver.wait().await;
             }
             tokio::task::yield_now().await;

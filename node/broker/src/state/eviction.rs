@@ -26,23 +26,20 @@ impl Node {
         let (mut largest, mut held_up) = (BinaryHeap::new(), 0);
         for (at, conn) in conns.iter().enumerate() {
             conn.out.trim();
-            if conn.out.is_held_up() {
-                held_up += conn.out.held_bytes();
-            }
-            largest.push((conn.out.pending_bytes(), at));
+            let spared = conn.out.is_held_up().then(|| conn.out.held_bytes());
+            held_up += spared.unwrap_or(0);
+            largest.push((conn.out.pending_bytes(), at, spared));
             tokio::task::consume_budget().await;
         }
         // Stopping just below the share would start the next scan at once.
         while self.memory.used(Use::Output) > self.memory.share(Use::Output) / 8 * 7
-            && let Some((1.., at)) = largest.pop()
+            && let Some((1.., at, spared)) = largest.pop()
         {
             let (used, share) = (self.memory.used(Use::Output), self.memory.share(Use::Output));
-            let must_close = if conns[at].out.is_held_up() {
-                used / 2 > share
-            } else {
-                used.saturating_sub(held_up) > share / 8 * 7
-            };
+            let must_close =
+                if spared.is_some() { used / 2 > share } else { used.saturating_sub(held_up) > share / 8 * 7 };
             if must_close && conns[at].out.pending_bytes() > 0 {
+                held_up -= spared.unwrap_or(0);
                 conns[at].out.discard();
                 conns[at].slow(CloseReason::SlowPending);
             }

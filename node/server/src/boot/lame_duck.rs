@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use headwater_broker::Broker;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::stop::Stopper;
 use crate::config::nats::LameDuck;
@@ -47,26 +48,25 @@ impl Clients for Broker {
     }
 }
 
-/// Keeps to the times however long a hand-over takes. The stop that follows completes an unfinished one.
+/// Closes the clients on time however long a hand-over takes. One that is under way at the end is finished, because an
+/// abandoned transfer loses open batches and waiting pulls.
 async fn move_away<F: Future<Output = ()>>(times: LameDuck, clients: &impl Clients, hand_over: impl Fn() -> F) {
-    let start = Instant::now();
+    let (start, closed) = (Instant::now(), CancellationToken::new());
     let close = async {
         while start.elapsed() < times.grace_period && clients.count() > 0 {
             sleep(POLL).await;
         }
         close_gradually(clients, times.duration.saturating_sub(start.elapsed())).await;
+        closed.cancel();
     };
     // The node can win an election, and a peer forgets that it is leaving when their link goes down.
     let hand_overs = async {
-        loop {
+        hand_over().await;
+        while closed.run_until_cancelled(sleep(HAND_OVER_EVERY)).await.is_some() {
             hand_over().await;
-            sleep(HAND_OVER_EVERY).await;
         }
     };
-    tokio::select! {
-        () = close => {}
-        () = hand_overs => {}
-    }
+    tokio::join!(close, hand_overs);
 }
 
 /// Leaves the last client to the stop.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_hand_overs_delay_neither_the_clients_nor_the_end() {
+    async fn slow_hand_overs_delay_no_client_and_the_last_one_is_finished() {
         let times = LameDuck { grace_period: Duration::from_secs(1), duration: Duration::from_secs(30) };
         let (start, closed, hand_overs) = (Instant::now(), RefCell::new(Vec::<Instant>::new()), Cell::new(0));
         let hand_over = || {
@@ -112,7 +112,7 @@ mod tests {
             sleep(Duration::from_secs(5))
         };
         move_away(times, &closed, hand_over).await;
-        assert!(start.elapsed() <= times.duration + 2 * POLL, "{:?}", start.elapsed());
+        assert_eq!(start.elapsed().as_secs(), 33, "the fifth hand-over begins after 28 s");
         let closed = closed.into_inner();
         assert_eq!((closed.len(), hand_overs.get()), (TOTAL - 1, 5));
         assert!(closed[0] - start <= times.grace_period + 2 * POLL);

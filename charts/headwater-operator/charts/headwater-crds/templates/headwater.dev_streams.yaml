@@ -475,7 +475,9 @@ spec:
                 maxItems: 256
                 type: array
               storage:
-                description: '`memory` is accepted, but messages are always stored in files. Immutable. Default: file.'
+                description: |-
+                  `memory` is also stored in files, unless the nodes have `HEADWATER_MEMORY_STREAMS=memory`. Immutable.
+                  Default: file.
                 enum:
                 - file
                 - memory
@@ -717,7 +719,7 @@ spec:
                     - Draining
                     type: string
                   note:
-                    description: Why `allowAsyncFlush` has no effect here, if it has none.
+                    description: Why `allowAsyncFlush` or `syncMode` has no effect here, if it has none.
                     type: string
                   replicasPastBarrier:
                     description: Replicas persisted past the barrier.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use async_nats::{Client, HeaderMap, Request};
@@ -173,14 +173,13 @@ fn creating_in_memory_streams_creates_no_files() {
             return Ok(());
         }
         cluster.create_stream(Cluster::stream_config("FILE", 1)).await?;
-        let (client, before, began) = (cluster.client(0).await?, ids_with_files(cluster), Instant::now());
+        let (client, before) = (cluster.client(0).await?, ids_with_files(cluster));
         ensure!(!before.is_empty(), "the search finds no file of a file stream");
         for number in 0..300 {
             let (subject, config) = (format!("STREAM.CREATE.M{number}"), in_memory(&format!("M{number}"), 1));
             let create = async |_: &mut Cluster| call_once(&client, &subject, &config).await;
             cluster.until(TIMEOUT, &format!("{subject} succeeds"), create).await?;
         }
-        println!("300 in-memory streams were created in {:.1?}", began.elapsed());
         let after = ids_with_files(cluster);
         ensure!(after == before, "the streams {before:?} had files, and now {after:?} have");
         Ok(())
@@ -240,7 +239,8 @@ fn no_file_ever_has_the_data_of_an_in_memory_stream() {
         expect_no_secret(cluster, "a bulk load and a resize")?;
 
         let storage = tempfile::tempdir()?;
-        backup(cluster, &storage, &["create", "--stream", "M"]).await?;
+        let create = async |cluster: &mut Cluster| backup(cluster, &storage, &["create", "--stream", "M"]).await;
+        cluster.until(TIMEOUT, "a backup succeeds", create).await?;
         let restore = ["restore", "--stream", "M", "--as", "COPY", "--subject", "COPY.>", "--replicas", "1"];
         backup(cluster, &storage, &restore).await?;
         expect_state(cluster, "COPY", 300, 1).await?;
@@ -346,9 +346,11 @@ fn in_memory_streams_stay_within_the_memory_budget() {
             configure(cluster, "CREATE", &in_memory("FULL", nodes)).await?;
             let client = cluster.any_client().await?;
 
-            let mut sent = 0;
-            while sent < MEMORY_LIMIT && publish_large(&client, "FULL").await.and_then(succeeded).is_ok() {
-                sent += LARGE;
+            for _ in 0..MEMORY_LIMIT / LARGE {
+                let answer = publish_large(&client, "FULL").await;
+                if answer.is_ok_and(|answer| answer["error"]["err_code"] == INSUFFICIENT_RESOURCES) {
+                    break;
+                }
             }
             // Past the limit, this leaves a stalled monitor the time to notice.
             let is_rejected = async |_: &mut Cluster| {
