@@ -10,7 +10,7 @@ use async_nats::{Client, HeaderMap, Request};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use headwater_audit::{Ledger, Verifier};
-use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Server};
+use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Server, noise};
 use serde_json::{Value, json};
 
 use crate::{one_node, permutations, run, run_on};
@@ -321,7 +321,7 @@ async fn with_memory_limit(nodes: usize) -> anyhow::Result<Cluster> {
 }
 
 async fn publish_large(client: &Client, stream: &str) -> anyhow::Result<Value> {
-    send(client, format!("{stream}.large"), &[], Bytes::from(vec![b'x'; LARGE])).await
+    send(client, format!("{stream}.large"), &[], noise(1, LARGE)).await
 }
 
 /// Publishes so many bytes. A rejection is retried, because memory is freed and measured with a delay.

@@ -209,21 +209,25 @@ fn a_move_goes_on_if_its_cancellation_comes_too_late() {
 /// Either a read has found the corruption before, or the copy finds it.
 #[test]
 fn a_corrupt_stream_stays_on_its_node_and_keeps_serving() {
+    const MESSAGES: u64 = 40;
     each(3, [true, false], async |world, is_known| {
         // A replica that opens reads the blocks within the duplicate window.
         let config = StreamConfig { duplicate_window: 100_000_000, ..config(ALWAYS) };
         let stream = Stream::create(world, config, [0]).await?;
-        let block = store_path(&format!("streams/{}/blocks/0000000001.blk", stream.id));
-        let disk = world.host(0).disk.clone();
-        while disk.open_read(&block.with_extension("idx")).is_err() {
+        for _ in 0..MESSAGES {
             stream.publish_now("a.0", 2000).await?;
-            world.run_for(200).await?;
-            stream.replica(0).context("it runs")?.persist_all().await;
         }
+        world.run_for(1000).await?;
+        stream.replica(0).context("it runs")?.persist_all().await;
+        world.run_for(1000).await?;
+        let (disk, blocks) = (world.host(0).disk.clone(), store_path(&format!("streams/{}/blocks", stream.id)));
+        let full = disk.list(&blocks)?.into_iter().filter(|file| file.name.ends_with(".blk") && file.len > 12 << 10);
+        let block = full.map(|file| blocks.join(file.name)).min().context("no block is full")?;
+        ensure!(disk.open_read(&block.with_extension("idx")).is_ok(), "{} is not closed", block.display());
         disk.flip_bit(&block, 4096 + 5000, 0);
         world.witness.on_corrupted(0, stream.id);
         if is_known {
-            for seq in 1..=5 {
+            for seq in 1..=MESSAGES {
                 error_of(&stream, "MSG.GET", &json!({"seq": seq})).await?;
             }
             check_evacuation_is_refused(&stream, 0, "corrupt").await?;
