@@ -35,7 +35,7 @@ impl Replica {
                 applied,
                 committed: applied,
                 accepted: applied,
-                synced: store.synced,
+                synced: if machine.is_in_memory { stored } else { store.synced },
                 written: stored,
             };
         };

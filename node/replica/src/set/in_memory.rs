@@ -8,12 +8,14 @@
 //! Once every member has answered, the stream moves to a new group that starts from the longest remaining log, as in a
 //! forced recovery. So it starts empty only if every member has reported that it holds nothing (I-16).
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use headwater_core::catalog::{CatalogResponse, StreamEntry};
 use headwater_core::ids::{LogPosition, RaftNodeId, Term};
-use headwater_core::rejoin::Resumption;
+use headwater_core::rejoin::{Next, Resumption, Standing, decide};
 use headwater_raft::in_memory_log;
 use headwater_storage::disk::memory::MEMORY_ROOT;
 use headwater_storage::replica_file::ReplicaFile;
@@ -22,6 +24,9 @@ use super::groups_of;
 use super::rejoin::logged_members;
 use crate::ports::{Env, Node};
 use crate::{Replica, Replicas};
+
+/// Longer than an election takes.
+const LEARNER_POLL: Duration = Duration::from_secs(10);
 
 /// What the node's in-memory streams run on.
 pub(super) fn env_of(env: &Env) -> Env {
@@ -74,12 +79,52 @@ pub(super) fn purge_lost_log(env: &Env, entry: &StreamEntry) {
     }
 }
 
+/// As [`Env::ask_standings`]. A member of an in-memory stream whose store was replaced will never answer, and has no
+/// copy to wait for.
+pub(super) async fn ask_standings(
+    env: &Env,
+    entry: &StreamEntry,
+    own: RaftNodeId,
+) -> BTreeMap<RaftNodeId, Option<Standing>> {
+    let mut others = env.ask_standings(entry, own).await;
+    if env.is_in_memory() {
+        for gone in entry.members().filter(|member| !env.read_catalog(|catalog| catalog.hosts(entry, member))) {
+            others.entry(gone.raft_id).and_modify(|standing| *standing = standing.or(Some(Standing::Rejoining)));
+        }
+    }
+    others
+}
+
+/// Polls the peers for as long as this replica is a learner, and asks for a new group if this one stays without a
+/// quorum. No member is quarantined if the voters were lost with their stores, because new learners take their places.
+pub(super) async fn watch_as_learner(replica: Replica) {
+    let (driver, env, own) = (&replica.0, &replica.0.env, replica.spec().raft_id);
+    let mut before = None;
+    loop {
+        env.pause(LEARNER_POLL).await;
+        let is_running = !replica.is_stopped() && !env.stopping.is_cancelled();
+        let Some(entry) = env.entry(replica.spec().stream).filter(|entry| is_running && !entry.votes(own)) else {
+            return;
+        };
+        let others = ask_standings(env, &entry, own).await;
+        let next = decide(own, Standing::MayHaveLost { last: driver.log_end() }, true, &others);
+        // An election in between would have changed the longest log.
+        if before.replace(next.clone()).as_ref() == Some(&next)
+            && let Next::Resume { leader, last } = next
+            && env.catalog.is_current()
+        {
+            regroup(env, &entry, leader, last).await;
+        }
+    }
+}
+
 /// Asks the catalog for a new group that starts from the log of `source`, which ends at `last`. Of several members that
 /// ask, the first succeeds.
 pub(super) async fn regroup(env: &Env, entry: &StreamEntry, source: RaftNodeId, last: LogPosition) {
     let (stream, is_empty) = (&entry.key.name, entry.would_start_empty(last));
     // Empty logs tie, and one node would win for every stream. The placement spreads them.
-    let source = entry.replicas.first().filter(|_| is_empty).map_or(source, |first| first.raft_id);
+    let first = env.read_catalog(|catalog| entry.replicas.iter().find(|replica| catalog.hosts(entry, replica)));
+    let source = first.filter(|_| is_empty).map_or(source, |first| first.raft_id);
     match env.catalog.propose(entry.regroup(source, last, || env.random_id())).await {
         Ok(CatalogResponse::Refused(why)) => tracing::debug!(stream, %why, "the catalog has not assigned a new group"),
         Ok(_) if is_empty => {

@@ -82,7 +82,7 @@ impl Quarantine<'_> {
             }
             // Members may have left or been replaced since the quarantine began, and those would never answer.
             let latest = Quarantine { set, recovery: self.recovery, entry: current.as_ref().unwrap_or(entry), own };
-            let (absent, others) = (began.elapsed(), env.ask_standings(latest.entry, own).await);
+            let (absent, others) = (began.elapsed(), in_memory::ask_standings(env, latest.entry, own).await);
             // A change may also have begun while the others were asked.
             let members_change =
                 latest.entry.members_change(own) || env.entry(entry.id).is_some_and(|now| now.members_change(own));
@@ -116,7 +116,7 @@ impl Quarantine<'_> {
                 Next::Resume { .. } if env.is_in_memory() && may_elect => {}
                 Next::Resume { leader, .. } if env.is_in_memory() => {
                     // One round of answers may mix moments before and after an entry was copied.
-                    let others = env.ask_standings(latest.entry, own).await;
+                    let others = in_memory::ask_standings(env, latest.entry, own).await;
                     if let Some(longest) = confirm_resume(own, why, &others, leader) {
                         in_memory::regroup(env, latest.entry, leader, longest).await;
                     }

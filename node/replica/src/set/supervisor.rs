@@ -271,6 +271,9 @@ impl Supervisor {
                 }
             }
         }
+        if env.is_in_memory() && !entry.votes(driver.spec.raft_id) {
+            driver.spawn(in_memory::watch_as_learner(replica.clone()));
+        }
         driver.run(entry).await;
         self.await_reopening(&replica).await?;
         driver.files_released().await;

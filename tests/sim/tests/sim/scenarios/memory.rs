@@ -12,7 +12,7 @@ use crate::client::http;
 use crate::disk::MARKER;
 use crate::faults::partition;
 use crate::stream::{ALWAYS, Contents, in_memory};
-use crate::world::HEAL_MS;
+use crate::world::{HEAL_MS, host_of};
 
 /// Enough for several blocks.
 const MESSAGES: usize = 40;
@@ -324,6 +324,34 @@ fn the_founder_of_a_new_group_restarts() {
             Founder::Chosen | Founder::Converted => expect_emptied(&stream, &before).await,
             Founder::Copied => expect_kept(&stream, &before).await,
         }
+    });
+}
+
+/// Only learners remain, and none of them has restarted.
+#[test]
+fn a_stream_starts_empty_if_its_only_voter_loses_its_store() {
+    each(3, [0, 1], async |world, offset| {
+        let (stream, before) = filled(world, 3).await?;
+        let ([founder, second, third], group) = (from_leader(&stream, offset)?, stream.entry().group);
+        kill_and_restart(world, &[second, third]).await?;
+        catch(world, "it has a new group", || stream.entry().group != group).await?;
+        world.wipe(founder);
+        world.start(founder);
+        expect_emptied(&stream, &before).await
+    });
+}
+
+/// The catalog gives a leaving replica no successor on the new store.
+#[test]
+fn restarted_replicas_do_not_wait_for_a_leaving_one_whose_store_was_replaced() {
+    each(3, [()], async |world, ()| {
+        let (stream, before) = filled(world, 3).await?;
+        stream.resize(2).await?;
+        catch(world, "a replica is leaving", || !stream.entry().leaving.is_empty()).await?;
+        world.crash_all(Crash::Kill);
+        world.wipe(host_of(&stream.entry().leaving[0].node));
+        world.start_all();
+        expect_emptied(&stream, &before).await
     });
 }
 
