@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use headwater_broker::Broker;
 use headwater_replica::Replica;
 use headwater_storage::identity::Identity;
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 use crate::meta::Meta;
 use crate::peer;
 use crate::peer::messages::Leaving;
-use crate::runtime::{Shutdown, TimeSlice, blocking, join_sliced};
+use crate::runtime::{Shutdown, blocking, join_sliced};
 use crate::shard::LocalStreams;
 use crate::store::Store;
 
@@ -27,6 +28,8 @@ const LEAVING_DELAY: Duration = Duration::from_millis(100);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The history of recoveries is advisory, and must not hold up a stop.
+/// Checkpoints in progress at a time. One after the other, a few thousand would not end within the timeout.
+const CHECKPOINTS_MAX: usize = 32;
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Notifies clients, transfers leadership, persists everything, and marks the stop as clean.
@@ -116,11 +119,11 @@ impl Stopper {
 
     /// Checkpoints every open replica. Returns false if one has stopped, because that one cannot be checkpointed.
     async fn persist(&self) -> bool {
-        let mut slice = TimeSlice::start();
-        for replica in self.streams.replicas().all() {
+        let persist = |replica: Replica| async move {
             replica.persist_all().await;
-            slice.yield_if_spent().await;
-        }
+            tokio::task::consume_budget().await;
+        };
+        futures::stream::iter(self.streams.replicas().all()).for_each_concurrent(CHECKPOINTS_MAX, persist).await;
         !self.streams.replicas().all().iter().any(Replica::is_stopped)
     }
 }
