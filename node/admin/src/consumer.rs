@@ -30,6 +30,22 @@ pub struct ConsumerReport {
     pub num_ack_pending: u64,
     /// Unacknowledged messages that were delivered more than once.
     pub num_redelivered: u64,
+    /// When the oldest message that has not been delivered yet was stored (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_undelivered: Option<String>,
+    /// When the oldest delivered message that awaits an acknowledgment was stored (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_unacknowledged: Option<String>,
+    /// Dead letters of this consumer that their target stream has not stored yet.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub dead_letters_held: u64,
+    /// Why a target stream rejects those dead letters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_error: Option<String>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// `GET /v1/consumers`: the durable consumers of the streams that the node leads.
