@@ -48,6 +48,8 @@ enum Command {
     Check(cli::check::CheckArgs),
     /// Move streams, buckets and durable consumers from nats-server or another Headwater cluster
     Migrate(Box<cli::migrate::MigrateArgs>),
+    /// List the dead letters in a stream, or send them back to where they came from
+    Redrive(Box<cli::redrive::RedriveArgs>),
     /// Print the contents of a data directory as text
     Inspect(cli::inspect::InspectArgs),
     /// Print a shell completion script
@@ -79,6 +81,7 @@ pub fn main() -> ExitCode {
         Command::Demo(args) => cli::run(cli::demo::run(args)),
         Command::Check(args) => cli::run(cli::check::run(args)),
         Command::Migrate(args) => cli::run(cli::migrate::run(*args)),
+        Command::Redrive(args) => cli::run(cli::redrive::run(*args)),
         Command::Inspect(args) => cli::inspect::run(&args),
         Command::Completions { shell } => cli::completions::run(shell),
     }

@@ -21,7 +21,7 @@ use crate::{Endpoint, Error, Settings};
 
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes a second. A large request gets more time, or a slow link would never complete one.
-const UPLOAD_RATE_MIN: u64 = 64 << 10;
+pub(crate) const UPLOAD_RATE_MIN: u64 = 64 << 10;
 const LOSS_POLL: Duration = Duration::from_millis(100);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_INTERVAL: Duration = Duration::from_secs(5);

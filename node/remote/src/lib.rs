@@ -1,4 +1,4 @@
-//! Reads the streams of another cluster, Headwater or nats-server, over a client connection.
+//! Reads the streams of another cluster, Headwater or nats-server, over a client connection, and publishes to them.
 //!
 //! Connecting reads files and decoding takes time, so none of this runs on a data thread.
 
@@ -8,6 +8,7 @@ mod error;
 mod file;
 mod info;
 mod login;
+mod publisher;
 mod reader;
 mod socket;
 
@@ -16,4 +17,6 @@ pub use endpoint::{Endpoint, Settings};
 pub use error::Error;
 pub use file::RemotesFile;
 pub use info::{AccountInfo, StreamInfo, StreamState};
+#[doc(hidden)]
+pub use publisher::{PubAck, Publisher};
 pub use reader::{CONSUMER_PREFIX, Landmark, READ_BYTES, Reader, Selection};

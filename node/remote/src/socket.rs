@@ -1,6 +1,6 @@
-//! A client connection for one pull at a time, which returns header blocks unparsed (ADR 38).
+//! A client connection for one pull or one round of publishes at a time, which leaves header blocks unparsed (ADR 38).
 //!
-//! Nothing reads it between pulls, so it has no task and no queue. After an error it must be dropped.
+//! Nothing reads it in between, so it has no task and no queue. After an error it must be dropped.
 
 use std::io::{Error, Result};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_nats::{ServerAddr, ServerInfo};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
+use headwater_protocol::copy::Message;
 use nkeys::KeyPair;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
@@ -72,6 +73,21 @@ impl Socket {
         let inbox = format!("_INBOX.{:032x}", rand::random::<u128>());
         self.sid = sid;
         self.send(&format!("UNSUB {old}\r\nSUB {inbox} {sid}\r\nPUB {subject} {inbox} {len}\r\n{body}\r\n")).await
+    }
+
+    /// Sends every message with a reply subject that ends in its index. Replies to earlier requests are dropped.
+    pub(crate) async fn publish(&mut self, messages: &[&Message]) -> Result<()> {
+        let (old, sid) = (self.sid, self.sid + 1);
+        let inbox = format!("_INBOX.{:032x}", rand::random::<u128>());
+        self.sid = sid;
+        let mut bytes = format!("UNSUB {old}\r\nSUB {inbox}.* {sid}\r\n").into_bytes();
+        for (index, Message { subject, headers, payload, .. }) in messages.iter().enumerate() {
+            let line = format!(" {inbox}.{index} {} {}\r\n", headers.len(), headers.len() + payload.len());
+            let parts: [&[u8]; 6] = [b"HPUB ", subject, line.as_bytes(), headers, payload, b"\r\n"];
+            parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        }
+        self.stream.write_all(&bytes).await?;
+        self.stream.flush().await
     }
 
     pub(crate) async fn next_reply(&mut self) -> Result<Reply> {

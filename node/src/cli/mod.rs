@@ -9,6 +9,7 @@ pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod demo;
 pub(crate) mod dev;
+mod endpoint;
 mod home;
 pub(crate) mod inspect;
 pub(crate) mod local;
@@ -21,6 +22,7 @@ pub(crate) mod nodes;
 mod planner;
 pub(crate) mod recover;
 pub(crate) mod recovery;
+pub(crate) mod redrive;
 mod signal;
 
 use std::future::Future;

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
 use headwater_remote::{Endpoint, Settings};
 
+use crate::cli::endpoint::endpoint;
 use crate::cli::home;
 
 /// Arguments of `headwater migrate`.
@@ -75,23 +75,8 @@ impl MigrateArgs {
         };
         let to = Settings { nkey_file: self.to_nkey.clone(), tls_first: self.to_tls_first, ..Settings::default() };
         Ok((
-            endpoint("--from", &self.from, self.from_tls_dir.as_ref(), from)?,
-            endpoint("--to", &self.to, self.to_tls_dir.as_ref(), to)?,
+            endpoint("--from", &self.from, "--from-tls-dir", self.from_tls_dir.as_deref(), from)?,
+            endpoint("--to", &self.to, "--to-tls-dir", self.to_tls_dir.as_deref(), to)?,
         ))
     }
-}
-
-fn endpoint(flag: &str, urls: &str, tls_dir: Option<&PathBuf>, mut settings: Settings) -> anyhow::Result<Endpoint> {
-    settings.urls = urls.split(',').map(str::to_owned).collect();
-    if urls.contains('@') && settings.urls.len() > 1 && !settings.urls.iter().all(|url| url.contains("://")) {
-        bail!("{flag}: give each URL a scheme, and write a comma in a password as %2C");
-    }
-    if let Some(dir) = tls_dir {
-        [settings.ca_file, settings.cert_file, settings.key_file] =
-            ["ca.crt", "tls.crt", "tls.key"].map(|name| Some(dir.join(name)).filter(|path| path.exists()));
-        if settings.ca_file.is_none() && settings.cert_file.is_none() {
-            bail!("{flag}-tls-dir {}: neither ca.crt nor tls.crt is there", dir.display());
-        }
-    }
-    Endpoint::new(settings).map_err(|why| anyhow!("{flag}: {why}"))
 }
