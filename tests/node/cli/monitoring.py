@@ -34,10 +34,10 @@ def keda_lag(cluster: Cluster, start: int, stream: str) -> Any:
     return None
 
 
-def series(cluster: Cluster, prefix: str) -> list[int]:
+def series(cluster: Cluster, prefix: str) -> list[float]:
     """The values of the series that start with `prefix`, from all nodes."""
     text = "".join(cluster.get(node, "/metrics", 30) for node in range(len(cluster.ports)))
-    return [int(value) for value in re.findall(rf"(?m)^headwater_{re.escape(prefix)}.* (\d+)$", text)]
+    return [float(value) for value in re.findall(rf"(?m)^headwater_{re.escape(prefix)}.* ([\d.]+)$", text)]
 
 
 def expect(checks: Any, name: str, read: Callable[[], object], wanted: object) -> None:
@@ -118,8 +118,34 @@ def cardinality(checks: Any, cluster: Cluster, client: Streams) -> None:
         expect(checks, name, partial(series, cluster, prefix), wanted)
 
 
+def backlog(checks: Any, cluster: Cluster, client: Streams) -> None:
+    def report() -> list[object]:
+        """The same from both routes."""
+        one = json.loads(cluster.get(0, "/v1/streams/$G/OLD/consumers/c"))
+        fields = ("oldest_undelivered", "oldest_unacknowledged", "dead_letters_held")
+        same = one in json.loads(cluster.get(0, "/v1/consumers"))["consumers"]
+        return [same, *map(one.get, fields), "dead_letter_error" in one]
+
+    def nonzero() -> list[bool]:
+        names = ("consumer_oldest_un", "stream_max_un", "stream_dead_letter")
+        return [value > 0 for name in names for value in series(cluster, name)]
+
+    client.create("OLD")
+    client.consumer("OLD", "c", ack_wait=600 * 10**9, metadata={"headwater.dead_letter_stream": "DEAD"})
+    idle = [False] * 6 + [True, False]
+    expect(checks, "without a backlog, only the limit is above 0", nonzero, idle)
+    client.fill("OLD.a", 3)
+    times = [client.api("STREAM.MSG.GET.OLD", {"seq": seq})["message"]["time"] for seq in (3, 2)]
+    client.request(client.pull("OLD", 2)[0], "+TERM")
+    expect(checks, "the admin API reports the oldest messages and a held letter", report, [True, *times, 1, True])
+    expect(checks, "the metrics report them too", nonzero, [True] * 8)
+    client.create("DEAD", metadata={"headwater.dead_letters_from": "OLD"})
+    expect(checks, "a target takes the letter", report, [True, *times, None, False])
+    expect(checks, "only the source has series", partial(series, cluster, "stream_dead_letters_held"), [0, 0])
+
+
 def monitoring(checks: Any, binary: str, directory: Path) -> None:
-    for scenario, nodes in ((failover, 3), (cardinality, 1)):
+    for scenario, nodes in ((failover, 3), (cardinality, 1), (backlog, 1)):
         with Cluster("headwater", binary, nodes, directory / scenario.__name__) as cluster:
             cluster.wait_ready()
             with Streams(cluster.client_ports[0]) as client:

@@ -136,6 +136,19 @@ class Probe:
         self.metrics = [metric for metric in self.metrics if "_stream_origin" not in metric.family]
         self.metrics += self.servers.wait(scrape)
 
+    def dead_letters(self) -> None:
+        def scrape() -> list[metrics.Metric]:
+            nats_request(self.client, "$JS.API.CONSUMER.CREATE.S.D", "Nats-Msg-Id: 0", body)
+            text = self.leader_metrics()
+            if 'dead_letters_held_bytes{stream="S"' not in text:
+                raise NotYet("the leader has no consumer with a dead-letter stream")
+            return [metric for metric in metrics.scraped(text) if "_dead_letter" in metric.family]
+
+        config = {"durable_name": "D", "ack_policy": "explicit", "metadata": {"headwater.dead_letter_stream": "absent"}}
+        body = json.dumps({"stream_name": "S", "config": config})
+        self.metrics = [metric for metric in self.metrics if "_dead_letter" not in metric.family]
+        self.metrics += self.servers.wait(scrape)
+
     def last_recovery(self) -> None:
         def scrape() -> list[metrics.Metric]:
             text = request(self.all_http[2], "GET", "/metrics")[1]
@@ -263,6 +276,7 @@ class Probe:
         self.jetstream()
         self.cli()
         self.origins()
+        self.dead_letters()
         self.last_recovery()
         self.replay_metrics()
         self.certificates()

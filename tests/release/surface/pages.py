@@ -57,6 +57,8 @@ METRIC_SECTIONS = {
     "headwater_replica_": "## Replicas\n\nA node reports each replica that it hosts. The `stream` label is empty for "
     "the catalog. Indexes are Raft log\nindexes, not message sequences.",
     "headwater_stream_": "## Streams\n\nOnly a stream's leader reports these. They cover all of its consumers.",
+    "headwater_stream_dead_letter": "## Dead letters\n\nOnly the leader of a stream that "
+    "[holds or can produce dead letters](../monitoring.md#held-dead-letters) reports these.",
     "headwater_consumer_": "## Consumers\n\nOnly the stream's leader reports these, for a "
     "[limited number](../monitoring.md#consumer-lag) of durable consumers.",
     "headwater_operator_": "## Operator\n\nOnly the operator process that holds the Lease reconciles and counts "

@@ -2,6 +2,8 @@
 //!
 //! Each scrape builds a new registry from the state and counters that the components already keep.
 
+mod ages;
+mod dead_letters;
 mod lag;
 mod last_recovery;
 mod memory;
@@ -90,12 +92,14 @@ pub(crate) async fn get(
     let (details, replays) = reporter.details().await;
     let lag = lag::collect(&nodes, &streams).await;
     let origins = origins::OriginMetrics::collect(&streams).await;
+    let held = dead_letters::collect(&streams).await;
     let encoded = blocking(move || {
         replicas(&groups, &mut registry);
         last_recovery::register(&groups, &details, &mut registry);
         replay::register(&groups, &replays, &mut registry);
         lag::register(lag, &mut registry);
         origins.register(&mut registry);
+        dead_letters::register(&held, &mut registry);
         let mut out = String::new();
         text::encode(&mut out, &registry).map(|()| out)
     });

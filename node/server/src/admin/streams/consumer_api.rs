@@ -2,6 +2,7 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Bytes;
 use axum::extract::rejection::QueryRejection;
@@ -12,15 +13,17 @@ use axum::{Extension, Json};
 use headwater_admin::consumer::{ConsumerPage, ConsumerReport};
 use headwater_admin::wire::{StreamDelete, StreamPut};
 use headwater_core::consumer::ConsumerOp;
-use headwater_core::ids::{Account, NodeId};
+use headwater_core::ids::{Account, NodeId, Timestamp};
 use headwater_protocol::api::consumer::{ConsumerAction, ConsumerInfo, CreateConsumerRequest};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::error;
 use headwater_protocol::api::level::META_SERVER_PREFIX;
 use headwater_protocol::api::route::ApiRoute;
+use headwater_protocol::rfc3339::ApiTime;
 use headwater_replica::Replica;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::catalog::check_account;
 use super::consumers;
@@ -39,6 +42,9 @@ use crate::shard::{LocalStreams, confirms_lease};
 
 /// A page ends once its configurations reach this size: about a thousand ordinary consumers.
 const PAGE_CONFIG_BYTES: usize = 256 << 10;
+
+/// The time that one response may spend on reading the times of oldest messages. It leaves out the rest.
+const OLDEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 type Name = Path<(String, String, String)>;
 
@@ -71,11 +77,12 @@ pub(crate) async fn list(
     replicas.retain(|replica| *cursor_of(replica) >= *after.0 && replica.leads());
     replicas.sort_by_cached_key(cursor_of);
     let (mut page, mut bytes, mut slice) = (ConsumerPage::default(), 0, TimeSlice::start());
+    let mut time_left = OLDEST_TIMEOUT;
     for replica in replicas {
         if !confirms_lease(&replica).await {
             continue;
         }
-        let limits = limits(&replica);
+        let (limits, first) = (limits(&replica), page.consumers.len());
         for name in names_after(&replica, after) {
             slice.yield_if_spent().await;
             let Some(info) =
@@ -88,8 +95,14 @@ pub(crate) async fn list(
             page.consumers.push(found);
             if bytes >= PAGE_CONFIG_BYTES {
                 page.next = Some(format!("{}.{name}", cursor_of(&replica)));
-                return Ok(Json(page));
+                break;
             }
+        }
+        let started = Instant::now();
+        add_backlogs(&streams, &replica, &mut page.consumers[first..], started + time_left).await;
+        time_left = time_left.saturating_sub(started.elapsed());
+        if page.next.is_some() {
+            break;
         }
         slice.yield_if_spent().await;
     }
@@ -139,6 +152,29 @@ fn report(replica: &Replica, mut info: ConsumerInfo, limits: Value) -> ConsumerR
         num_pending: info.num_pending,
         num_ack_pending: info.num_ack_pending,
         num_redelivered: info.num_redelivered,
+        ..ConsumerReport::default()
+    }
+}
+
+/// Adds the oldest messages and the held dead letters to the reports of one stream's consumers.
+async fn add_backlogs(streams: &LocalStreams, replica: &Replica, reports: &mut [ConsumerReport], deadline: Instant) {
+    let names = reports.iter().filter(|r| r.num_pending > 0 || r.num_ack_pending > 0).map(|r| r.name.clone()).collect();
+    let found = consumers::oldest_messages(streams, replica, names, deadline).await;
+    let targets = replica.dead_letter_status().targets;
+    let time = |at: Timestamp| ApiTime::from_ns(at.get()).to_string();
+    for report in reports {
+        if let Some(oldest) = found.get(&report.name) {
+            report.oldest_undelivered = oldest.undelivered.map(time);
+            report.oldest_unacknowledged = oldest.unacknowledged.map(time);
+        }
+        // A consumer whose target has changed can have letters for several.
+        for target in &targets {
+            let Some(held) = target.by_consumer.get(&report.name) else { continue };
+            report.dead_letters_held += held;
+            if report.dead_letter_error.is_none() {
+                report.dead_letter_error.clone_from(&target.error);
+            }
+        }
     }
 }
 
@@ -191,6 +227,11 @@ impl AdminConsumers {
         }
     }
 
+    async fn respond(&self, replica: &Replica, mut report: ConsumerReport) -> Response {
+        add_backlogs(&self.streams, replica, std::slice::from_mut(&mut report), Instant::now() + OLDEST_TIMEOUT).await;
+        Json(report).into_response()
+    }
+
     async fn put_consumer(&self, account: &str, stream: String, name: String, call: Call) -> Result<Response, Refusal> {
         let put = call.parse::<StreamPut>()?;
         let mut config: ConsumerConfig = headwater_protocol::json::from_value(put.config)
@@ -219,7 +260,7 @@ impl AdminConsumers {
             consumer_api.apply(&account, &route, &stream, request, Author::Admin).await
         });
         match applied.await {
-            Ok(info) => Ok(Json(report(&replica, info, limits(&replica))).into_response()),
+            Ok(info) => Ok(self.respond(&replica, report(&replica, info, limits(&replica))).await),
             Err(e) if e == error::CONSUMER_ALREADY_EXISTS || e == error::CONSUMER_DOES_NOT_EXIST => {
                 Err(stale(put.generation))
             }
@@ -268,7 +309,10 @@ pub(crate) async fn get(
 ) -> Result<Response, Refusal> {
     let account = &check_account(&account, &stream)?;
     match admin_consumers.leader(account, &stream)? {
-        Leader::Here(replica) => Ok(Json(admin_consumers.current(&replica, &name).await?).into_response()),
+        Leader::Here(replica) => {
+            let current = admin_consumers.current(&replica, &name).await?;
+            Ok(admin_consumers.respond(&replica, current).await)
+        }
         Leader::At(node) => {
             let call = Call {
                 method: Method::GET,

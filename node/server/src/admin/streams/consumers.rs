@@ -1,14 +1,16 @@
-//! Reads the consumers of a local replica for `/jsz` and `/metrics`.
+//! Reads the consumers of a local replica for `/jsz`, `/metrics` and the admin API.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use headwater_core::consumer::{ConsumerPump, ConsumerState, SequencePair, StreamTraits, Tracking};
+use headwater_core::consumer::{ConsumerPump, ConsumerState, OldestMessages, SequencePair, StreamTraits, Tracking};
 use headwater_core::ids::Timestamp;
 use headwater_core::stream::{Retention, StreamView};
 use headwater_protocol::api::consumer::{ConsumerInfo, SequenceInfo};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_replica::Replica;
+use tokio::time::{Instant, timeout_at};
 
 use crate::jetstream::consumers::describe;
 use crate::meta::nodes::Nodes;
@@ -33,6 +35,39 @@ pub(crate) async fn one(
 ) -> Option<ConsumerInfo> {
     let (nodes, name) = (Arc::clone(nodes), name.to_owned());
     streams.at_home(replica, |replica| async move { describe(&nodes, &replica, &name).await }).await
+}
+
+/// The oldest messages of consumers of a replica that leads. Each may need a disk read, so they are looked up in the
+/// order of `names`, and those that are left at the deadline are missing from the result.
+pub(crate) async fn oldest_messages(
+    streams: &LocalStreams,
+    replica: &Replica,
+    names: Vec<String>,
+    deadline: Instant,
+) -> HashMap<String, OldestMessages> {
+    if names.is_empty() || Instant::now() >= deadline {
+        return HashMap::new();
+    }
+    streams.at_home(replica, |replica| oldest_messages_here(replica, names, deadline)).await
+}
+
+async fn oldest_messages_here(
+    replica: Replica,
+    names: Vec<String>,
+    deadline: Instant,
+) -> HashMap<String, OldestMessages> {
+    let (mut found, mut slice) = (HashMap::new(), TimeSlice::start());
+    for name in names {
+        let oldest = timeout_at(deadline, replica.oldest_messages(&name)).await;
+        if let Ok(Some(oldest)) = oldest {
+            found.insert(name, oldest);
+        }
+        if Instant::now() >= deadline {
+            break;
+        }
+        slice.yield_if_spent().await;
+    }
+    found
 }
 
 async fn list_here(nodes: &Nodes, replica: &Replica) -> Vec<ConsumerInfo> {

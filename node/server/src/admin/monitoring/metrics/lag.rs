@@ -1,6 +1,7 @@
 //! Consumer lag. Only a stream's leader reports it, so a sum over the nodes counts each consumer once.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use std::fmt::Debug;
 use std::hash::Hash;
@@ -11,6 +12,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
+use super::ages::{self, Backlogs};
 use super::{Replica, label, whole};
 use crate::admin::streams::consumers;
 use crate::meta::nodes::Nodes;
@@ -41,41 +43,63 @@ struct ConsumerLabels {
     consumer: String,
 }
 
+struct Durable {
+    name: String,
+    paused: bool,
+    values: Values,
+}
+
 pub(super) struct StreamLag {
     stream: String,
     consumers: u64,
     totals: Values,
     pending_max: u64,
     /// Oldest first, so a new consumer does not displace the series of an older one of its stream.
-    durables: Vec<(String, Values)>,
+    durables: Vec<Durable>,
     omitted: u64,
+    backlogs: Backlogs,
+}
+
+impl StreamLag {
+    fn labels(&self, durable: &Durable) -> ConsumerLabels {
+        ConsumerLabels { stream: self.stream.clone(), consumer: label(&durable.name) }
+    }
 }
 
 pub(super) async fn collect(nodes: &Arc<Nodes>, streams: &LocalStreams) -> Vec<StreamLag> {
     let mut slice = TimeSlice::start();
-    let mut lags = Vec::new();
+    let (mut lags, mut replicas) = (Vec::new(), Vec::new());
     for replica in streams.replicas().all() {
         if consumers::is_leader(&replica)
             && tokio::time::timeout(ENTRY_TIMEOUT, replica.between_entries()).await.is_ok()
         {
             let stream = headwater_admin::qualified_name(&replica.spec().account, &replica.spec().name);
             lags.push(summarize(&stream, &consumers::list(nodes, streams, &replica).await));
+            replicas.push(replica);
         }
         slice.yield_if_spent().await;
     }
+    let backlogs = replicas.iter().zip(&mut lags).map(|(replica, lag)| (replica, &mut lag.backlogs)).collect();
+    ages::read(streams, backlogs).await;
     lags
 }
 
 fn summarize(stream: &str, all: &[ConsumerInfo]) -> StreamLag {
     let mut durables: Vec<&ConsumerInfo> = all.iter().filter(|c| !c.config.durable_name.is_empty()).collect();
     durables.sort_by_key(|c| c.created.ns());
+    let durable = |c: &ConsumerInfo| Durable {
+        name: c.name.clone(),
+        paused: c.paused,
+        values: MEASURES.map(|(_, _, read)| read(c)),
+    };
     StreamLag {
         stream: label(stream),
         consumers: all.len() as u64,
         totals: MEASURES.map(|(_, _, read)| all.iter().map(read).sum()),
         pending_max: all.iter().map(|c| c.num_pending).max().unwrap_or(0),
-        durables: durables.iter().map(|c| (label(&c.name), MEASURES.map(|(_, _, read)| read(c)))).collect(),
+        durables: durables.into_iter().map(durable).collect(),
         omitted: 0,
+        backlogs: Backlogs::new(all),
     }
 }
 
@@ -100,6 +124,15 @@ pub(super) fn register(mut streams: Vec<StreamLag>, registry: &mut Registry) {
         }
         family
     };
+    let per_consumer = |read: &dyn Fn(&Durable) -> u64| {
+        let family = Family::<ConsumerLabels, Gauge>::default();
+        for lag in &streams {
+            for durable in &lag.durables {
+                family.get_or_create(&lag.labels(durable)).set(whole(read(durable)));
+            }
+        }
+        family
+    };
     registry.register("stream_consumers", "Durable and ephemeral consumers", per_stream(&|lag| lag.consumers));
     let help = "Durable consumers without series of their own, because the node's limit is reached";
     registry.register("stream_consumers_omitted", help, per_stream(&|lag| lag.omitted));
@@ -108,13 +141,33 @@ pub(super) fn register(mut streams: Vec<StreamLag>, registry: &mut Registry) {
     for (i, (name, help, _)) in MEASURES.into_iter().enumerate() {
         let totals = per_stream(&|lag| lag.totals[i]);
         registry.register(format!("stream_{name}"), format!("{help}, summed over all consumers"), totals);
-        let family = Family::<ConsumerLabels, Gauge>::default();
-        for lag in &streams {
-            for (consumer, values) in &lag.durables {
-                let labels = ConsumerLabels { stream: lag.stream.clone(), consumer: consumer.clone() };
-                family.get_or_create(&labels).set(whole(values[i]));
+        registry.register(format!("consumer_{name}"), help, per_consumer(&|durable| durable.values[i]));
+    }
+    registry.register("consumer_paused", "1 while the consumer is paused", per_consumer(&|c| u64::from(c.paused)));
+    let help = "Consumers whose oldest messages this scrape had no time to read";
+    registry.register("stream_consumers_age_unknown", help, per_stream(&|lag| lag.backlogs.unknown()));
+    register_ages(&streams, registry);
+}
+
+/// An unknown age has no series.
+fn register_ages(streams: &[StreamLag], registry: &mut Registry) {
+    for (i, kind) in ages::KINDS.into_iter().enumerate() {
+        let maxima = Family::<Replica, Gauge<f64, AtomicU64>>::default();
+        let family = Family::<ConsumerLabels, Gauge<f64, AtomicU64>>::default();
+        for lag in streams {
+            if let Some(max) = lag.backlogs.max() {
+                maxima.get_or_create(&Replica { stream: lag.stream.clone() }).set(max[i]);
+            }
+            for durable in &lag.durables {
+                if let Some(own) = lag.backlogs.of(&durable.name) {
+                    family.get_or_create(&lag.labels(durable)).set(own[i]);
+                }
             }
         }
-        registry.register(format!("consumer_{name}"), help, family);
+        let help =
+            format!("Age of the oldest {kind} message of any consumer that is not paused, or 0 if there is none");
+        registry.register(format!("stream_max_{kind}_age_seconds"), help, maxima);
+        let help = format!("Time since the oldest {kind} message was stored, or 0 if there is none");
+        registry.register(format!("consumer_oldest_{kind}_age_seconds"), help, family);
     }
 }
