@@ -75,6 +75,8 @@ monitoring:
     labels: {}
     # Names of alerts to leave out.
     disabled: []
+    # The backlog alerts fire when a consumer's oldest undelivered or unacknowledged message is older than this.
+    backlogAgeSeconds: 3600
     # Where whoever is paged can read your copy of docs/runbooks/alerts.md, such as
     # https://git.example.com/headwater/docs/runbooks/alerts.md: each alert then links to its runbook there, by
     # #name. Empty: alerts say in words where it is.

@@ -85,6 +85,40 @@ groups:
           summary: A change of durability of {{ $labels.stream }} does not end
           description: A replica of {{ $labels.stream }} has been on its way to another durability for 30 minutes.
 
+  - name: headwater-consumers
+    rules:
+      # In the two backlog alerts, the chart replaces 3600 with monitoring.alerts.backlogAgeSeconds. The 5 minutes bridge
+      # leader changes and scrapes without an age. A backlog whose age has fallen by a minute in 10 minutes is catching
+      # up, as in a replay. The series leave out paused consumers.
+      - alert: HeadwaterBacklogUndelivered
+        expr: max by (namespace, streamcluster, stream) (max_over_time(headwater_stream_max_undelivered_age_seconds[5m])) > 3600 unless max by (namespace, streamcluster, stream) (max_over_time(headwater_stream_max_undelivered_age_seconds[5m])) < max by (namespace, streamcluster, stream) (max_over_time(headwater_stream_max_undelivered_age_seconds[5m] offset 10m)) - 60
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A consumer of {{ $labels.stream }} is {{ $value | humanizeDuration }} behind
+          description: A consumer of {{ $labels.stream }} in {{ $labels.namespace }}/{{ $labels.streamcluster }} has old undelivered messages, and is not catching up.
+      - alert: HeadwaterBacklogUnacknowledged
+        expr: max by (namespace, streamcluster, stream) (max_over_time(headwater_stream_max_unacknowledged_age_seconds[5m])) > 3600 unless max by (namespace, streamcluster, stream) (max_over_time(headwater_stream_max_unacknowledged_age_seconds[5m])) < max by (namespace, streamcluster, stream) (max_over_time(headwater_stream_max_unacknowledged_age_seconds[5m] offset 10m)) - 60
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A message of {{ $labels.stream }} is unacknowledged after {{ $value | humanizeDuration }}
+          description: A consumer of {{ $labels.stream }} in {{ $labels.namespace }}/{{ $labels.streamcluster }} has delivered an old message that no client acknowledges.
+      - alert: HeadwaterDeadLettersHeld
+        expr: max by (namespace, streamcluster, stream) (headwater_stream_dead_letter_targets_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Stream {{ $labels.stream }} cannot move its dead letters
+          description: A target stream does not accept the dead letters of {{ $labels.stream }} in {{ $labels.namespace }}/{{ $labels.streamcluster }}, which holds them up to its limit.
+      - alert: HeadwaterDeadLettersFull
+        expr: max by (namespace, streamcluster, stream) (headwater_stream_dead_letters_held_bytes / headwater_stream_dead_letters_limit_bytes) >= 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Stream {{ $labels.stream }} rejects publishes because of held dead letters
+          description: The dead letters that {{ $labels.stream }} in {{ $labels.namespace }}/{{ $labels.streamcluster }} holds have reached its limit.
+
   - name: headwater-nodes
     rules:
       - alert: HeadwaterNodeMissing

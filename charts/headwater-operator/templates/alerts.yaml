@@ -17,6 +17,9 @@ spec:
       rules:
         {{- range .rules }}
         {{- if not (has .alert $alerts.disabled) }}
+        {{- if and (hasPrefix "HeadwaterBacklog" .alert) $alerts.backlogAgeSeconds }}
+        {{- $_ := set . "expr" (replace "> 3600 " (printf "> %d " (int64 $alerts.backlogAgeSeconds)) .expr) }}
+        {{- end }}
         {{- if $alerts.runbookURL }}
         {{- $_ := set .annotations "runbook_url" (printf "%s#%s" $alerts.runbookURL (lower .alert)) }}
         {{- else }}

@@ -1134,6 +1134,8 @@ def alerts_and_panels_ask_for_what_is_exported(world):
     exported = {f"headwater_{part}certificate_expiry_time_seconds": set() for part in ("", "operator_")}
     # And these only with a scheduled Backup: backups.py and gitops.py scrape them.
     exported |= {f"headwater_operator_backup_{part}": set() for part in ("age_seconds", "max_age_seconds", "missing_streams")}
+    # And these only with a dead-letter stream: tests/node/alerts scrapes them.
+    exported |= {f"headwater_stream_dead_{part}": set() for part in ("letters_held_bytes", "letters_limit_bytes", "letter_targets_failing")}
     for port in (world.operator.port, *(node.http for node in world.nodes)):
         for name, labels in re.findall(r"(?m)^(headwater_\w+)(?:\{(.*)\})? ", world.http(port, "/metrics")):
             exported.setdefault(name, set()).update(re.findall(r'(\w+)="', labels))

@@ -29,6 +29,10 @@ headwater-operator:
     monitoring.alerts.enabled: [true, PrometheusRule]
     monitoring.alerts.labels: [{a: rule}, PrometheusRule metadata.labels.a="rule"]
     monitoring.alerts.disabled: [[HeadwaterStreamWithoutLeader], PrometheusRule, no PrometheusRule alert="HeadwaterStreamWithoutLeader"]
+    monitoring.alerts.backlogAgeSeconds:
+      - 2592000
+      - PrometheusRule undelivered_age_seconds[5m])) > 2592000 unless
+      - PrometheusRule unacknowledged_age_seconds[5m])) > 2592000 unless
     monitoring.alerts.runbookURL: ["https://example.com/a", PrometheusRule runbook_url="https://example.com/a#]
     monitoring.dashboard.enabled: [true, ConfigMap headwater.json]
     monitoring.dashboard.labels: [{a: board}, ConfigMap labels.a="board"]

@@ -42,6 +42,33 @@
   within: 1815
   series:
     'headwater_replica_durability_moving{stream="S"}': [0, 1]
+# A replay of a day's messages is healthy until it stops.
+- alert: HeadwaterBacklogUndelivered
+  within: 1800
+  series:
+    'headwater_stream_max_undelivered_age_seconds{stream="S"}': [86400-30, 82800+15]
+- alert: HeadwaterBacklogUnacknowledged
+  within: 1800
+  series:
+    'headwater_stream_max_unacknowledged_age_seconds{stream="S"}': [86400-30, 82800+15]
+# The age of a stuck consumer's backlog stays at the stream's max_age.
+- alert: HeadwaterBacklogUndelivered
+  within: 975
+  series:
+    'headwater_stream_max_undelivered_age_seconds{stream="S"}': [3500, 7200]
+- alert: HeadwaterBacklogUnacknowledged
+  within: 975
+  series:
+    'headwater_stream_max_unacknowledged_age_seconds{stream="S"}': [3500, 3601+15]
+- alert: HeadwaterDeadLettersHeld
+  within: 315
+  series:
+    'headwater_stream_dead_letter_targets_failing{stream="S"}': [0, 1]
+- alert: HeadwaterDeadLettersFull
+  within: 75
+  series:
+    'headwater_stream_dead_letters_held_bytes{stream="S"}': [1023, 1024]
+    'headwater_stream_dead_letters_limit_bytes{stream="S"}': [1024, 1024]
 - alert: HeadwaterNodeMissing
   within: 315
   series:

@@ -33,12 +33,13 @@ def promtool_test(case: dict[str, Any]) -> dict[str, Any]:
         inputs.append({"series": f"{name}{{{selector}}}", "values": " ".join(expanded)})
     alert = f'alertname="{case["alert"]}"'
     silent = {"expr": f"ALERTS{{{alert}}}", "eval_time": f"{steps * STEP}s", "exp_samples": []}
+    never_fired = silent | {"expr": f'max_over_time(ALERTS{{{alert},alertstate="firing"}}[{steps * STEP}s])'}
     firing = {
         "expr": f'count(ALERTS{{{alert},alertstate="firing"}})',
         "eval_time": f"{(2 * steps + 1) * STEP}s",
         "exp_samples": [{"labels": "{}", "value": 1}],
     }
-    return {"interval": f"{STEP}s", "input_series": inputs, "promql_expr_test": [silent, firing]}
+    return {"interval": f"{STEP}s", "input_series": inputs, "promql_expr_test": [silent, never_fired, firing]}
 
 
 def peer_tls(directory: Path) -> dict[str, str]:
@@ -53,12 +54,15 @@ def peer_tls(directory: Path) -> dict[str, str]:
 def node_series() -> list[tuple[str, dict[str, str]]]:
     with Servers() as servers:
         ports = servers.start_nodes({"n1": peer_tls(servers.directory)})["n1"]
+        metadata = {"headwater.dead_letter_stream": "absent"}
+        consumer = {"stream_name": "S", "config": {"durable_name": "C", "ack_policy": "explicit", "metadata": metadata}}
 
         def scrape() -> str:
             nats_request(ports["listen"], "$JS.API.STREAM.CREATE.S", "A: b", '{"name": "S"}')
+            nats_request(ports["listen"], "$JS.API.CONSUMER.CREATE.S.C", "A: b", json.dumps(consumer))
             text = request(ports["http"], "GET", "/metrics")[1]
-            if 'stream="S"' not in text or "store_low" not in text:
-                raise NotYet("the node does not report its stream and its store")
+            if 'consumer="C"' not in text or "store_low" not in text:
+                raise NotYet("the node does not report its consumer and its store")
             return text
 
         return [parse(line.split()[0]) for line in servers.wait(scrape).splitlines()]
