@@ -25,6 +25,10 @@ use tokio::sync::Mutex;
 use crate::nodes::{self, Node};
 use crate::objects::Kubernetes;
 
+/// The message browser is not relayed, because any local user who learns the address would read with the admin token.
+const PATHS: [&str; 6] =
+    ["/ui", "/ui/{file}", "/ui/api/view", "/ui/api/stream", "/ui/api/consumers", "/ui/api/connections"];
+
 #[derive(Args, Debug)]
 pub(crate) struct ConsoleArgs {
     /// StreamCluster name
@@ -58,8 +62,7 @@ pub(crate) async fn run(kubernetes: Kubernetes, args: &ConsoleArgs) -> anyhow::R
     relay.upstream().await?;
 
     let prefix = format!("/{:032x}", rand::random::<u128>());
-    let routes =
-        Router::new().route("/ui", get(serve)).route("/ui/{file}", get(serve)).route("/ui/api/view", get(serve));
+    let routes = PATHS.into_iter().fold(Router::new(), |routes, path| routes.route(path, get(serve)));
     let url = format!("http://{}{prefix}/ui", listener.local_addr()?);
     // Returning, instead of dying from the signal, ends `kubectl port-forward` too.
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

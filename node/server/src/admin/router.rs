@@ -15,7 +15,7 @@ use super::cluster::fence::Fences;
 use super::cluster::nodes::NodeAdmin;
 use super::cluster::replace_check::ReplaceChecker;
 use super::cluster::{fence, nodes, recover, replace_check, topology};
-use super::console::{self, Console, Sampler};
+use super::console::{self, Console, Leaders, Sampler};
 use super::http::error::Refusal;
 use super::http::relay::AdminRelay;
 use super::monitoring::health::Probes;
@@ -96,6 +96,7 @@ extractable! {
     steps: Arc<Steps>,
     console: Arc<Console>,
     sampler: Arc<Sampler>,
+    console_leaders: Arc<Leaders>,
 }
 
 pub(crate) fn build(handlers: Handlers) -> Router {
@@ -121,6 +122,11 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/ui/{file}", get(console::assets::get))
         .route("/ui/api/view", get(console::get_view))
         .route("/ui/api/sample", get(console::get_sample))
+        .route("/ui/api/stream", get(console::stream::get))
+        .route("/ui/api/consumers", get(console::consumers::get))
+        .route("/ui/api/connections", get(console::connections::get))
+        .route("/ui/api/messages", get(console::browser::messages))
+        .route("/ui/api/keys", get(console::browser::keys))
         .route("/v1/server", get(monitor::server))
         .route("/v1/config", get(config::get))
         .route("/v1/reload", post(control::reload))

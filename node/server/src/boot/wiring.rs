@@ -282,6 +282,7 @@ pub(super) fn assemble(
         varz: Varz::new(&config, &transport, &broker, &meta, &nodes, &jsz, &maintenance),
         console: admin::console::Console::new(&meta, &nodes, &node_admin, &sampler, &admin_relay),
         sampler,
+        console_leaders: admin::console::Leaders::new(&meta, &streams, &admin_relay),
         node_admin,
         reporter: Arc::clone(&reporter),
         admin_relay: Arc::clone(&admin_relay),

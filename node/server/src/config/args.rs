@@ -89,6 +89,11 @@ pub struct NodeArgs {
     #[arg(long, env = "HEADWATER_ADMIN_TOKEN_FOR_READS", value_name = "BOOL", num_args = 0..=1)]
     #[arg(default_missing_value = "true", help_heading = "Admin API")]
     pub(crate) admin_token_for_reads: Option<String>,
+    /// Whether the console shows the messages and keys of every account to holders of the admin token. Each read is
+    /// written to the audit log [default: false]
+    #[arg(long, env = "HEADWATER_CONSOLE_MESSAGES", value_name = "BOOL", num_args = 0..=1)]
+    #[arg(default_missing_value = "true", help_heading = "Admin API")]
+    pub(crate) console_messages: Option<String>,
     /// PEM certificate chain that makes --http serve HTTPS only. Reloaded on change
     #[arg(long, env = "HEADWATER_HTTP_TLS_CERT_FILE", value_name = "FILE", help_heading = "Admin API")]
     pub(crate) http_tls_cert_file: Option<String>,
@@ -235,7 +240,7 @@ pub(crate) struct NeedsTls13 {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 56] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 57] {
         let Self {
             config: _,
             needs_tls13: _,
@@ -250,6 +255,7 @@ impl NodeArgs {
             cluster_advertise,
             admin_token_file,
             admin_token_for_reads,
+            console_messages,
             http_tls_cert_file,
             http_tls_key_file,
             cluster_secret_file,
@@ -308,6 +314,7 @@ impl NodeArgs {
             ("cluster-advertise", cluster_advertise),
             ("admin-token-file", admin_token_file),
             ("admin-token-for-reads", admin_token_for_reads),
+            ("console-messages", console_messages),
             ("http-tls-cert-file", http_tls_cert_file),
             ("http-tls-key-file", http_tls_key_file),
             ("cluster-secret-file", cluster_secret_file),
@@ -358,8 +365,9 @@ impl NodeArgs {
 }
 
 /// Keys that may hold `true` or `false` without quotes.
-pub(super) const SWITCHES: [&str; 5] = [
+pub(super) const SWITCHES: [&str; 6] = [
     "admin-token-for-reads",
+    "console-messages",
     "tls-handshake-first",
     "websocket-no-tls",
     "websocket-same-origin",

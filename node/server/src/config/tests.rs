@@ -152,3 +152,12 @@ fn the_wal_directory_must_be_outside_the_store() {
     };
     assert_eq!(["/d", "/d/", "/d/./wal", "/data", "/"].map(problems), [1, 1, 1, 0, 0]);
 }
+
+#[test]
+fn the_message_browser_is_off_by_default_and_needs_an_admin_token() {
+    let with =
+        |value: Option<&str>| load(NodeArgs { console_messages: value.map(str::to_owned), ..NodeArgs::default() });
+    assert!(!with(None).unwrap().admin_port.shows_messages);
+    assert_eq!(with(Some("true")).unwrap_err(), ["--admin-token-file: missing; --console-messages needs it"]);
+    assert_eq!(with(Some("yes")).unwrap_err(), ["--console-messages \"yes\": use true or false"]);
+}

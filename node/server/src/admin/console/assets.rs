@@ -25,9 +25,10 @@ macro_rules! files {
 
 files! {
     "image/svg+xml": "icon.svg";
-    "text/css; charset=utf-8": "base.css" "cluster.css" "streams.css";
-    "text/javascript; charset=utf-8": "api.js" "details.js" "dom.js" "format.js" "main.js" "nodes.js" "rates.js"
-        "recoveries.js" "replicas.js" "selection.js" "streams.js" "summary.js";
+    "text/css; charset=utf-8": "base.css" "cluster.css" "streams.css" "pages.css";
+    "text/javascript; charset=utf-8": "api.js" "browser.js" "connections.js" "consumers.js" "details.js" "dom.js"
+        "format.js" "main.js" "messages.js" "nodes.js" "rates.js" "recoveries.js" "replicas.js" "selection.js"
+        "settings.js" "stream.js" "streams.js" "summary.js" "widgets.js";
 }
 
 pub(crate) fn is_public(path: &str) -> bool {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::millis;
 use crate::runtime::{TimeSlice, spawn};
 use crate::shard::LocalStreams;
 
@@ -32,6 +33,23 @@ pub(super) struct ConsumerLag {
     pub(super) pending: u64,
     ack_pending: u64,
     redelivered: u64,
+    #[serde(default)]
+    oldest: Oldest,
+}
+
+/// When a consumer's oldest messages were stored. The page computes their ages, so a cached value does not go stale.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Oldest {
+    undelivered_ms: Option<u64>,
+    unacknowledged_ms: Option<u64>,
+}
+
+impl Oldest {
+    /// Must run on the stream's thread.
+    pub(super) async fn of(replica: &Replica, consumer: &str) -> Self {
+        let oldest = replica.oldest_messages(consumer).await.unwrap_or_default();
+        Self { undelivered_ms: oldest.undelivered.map(millis), unacknowledged_ms: oldest.unacknowledged.map(millis) }
+    }
 }
 
 struct Counted {
@@ -103,11 +121,15 @@ async fn count(replica: Replica) -> Counted {
             pending: counts.num_pending,
             ack_pending: counts.num_ack_pending,
             redelivered: counts.num_redelivered,
+            oldest: Oldest::default(),
         }));
         lag.sort_by_key(|consumer| Reverse((consumer.pending, consumer.ack_pending)));
         lag.truncate(CONSUMERS_SHOWN);
         not_before += PAUSE_PER_CONSUMER;
         slice.yield_if_spent().await;
+    }
+    for consumer in &mut lag {
+        consumer.oldest = Oldest::of(&replica, &consumer.name).await;
     }
     Counted { version, not_before, lag }
 }

@@ -1,15 +1,26 @@
 //! The read-only web console (ADR 43). All its work is started by a viewer's request.
 
 pub(super) mod assets;
+pub(super) mod browser;
+pub(super) mod connections;
+pub(super) mod consumers;
 mod gather;
+mod held;
+mod kind;
 mod lag;
+mod leaders;
+mod message;
+mod pages;
 mod recoveries;
 mod row;
 mod sample;
 mod sampler;
 mod selection;
+mod settings;
 mod status;
+pub(super) mod stream;
 mod survey;
+mod text;
 mod view;
 
 use std::sync::Arc;
@@ -19,8 +30,10 @@ use axum::extract::{Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use serde::Deserialize;
+use headwater_core::ids::Timestamp;
+use serde::{Deserialize, Serialize};
 
+pub(crate) use self::leaders::Leaders;
 pub(crate) use self::sampler::Sampler;
 use self::selection::Selection;
 pub(crate) use self::view::Console;
@@ -35,9 +48,22 @@ pub(super) async fn get_view(
     selection: Result<Query<Selection>, QueryRejection>,
 ) -> Result<Response, Refusal> {
     let Query(selection) = selection.map_err(|error| Refusal::bad("bad_parameter", error.body_text()))?;
+    Ok(uncached_json(console.view(selection).await))
+}
+
+fn uncached_json(body: impl IntoResponse) -> Response {
     let headers =
         [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    Ok((headers, console.view(selection).await).into_response())
+    (headers, body).into_response()
+}
+
+fn respond(body: &impl Serialize) -> Response {
+    uncached_json(serde_json::to_vec(body).expect("plain data"))
+}
+
+/// The page's clock has milliseconds.
+fn millis(time: Timestamp) -> u64 {
+    time.get() / 1_000_000
 }
 
 #[derive(Deserialize)]

@@ -10,6 +10,8 @@ use headwater_admin::{
 use serde::Serialize;
 
 use super::gather::NoSample;
+use super::held::Held;
+use super::kind::Kind;
 use super::lag::Lag;
 use super::sample::{Details, ReplicaSample};
 use super::status::{Group, Status};
@@ -20,11 +22,14 @@ pub(super) type Answers<'a> = [(&'a NodeReport, Result<Details, NoSample>)];
 #[derive(Serialize)]
 pub(super) struct Row<'a> {
     name: &'a str,
+    kind: Kind,
+    takes_dead_letters: bool,
     pub(super) status: Status,
     pub(super) rate: Option<f64>,
     is_asleep: bool,
     contents: Option<Contents>,
     lag: Option<&'a Lag>,
+    held: Option<&'a Held>,
     origins: Vec<&'a OriginReport>,
     problems: Vec<String>,
     change: Option<Change>,
@@ -77,11 +82,14 @@ impl<'a> Row<'a> {
             leading.or_else(|| samples.iter().flatten().copied().max_by_key(|each| each.report.watermarks.applied));
         let mut row = Self {
             name: &group.name,
+            kind: group.kind,
+            takes_dead_letters: group.takes_dead_letters,
             status,
             rate: None,
             is_asleep: leading.is_some_and(|sample| sample.is_asleep),
             contents: newest.and_then(|sample| sample.details.contents),
             lag: leading.and_then(|sample| sample.lag.as_ref()),
+            held: newest.and_then(|sample| sample.held.as_ref()),
             origins: leading
                 .into_iter()
                 .flat_map(|each| each.details.mirror.iter().chain(&each.details.sources))

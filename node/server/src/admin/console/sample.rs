@@ -5,6 +5,7 @@ use headwater_admin::wire::{Durability, GroupReport, NodeMemory, ReplicaDetails,
 use headwater_admin::{ReplicaPhase, ReplicaRole};
 use serde::{Deserialize, Serialize};
 
+use super::held::Held;
 use super::lag::Lag;
 use super::recoveries::Recovery;
 
@@ -44,6 +45,9 @@ pub(super) struct LeaderBrief {
     pub(super) lag: u64,
     /// A mirror or source reports an error.
     pub(super) cannot_copy: bool,
+    /// A target rejects the stream's dead letters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_blocked_letters: bool,
 }
 
 /// A node's usage, and full reports on a few of its replicas.
@@ -83,12 +87,13 @@ pub(super) struct ReplicaSample {
     pub(super) heard_leader: bool,
     pub(super) last_seq: Option<u64>,
     pub(super) lag: Option<Lag>,
+    pub(super) held: Option<Held>,
 }
 
 impl From<GroupReport> for ReplicaSample {
     fn from(report: GroupReport) -> Self {
         let details = ReplicaDetails::default();
-        Self { report, details, is_asleep: false, heard_leader: false, last_seq: None, lag: None }
+        Self { report, details, is_asleep: false, heard_leader: false, last_seq: None, lag: None, held: None }
     }
 }
 
@@ -114,6 +119,7 @@ impl ReplicaSample {
                 bytes: details.contents.map_or(0, |contents| contents.bytes),
                 lag: self.lag.iter().flatten().next().map_or(0, |consumer| consumer.pending),
                 cannot_copy: details.mirror.iter().chain(&details.sources).any(|origin| origin.error.is_some()),
+                has_blocked_letters: self.held.as_ref().is_some_and(Held::is_blocked),
             }),
         }
     }

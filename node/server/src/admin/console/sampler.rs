@@ -8,6 +8,7 @@ use headwater_core::ids::StreamId;
 use headwater_core::memory::Reading;
 use headwater_replica::Replica;
 
+use super::held::Held;
 use super::lag::LagCache;
 use super::recoveries;
 use super::sample::{Details, ReplicaSample, Summary, Traffic, Usage};
@@ -104,6 +105,7 @@ impl Sampler {
             heard_leader: is_recent(replica.raft().and_then(|raft| raft.leader_heard())),
             last_seq: Some(replica.read(|view| view.state.last_seq().get())),
             lag: self.lag.get(replica.spec().stream).filter(|_| replica.leads()),
+            held: Held::of(&replica.dead_letter_status()),
         }
     }
 

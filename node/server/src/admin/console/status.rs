@@ -6,8 +6,10 @@ use headwater_admin::wire::{CatalogueRole, Durability, NodeReport};
 use headwater_admin::{config, qualified_name};
 use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::StreamId;
+use headwater_protocol::api::dead_letters::FROM_KEY;
 use serde::{Deserialize, Serialize};
 
+use super::kind::Kind;
 use super::sample::{Brief, LeaderBrief};
 
 /// Most urgent first.
@@ -29,6 +31,8 @@ pub(super) struct Group {
     /// `None` for the catalog, as is `target`.
     pub(super) stream: Option<StreamId>,
     pub(super) name: String,
+    pub(super) kind: Kind,
+    pub(super) takes_dead_letters: bool,
     pub(super) members: Vec<Member>,
     pub(super) target: Option<(Durability, Acting)>,
     pub(super) is_moving: bool,
@@ -52,6 +56,8 @@ impl Group {
             id: entry.group.get(),
             stream: Some(entry.id),
             name: qualified_name(&entry.key.account, &entry.key.name),
+            kind: Kind::of(&entry.key.name),
+            takes_dead_letters: entry.config["metadata"][FROM_KEY].is_string(),
             is_moving: members.len() != acting.replicas || members.iter().any(|member| !member.votes),
             members,
             target: Some((Durability::from_config(&entry.config), acting)),
@@ -66,6 +72,8 @@ impl Group {
             id: crate::meta::GROUP.get(),
             stream: None,
             name: "Catalog".to_owned(),
+            kind: Kind::Stream,
+            takes_dead_letters: false,
             members: nodes.map(member).collect(),
             target: None,
             is_moving: false,
@@ -93,6 +101,7 @@ impl Group {
             None if !is_between_leaders => Status::Unavailable,
             _ if reported().any(|brief| brief.has_losses) => Status::Damaged,
             Some((_, leader)) if leader.cannot_copy || !briefs.iter().all(is_running) => Status::Degraded,
+            Some((_, leader)) if leader.has_blocked_letters => Status::Degraded,
             _ if reported().any(|brief| !brief.phase.serves()) => Status::Recovering,
             _ if reported().any(|brief| self.is_lagging(brief)) => Status::Degraded,
             Some((_, leader)) if self.is_moving || self.changes_durability(&leader) => Status::Changing,

@@ -80,6 +80,14 @@ pub(crate) async fn require_token(
     Ok(next.run(request).await)
 }
 
+/// Requires an admin token from every caller. A node without tokens rejects them all, also those on loopback.
+pub(crate) fn require_configured_token(config: &NodeConfig, headers: &HeaderMap) -> Result<(), Refusal> {
+    match config.admin_tokens.as_ref().map(Watched::now) {
+        Some(tokens) if !tokens.is_empty() => authorize(Some(&tokens), headers, None),
+        _ => Err(Refusal::forbidden("this call needs an admin token, and the node has no --admin-token-file")),
+    }
+}
+
 /// If tokens are configured, the call must carry one. Otherwise it must come from a loopback address.
 fn authorize(tokens: Option<&AdminTokens>, headers: &HeaderMap, peer: Option<SocketAddr>) -> Result<(), Refusal> {
     let Some(tokens) = tokens else {
