@@ -95,6 +95,11 @@ pub struct KeyValueSpec {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
     pub max_replay_bytes: Option<i64>,
 
+    /// Make gets linearizable: on any replica, they see every write that was acknowledged before they began. Default:
+    /// false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linearizable_reads: Option<bool>,
+
     /// Revisions kept for each key, from 1 to 64. Default: 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 64))]
@@ -223,6 +228,11 @@ pub struct ObjectStoreSpec {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
     pub max_replay_bytes: Option<i64>,
 
+    /// Make direct gets of an object's metadata linearizable: on any replica, they see every write that was
+    /// acknowledged before they began. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linearizable_reads: Option<bool>,
+
     /// When this object is deleted, `Retain` keeps the bucket and `Delete` deletes it with its objects. Default:
     /// Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -281,6 +291,7 @@ macro_rules! shared_fields {
             sync_mode: $spec.sync_mode,
             sync_interval: $spec.sync_interval.clone(),
             max_replay_bytes: $spec.max_replay_bytes,
+            linearizable_reads: $spec.linearizable_reads,
             deletion_policy: $spec.deletion_policy,
             update_policy: $spec.update_policy,
             adoption_policy: $spec.adoption_policy,

@@ -37,11 +37,20 @@ const SUBJECT: &str = r"^[^\s.]+(\.[^\s.]+)*$";
     printcolumn(name = "Stream", type_ = "string", json_path = ".spec.streamName"),
     printcolumn(name = "Pending", type_ = "integer", json_path = ".status.pending"),
     printcolumn(name = "Ack-Pending", type_ = "integer", json_path = ".status.ackPending"),
+    printcolumn(name = "Oldest-Undelivered", type_ = "date", json_path = ".status.oldestUndelivered"),
+    printcolumn(name = "Oldest-Unacked", type_ = "date", json_path = ".status.oldestUnacknowledged"),
+    printcolumn(name = "Dead-Letters-Held", type_ = "integer", json_path = ".status.deadLettersHeld"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(name = "Name-On-Server", type_ = "string", json_path = ".status.name", priority = 1),
     printcolumn(name = "Account", type_ = "string", json_path = ".spec.account", priority = 1),
     printcolumn(name = "Redelivered", type_ = "integer", json_path = ".status.redelivered", priority = 1),
-    printcolumn(name = "Observed", type_ = "date", json_path = ".status.observedAt", priority = 1)
+    printcolumn(name = "Observed", type_ = "date", json_path = ".status.observedAt", priority = 1),
+    printcolumn(
+        name = "Dead-Letter-Error",
+        type_ = "string",
+        json_path = r#".status.conditions[?(@.type=="DeadLettersHeld")].message"#,
+        priority = 1
+    )
 )]
 #[x_kube(
     validation = Rule::new(
@@ -58,7 +67,19 @@ const SUBJECT: &str = r"^[^\s.]+(\.[^\s.]+)*$";
     ).message("optStartTime is required with deliverPolicy: byStartTime, and only then").field_path(".optStartTime"),
     validation = Rule::new(
         "!has(self.ackWait) || !has(self.backoff) || size(self.backoff) == 0 || self.ackWait == self.backoff[0]"
-    ).message("ackWait must be unset or equal the first entry of backoff, which replaces it").field_path(".ackWait")
+    ).message("ackWait must be unset or equal the first entry of backoff, which replaces it").field_path(".ackWait"),
+    validation = Rule::new(
+        "!has(self.orderKey) || ((!has(self.ackPolicy) || self.ackPolicy == 'explicit') \
+         && (!has(self.deliverPolicy) || self.deliverPolicy != 'lastPerSubject'))"
+    ).message("orderKey needs ackPolicy: explicit, and a deliverPolicy other than lastPerSubject").field_path(".orderKey"),
+    validation = Rule::new(
+        "!has(self.deadLetterStream) || size(self.deadLetterStream) == 0 \
+         || ((!has(self.ackPolicy) || self.ackPolicy == 'explicit') \
+         && (!has(self.deliverPolicy) || self.deliverPolicy != 'lastPerSubject'))"
+    ).message("deadLetterStream needs ackPolicy: explicit, and a deliverPolicy other than lastPerSubject").field_path(".deadLetterStream"),
+    validation = Rule::new(
+        "!has(self.deadLetterStream) || self.deadLetterStream != self.streamName"
+    ).message("deadLetterStream cannot be the consumer's own stream").field_path(".deadLetterStream")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ConsumerSpec {
@@ -136,6 +157,19 @@ pub struct ConsumerSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = -1))]
     pub max_ack_pending: Option<i64>,
+
+    /// Keep at most one message of each key outstanding, in stream order. `{}` makes the whole subject the key.
+    /// Default: no order per key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("!has(self.tokens) || self.tokens.all(t, self.tokens.exists_one(u, u == t))").message("orderKey.tokens cannot repeat a position"))]
+    pub order_key: Option<OrderKey>,
+
+    /// Name in JetStream of the stream that receives the messages that exhaust `maxDeliver`, are terminated, or are
+    /// removed unacknowledged by a limit. It must be in the same account, and list `streamName` in its
+    /// `deadLettersFrom`. `""` means none. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 255), regex(pattern = r"^[^\s.*>/\\,]*$"))]
+    pub dead_letter_stream: Option<String>,
 
     /// `original` delivers at the pace of publication. Fixed at creation. Default: instant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -271,6 +305,21 @@ impl ConsumerSpec {
     }
 }
 
+/// Keep at most one message of each key outstanding, in stream order. `{}` makes the whole subject the key.
+/// Default: no order per key.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
+pub struct OrderKey {
+    /// Positions of the subject tokens that form the key, counted from 1. Default: the whole subject.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 16), inner(range(min = 1, max = 255)))]
+    pub tokens: Option<Vec<i64>>,
+
+    /// Maximum messages that wait for their keys. At the limit, the consumer reads no further. Default: 10000.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 1_000_000))]
+    pub lookahead: Option<i64>,
+}
+
 /// Where delivery starts. Fixed at creation. Default: all.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
@@ -341,6 +390,22 @@ pub struct ConsumerStatus {
     /// Unacknowledged messages that were delivered more than once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redelivered: Option<i64>,
+
+    /// When the oldest message that has not been delivered yet was stored. A time within the last minute may be left
+    /// out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub oldest_undelivered: Option<String>,
+
+    /// When the oldest delivered message that awaits an acknowledgment was stored. A time within the last minute may be
+    /// left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("format" = "date-time"))]
+    pub oldest_unacknowledged: Option<String>,
+
+    /// Dead letters that their target stream has not stored yet. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letters_held: Option<i64>,
 
     /// When the counts were recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,8 +7,8 @@
 mod consumer_limit;
 mod features;
 mod origins;
+mod settings;
 
-use headwater_admin::config::replay_limit;
 pub use headwater_admin::config::{
     FieldChange, META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE, allow_async_flush, sync_interval_ms,
     sync_mode,
@@ -52,7 +52,7 @@ fn default_window_nanos(max_age: i64) -> i64 {
 pub fn stream_config(metadata_name: &str, spec: &StreamSpec) -> Result<Value, BadDuration> {
     let mut config = set_keys(&spec.defaults(metadata_name))?;
     config.insert("name".into(), spec.defaults(metadata_name).name.into());
-    let config = without_needless_removal(Value::Object(config), &Value::Null);
+    let config = settings::without_needless_removals(Value::Object(config), &Value::Null);
     let config = origins::apply(features::complete(config, spec), spec, &Value::Null);
     Ok(consumer_limit::apply(config, spec, &Value::Null))
 }
@@ -120,18 +120,7 @@ fn overlay(server: &Value, keys_set: Map<String, Value>, unset: Unset) -> Value 
         // The server rejects an interval in any other sync mode.
         metadata.remove(META_SYNC_INTERVAL);
     }
-    without_needless_removal(config, server)
-}
-
-/// Asks to remove the replay limit only if the server has one. Nodes of earlier releases reject the key.
-fn without_needless_removal(mut config: Value, server: &Value) -> Value {
-    if config["metadata"][replay_limit::KEY] == replay_limit::NONE
-        && server["metadata"][replay_limit::KEY].is_null()
-        && let Some(Value::Object(metadata)) = config.get_mut("metadata")
-    {
-        metadata.remove(replay_limit::KEY);
-    }
-    config
+    settings::without_needless_removals(config, server)
 }
 
 fn reserved(key: &str) -> bool {
@@ -180,9 +169,7 @@ fn set_keys(spec: &StreamSpec) -> Result<Map<String, Value>, BadDuration> {
         let interval = parse("syncInterval", text)?;
         metadata.insert(META_SYNC_INTERVAL.into(), interval.to_string().into());
     }
-    if let Some(bytes) = spec.max_replay_bytes {
-        metadata.insert(replay_limit::KEY.into(), bytes.max(0).to_string().into());
-    }
+    metadata.extend(settings::entries(spec));
     if !metadata.is_empty() || spec.metadata.is_some() {
         config.insert("metadata".into(), Value::Object(metadata));
     }
@@ -285,14 +272,14 @@ pub fn differences(server: &Value, wanted: &Value) -> Vec<FieldChange> {
     let keys: std::collections::BTreeSet<&String> = have.keys().chain(want.keys()).collect();
     let interval_counts = sync_mode(wanted) == SyncMode::Interval;
     for key in keys {
-        let (from, to) = (have.get(key), want.get(key));
+        let (from, to) = (settings::stored(&have, key), settings::stored(&want, key));
         let same = match key.as_str() {
             META_SYNC_INTERVAL if !interval_counts => true,
             META_SYNC_INTERVAL => duration_of(from) == duration_of(to),
             // An absent durability key means "unchanged".
             META_SYNC_MODE | META_ALLOW_ASYNC_FLUSH if to.is_none() => true,
             key if key.starts_with("_nats.") => true,
-            _ => from == to,
+            key => settings::is_same(key, from, to),
         };
         if !same {
             changes.push(FieldChange {

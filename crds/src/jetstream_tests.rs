@@ -1,3 +1,5 @@
+use headwater_admin::config::replay_limit;
+
 use super::*;
 use crate::stream::{Discard, Storage};
 

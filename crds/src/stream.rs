@@ -93,7 +93,10 @@ use crate::units;
         "(has(self.spec.name) ? self.spec.name : self.metadata.name) == (has(oldSelf.spec.name) ? oldSelf.spec.name : oldSelf.metadata.name)"
     ).message("spec.name is immutable: a stream is never renamed; create another Stream and delete this one"),
     validation = Rule::new("has(self.spec.name) || !self.metadata.name.contains('.')")
-        .message("spec.name is required when metadata.name contains a dot, because a stream name may not")
+        .message("spec.name is required when metadata.name contains a dot, because a stream name may not"),
+    validation = Rule::new(
+        "!has(self.spec.deadLettersFrom) || !((has(self.spec.name) ? self.spec.name : self.metadata.name) in self.spec.deadLettersFrom)"
+    ).message("spec.deadLettersFrom cannot list the stream itself")
 )]
 #[x_kube(
     validation = Rule::new(crate::account::IS_UNCHANGED).message("account is immutable").field_path(".account"),
@@ -175,7 +178,11 @@ use crate::units;
         .message("allowMsgCounter cannot be combined with mirror").field_path(".allowMsgCounter"),
     validation = Rule::new(
         "!(has(self.allowMsgSchedules) && self.allowMsgSchedules) || !(has(self.mirror) || (has(self.sources) && size(self.sources) > 0))"
-    ).message("allowMsgSchedules cannot be combined with mirror or sources").field_path(".allowMsgSchedules")
+    ).message("allowMsgSchedules cannot be combined with mirror or sources").field_path(".allowMsgSchedules"),
+    validation = Rule::new(
+        "!has(self.deadLettersFrom) || size(self.deadLettersFrom) == 0 \
+         || !(has(self.mirror) || (has(self.allowMsgCounter) && self.allowMsgCounter))"
+    ).message("deadLettersFrom cannot be combined with mirror or allowMsgCounter").field_path(".deadLettersFrom")
 )]
 #[serde(rename_all = "camelCase")]
 pub struct StreamSpec {
@@ -293,6 +300,25 @@ pub struct StreamSpec {
     /// Serve direct gets, from any replica. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow_direct: Option<bool>,
+
+    /// Make direct gets linearizable: on any replica, they see every write that was acknowledged before they began.
+    /// Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub linearizable_reads: Option<bool>,
+
+    /// Streams of this account, by their names in JetStream, whose consumers may send their dead letters to this one.
+    /// `[]` means none. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 256), inner(length(min = 1, max = 255), regex(pattern = r"^[^\s.*>/\\,]+$")))]
+    #[x_kube(merge_strategy = ListMerge::Set)]
+    pub dead_letters_from: Option<Vec<String>>,
+
+    /// Limit on the dead letters that this stream holds until their targets have stored them, in bytes or as a quantity
+    /// from `1Ki` to `64Mi`; -1 or 0 is the default. At the limit, publishes are rejected. Default: 8Mi.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "units::size")]
+    #[schemars(schema_with = "units::size_schema")]
+    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('0')) <= 0 || (quantity(string(self)).compareTo(quantity('1Ki')) >= 0 && quantity(string(self)).compareTo(quantity('64Mi')) <= 0)").message("deadLetterMaxHeldBytes must be between 1Ki and 64Mi, or -1 for the default"))]
+    pub dead_letter_max_held_bytes: Option<i64>,
 
     /// Keep a read-only copy of another stream, with its sequences. Fixed at creation. Replacing the field with
     /// `subjects` promotes the copy to a writable stream, which cannot be undone.
@@ -538,6 +564,9 @@ impl StreamSpec {
             deny_purge: Some(self.deny_purge.unwrap_or(false)),
             allow_rollup: Some(self.allow_rollup.unwrap_or(markers || schedules)),
             allow_direct: Some(self.allow_direct.unwrap_or(false)),
+            linearizable_reads: Some(self.linearizable_reads.unwrap_or(false)),
+            dead_letters_from: Some(self.dead_letters_from.clone().unwrap_or_default()),
+            dead_letter_max_held_bytes: Some(self.dead_letter_max_held_bytes.unwrap_or(-1)),
             mirror: self.mirror.clone(),
             mirror_direct: self.mirror_direct,
             sources: self.sources.clone(),

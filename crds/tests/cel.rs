@@ -280,7 +280,7 @@ fn the_number_of_rules_is_the_number_tested() {
             _ => 0,
         }
     }
-    assert_eq!(count(&schema(&crd::stream())), 44);
+    assert_eq!(count(&schema(&crd::stream())), 47);
     assert_eq!(count(&schema(&crd::cluster())), 38);
 }
 
@@ -439,6 +439,38 @@ fn rules_of_mirrors_and_sources() {
         ("", "mirror: {name: A}, firstSequence: 2", "firstSequence cannot be combined"),
         ("", "mirror: {name: A}, allowMsgCounter: true", "allowMsgCounter cannot be combined with mirror"),
         ("", "sources: [{name: A}], allowMsgSchedules: true", "mirror or sources"),
+    ];
+    check_changes(&crd::stream(), &streams);
+}
+
+#[test]
+fn rules_of_order_keys_and_dead_letters() {
+    let consumers = [
+        ("", "orderKey: {}, deadLetterStream: DEAD, ackPolicy: explicit, deliverPolicy: new", ""),
+        ("orderKey: {}", "orderKey: {tokens: [3, 2], lookahead: 5}", ""),
+        ("orderKey: {}, deadLetterStream: DEAD", "", ""),
+        ("", "deadLetterStream: '', ackPolicy: none", ""),
+        ("", "orderKey: {tokens: [2, 3, 2]}", "cannot repeat a position"),
+        ("", "orderKey: {}, ackPolicy: all", "orderKey needs"),
+        ("", "orderKey: {}, deliverPolicy: lastPerSubject", "orderKey needs"),
+        ("", "deadLetterStream: DEAD, ackPolicy: none", "deadLetterStream needs"),
+        ("", "deadLetterStream: DEAD, deliverPolicy: lastPerSubject", "deadLetterStream needs"),
+        ("", "deadLetterStream: S", "own stream"),
+    ];
+    check_changes(&crd::consumer(), &consumers);
+    let counter = "allowMsgCounter: true";
+    let streams = [
+        ("", "deadLettersFrom: [A, B], deadLetterMaxHeldBytes: 1Ki, linearizableReads: true", ""),
+        ("", "deadLetterMaxHeldBytes: 64Mi", ""),
+        ("", "deadLetterMaxHeldBytes: 0", ""),
+        ("", "deadLettersFrom: [], mirror: {name: A}", ""),
+        ("name: other", "name: other, deadLettersFrom: [x]", ""),
+        ("", "deadLettersFrom: [A, x]", "cannot list the stream itself"),
+        ("name: other", "name: other, deadLettersFrom: [other]", "cannot list the stream itself"),
+        ("", "deadLettersFrom: [A], mirror: {name: B}", "deadLettersFrom cannot be combined"),
+        (counter, &format!("{counter}, deadLettersFrom: [A]"), "deadLettersFrom cannot be combined"),
+        ("", "deadLetterMaxHeldBytes: 1023", "between 1Ki and 64Mi"),
+        ("", "deadLetterMaxHeldBytes: 65Mi", "between 1Ki and 64Mi"),
     ];
     check_changes(&crd::stream(), &streams);
 }

@@ -153,6 +153,8 @@ string_enum! {
         VolumeNotDeleted,
         /// The certificate for clients is not valid for an address that a node advertises.
         AddressNotInCertificate,
+        /// A consumer's dead letters wait in its stream, because their target stream rejects them.
+        DeadLettersHeld,
     }
 }
 

@@ -1,9 +1,9 @@
 //! What planners read from a stream's JetStream configuration.
 
 use headwater_protocol::api::in_memory;
-#[doc(hidden)]
-pub use headwater_protocol::api::replay_limit;
 use headwater_protocol::api::stream_config::StreamSource;
+#[doc(hidden)]
+pub use headwater_protocol::api::{dead_letters, linearizable_reads, replay_limit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -9,7 +9,7 @@ mod tests;
 use std::collections::hash_map::{Entry, HashMap};
 
 use headwater_admin::table::Table;
-use headwater_crds::conditions::{Condition, ConditionStatus, ConditionType, find};
+use headwater_crds::conditions::{Condition, ConditionStatus, ConditionType, Warning, find};
 use headwater_crds::{GoDuration, ReplicaPhase, ReplicaStatus, Stream, StreamCluster, SyncMode};
 use headwater_plan::ACCOUNT;
 use headwater_plan::conditions::holding;
@@ -94,7 +94,8 @@ fn awaits(conditions: &[Condition]) -> String {
         (None, None) => {
             let lost = holds(ConditionType::DataLost).map(|lost| format!("data was lost: {}", lost.message));
             let deferred = conditions.iter().find(|condition| condition.reason == OUTSIDE_WINDOW);
-            lost.or(deferred.map(|deferred| deferred.message.clone())).unwrap_or_default()
+            let held = conditions.iter().find(|condition| condition.r#type == Warning::DeadLettersHeld.as_str());
+            lost.or(deferred.or(held).map(|condition| condition.message.clone())).unwrap_or_default()
         }
     }
 }
@@ -258,6 +259,7 @@ fn by_cause<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> Vec
 fn is_wrong(condition: &Condition) -> bool {
     let abnormal = [ConditionType::Reconciling, ConditionType::Stalled, ConditionType::DataLost];
     let of_operator = [headwater_plan::failure::RECONCILE_FAILED, headwater_plan::failure::KIND_UNAVAILABLE];
-    let when_true = abnormal.iter().map(|kind| kind.as_str()).chain(of_operator).any(|kind| kind == condition.r#type);
+    let when_true = abnormal.iter().map(|kind| kind.as_str()).chain(of_operator).any(|kind| kind == condition.r#type)
+        || condition.r#type == Warning::DeadLettersHeld.as_str();
     (condition.status == ConditionStatus::True) == when_true
 }

@@ -2,7 +2,9 @@
 //! [`WaitingOn`] or a [`StreamView`] is the consumer.
 
 mod config;
+mod lag;
 mod observed;
+mod settings;
 pub mod status;
 pub mod text;
 
@@ -10,6 +12,8 @@ pub use headwater_admin::consumer as wire;
 use headwater_crds::{Reason, UpdatePolicy};
 
 pub use self::config::DesiredConsumer;
+#[doc(hidden)]
+pub use self::lag::is_lagging;
 pub use self::observed::ObservedConsumer;
 use self::wire::ConsumerChange;
 use crate::policy::{self, Allowed};

@@ -328,6 +328,7 @@ fn validate(metadata_name: &str, spec: &StreamSpec) -> Vec<Problem> {
         }
     }
     found.check_features(spec);
+    found.check_dead_letters(name, spec);
     found.check_origins(name, spec);
     found.0
 }

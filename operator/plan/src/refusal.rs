@@ -1,10 +1,10 @@
 //! Why the nodes did not take a step of a stream, bucket or consumer: the reason, what to do, and whether it stalls.
 
 use headwater_crds::{Condition, ConditionStatus, ConditionType, Reason, StreamStatus};
-use headwater_protocol::api::replay_limit;
+use headwater_protocol::api::dead_letters;
 
 use crate::conditions::holding;
-use crate::wording::{self, CHECK_NODES, Kind};
+use crate::wording::{self, CHECK_NODES, Kind, SETTING_KEYS};
 use crate::{Now, Plan, Step, WaitingOn};
 
 const PLACEMENT: &str = "PlacementUnsatisfiable";
@@ -13,9 +13,12 @@ const FENCE_HELD: &str = "FenceHeld";
 const NO_MEMORY: &str = "InsufficientMemory";
 const NO_JETSTREAM: &str = "JetStreamDisabled";
 const RETRYING: &str = "Retrying";
+const NOT_LISTED: &str = "DeadLettersNotAllowed";
 
 /// Tags that are applied together with a stream take a moment to reach the nodes.
 const PLACEMENT_GRACE_MS: i64 = 10_000;
+/// The Stream that lists a consumer's stream may have been applied together with the Consumer.
+const LISTING_GRACE_MS: i64 = 10_000;
 /// Memory pressure often passes.
 const MEMORY_GRACE_MS: i64 = 60_000;
 /// Longer than any fence lasts, so its holder is renewing it.
@@ -24,7 +27,7 @@ const FENCE_GRACE_MS: i64 = 360_000;
 /// Every reason that a [`Refusal`] can have.
 pub fn reasons() -> impl Iterator<Item = &'static str> {
     let shared = [Reason::Refused, Reason::NoLeader].map(Reason::as_str);
-    let own = [PLACEMENT, TOO_FEW_NODES, FENCE_HELD, NO_MEMORY, NO_JETSTREAM, RETRYING];
+    let own = [PLACEMENT, TOO_FEW_NODES, FENCE_HELD, NO_MEMORY, NO_JETSTREAM, RETRYING, NOT_LISTED];
     own.into_iter().chain(shared)
 }
 
@@ -138,6 +141,13 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
     // Scripts and alerts know every failure that is not transient by this reason.
     let refused = Reason::Refused.as_str();
     let limit = |advice: &str| (refused, at_once, said(advice));
+    // The spec's value is valid, so either the nodes do not know the key, or the format level is too low for it.
+    if let Some(field) = unsupported_setting(message).filter(|_| matches!(code, "10012" | "10052")) {
+        let why = format!(
+            "{field} needs format level 4; upgrade and start every node without a lower format level, or remove {field}"
+        );
+        return (refused, Outlook::Rejected, why);
+    }
     match code {
         _ if class == Class::Credentials => {
             let why = format!("{message}; correct the admin token's Secret, as the StreamCluster's status says");
@@ -164,11 +174,8 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
         "10028" => limit("maxBytes times replicas must fit in the Account's maxMemory: lower them, or raise it"),
         "10027" => limit("delete a stream or bucket, or raise the Account's maxStreams or the nodes' own limit"),
         "10026" => limit("delete a consumer, or raise maxConsumers of its Stream or its Account"),
-        // The spec's value is valid, so either the nodes do not know the key, or the format level is too low for it.
-        "10052" if is_about_replay_limit(message) => {
-            let why = "maxReplayBytes needs format level 4; upgrade and start every node without a lower format level, \
-                       or remove maxReplayBytes";
-            (refused, Outlook::Rejected, why.to_owned())
+        "10012" if message.contains(dead_letters::FROM_KEY) => {
+            (NOT_LISTED, Outlook::StallsAfter(LISTING_GRACE_MS), said("the operator keeps retrying"))
         }
         // A manifest has no field for no-ack.
         "10052" if message.ends_with("no-ack to be true") => {
@@ -189,9 +196,12 @@ fn explain(kind: Kind, step: &Step, failure: Failure<'_>) -> (&'static str, Outl
     }
 }
 
-/// An error about another unknown key names this one too, among those that it lists.
-fn is_about_replay_limit(message: &str) -> bool {
-    message.split("; there are ").next().is_some_and(|subject| subject.contains(replay_limit::KEY))
+/// The field whose metadata key the nodes do not know, or do not allow at their format level.
+fn unsupported_setting(message: &str) -> Option<&'static str> {
+    let is_named = |key: &str| {
+        message.contains(&format!("{key:?} is not known")) || message.contains(&format!("{key} needs format level"))
+    };
+    SETTING_KEYS.into_iter().find_map(|(key, field)| is_named(key).then_some(field))
 }
 
 /// `message` ends in the tags that rule out some node.

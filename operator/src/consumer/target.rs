@@ -113,7 +113,7 @@ impl Status for ConsumerStatus {
 
     fn with_shared(self, shared: StreamStatus) -> Self {
         let StreamStatus { observed_generation, account, mut conditions, .. } = shared;
-        conditions.retain(|condition| status::CONDITIONS.iter().any(|kind| kind.as_str() == condition.r#type));
+        conditions.retain(status::applies);
         Self { observed_generation, account, conditions, ..self }
     }
 

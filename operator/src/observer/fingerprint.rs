@@ -10,6 +10,7 @@ use std::io;
 use serde::Serialize;
 
 use headwater_crds::ReplicaRole;
+use headwater_plan::consumer::is_lagging;
 use headwater_plan::observed::QUORUM_ACK_AGE_MAX_MS;
 use headwater_plan::wire::GroupReport;
 use headwater_plan::{NodeAnswer, Now, observed};
@@ -131,7 +132,7 @@ impl Observer {
         let key = (address.account.clone(), address.stream.clone(), consumer.clone());
         self.listed_consumer(observation, &leader.url, &key, |report| {
             let mut hasher = stream.roles.clone();
-            feed(&mut hasher, report);
+            feed(&mut hasher, &(report, is_lagging(report, now())));
             hasher.finish()
         })
         .await

@@ -397,6 +397,7 @@ mod tests {
             (consumer("a", "replicas: 3"), "replica"),
             (format!("{first}{}", consumer("b", "maxDeliver: 5")), "overlap those of a"),
             (manifest("Stream", "m", "mirror: {name: q}, maxMsgSize: 10"), "max message size"),
+            (manifest("Stream", "d", "maxMsgs: 9") + &consumer("a", "deadLetterStream: d"), "does not list q"),
         ] {
             let remarks = read(&format!("{queue}{others}")).remarks;
             assert!(matches!(&remarks[..], [note] if !note.is_error && note.text.contains(part)), "{remarks:?}");
@@ -432,6 +433,7 @@ mod tests {
         let orders = read(include_str!("../../../../examples/orders.yaml"));
         assert_eq!(orders.remarks, []);
         assert_eq!(orders.streams[0].name, "ORDERS");
+        assert_eq!(read(include_str!("../../../../examples/workers.yaml")).remarks, []);
         let external = read(include_str!("../../../../examples/external-cluster.yaml"));
         assert!(external.streams.is_empty() && !external.remarks[0].is_error, "{:?}", external.remarks);
     }

@@ -10,9 +10,9 @@ use headwater_plan::wire::StreamPut;
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::validate_consumer_config;
 use headwater_protocol::api::error::ApiError;
-use headwater_protocol::api::limits;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
 use headwater_protocol::api::stream_rules::{Context, check_origins, validate_stream_config};
+use headwater_protocol::api::{consumer_settings, dead_letters, limits};
 use headwater_protocol::json;
 use headwater_protocol::subject::FilterSet;
 use serde::de::DeserializeOwned;
@@ -50,8 +50,8 @@ pub(super) fn consumer(desired: &DesiredConsumer) -> Result<ConsumerConfig, Reje
     Ok(config)
 }
 
-/// Checks mirrors and sources against their origins, and consumers against their streams, where those have manifests
-/// too. Returns the place and the text of each error.
+/// Checks mirrors and sources against their origins, and consumers against their streams and dead-letter streams, where
+/// those have manifests too. Returns the place and the text of each error.
 pub(super) fn together(streams: &[Desired], consumers: &[DesiredConsumer]) -> Vec<(String, String)> {
     let streams: BTreeMap<&str, StreamConfig> =
         streams.iter().filter_map(|desired| Some((desired.name.as_str(), stream(desired).ok()?))).collect();
@@ -66,8 +66,15 @@ pub(super) fn together(streams: &[Desired], consumers: &[DesiredConsumer]) -> Ve
     // For each work queue, its consumers' filters and the consumer of each filter.
     let mut queues: HashMap<&str, (FilterSet<'_>, Vec<&str>)> = HashMap::new();
     for (desired, config) in &consumers {
-        let Some(stream) = streams.get(desired.stream.as_str()) else { continue };
         let place = format!("consumer {}", label(desired));
+        let target = config.metadata.get(consumer_settings::DEAD_LETTER_STREAM);
+        if let Some(target) = target.and_then(|name| streams.get(name.as_str()))
+            && !dead_letters::sources(target).any(|source| source == desired.stream)
+        {
+            let why = format!("stream {} does not list {} in its deadLettersFrom", target.name, desired.stream);
+            errors.push((place.clone(), format!("spec.deadLetterStream: {why}")));
+        }
+        let Some(stream) = streams.get(desired.stream.as_str()) else { continue };
         if let Err(error) = validate_consumer_config(config.clone(), stream, true) {
             errors.push((place, Rejection::Invalid(error).to_string()));
         } else if stream.retention == Retention::WorkQueue {

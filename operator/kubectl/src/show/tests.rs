@@ -76,6 +76,15 @@ fn status_shows_lost_data_of_a_stream_that_is_available_again() {
 }
 
 #[test]
+fn status_and_why_blocked_show_dead_letters_that_their_target_rejects() {
+    let held =
+        "{type: DeadLettersHeld, status: 'True', reason: TargetRejects, message: DEAD is full, lastTransitionTime: t}";
+    let held: Condition = serde_yaml::from_str(held).unwrap();
+    assert!(is_wrong(&held));
+    assert_eq!(awaits(&[held]), "DEAD is full");
+}
+
+#[test]
 fn recovery_has_a_line_for_each_replica_and_is_over_when_all_have_recovered() {
     let (text, over) = recovery(&objects(true));
     assert!(!over);

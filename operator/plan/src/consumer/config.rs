@@ -14,6 +14,7 @@ use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use serde_json::{Map, Value, json};
 
+use super::settings;
 use crate::tenancy::Member as _;
 use crate::wording::Kind;
 use crate::{Desired, Now, Problem, Problems, ServerStream, policy};
@@ -109,7 +110,7 @@ impl DesiredConsumer {
                 (slot, _) => *slot = value.clone(),
             }
         }
-        Value::Object(config)
+        settings::without_removals(Value::Object(config))
     }
 
     /// The configuration that an existing consumer should have, and how it differs in meaning from the current one.
@@ -125,7 +126,7 @@ impl DesiredConsumer {
             from: from.get(field).cloned().unwrap_or_default(),
             to: to.get(field).cloned().unwrap_or_default(),
         });
-        (wanted, changes.collect())
+        (settings::with_removals(wanted, &server.config), changes.collect())
     }
 }
 
@@ -185,7 +186,7 @@ impl Fields {
             spec.backoff.as_ref().map(|waits| waits.iter().map(|wait| self.duration("backoff", Some(wait))).collect());
         let keys = [
             ("description", json!(spec.description)),
-            ("metadata", json!(spec.metadata)),
+            ("metadata", settings::metadata(spec)),
             ("deliver_policy", json!(spec.deliver_policy.map(deliver_policy))),
             ("opt_start_seq", self.number("optStartSeq", spec.opt_start_seq, 1)),
             ("opt_start_time", self.time("optStartTime", spec.opt_start_time.as_ref())),
@@ -236,6 +237,9 @@ impl Fields {
             && wait != first
         {
             self.add("ackWait", "must be unset or equal the first entry of backoff, which replaces it".to_owned());
+        }
+        for (field, message) in settings::problems(spec) {
+            self.add(field, message);
         }
     }
 

@@ -19,6 +19,10 @@ pub struct ObservedConsumer {
     pub(super) limits: Value,
     /// Pending, unacknowledged and redelivered messages.
     pub(super) counts: Option<[u64; 3]>,
+    /// When the oldest undelivered and the oldest unacknowledged message were stored.
+    pub(super) oldest: [Option<String>; 2],
+    pub(super) dead_letters_held: u64,
+    pub(super) dead_letter_error: Option<String>,
 }
 
 impl ObservedConsumer {
@@ -48,15 +52,20 @@ impl ObservedConsumer {
             reason: Reason::Unknown,
             limits: Value::Null,
             counts: None,
+            oldest: [None, None],
+            dead_letters_held: 0,
+            dead_letter_error: None,
         }
     }
 
     /// The node at `url` reports it.
     pub fn present(url: &str, report: ConsumerReport) -> Self {
         let counts = Some([report.num_pending, report.num_ack_pending, report.num_redelivered]);
-        let ConsumerReport { config, owner, generation, created, limits, .. } = report;
+        let oldest = [report.oldest_undelivered, report.oldest_unacknowledged];
+        let ConsumerReport { config, owner, generation, created, limits, dead_letters_held, dead_letter_error, .. } =
+            report;
         let entry = StreamView::Present(ServerStream { config, owner, generation, created });
-        Self { entry, limits, counts, ..Self::absent(url) }
+        Self { entry, limits, counts, oldest, dead_letters_held, dead_letter_error, ..Self::absent(url) }
     }
 }
 

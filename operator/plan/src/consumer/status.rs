@@ -1,16 +1,24 @@
 //! `Consumer.status`, and when it is worth a write.
 
 use headwater_crds::ConditionStatus::{False, True, Unknown};
+use headwater_crds::conditions::Warning;
 use headwater_crds::{Condition, ConditionStatus, ConditionType, ConsumerStatus, Reason};
 
-use super::{DesiredConsumer, ObservedConsumer, text};
-use crate::status::{INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS};
-use crate::wording::wording;
+use super::{DesiredConsumer, ObservedConsumer, lag, text};
+use crate::status::{INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, raised};
+use crate::wording::{Kind, wording};
 use crate::{Now, Plan, Step, StreamView, WaitingOn};
 
-/// The conditions that a Consumer has.
+/// The conditions that every Consumer has.
 pub const CONDITIONS: [ConditionType; 4] =
     [ConditionType::Ready, ConditionType::Reconciling, ConditionType::Stalled, ConditionType::ConfigSynced];
+
+/// Whether a Consumer can have this condition.
+#[doc(hidden)]
+pub fn applies(condition: &Condition) -> bool {
+    condition.r#type == Warning::DeadLettersHeld.as_str()
+        || CONDITIONS.iter().any(|kind| kind.as_str() == condition.r#type)
+}
 
 /// The status that follows from the manifest, the observation and the plan.
 pub fn report(
@@ -54,7 +62,18 @@ pub fn report(
             _ => Condition::new(kind, status, reason.as_str(), message, object.generation, old, &time),
         }
     });
-    let count = |index: usize| observed.counts.map(|counts| i64::try_from(counts[index]).unwrap_or(i64::MAX));
+    let held = observed.dead_letter_error.as_ref().map(|error| {
+        let error = Kind::Stream.translate(error);
+        let message = format!(
+            "the target stream rejects dead letters: {error}; stream {} holds them and retries, and rejects publishes \
+             once they reach its deadLetterMaxHeldBytes",
+            desired.stream
+        );
+        raised(Warning::DeadLettersHeld, "TargetRejects", message, object.generation, old, now)
+    });
+    let signed = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+    let count = |index: usize| observed.counts.map(|counts| signed(counts[index]));
+    let [oldest_undelivered, oldest_unacknowledged] = lag::shown(&observed.oldest, previous, now);
     ConsumerStatus {
         observed_generation: Some(object.generation),
         name: Some(object.name.clone()),
@@ -63,8 +82,11 @@ pub fn report(
         pending: count(0),
         ack_pending: count(1),
         redelivered: count(2),
+        oldest_undelivered,
+        oldest_unacknowledged,
+        dead_letters_held: (observed.dead_letters_held > 0).then(|| signed(observed.dead_letters_held)),
         observed_at: observed.counts.map(|_| time.clone()),
-        conditions: conditions.collect(),
+        conditions: conditions.chain(held).collect(),
     }
 }
 
@@ -88,18 +110,31 @@ fn cause(observed: &ObservedConsumer, plan: &Plan) -> Option<(Reason, String)> {
     Some((reason, text::waiting(waiting)))
 }
 
-/// Whether `new` is worth a write `since_ms` after the last one. Counts alone are written after a minute if their order
-/// of magnitude changed, and otherwise after ten.
+/// Whether `new` is worth a write `since_ms` after the last one. Counts and times alone are written after a minute if
+/// their magnitude changed, and otherwise after ten.
 pub fn write_due(old: &ConsumerStatus, new: &ConsumerStatus, since_ms: i64) -> bool {
-    let counts = |status: &ConsumerStatus| [status.pending, status.ack_pending, status.redelivered];
+    let counts =
+        |status: &ConsumerStatus| [status.pending, status.ack_pending, status.redelivered, status.dead_letters_held];
     let magnitudes = |status: &ConsumerStatus| counts(status).map(|count| count.unwrap_or(0).max(1).ilog10());
-    let pause = if magnitudes(old) == magnitudes(new) { INDEX_WRITE_STEADY_MS } else { INDEX_WRITE_LAG_MS };
-    without_numbers(old) != without_numbers(new) || (counts(old) != counts(new) && since_ms >= pause)
+    let has_jumped = magnitudes(old) != magnitudes(new)
+        || old.dead_letters_held.is_some() != new.dead_letters_held.is_some()
+        || lag::has_jumped(old, new);
+    let pause = if has_jumped { INDEX_WRITE_LAG_MS } else { INDEX_WRITE_STEADY_MS };
+    let has_moved = counts(old) != counts(new) || lag::times(old) != lag::times(new);
+    without_numbers(old) != without_numbers(new) || (has_moved && since_ms >= pause)
 }
 
 fn without_numbers(status: &ConsumerStatus) -> ConsumerStatus {
-    let mut status =
-        ConsumerStatus { pending: None, ack_pending: None, redelivered: None, observed_at: None, ..status.clone() };
+    let mut status = ConsumerStatus {
+        pending: None,
+        ack_pending: None,
+        redelivered: None,
+        oldest_undelivered: None,
+        oldest_unacknowledged: None,
+        dead_letters_held: None,
+        observed_at: None,
+        ..status.clone()
+    };
     for condition in &mut status.conditions {
         condition.message = wording(&condition.message);
     }

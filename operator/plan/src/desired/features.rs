@@ -1,6 +1,7 @@
 //! The CRD's rules for the optional stream features.
 
 use headwater_crds::{Discard, Retention, StreamSpec};
+use headwater_protocol::api::dead_letters::{HELD_BYTES_MAX, HELD_BYTES_MIN};
 use headwater_protocol::mapping::Mapping;
 use headwater_protocol::subject;
 
@@ -28,6 +29,26 @@ impl Found {
             self.check_mapping("republish", republish.source.as_deref(), "destination", destination);
         }
         self.check_combinations(spec);
+    }
+
+    /// `name` is the stream's own.
+    pub(super) fn check_dead_letters(&mut self, name: &str, spec: &StreamSpec) {
+        let sources = spec.dead_letters_from.as_deref().unwrap_or_default();
+        for (i, source) in sources.iter().enumerate() {
+            let field = format!("deadLettersFrom[{i}]");
+            // The server keeps the list with commas between its names.
+            if !subject::is_valid_name(source) || source.contains(',') {
+                self.add(&field, &format!("{source:?} must be a stream name without a comma"));
+            } else if source == name {
+                self.add(&field, "cannot be the stream itself");
+            }
+        }
+        let others = [("mirror", spec.mirror.is_some()), ("allowMsgCounter", spec.allow_msg_counter == Some(true))];
+        self.exclude(("deadLettersFrom", !sources.is_empty()), &others);
+        let allowed = HELD_BYTES_MIN..=HELD_BYTES_MAX;
+        if spec.dead_letter_max_held_bytes.is_some_and(|n| n < -1 || (n > 0 && !allowed.contains(&n.unsigned_abs()))) {
+            self.add("deadLetterMaxHeldBytes", "must be between 1Ki and 64Mi, or -1 for the default");
+        }
     }
 
     pub(super) fn check_mapping(

@@ -5,7 +5,7 @@ use headwater_crds::jetstream::{
     FieldChange, META_ALLOW_ASYNC_FLUSH, META_SYNC_INTERVAL, META_SYNC_MODE, is_bookkeeping,
 };
 use headwater_crds::{GoDuration, KeyValue, ObjectStore};
-use headwater_protocol::api::replay_limit;
+use headwater_protocol::api::{consumer_settings, dead_letters, linearizable_reads, replay_limit};
 use serde_json::Value;
 
 use crate::{Desired, render};
@@ -25,12 +25,18 @@ const CONSUMER_KEYS: [(&str, &str); 6] = [
     ("idle_heartbeat", "heartbeatInterval"),
     ("priority_timeout", "pinnedTtl"),
 ];
-/// The fields that the server keeps in a stream's metadata.
-const METADATA_KEYS: [(&str, &str); 4] = [
-    (META_ALLOW_ASYNC_FLUSH, "allowAsyncFlush"),
-    (META_SYNC_MODE, "syncMode"),
-    (META_SYNC_INTERVAL, "syncInterval"),
+/// The durability fields, which the server keeps in a stream's metadata.
+const DURABILITY_KEYS: [(&str, &str); 3] =
+    [(META_ALLOW_ASYNC_FLUSH, "allowAsyncFlush"), (META_SYNC_MODE, "syncMode"), (META_SYNC_INTERVAL, "syncInterval")];
+/// The other fields that it keeps in the metadata of a stream or a consumer. All need format level 4.
+pub(crate) const SETTING_KEYS: [(&str, &str); 7] = [
     (replay_limit::KEY, "maxReplayBytes"),
+    (linearizable_reads::KEY, "linearizableReads"),
+    (dead_letters::FROM_KEY, "deadLettersFrom"),
+    (dead_letters::MAX_HELD_KEY, "deadLetterMaxHeldBytes"),
+    (consumer_settings::ORDER_KEY, "orderKey"),
+    (consumer_settings::ORDER_LOOKAHEAD, "orderKey.lookahead"),
+    (consumer_settings::DEAD_LETTER_STREAM, "deadLetterStream"),
 ];
 /// The settings of its stream that every bucket has a field for, and those that a `KeyValue` adds.
 const BUCKET_FIELDS: [&str; 6] = ["description", "ttl", "maxBytes", "storage", "replicas", "placement"];
@@ -96,7 +102,8 @@ const CONSUMER_TERMS: &[(&str, &[&str])] = &[
     ("num_replicas", &["config replica count", "config replicas"]),
 ];
 /// Terms that are no setting of the object itself.
-const OTHER_TERMS: [(&str, &str); 3] = [
+const OTHER_TERMS: [(&str, &str); 4] = [
+    ("metadata key deadLettersFrom", "deadLettersFrom"),
     ("--remotes-file", "the remotes file (the StreamCluster's spec.remotes)"),
     ("--format-level", "format level"),
     ("external.api", "remote"),
@@ -136,7 +143,10 @@ impl Kind {
     /// stream's.
     pub fn field(self, key: &str) -> String {
         if let Some(entry) = key.strip_prefix("metadata.") {
-            return look_up(&METADATA_KEYS, entry).unwrap_or(key).to_owned();
+            let field = look_up(&DURABILITY_KEYS, entry).or_else(|| look_up(&SETTING_KEYS, entry)).unwrap_or(key);
+            let is_foreign = matches!(self, Self::KeyValue | Self::ObjectStore)
+                && [dead_letters::FROM_KEY, dead_letters::MAX_HELD_KEY].contains(&entry);
+            return if is_foreign { format!("its stream's {field}") } else { field.to_owned() };
         }
         let renamed: &[_] = if self == Self::Consumer { &CONSUMER_KEYS } else { &STREAM_KEYS };
         let field = look_up(renamed, key).map_or_else(|| camel_case(key), str::to_owned);
@@ -180,7 +190,7 @@ impl Kind {
                     text = replace_term(&text, term, &self.field(key));
                 }
             }
-            OTHER_TERMS.iter().fold(text, |text, (term, ours)| replace_term(&text, term, ours))
+            SETTING_KEYS.iter().chain(&OTHER_TERMS).fold(text, |text, (term, ours)| replace_term(&text, term, ours))
         };
         let part = |(at, text): (usize, &str)| if at.is_multiple_of(2) { unquoted(text) } else { text.to_owned() };
         error.split('"').enumerate().map(part).collect::<Vec<_>>().join("\"")

@@ -11,6 +11,8 @@ use crate::world::{World, desired_state, manifest};
 const NODE: Context = Context { clustered: true, nodes: 3, pedantic: false };
 const MARKERS: &str = "subjectDeleteMarkerTtl: 1m";
 const MAPPINGS: &str = "subjectTransform: {dest: 'v1.>'}, republish: {destination: 'seen.>', headersOnly: true}";
+const SETTINGS: &str = "deadLettersFrom: [A, B], deadLetterMaxHeldBytes: 1Mi, linearizableReads: true";
+const NO_SETTINGS: &str = "deadLettersFrom: [], deadLetterMaxHeldBytes: -1, linearizableReads: false";
 
 fn config(world: &World) -> &Value {
     &world.stream.as_ref().unwrap().config
@@ -59,6 +61,9 @@ fn each_feature_is_created_and_adopted_without_drift() {
         (MARKERS, "/subject_delete_marker_ttl", json!(60_000_000_000_i64)),
         ("allowMsgCounter: true", "/allow_msg_counter", json!(true)),
         ("allowMsgSchedules: true", "/allow_msg_schedules", json!(true)),
+        (SETTINGS, "/metadata/headwater.dead_letters_from", json!("A,B")),
+        (SETTINGS, "/metadata/headwater.dead_letter_max_held_bytes", json!("1048576")),
+        (SETTINGS, "/metadata/headwater.linearizable_reads", json!("true")),
         (MAPPINGS, "/republish", json!({"src": ">", "dest": "seen.>", "headers_only": true})),
         (narrowed, "/subject_transform", json!({"src": "orders.>", "dest": "v1.>"})),
     ] {
@@ -78,6 +83,21 @@ fn features_that_are_turned_off_are_not_sent() {
     let off = "firstSequence: 1, republish: {}, subjectTransform: {}, allowMsgTtl: false, subjectDeleteMarkerTtl: 0s, \
                allowMsgCounter: false, allowMsgSchedules: false";
     assert_eq!(desired_state(off).new_config(), desired_state("").new_config());
+}
+
+#[test]
+fn metadata_settings_are_sent_only_to_set_or_remove_them() {
+    let plain = created("");
+    assert_eq!(desired_state(NO_SETTINGS).new_config(), desired_state("").new_config());
+    assert_eq!(next(&plain, NO_SETTINGS), Plan::default());
+    let Some(Step::UpdateStream { config: sent, .. }) = next(&plain, "maxMsgs: 5").step else { panic!("no update") };
+    assert_eq!(sent["metadata"], config(&plain)["metadata"], "older nodes reject these keys");
+
+    assert_eq!(next(&created(SETTINGS), &SETTINGS.replace("A, B", "B, A")), Plan::default());
+    for (mut world, spec) in [(created(SETTINGS), ""), (unowned(SETTINGS), NO_SETTINGS)] {
+        apply(&mut world, spec);
+        assert_eq!(config(&world)["metadata"], config(&plain)["metadata"], "{spec}");
+    }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 const NOW: Now = Now::from_unix_ms(1_800_000_000_000);
-pub(crate) const SPECS: [&str; 14] = [
+pub(crate) const SPECS: [&str; 16] = [
     "",
     "description: d, metadata: {a: b}, headersOnly: true, sampleFreq: 10%, replicas: 3",
     "ackWait: 1d, maxDeliver: 0, maxAckPending: -1, inactiveThreshold: 7d",
@@ -25,6 +25,8 @@ pub(crate) const SPECS: [&str; 14] = [
     "maxWaiting: 3, maxRequestBatch: 4, maxRequestExpires: 5s, maxRequestMaxBytes: 1Mi",
     "deliverSubject: x, deliverGroup: g, flowControl: true, heartbeatInterval: 1s, rateLimitBps: 8",
     "priorityPolicy: pinned_client, priorityGroups: [g], pinnedTtl: 1m",
+    "orderKey: {}, metadata: {a: b}",
+    "orderKey: {tokens: [2, 3], lookahead: 50}, deadLetterStream: DEAD",
     "pauseUntil: '2200-01-01T00:00:00Z'",
     "pauseUntil: '2000-01-01T00:00:00Z'",
 ];

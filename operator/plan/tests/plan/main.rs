@@ -20,4 +20,5 @@ mod transcripts;
 mod volumes;
 mod wave;
 mod wording;
+mod workers;
 mod world;

@@ -10,6 +10,7 @@ use headwater_plan::roll::RollWait;
 use headwater_plan::scale::ScaleStep;
 use headwater_plan::wording::{self, Kind};
 use headwater_plan::{Desired, Step, WaitingOn, plan, status};
+use headwater_protocol::api::dead_letters;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -133,7 +134,7 @@ fn every_setting_is_named_by_a_field_of_the_kinds_crd() {
          maxMsgsPerSubject: 1, maxConsumers: 1, maxReplayBytes: 1Mi, maxAge: 1m, discard: new, discardPerSubject: true, \
          denyDelete: true, allowDirect: true, placement: {tags: [a]}, firstSequence: 9, subjectTransform: {dest: 'a.>'}, \
          republish: {destination: 'b.>'}, subjectDeleteMarkerTtl: 1m, sources: [{name: A}], syncMode: interval, \
-         syncInterval: 1s",
+         syncInterval: 1s, linearizableReads: true, deadLettersFrom: [A], deadLetterMaxHeldBytes: 1Mi",
     );
     let mut changes = differences(&json!({}), all.new_config().unwrap());
     changes.retain(|change| !headwater_crds::jetstream::is_bookkeeping(&change.field));
@@ -187,6 +188,8 @@ fn every_refusal_has_a_reason_and_advice() {
     use Class::{Credentials, Terminal, Transient};
     const NEVER: i64 = i64::MAX;
     let fence = "fence 7 is held by dev-1 for another 900 ms";
+    let unlisted = dead_letters::not_listed("DEAD", "S");
+    let unknown = "metadata key \"headwater.order_key\" is not known: consumers have no settings of that kind";
     let mut unused: Vec<&str> = refusal::reasons().collect();
     for (class, code, message, reason, stalls_at, expected) in [
         (Transient, "no_peers", NO_TAG, "PlacementUnsatisfiable", 10_000, "fewer than 3 nodes match placement.tags"),
@@ -203,6 +206,8 @@ fn every_refusal_has_a_reason_and_advice() {
         (Transient, "no_leader", "the catalog has no leader", "NoLeader", NEVER, "keeps retrying"),
         (Transient, "busy", "n2 is switching", "Retrying", NEVER, "keeps retrying"),
         (Transient, "", "connection refused", "Retrying", NEVER, "keeps retrying"),
+        (Terminal, "10012", unlisted.as_str(), "DeadLettersNotAllowed", 10_000, "to its deadLettersFrom (10012)"),
+        (Terminal, "10012", unknown, "Refused", 0, "orderKey needs format level 4"),
         (Terminal, "10065", "subjects overlap", "Refused", 0, "(10065); correct the manifest"),
     ] {
         let found = refusal(Kind::Stream, class, code, message, &[]);
@@ -230,6 +235,8 @@ fn the_servers_terms_become_fields_and_the_users_text_stays() {
         (Kind::KeyValue, "subject_delete_marker_ttl needs format level 3", "limitMarkerTtl needs"),
         (Kind::Stream, "metadata key \"headwater.max_replay_bytes\" is not known; there are", "maxReplayBytes needs"),
         (Kind::Stream, "headwater.max_replay_bytes needs format level 4", "or remove maxReplayBytes"),
+        (Kind::KeyValue, "headwater.linearizable_reads needs format level 4", "or remove linearizableReads"),
+        (Kind::Stream, "headwater.dead_letters_from forms a cycle", "deadLettersFrom forms a cycle"),
         (Kind::KeyValue, "max_msgs_per_subject must be set", "history must"),
         (Kind::Stream, "names no remote in --remotes-file", "spec.remotes"),
         (Kind::Stream, "subject \"max_bytes\" overlaps: $G/max_age", "subject \"max_bytes\" overlaps: $G/max_age"),
