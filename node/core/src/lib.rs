@@ -30,6 +30,8 @@ pub mod loss;
 pub mod memory;
 #[doc(hidden)]
 pub mod message_size;
+#[doc(hidden)]
+pub mod read_batch;
 pub mod read_lease;
 pub mod recovery;
 pub mod regroup;

@@ -378,6 +378,13 @@ impl RaftGroup {
         self.shared.follower_reads.expect(time);
     }
 
+    /// The highest commit index that this member has sent to a follower, which may apply it before this member does.
+    /// The heartbeat that puts the group to sleep does not count, because it reports only what is applied here.
+    #[doc(hidden)]
+    pub fn sent_commit(&self) -> LogIndex {
+        LogIndex::new(self.shared.sent_commit())
+    }
+
     /// Whether keepalives stand in for the group's heartbeats, because it is idle.
     pub fn is_asleep(&self) -> bool {
         self.shared.sleep.is_asleep()

@@ -15,7 +15,7 @@ use super::machine::Raft;
 use super::sleep_state::Sleep;
 use super::timing::{ELECTION_TIMER_AFTER, UNFIT_ELECTION_TIMER_AFTER};
 use super::transfer::Failures;
-use super::types::{GroupKind, Members, StoredMembership, from_stored};
+use super::types::{GroupKind, LogId, Members, StoredMembership, from_stored};
 use super::watch::{self, Watch};
 
 /// At a leader: until when its followers may be serving reads.
@@ -45,6 +45,8 @@ impl ExpectedReads {
 pub(super) struct MemberState {
     /// The highest commit index that a leader has proven. See `append::proven_commit`.
     leader_commit: AtomicU64,
+    /// The highest commit index that this member has sent to a follower.
+    sent_commit: AtomicU64,
     /// When an append from a leader was last accepted.
     leader_heard: Mutex<Option<Instant>>,
     /// When a leader's request last arrived. openraft may acknowledge it much later.
@@ -92,6 +94,15 @@ impl MemberState {
     /// The highest commit index that a leader has proven, or 0 if none has.
     pub(super) fn leader_commit(&self) -> u64 {
         self.leader_commit.load(Ordering::Acquire)
+    }
+
+    /// Must be called before an append or a heartbeat with this commit index is sent.
+    pub(super) fn record_sent_commit(&self, commit: Option<LogId>) {
+        self.sent_commit.fetch_max(commit.map_or(0, |id| id.index()), Ordering::AcqRel);
+    }
+
+    pub(super) fn sent_commit(&self) -> u64 {
+        self.sent_commit.load(Ordering::Acquire)
     }
 
     /// How long ago a leader was last heard, by an append or a keepalive.

@@ -230,6 +230,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<codec::AppendResult, RPCError<TypeConfig>> {
         let (node, transport) = (self.node()?, self.net.transport.clone());
+        self.shared.record_sent_commit(rpc.leader_commit);
         let request: BytesMut = codec::append_request(self.head(), rpc).iter().flatten().copied().collect();
         if self.shared.sleep.is_urgent() {
             let answer = transport.request(node, Kind::AppendUnary, &[request.freeze()], timeout).await;
@@ -268,6 +269,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        self.shared.record_sent_commit(rpc.leader_commit);
         let mut r = self.unary(Kind::AppendUnary, &codec::append_request(self.head(), &rpc), option.hard_ttl()).await?;
         codec::read_append_result(&mut r).map_err(bad)
     }
@@ -399,6 +401,7 @@ struct Pipeline<S> {
     stream: u64,
     input: Fuse<S>,
     is_first: bool,
+    shared: Arc<MemberState>,
     notices: Notices,
     /// Requests without an answer and their bytes, oldest first.
     asked: VecDeque<(Asked, usize)>,
@@ -432,6 +435,7 @@ where
             stream,
             input: input.fuse(),
             is_first: true,
+            shared: Arc::clone(&client.shared),
             notices: Notices::new(client.kind, Arc::clone(&client.shared)),
             asked: VecDeque::new(),
             yielding: None,
@@ -449,6 +453,7 @@ where
             head.put_u64_le(n);
         }
         head.put_u8(u8::from(std::mem::take(&mut self.is_first)));
+        self.shared.record_sent_commit(rpc.leader_commit);
         let parts = codec::append_request(head, rpc);
         match self.net.transport.ask(self.node, Kind::Append, &parts) {
             Ok(asked) => {

@@ -17,6 +17,7 @@ mod local;
 mod log;
 mod loss_copies;
 mod raft;
+mod read_index;
 mod reads;
 mod repair;
 mod resumed;

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
 use headwater_core::memory::{Charge, GroupBudget};
+use headwater_core::read_batch::ReadBatches;
 use headwater_core::read_lease::ReadLease;
 use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
 use headwater_core::replica::lifecycle::Lifecycle;
@@ -83,14 +84,21 @@ pub(crate) struct Machine {
     /// The last tick has not finished moving messages out of the in-memory indexes, or back in.
     is_reindexing: bool,
     pub(crate) slices: Slices,
-    pub(crate) reads: FollowerReads,
+    pub(crate) reads: Reads,
 }
 
-/// The lease under which a follower answers reads itself, for a short time after it has learned its leader's position.
+/// What a replica knows of its leader's position, which decides whether it may answer a read.
 #[derive(Default)]
-pub(crate) struct FollowerReads {
+pub(crate) struct Reads {
+    /// A follower answers under this lease, unless reads are linearizable.
     pub(crate) lease: ReadLease,
     pub(crate) is_renewing: bool,
+    /// The applied configuration asks for linearizable reads.
+    pub(crate) is_linearizable: bool,
+    pub(crate) is_linearizable_in_catalog: bool,
+    pub(crate) batches: ReadBatches,
+    /// A follower's request for the read index of a batch is in flight.
+    pub(crate) is_confirming: bool,
 }
 
 /// A read-only view of a replica.
@@ -159,7 +167,7 @@ impl Machine {
             allows_direct: false,
             is_reindexing: false,
             slices: Slices::default(),
-            reads: FollowerReads::default(),
+            reads: Reads::default(),
         }
     }
 

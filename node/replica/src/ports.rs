@@ -198,6 +198,9 @@ pub enum PeerRequest {
     /// `stream u64 | raft id u64`, answered once that learner has left the group.
     RemoveLearner,
     /// `stream u64`, answered with `index u64 | seq u64` by a leader that holds its lease. Format level 3.
+    ///
+    /// The leader of a Raft group appends `group u64 | term u64 | index u64`, the read index for linearizable reads.
+    /// Nodes of earlier releases neither send nor read that part.
     ReadIndex,
     /// One result of [`Replica::export_batches`]. Format level 3.
     ///

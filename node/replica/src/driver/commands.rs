@@ -54,6 +54,7 @@ impl Driver {
     /// At the leader, proposes the catalog's configuration if it is newer than the applied one. A configuration takes
     /// effect only through the log, so the applied one stays in force if the catalog's is unreadable.
     pub(crate) fn adopt(self: &Arc<Self>, entry: &StreamEntry) {
+        self.note_read_consistency(entry);
         let Some(config) = self.read_config(entry) else { return };
         if !self.status.leads() || self.read(|machine| machine.state().generation()) >= entry.generation {
             return;

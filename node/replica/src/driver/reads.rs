@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogIndex, StreamSeq};
 use headwater_core::read_lease::{LEASE, ReadFrom, ReadIndex};
@@ -15,7 +16,7 @@ use crate::env::{decode_numbers, encode_numbers};
 use crate::ports::PeerRequest;
 
 /// The pause after a failed renewal.
-const RETRY: Duration = Duration::from_millis(20);
+pub(super) const RETRY: Duration = Duration::from_millis(20);
 /// How old a heartbeat is assumed to be on arrival.
 const HEARTBEAT_AGE: Duration = Duration::from_millis(250);
 
@@ -50,11 +51,16 @@ impl Driver {
     }
 
     async fn ask_read_index(&self) -> Option<(Duration, ReadIndex)> {
-        let leader = self.env.remote_leader(self.spec.stream)?;
-        let (asked_at, request) = (self.env.node.started.elapsed(), encode_numbers([self.spec.stream.get()]));
-        let answer = self.env.request(leader, PeerRequest::ReadIndex, request, LEASE / 2).await.ok()?;
+        let asked_at = self.env.node.started.elapsed();
+        let answer = self.ask_leader_for_position().await?;
         let [index, seq] = decode_numbers(&answer)?;
         Some((asked_at, ReadIndex { index: LogIndex::new(index), seq: StreamSeq::new(seq) }))
+    }
+
+    /// The answer to a [`PeerRequest::ReadIndex`].
+    pub(super) async fn ask_leader_for_position(&self) -> Option<Bytes> {
+        let (leader, request) = (self.env.remote_leader(self.spec.stream)?, encode_numbers([self.spec.stream.get()]));
+        self.env.request(leader, PeerRequest::ReadIndex, request, LEASE / 2).await.ok()
     }
 
     /// Estimates a read index from the last heartbeat, at format levels where the leader's build may be too old to give

@@ -78,10 +78,15 @@ impl headwater_raft::Replica for StateMachine {
     }
 
     fn applied_run(&self) {
-        self.0.turn_without_tick(|machine, fx| {
+        let has_ready_reads = self.0.turn_without_tick(|machine, fx| {
             self.0.poll_flush(machine, fx);
             machine.wake_consumers_with_work(fx);
+            let applied = machine.state().applied();
+            machine.reads.batches.advance(applied)
         });
+        if has_ready_reads {
+            self.0.env.routing.progressed(self.0.spec.stream);
+        }
     }
 
     fn snapshot(&self) -> Option<SnapshotHead> {

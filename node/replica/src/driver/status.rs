@@ -10,6 +10,7 @@ const LEADS: u8 = 1;
 const ENDED: u8 = 2;
 const CONFIGURED: u8 = 4;
 const FULL: u8 = 8;
+const LINEARIZABLE_READS: u8 = 16;
 
 /// Values of [`Status::leader`] that are not node ids.
 const NO_LEADER: u64 = 0;
@@ -33,6 +34,7 @@ impl Status {
         let flags = flag(LEADS, machine.leader().is_some())
             | flag(ENDED, machine.lifecycle().has_ended())
             | flag(CONFIGURED, machine.state().generation().get() > 0)
+            | flag(LINEARIZABLE_READS, machine.reads.is_linearizable || machine.reads.is_linearizable_in_catalog)
             | flag(FULL, machine.is_full());
         // Other shards read the flags for every batch, and a needless write would invalidate their cache line.
         if self.flags.load(Ordering::Relaxed) != flags {
@@ -63,6 +65,10 @@ impl Status {
 
     pub(crate) fn is_full(&self) -> bool {
         self.has(FULL)
+    }
+
+    pub(crate) fn has_linearizable_reads(&self) -> bool {
+        self.has(LINEARIZABLE_READS)
     }
 
     pub(crate) fn is_configured(&self) -> bool {

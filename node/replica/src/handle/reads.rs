@@ -7,6 +7,7 @@
 use headwater_core::budget::Budget;
 use headwater_core::ids::StreamSeq;
 use headwater_core::memory::{Charge, Pool};
+use headwater_core::read_batch::WaitingRead;
 use headwater_core::read_lease::ReadFrom;
 use headwater_core::recovery::Phase;
 
@@ -92,6 +93,28 @@ impl Replica {
     /// Whether this follower or its leader answers a read. Renews the read lease when that is due.
     pub fn read_from(&self) -> ReadFrom {
         self.0.read_from()
+    }
+
+    /// Whether the applied configuration or the catalog asks for linearizable reads. Never waits.
+    #[doc(hidden)]
+    pub fn has_linearizable_reads(&self) -> bool {
+        self.0.status.has_linearizable_reads()
+    }
+
+    /// As [`read_from`](Self::read_from), for a linearizable read, on a leader too. A read that has just arrived passes
+    /// `None`. After [`ReadFrom::Nobody`] it must be queued, and ask again when the stream has
+    /// [progressed](crate::ports::Routing::progressed). Requests a read index when one is needed.
+    #[doc(hidden)]
+    pub fn linearizable_read_from(&self, waiting: Option<WaitingRead>) -> ReadFrom {
+        self.0.linearizable_read_from(waiting)
+    }
+
+    /// Waits until this leader has applied everything that a follower may have shown. False if it has no lease, or
+    /// takes too long.
+    #[doc(hidden)]
+    pub async fn apply_read_index(&self) -> bool {
+        let Some(index) = self.0.read_index() else { return false };
+        self.poll_until(move |machine| machine.state().applied() >= index).await
     }
 
     /// Records that a client of this node may have seen a change to the stream, which its next read must reflect.

@@ -62,7 +62,7 @@ impl Replica {
         self.poll_until(|machine| machine.has_answered(applied)).await
     }
 
-    async fn poll_until(&self, is_done: impl Fn(&Machine) -> bool) -> bool {
+    pub(super) async fn poll_until(&self, is_done: impl Fn(&Machine) -> bool) -> bool {
         let began = Instant::now();
         while !self.0.read(&is_done) {
             if began.elapsed() >= STEP_TIMEOUT {

@@ -16,7 +16,7 @@ use headwater_core::recovery::Phase;
 use headwater_core::replica::ack_gate::Need;
 use headwater_core::replica::is_stricter;
 use headwater_core::replica::weakest_mode::{Tightening, WeakestMode};
-use headwater_protocol::api::replay_limit;
+use headwater_protocol::api::{linearizable_reads, replay_limit};
 
 use super::{Effect, Effects, Log, Machine};
 
@@ -79,6 +79,7 @@ impl Machine {
         fx.push(Effect::SetLogMode(self.acting_mode()));
         let config: serde_json::Value = serde_json::from_str(self.state.config_json()).unwrap_or_default();
         self.allows_direct = config["allow_direct"] == true;
+        self.reads.is_linearizable = config["metadata"][linearizable_reads::KEY] == linearizable_reads::ON;
         self.flush.max_replay_bytes = config["metadata"][replay_limit::KEY].as_str().and_then(replay_limit::parse);
     }
 

@@ -149,9 +149,13 @@ fn read_index(replica: &Replica) -> Option<Bytes> {
         group.expect_follower_reads(read_lease::LEASE);
     }
     // Messages in flight count, because the follower does not see the acks of fast-ingest batches.
-    replica
-        .0
-        .read(|machine| Some(encode_numbers([machine.applied().get(), machine.leader()?.admission.last_seq().get()])))
+    let (applied, seq) =
+        replica.0.read(|machine| Some((machine.applied().get(), machine.leader()?.admission.last_seq().get())))?;
+    // The positions of an R1 stream mean nothing to a former follower.
+    Some(match replica.0.read_index().filter(|_| replica.is_replicated()) {
+        Some(at) => encode_numbers([applied, seq, replica.spec().group.get(), at.term.get(), at.index.get()]),
+        None => encode_numbers([applied, seq]),
+    })
 }
 
 /// Removes a learner that wants to discard its files, so that it cannot be promoted meanwhile.

@@ -25,6 +25,10 @@ pub(crate) async fn get(
 ) -> Answer {
     let MsgGet { pick, no_hdr } = parse_msg_get(payload)?;
     let replica = leader_of(meta, streams, account, stream)?;
+    // The answer must not be older than a follower's answer to an earlier direct get.
+    if replica.has_linearizable_reads() && !replica.apply_read_index().await {
+        return Err(error::CLUSTER_NOT_AVAILABLE);
+    }
     let mut picker = Picker::new(pick);
     let found = replica.read_in_slices(|view, budget| {
         let Some(seq) = picker.one(view, budget)? else { return Some(Ok(None)) };

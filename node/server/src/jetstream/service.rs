@@ -112,6 +112,12 @@ async fn until_relieved(streams: &LocalStreams, bottleneck: Bottleneck) {
         Bottleneck::Link(node) => streams.forwards().until_not_full(NodeId::from_untyped(node)).await,
         Bottleneck::Shard(index) => streams.threads().until_not_full(index).await,
         Bottleneck::HeldPublishes(stream) => streams.held().until_drained((stream, Lane::Publish)).await,
+        // Linearizable gets wait as a rule, so their queue need never be empty.
+        Bottleneck::HeldReads(stream)
+            if streams.routes().replica(stream).is_some_and(|r| r.has_linearizable_reads()) =>
+        {
+            streams.held().until_not_full((stream, Lane::Read)).await;
+        }
         Bottleneck::HeldReads(stream) => streams.held().until_drained((stream, Lane::Read)).await,
         Bottleneck::HeldConsumerInput(stream) => streams.held().until_drained((stream, Lane::Consumer)).await,
     }

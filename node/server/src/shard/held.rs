@@ -1,4 +1,4 @@
-//! Holds requests while their stream opens, elects a leader, transfers leadership, renews its read lease or applies
+//! Holds requests while their stream opens, elects a leader, transfers leadership, waits for a read index or applies
 //! backpressure. The request's [`Request::attempt`] decides that. A publish to a stream that has lost most of its nodes,
 //! for example, is rejected and not held.
 //!
@@ -9,6 +9,7 @@ use std::collections::{HashMap, VecDeque};
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -34,6 +35,8 @@ const NODE_BYTES_MAX: usize = 256 << 20;
 const TURN_BYTES: usize = 256 << 10;
 /// What a request takes in memory besides its message.
 const OVERHEAD_BYTES: usize = 256;
+/// The number of counters in [`Held::queue_counts`].
+const QUEUE_COUNTERS: usize = 256;
 
 /// How often publishes that wait for a full replica are checked for expiry.
 const FULL_RECHECK: Duration = Duration::from_millis(500);
@@ -137,13 +140,27 @@ pub(crate) type Key = (StreamId, Lane);
 /// The requests that wait on this node.
 pub(crate) struct Held {
     queues: Mutex<HashMap<Key, Queue>>,
+    /// Counts the queues by a hash of their keys. Linearizable gets are held all the time, and this spares most other
+    /// requests the lock.
+    queue_counts: Vec<AtomicU32>,
     bytes: WaitingBytes,
     drained: Notify,
 }
 
 impl Held {
     pub(crate) fn new(budget: &Arc<MemoryBudget>) -> Self {
-        Self { queues: Mutex::default(), bytes: WaitingBytes::new(budget), drained: Notify::new() }
+        let queue_counts = (0..QUEUE_COUNTERS).map(|_| AtomicU32::new(0)).collect();
+        Self { queues: Mutex::default(), queue_counts, bytes: WaitingBytes::new(budget), drained: Notify::new() }
+    }
+
+    fn queue_count(&self, (stream, lane): Key) -> &AtomicU32 {
+        let half = QUEUE_COUNTERS / 2;
+        &self.queue_counts[stream.get() as usize % half + if lane == Lane::Read { half } else { 0 }]
+    }
+
+    /// Takes no lock. Every entry counts for some bytes, even one without a message.
+    fn may_have_queue(&self, key: Key) -> bool {
+        self.queue_count(key).load(Ordering::Acquire) > 0 && !self.bytes.is_empty()
     }
 
     /// Makes a first attempt, unless that would overtake a request that waits.
@@ -151,14 +168,13 @@ impl Held {
         if self.has_queue((stream, lane)) { Attempt::Later } else { attempt() }
     }
 
-    /// Takes no lock while nothing is held. Every entry counts for some bytes, even one without a message.
     pub(crate) fn has_queue(&self, key: Key) -> bool {
-        !self.bytes.is_empty() && self.queues.lock().contains_key(&key)
+        self.may_have_queue(key) && self.queues.lock().contains_key(&key)
     }
 
     /// Whether backpressure applies to the connections that add to this queue.
     pub(crate) fn is_full(&self, key: Key) -> bool {
-        if self.bytes.is_empty() {
+        if !self.may_have_queue(key) {
             return false;
         }
         let node_is_full = self.bytes.needs_backpressure(NODE_BYTES_HIGH);
@@ -168,9 +184,18 @@ impl Held {
     /// Waits until the queue is empty, not just below its limit, so that a fast publisher cannot keep it from ever
     /// draining.
     pub(crate) async fn until_drained(&self, key: Key) {
+        self.until(|| !self.has_queue(key)).await;
+    }
+
+    /// Waits until backpressure no longer applies to the queue.
+    pub(crate) async fn until_not_full(&self, key: Key) {
+        self.until(|| !self.is_full(key)).await;
+    }
+
+    async fn until(&self, is_met: impl Fn() -> bool) {
         loop {
             let drained = self.drained.notified();
-            if !self.has_queue(key) {
+            if is_met() {
                 return;
             }
             drained.await;
@@ -186,10 +211,11 @@ impl Held {
     fn pop(&self, key: Key) -> Option<Entry> {
         let mut queues = self.queues.lock();
         let next = queues.get_mut(&key)?.entries.pop_front();
-        if next.is_none()
-            && let Some(Queue { rejected: rejected @ 1.., .. }) = queues.remove(&key)
-        {
-            tracing::warn!(stream_id = %key.0, lane = ?key.1, rejected, "requests that waited for a stream were rejected");
+        if next.is_none() {
+            self.queue_count(key).fetch_sub(1, Ordering::Release);
+            if let Some(Queue { rejected: rejected @ 1.., .. }) = queues.remove(&key) {
+                tracing::warn!(stream_id = %key.0, lane = ?key.1, rejected, "requests that waited for a stream were rejected");
+            }
         }
         next
     }
@@ -227,6 +253,7 @@ impl LocalStreams {
         let held = &self.held;
         let mut queues = held.queues.lock();
         let queue = queues.entry((stream, lane)).or_insert_with(|| {
+            held.queue_count((stream, lane)).fetch_add(1, Ordering::Release);
             spawn(Arc::clone(self).drain((stream, lane)));
             Queue::default()
         });

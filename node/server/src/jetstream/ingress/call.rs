@@ -51,10 +51,13 @@ impl Ingress {
         Some((named?, lane))
     }
 
-    /// The mirror that answers a direct get for a stream that has lost its leader or is in another cluster.
+    /// The mirror that answers a direct get for a stream that has lost its leader or is in another cluster. A
+    /// mirror lags, so none answers for a stream with linearizable reads.
     fn stand_in(&self, account: &Account, name: &str, local: Option<StreamId>) -> Option<StreamId> {
         let has_leader = |stream: &StreamId| !matches!(self.streams.leader(*stream), LeaderLocation::Unavailable);
-        if local.is_some_and(|stream| has_leader(&stream) || self.is_gap_planned(stream)) {
+        if local
+            .is_some_and(|stream| has_leader(&stream) || self.is_gap_planned(stream) || self.is_linearizable(stream))
+        {
             return None;
         }
         self.streams.copies().stand_ins(account, name, local.is_some()).find(has_leader)
@@ -79,20 +82,18 @@ impl Ingress {
             // The peer expects a leader's answer, and leadership may have moved.
             self.streams.note_change(stream);
         }
-        let first = || self.try_call(account, stream, lane, &origin, msg);
+        let first = || self.try_call(account, (stream, lane), &origin, None, msg);
         // A peer's request must not wait behind those that a pause holds: it could not follow them to the next
         // leader, because it is forwarded only once.
         let overtakes = matches!(origin, Origin::Peer) && self.streams.pauses().is_paused(stream);
         let attempt = if overtakes { first() } else { self.streams.held().in_order(stream, lane, first) };
         if attempt == Attempt::Later {
-            self.streams.hold(
-                stream,
-                lane,
-                Call { ingress: Arc::clone(self), account: account.clone(), lane, origin, msg: OwnedMessage::new(msg) },
-            );
+            let (ingress, account, msg) = (Arc::clone(self), account.clone(), OwnedMessage::new(msg));
+            let read_number = (lane == Lane::Read).then(|| self.number_held_read());
+            self.streams.hold(stream, lane, Call { ingress, account, lane, origin, read_number, msg });
             self.note_held(turn, (stream, lane));
         }
-        attempt != Attempt::Rejected
+        attempt != Attempt::Rejected || (lane == Lane::Read && self.report_unconfirmed(account, stream, msg))
     }
 
     /// Handles a pull, an ack or a direct get that another node forwarded in a SERVICE frame.
@@ -115,12 +116,19 @@ impl Ingress {
     }
 
     /// One attempt of a [`Call`].
-    fn try_call(&self, account: &Account, stream: StreamId, lane: Lane, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
+    fn try_call(
+        &self,
+        account: &Account,
+        (stream, lane): Key,
+        origin: &Origin,
+        read_number: Option<u64>,
+        msg: &Inbound<'_>,
+    ) -> Attempt {
         if matches!(origin, Origin::Client(_)) && self.streams.pauses().is_paused(stream) {
             return Attempt::Later;
         }
         if lane == Lane::Read {
-            return self.read(account, stream, origin, msg);
+            return self.read(account, stream, origin, read_number, msg);
         }
         let attempt = match self.streams.leader(stream) {
             LeaderLocation::Here(replica) if consumer_input::take(&self.broker.router(account), &replica, msg) => {
@@ -137,9 +145,19 @@ impl Ingress {
         if attempt == Attempt::Rejected && consumer_input::is_response(msg.subject) { Attempt::Taken } else { attempt }
     }
 
-    fn read(&self, account: &Account, stream: StreamId, origin: &Origin, msg: &Inbound<'_>) -> Attempt {
-        let follower =
-            self.streams.routes().replica(stream).filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
+    fn read(
+        &self,
+        account: &Account,
+        stream: StreamId,
+        origin: &Origin,
+        number: Option<u64>,
+        msg: &Inbound<'_>,
+    ) -> Attempt {
+        let replica = self.streams.routes().replica(stream);
+        if let Some(replica) = replica.as_ref().filter(|replica| replica.has_linearizable_reads()) {
+            return self.read_linearizably(account, replica, origin, number, msg);
+        }
+        let follower = replica.filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
         if let Some(replica) = &follower {
             match replica.read_from() {
                 ReadFrom::Replica => return taken_if(direct::serve(&self.broker.router(account), replica, msg)),
@@ -158,14 +176,14 @@ impl Ingress {
         }
     }
 
-    fn call_without_leader(&self, stream: StreamId, origin: &Origin) -> Attempt {
+    pub(super) fn call_without_leader(&self, stream: StreamId, origin: &Origin) -> Attempt {
         match origin {
             Origin::Client(_) => self.without_leader(stream),
             Origin::Peer => self.forwarded_without_leader(stream),
         }
     }
 
-    fn forward(&self, account: &Account, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
+    pub(super) fn forward(&self, account: &Account, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
         // The reply would be lost at a node that does not know the inbox yet.
         let can_reply = msg.reply.is_none() || self.broker.is_peer_up(to.untyped());
         matches!(origin, Origin::Client(_))
@@ -180,6 +198,8 @@ struct Call {
     account: Account,
     lane: Lane,
     origin: Origin,
+    /// The place of a direct get among those that this node has held.
+    read_number: Option<u64>,
     msg: OwnedMessage,
 }
 
@@ -198,16 +218,18 @@ impl Request for Call {
         let msg = self.msg.get();
         let shortened = consumer_input::shorten_expiry(&msg, waited);
         let payload = shortened.as_deref().unwrap_or(msg.payload);
-        self.ingress.try_call(&self.account, stream, self.lane, &self.origin, &Inbound { payload, ..msg })
+        let msg = Inbound { payload, ..msg };
+        self.ingress.try_call(&self.account, (stream, self.lane), &self.origin, self.read_number, &msg)
     }
 
-    fn reject(&self, _stream: StreamId, waited: Duration) {
+    fn reject(&self, stream: StreamId, waited: Duration) {
         let msg = self.msg.get();
         match &self.origin {
             _ if self.expires().is_some_and(|expires| waited >= expires) => {
                 consumer_input::send_expired(&self.ingress.broker.router(&self.account), &msg)
             }
             _ if consumer_input::is_response(msg.subject) => {}
+            _ if self.lane == Lane::Read && self.ingress.report_unconfirmed(&self.account, stream, &msg) => {}
             Origin::Client(from) => send_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),
             Origin::Peer => send_no_responders(&self.ingress.broker, &self.account, None, &msg),
         }

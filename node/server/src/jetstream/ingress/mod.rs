@@ -3,9 +3,11 @@
 mod batch;
 pub(super) mod call;
 mod handoff;
+mod linearizable;
 mod publish;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use headwater_broker::{Bottleneck, Broker, ConnHandle, Inbound, Turn};
@@ -34,6 +36,9 @@ pub(crate) struct Ingress {
     shutdown: Shutdown,
     /// For each shard.
     handoffs: Vec<Handoffs>,
+    /// How many direct gets have been held. It is boxed so that counting does not evict the other fields from the
+    /// caches of other threads.
+    held_reads: Box<AtomicU64>,
 }
 
 impl Ingress {
@@ -52,6 +57,7 @@ impl Ingress {
             meta: Arc::clone(meta),
             streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
+            held_reads: Box::default(),
         })
     }
 
