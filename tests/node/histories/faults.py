@@ -11,8 +11,10 @@ from lib.cluster import Cluster
 from lib.connection import js_api
 from lib.waiting import eventually
 
-# By the number of their replicas.
-BUCKETS = {3: "R3", 1: "R1"}
+# The bucket with `headwater.linearizable_reads`, whose clients read with direct gets.
+LINEARIZABLE = "LINEARIZABLE"
+# With the number of their replicas.
+BUCKETS = {"R3": 3, "R1": 1, LINEARIZABLE: 3}
 # Seconds. Long enough for the other nodes to elect a leader and accept writes.
 PAST_AN_ELECTION = 4.5
 
@@ -39,7 +41,7 @@ class Faults:
 
     def wait_for_leaders(self) -> None:
         for node in range(3):
-            for bucket in BUCKETS.values():
+            for bucket in BUCKETS:
                 self.leader(bucket, node)
 
     def round(self) -> list[Callable[[], str]]:
@@ -47,10 +49,23 @@ class Faults:
         faults: list[Callable[[], str]] = [self.kill, self.terminate, self.pause, self.step_down, self.kill_all]
         return self.dice.sample(faults, len(faults))
 
+    def _common_leader(self) -> int:
+        """Makes one node lead both replicated buckets, so that a fault strikes both leaders."""
+        node = self.leader("R3")
+
+        def has_moved() -> bool:
+            if self.leader(LINEARIZABLE) == node:
+                return True
+            request = {"placement": {"preferred": f"n{node + 1}"}}
+            js_api(self.cluster.client_ports[node], f"STREAM.LEADER.STEPDOWN.KV_{LINEARIZABLE}", request)
+            return False
+
+        eventually(has_moved, 60)
+        return node
+
     def _victim(self) -> int:
-        """Mostly the leader of the replicated bucket, and otherwise any node."""
-        leader = self.leader("R3")
-        return (leader + self.dice.choice([0, 0, 0, 0, 1, 2])) % 3
+        """Mostly the leader of the replicated buckets, and otherwise any node."""
+        return (self._common_leader() + self.dice.choice([0, 0, 0, 0, 1, 2])) % 3
 
     def kill(self) -> str:
         node = self._victim()
@@ -69,14 +84,15 @@ class Faults:
 
     def pause(self) -> str:
         """The leader resumes with requests in its sockets, and has not heard of its successor."""
-        node = self.leader("R3")
+        node = self._common_leader()
         self.cluster.process(node).send_signal(signal.SIGSTOP)
         time.sleep(PAST_AN_ELECTION)
         self.cluster.process(node).send_signal(signal.SIGCONT)
         return f"paused n{node + 1}"
 
     def step_down(self) -> str:
-        for subject in self.dice.sample(["META.LEADER.STEPDOWN", *["STREAM.LEADER.STEPDOWN.KV_R3"] * 3], 4):
+        subjects = ["META.LEADER.STEPDOWN", *[f"STREAM.LEADER.STEPDOWN.KV_{name}" for name in ("R3", LINEARIZABLE)] * 3]
+        for subject in self.dice.sample(subjects, len(subjects)):
             self.api(subject, node=self.dice.randrange(3))
             time.sleep(self.dice.uniform(0, 0.3))
         return "stepped leaders down"

@@ -6,7 +6,7 @@ import time
 import unittest
 from pathlib import Path
 
-from faults import BUCKETS, Faults
+from faults import BUCKETS, LINEARIZABLE, Faults
 from lib.cluster import Cluster
 from lib.processes import Process
 from lib.programs import find_headwater, go
@@ -18,10 +18,13 @@ SEEDS, ROUNDS = (6, 4) if os.environ.get("HEADWATER_LONG") else (1, 1)
 
 
 def create_buckets(faults):
-    for replicas, name in BUCKETS.items():
+    for name, replicas in BUCKETS.items():
         config = {"name": f"KV_{name}", "subjects": [f"$KV.{name}.>"], "num_replicas": replicas}
         config |= {"max_msgs_per_subject": 1, "discard": "new", "allow_direct": True}
-        faults.api(f"STREAM.CREATE.KV_{name}", {**config, "metadata": {"headwater.sync_mode": "always"}})
+        metadata = {"headwater.sync_mode": "always"}
+        if name == LINEARIZABLE:
+            metadata["headwater.linearizable_reads"] = "true"
+        faults.api(f"STREAM.CREATE.KV_{name}", {**config, "metadata": metadata})
     faults.wait_for_leaders()
 
 
@@ -41,8 +44,8 @@ class Histories(unittest.TestCase):
         cluster = Cluster("headwater", find_headwater(), 3, directory)
         faults = Faults(cluster, random.Random(seed))
         cluster.flags = [["--threads", threads] for threads in faults.dice.sample("124", 3)]
-        command = [directory / "checker", "-servers", cluster.urls, "-buckets", ",".join(BUCKETS.values())]
-        command += ["-seed", seed, "-least", 10 * ROUNDS, "-out", directory]
+        command = [directory / "checker", "-servers", cluster.urls, "-buckets", ",".join(BUCKETS)]
+        command += ["-linearizable", LINEARIZABLE, "-seed", seed, "-least", 10 * ROUNDS, "-out", directory]
         with cluster:
             cluster.wait_ready()
             create_buckets(faults)

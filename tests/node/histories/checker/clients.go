@@ -53,6 +53,8 @@ type client struct {
 	id, node int
 	conn     *nats.Conn
 	bucket   jetstream.KeyValue
+	// The bucket has headwater.linearizable_reads, so the client reads with the SDK's Get.
+	getsDirectly bool
 	// The last revision of each key that this client has seen.
 	seen    map[string]uint64
 	history []operation
@@ -105,7 +107,11 @@ func (c *client) perform(kind kind, key string) outcome {
 		op.expected = c.seen[key]
 		op.revision, err = c.bucket.Update(ctx, key, []byte(op.value), op.expected)
 	case read:
-		op.value, op.revision, err = c.readFromLeader(ctx, key)
+		if c.getsDirectly {
+			op.value, op.revision, err = c.get(ctx, key)
+		} else {
+			op.value, op.revision, err = c.readFromLeader(ctx, key)
+		}
 	}
 	op.end = time.Since(epoch)
 	if op.outcome = classify(kind, err); op.outcome == succeeded {
@@ -113,6 +119,17 @@ func (c *client) perform(kind kind, key string) outcome {
 	}
 	c.history = append(c.history, op)
 	return op.outcome
+}
+
+// get sends a direct get, which the client's node answers if it has a replica.
+func (c *client) get(ctx context.Context, key string) (string, uint64, error) {
+	entry, err := c.bucket.Get(ctx, key)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return "", 0, nil
+	} else if err != nil {
+		return "", 0, err
+	}
+	return string(entry.Value()), entry.Revision(), nil
 }
 
 // readFromLeader avoids the SDK's Get, which is a direct get that a follower may answer with an older value.

@@ -27,8 +27,9 @@ func must(err error) {
 func main() {
 	servers := flag.String("servers", "", "the URL of each node, separated by commas")
 	names := flag.String("buckets", "", "empty buckets, separated by commas")
+	linearizable := flag.String("linearizable", "", "the bucket whose direct gets are linearizable")
 	seed := flag.Uint64("seed", 1, "determines each client's choices")
-	least := flag.Int("least", 10, "successes required in each bucket, of each kind and through each node")
+	least := flag.Int("least", 10, "successes required in each bucket, of each kind and of reads through each node")
 	directory := flag.String("out", ".", "where to write the history of a key that fails")
 	flag.Parse()
 	urls, buckets := strings.Split(*servers, ","), strings.Split(*names, ",")
@@ -42,6 +43,7 @@ func main() {
 		for n := range clientsEach * len(urls) {
 			c, err := connect(len(clients), n%len(urls), urls[n%len(urls)], bucket)
 			must(err)
+			c.getsDirectly = bucket == *linearizable
 			clients = append(clients, c)
 			workers.Go(func() { c.work(ctx, slots, rand.New(rand.NewPCG(*seed, uint64(c.id)))) })
 		}

@@ -41,14 +41,16 @@ func violations(history []operation, directory string) (problems []string) {
 	return problems
 }
 
-// shortfalls requires successes of every kind and through every node, because an empty history is linearizable.
+// shortfalls requires successes of every kind and reads through every node, because an empty history is linearizable.
 func shortfalls(history []operation, buckets []string, nodes, least int) (problems []string) {
 	for _, bucket := range buckets {
 		byKind, byNode := map[kind]int{}, map[int]int{}
 		for _, op := range history {
 			if op.bucket == bucket && op.outcome == succeeded {
 				byKind[op.kind]++
-				byNode[op.node]++
+				if op.kind == read {
+					byNode[op.node]++
+				}
 			}
 		}
 		for _, kind := range []kind{put, create, update, read} {
@@ -58,7 +60,7 @@ func shortfalls(history []operation, buckets []string, nodes, least int) (proble
 		}
 		for node := range nodes {
 			if byNode[node] < least {
-				problems = append(problems, fmt.Sprintf("%s: only %d operations succeeded through n%d", bucket, byNode[node], node+1))
+				problems = append(problems, fmt.Sprintf("%s: only %d reads succeeded through n%d", bucket, byNode[node], node+1))
 			}
 		}
 	}

@@ -1,14 +1,17 @@
-//! Reads from followers, and the end of a leader's lease.
+//! Reads from followers, linearizable reads, and the end of a leader's lease.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use headwater_core::read_lease::ReadFrom;
 use headwater_core::stream::{Command, Purge};
+use headwater_protocol::api::linearizable_reads;
+use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
 use headwater_raft::GroupKind;
 use headwater_raft::timing::Timing;
 
 use super::*;
+use crate::client::Message;
 use crate::faults::partition;
 use crate::stream::ALWAYS;
 
@@ -27,6 +30,62 @@ fn a_follower_that_serves_reads_applies_each_write_at_once() {
             let [written, readable] = [&leader, &follower].map(|replica| replica.read(|view| view.state.last_seq()));
             ensure!(readable == written, "the follower has {readable} of {written} messages");
         }
+        Ok(())
+    });
+}
+
+/// Writes to the subject `key` through `host`, and returns the sequence.
+async fn put(stream: &Stream, host: usize) -> Result<u64> {
+    let connection = stream.client.to(host).await.context("it runs")?;
+    let ack = connection.request("key", &[], b"value").await;
+    ack.as_ref().and_then(Message::acked_seq).with_context(|| format!("a write got {ack:?}"))
+}
+
+/// Sends a direct get for `key` through `host`, and waits for longer than a node holds it.
+async fn get(stream: &Stream, host: usize) -> Result<Message> {
+    let connection = stream.client.to(host).await.context("it runs")?;
+    let mut inbox = connection.inbox();
+    connection.publish(&format!("$JS.API.DIRECT.GET.{}.key", stream.name), Some(&inbox.subject), &[], b"");
+    inbox.next(RESUMED_MS).await.context("a direct get has no answer")
+}
+
+/// The reader's node has the leader or a follower, and a mirror that would answer for an origin without the key.
+#[test]
+fn a_linearizable_get_sees_the_last_write_or_says_that_its_node_is_cut_off() {
+    each(3, [0, 1], async |world, offset| {
+        let base = StreamConfig { num_replicas: 3, ..config(ALWAYS) };
+        let origin =
+            StreamConfig { name: "ORIGIN".into(), subjects: vec!["key".into()], allow_direct: true, ..base.clone() };
+        let stream = Stream::create_by_api(world, &origin).await?;
+        let mirror = Some(StreamSource { name: "ORIGIN".into(), ..StreamSource::default() });
+        let mirror = StreamConfig { name: "MIRROR".into(), mirror, duplicate_window: 0, ..base };
+        let mirror = Stream::create_by_api(world, &mirror).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        let reader = (stream.leader()? + offset) % 3;
+        let writer = (reader + 1) % 3;
+        transfer(&mirror, reader).await?;
+        // A follower takes a read lease, which must count for nothing once the update is answered.
+        ensure!(get(&stream, reader).await?.status() == Some(404));
+        let (key, on) = (linearizable_reads::KEY.to_owned(), linearizable_reads::ON.to_owned());
+        stream.update(|config| config.metadata.extend([(key, on)])).await?;
+        for _ in 0..10 {
+            let seq = put(&stream, writer).await?.to_string();
+            let answer = get(&stream, reader).await?;
+            ensure!(answer.header("Nats-Sequence") == Some(seq.as_str()), "after write {seq} a get got {answer:?}");
+        }
+
+        partition(world, &[reader], false);
+        world.until(RESUMED_MS, "the majority has a leader", || stream.leader().is_ok_and(|it| it != reader)).await?;
+        let seq = put(&stream, stream.leader()?).await?.to_string();
+        // By the second get, the node knows that it has lost the leader.
+        for _ in 0..2 {
+            let answer = get(&stream, reader).await?;
+            ensure!(answer.status() == Some(504), "a get through the minority got {answer:?}");
+        }
+        world.heal();
+        world.until_healthy(RECOVERED_MS).await?;
+        let answer = get(&stream, reader).await?;
+        ensure!(answer.header("Nats-Sequence") == Some(seq.as_str()), "after write {seq} a get got {answer:?}");
         Ok(())
     });
 }

@@ -1,4 +1,5 @@
-//! Clients of a key-value bucket in sync mode `always`, whose history must be linearizable.
+//! Clients of a key-value bucket in sync mode `always`, whose history must be linearizable. In half of the runs
+//! the bucket has `headwater.linearizable_reads`, and that includes its direct gets.
 //!
 //! No request waits for an earlier one, so a node that hangs keeps getting its share. Requests are denser after a
 //! change that can leave a node with an outdated or volatile state.
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use headwater_core::ids::Term;
+use headwater_protocol::api::linearizable_reads;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_sim::{random, sleep_ms};
 use tokio::time::timeout;
@@ -44,6 +46,7 @@ pub(super) const WORKLOAD: Workload = Workload {
         "kv-conflict",
         "kv-leader-read",
         "kv-direct-get",
+        "kv-linearizable-get",
         "kv-not-found",
         "kv-deposed-leader-asked",
         "kv-unanswered-write-stored",
@@ -51,7 +54,7 @@ pub(super) const WORKLOAD: Workload = Workload {
 };
 
 async fn start(world: Arc<World>) -> Result<Check> {
-    let config = StreamConfig {
+    let mut config = StreamConfig {
         name: NAME.into(),
         subjects: vec![format!("{PREFIX}>")],
         num_replicas: super::random_replicas(&world).min(3),
@@ -59,6 +62,9 @@ async fn start(world: Arc<World>) -> Result<Check> {
         allow_direct: true,
         ..config(random::pick(&[MODES[0], MODES[0], MODES[1]]))
     };
+    if random::one_in(2) {
+        config.metadata.insert(linearizable_reads::KEY.into(), linearizable_reads::ON.into());
+    }
     let stream = Stream::create_by_api(&world, &config).await?;
     stream.allow(Changes { replicas: true, ..Changes::default() });
     let clients = Arc::new(Clients { bucket: Bucket::new(stream), world, alert_until_ms: AtomicU64::new(0) });
@@ -129,7 +135,7 @@ impl Clients {
             3..6 => Request::Update(newest(&|op| op.key == key && !matches!(op.request, Request::Append(_)))),
             6..8 => Request::Append(newest(&|_| true)),
             8..10 => Request::LeaderRead,
-            _ => Request::DirectGet,
+            _ => self.bucket.direct_get,
         }
     }
 
@@ -141,19 +147,30 @@ impl Clients {
             if matches!(answer, Answer::Stored(_)) {
                 this.read_back(host, key);
             }
+            // What one replica has shown, no other may miss.
+            if request == Request::LinearizableGet && matches!(answer, Answer::Found(_)) && random::one_in(3) {
+                this.spawn(this.random_host(), key, request);
+            }
         });
     }
 
     /// Follows a write that `host` has just acknowledged with the reads that are most likely to miss it.
     fn read_back(self: &Arc<Self>, host: usize, key: usize) {
         let leader = self.bucket.stream.leader().ok();
+        let is_linearizable = self.bucket.direct_get == Request::LinearizableGet;
+        if is_linearizable {
+            self.spawn(self.random_host(), key, Request::LinearizableGet);
+        }
         for (deposed, _) in self.leaders().into_iter().filter(|(other, _)| Some(*other) != leader) {
             self.world.journal.count("kv-deposed-leader-asked", 1);
             self.spawn(deposed, key, Request::LeaderRead);
             self.spawn(deposed, key, Request::Append(0));
+            if is_linearizable {
+                self.spawn(deposed, key, Request::LinearizableGet);
+            }
         }
         match random::below(if self.is_alert() { 2 } else { 4 }) {
-            0 => self.spawn(host, key, Request::DirectGet),
+            0 => self.spawn(host, key, self.bucket.direct_get),
             1 => self.spawn(self.random_host(), key, Request::LeaderRead),
             _ => {}
         }
@@ -199,5 +216,6 @@ fn effect(request: Request, answer: Answer) -> &'static str {
         (Request::Append(_), _) => "kv-appended",
         (Request::LeaderRead, _) => "kv-leader-read",
         (Request::DirectGet, _) => "kv-direct-get",
+        (Request::LinearizableGet, _) => "kv-linearizable-get",
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use headwater_protocol::api::linearizable_reads;
 use headwater_protocol::rfc3339::ApiTime;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -24,13 +25,22 @@ const ANSWER_MS: u64 = 8000;
 pub(super) struct Bucket {
     pub(super) stream: Arc<Stream>,
     pub(super) history: Mutex<Vec<Operation>>,
+    /// What a direct get from this bucket counts as.
+    pub(super) direct_get: Request,
     client: Arc<Client>,
     next_order: AtomicU64,
 }
 
 impl Bucket {
     pub(super) fn new(stream: Arc<Stream>) -> Self {
-        Self { client: Client::new(&stream.world), stream, history: Mutex::default(), next_order: AtomicU64::new(0) }
+        let is_linearizable = linearizable_reads::is_on(&stream.config());
+        Self {
+            direct_get: if is_linearizable { Request::LinearizableGet } else { Request::DirectGet },
+            client: Client::new(&stream.world),
+            stream,
+            history: Mutex::default(),
+            next_order: AtomicU64::new(0),
+        }
     }
 
     fn now(&self) -> Moment {
@@ -56,7 +66,9 @@ impl Bucket {
             Request::LeaderRead => {
                 (format!("$JS.API.STREAM.MSG.GET.{NAME}"), json!({"last_by_subj": subject}).to_string())
             }
-            Request::DirectGet => (format!("$JS.API.DIRECT.GET.{NAME}.{subject}"), String::new()),
+            Request::DirectGet | Request::LinearizableGet => {
+                (format!("$JS.API.DIRECT.GET.{NAME}.{subject}"), String::new())
+            }
             _ => (subject, index.to_string()),
         };
         let (mut inbox, header) = (connection.inbox(), condition.as_ref().map(|(name, seq)| (*name, seq.as_str())));
@@ -71,9 +83,10 @@ impl Bucket {
     /// `None` if the answer says that the outcome is unknown.
     fn decode(&self, request: Request, message: &Message) -> Result<Option<Answer>> {
         Ok(Some(match (request, message.status()) {
-            (_, Some(503)) | (Request::DirectGet, Some(500)) => Answer::Rejected,
-            (Request::DirectGet, Some(404)) => Answer::NotFound,
-            (Request::DirectGet, None) => Answer::Found(self.direct_version(message)?),
+            (_, Some(503)) | (Request::LinearizableGet, Some(504)) => Answer::Rejected,
+            (Request::DirectGet | Request::LinearizableGet, Some(500)) => Answer::Rejected,
+            (Request::DirectGet | Request::LinearizableGet, Some(404)) => Answer::NotFound,
+            (Request::DirectGet | Request::LinearizableGet, None) => Answer::Found(self.direct_version(message)?),
             (_, None) => return self.decode_json(request, &message.json().context("the answer is empty")?),
             (_, Some(status)) => bail!("status {status} is unexpected"),
         }))
@@ -118,13 +131,8 @@ impl Bucket {
     /// messages, or `None` if the batch breaks off.
     pub(super) async fn scan(&self) -> Result<Option<(Operation, Vec<Version>)>> {
         let connection = self.client.any().await;
-        let scan = Operation {
-            host: connection.host,
-            key: 0,
-            request: Request::DirectGet,
-            invoked: self.now(),
-            completed: None,
-        };
+        let scan =
+            Operation { host: connection.host, key: 0, request: self.direct_get, invoked: self.now(), completed: None };
         let (mut inbox, mut log) = (connection.inbox(), Vec::<Version>::new());
         let all = json!({"seq": 1, "next_by_subj": format!("{PREFIX}>"), "batch": 100_000}).to_string();
         connection.publish(&format!("$JS.API.DIRECT.GET.{NAME}"), Some(&inbox.subject), &[], all.as_bytes());

@@ -21,11 +21,13 @@ pub(super) enum Request {
     Append(u64),
     LeaderRead,
     DirectGet,
+    /// A direct get from a bucket with `headwater.linearizable_reads`.
+    LinearizableGet,
 }
 
 impl Request {
     pub(super) fn is_write(self) -> bool {
-        !matches!(self, Self::LeaderRead | Self::DirectGet)
+        !matches!(self, Self::LeaderRead | Self::DirectGet | Self::LinearizableGet)
     }
 }
 

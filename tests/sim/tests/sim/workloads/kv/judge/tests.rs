@@ -1,5 +1,5 @@
 use super::Answer::{Conflict, NotFound, Rejected, Stored};
-use super::Request::{Append, DirectGet, LeaderRead, Put, Update};
+use super::Request::{Append, DirectGet, LeaderRead, LinearizableGet, Put, Update};
 use super::*;
 
 /// An operation on key 0 through n0, which takes 5 ms.
@@ -107,6 +107,16 @@ fn what_a_direct_get_shows_is_durable() {
     passes(&[write, get, at(20, LeaderRead, NotFound)]);
     fails(&[write, get, at(20, Put, Stored(1))], "sequence 1 holds");
     fails(&[write, get, at(3000, DirectGet, NotFound)], "stale");
+}
+
+#[test]
+fn a_linearizable_get_misses_nothing_that_was_acknowledged_or_shown() {
+    let missed = |request| other_host(at(20, request, NotFound));
+    passes(&[at(18, Put, Stored(1)), missed(LinearizableGet)]);
+    fails(&[at(0, Put, Stored(1)), missed(LinearizableGet)], "stale");
+    let (write, get) = (at(0, Put, None), at(10, LinearizableGet, found(1, 0)));
+    fails(&[write, get, missed(LinearizableGet)], "stale");
+    fails(&[write, get, missed(LeaderRead)], "stale");
 }
 
 #[test]
