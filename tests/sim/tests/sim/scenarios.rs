@@ -14,6 +14,8 @@ mod evacuation;
 mod failover;
 mod finished_changes;
 mod gray_failures;
+mod keys;
+mod letters;
 mod loss_reports;
 mod lost_answers;
 mod memory;

@@ -157,9 +157,27 @@ fn in_memory_streams_hold_under_random_faults() {
 }
 
 #[test]
+fn order_per_key_holds_under_random_faults() {
+    let (total, failures) = run_seeds(1..13, Some("keys"));
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    assert_exercised(&total, named("keys")[0].effects);
+}
+
+/// Only the seeds of `make sim` are sure to reach each kind of limit.
+#[test]
+fn dead_letters_arrive_once_under_random_faults() {
+    let (total, failures) = run_seeds(1..13, Some("letters"));
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
+    let by_limit = ["letter-expired", "letter-max-msgs", "letter-max-bytes", "letter-max-msgs-per-subject"];
+    let mut expected = named("letters")[0].effects.to_vec();
+    expected.retain(|kind| !by_limit.contains(kind));
+    assert_exercised(&total, &expected);
+}
+
+#[test]
 fn a_seed_replays() {
     let names = std::env::var(WORKLOADS_VARIABLE).ok();
-    let runs = (1..=3).map(|seed| (seed, names.as_deref())).chain([(1, Some("memory"))]);
+    let runs = (1..=3).map(|seed| (seed, names.as_deref())).chain([(1, Some("memory")), (1, Some("keys,letters"))]);
     for (seed, names) in runs {
         assert_eq!(cluster(seed, names).unwrap(), cluster(seed, names).unwrap(), "seed {seed} of {names:?}");
     }

@@ -4,6 +4,8 @@ mod health;
 mod load;
 mod memory;
 mod modes;
+mod pull;
+mod requests;
 mod sampling;
 
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::memory::Contents;
 pub(crate) use self::modes::{ALWAYS, INTERVAL, MODES, Mode, NO_WAIT, config, in_memory, set_max_age, set_mode};
+pub(crate) use self::pull::{Delivery, Pull};
 use crate::client::{Client, Connection};
 use crate::invariants::Audit;
 use crate::world::{World, name_of};

@@ -5,7 +5,9 @@ mod calm;
 mod catalog;
 mod copies;
 mod durable;
+mod keys;
 mod kv;
+mod letters;
 mod memory;
 mod messages;
 mod modes;
@@ -46,7 +48,7 @@ pub(crate) const WORKLOADS: &[Workload] = &[
 ];
 
 /// Those that run only when they are named, under seeds of their own. Adding one changes no other seed.
-pub(crate) const SEPARATE_WORKLOADS: &[Workload] = &[memory::WORKLOAD];
+pub(crate) const SEPARATE_WORKLOADS: &[Workload] = &[memory::WORKLOAD, keys::WORKLOAD, letters::WORKLOAD];
 
 /// Mostly three replicas.
 fn random_replicas(world: &World) -> i64 {
