@@ -1,17 +1,19 @@
-// What an expanded row adds: consumers, origins, and each replica's last recovery.
+// What an expanded row adds: settings, consumers, origins, and each replica's last recovery.
 
 import { el } from "./dom.js";
-import { UNKNOWN, dateTime, duration, exact, plural, visible, words } from "./format.js";
+import { UNKNOWN, age, dateTime, duration, exact, plural, words } from "./format.js";
 import { hasRaftLog } from "./replicas.js";
+import { streamFacts } from "./settings.js";
+import { table } from "./widgets.js";
 
-/** @param {string} tag @param {string[]} texts */
-const cells = (tag, texts) => texts.map((text) => el(tag, visible(text)));
-
-/** @param {string[]} headings @param {string[][]} rows */
-function table(headings, rows) {
-  const lines = rows.map((row) => el("tr", cells("td", row)));
-  return rows.length > 0 && el("table", el("tr.muted", cells("th", headings)), lines);
-}
+const CONSUMER_HEADINGS = [
+  "consumer",
+  "lag (pending)",
+  "unacknowledged",
+  "redelivered",
+  "oldest undelivered",
+  "oldest unacknowledged",
+];
 
 /** @param {Replica} replica */
 function lastRecovery({ node, state }) {
@@ -30,12 +32,14 @@ function lastRecovery({ node, state }) {
   );
 }
 
-/** @param {Row} row */
-export function details(row) {
+/** @param {Row} row @param {Answer<Stream> | undefined} answer @param {number} now */
+export function details(row, answer, now) {
   const { lag, contents, origins, replicas } = row;
   const consumers = (lag ?? []).map((each) => [
     each.name,
     ...[each.pending, each.ack_pending, each.redelivered].map(exact),
+    age(each.oldest.undelivered_ms, now),
+    age(each.oldest.unacknowledged_ms, now),
   ]);
   const omitted = (contents?.consumers ?? 0) - consumers.length;
   const copies = origins.map((each) => [
@@ -45,7 +49,8 @@ export function details(row) {
   const term = Math.max(...replicas.map(({ state }) => state?.term ?? 0), 0);
   return el(
     ".details",
-    table(["consumer", "lag (pending)", "unacknowledged", "redelivered"], consumers),
+    answer && "body" in answer ? streamFacts(row.name, answer.body) : null,
+    table(CONSUMER_HEADINGS, consumers),
     omitted > 0 && el("p.muted", `${plural(omitted, "consumer")} not shown.`),
     table(["copies from", "messages behind"], copies),
     replicas.map(lastRecovery),

@@ -30,12 +30,21 @@ export function mark(selector, fraction) {
   return element;
 }
 
-/** A button that main.js handles. @param {string} selector @param {string} action @param {string} value @param {string} label */
+/** A button for `onAction`. @param {string} selector @param {string} action @param {string} value @param {string} label */
 export const button = (selector, action, value, label) =>
   attrs(el(selector, label), { "data-action": action, "data-value": value });
 
 /** @param {string} id */
 export const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** Handles the buttons in an element. @param {string} id @param {(action: string, value: string) => unknown} handle */
+export function onAction(id, handle) {
+  byId(id).addEventListener("click", (event) => {
+    if (!(event.target instanceof HTMLButtonElement) || !event.target.dataset.action) return;
+    event.stopPropagation();
+    handle(event.target.dataset.action, event.target.dataset.value ?? "");
+  });
+}
 
 /** @param {string} id */
 export const field = (id) => /** @type {HTMLInputElement | HTMLSelectElement} */ (byId(id));

@@ -30,6 +30,16 @@ export function duration(ms) {
   return `${Math.max(Math.round(ms), 0)} ms`;
 }
 
+/** A setting, without rounding. @param {number} ns */
+export function interval(ns) {
+  const units = Object.entries({ d: 86_400e9, h: 3600e9, min: 60e9, s: 1e9 });
+  const [unit, size] = units.find(([, size]) => ns % size === 0) ?? ["ms", 1e6];
+  return `${exact(ns / size)} ${unit}`;
+}
+
+/** @param {number | null} since @param {number} now */
+export const age = (since, now) => (since === null ? UNKNOWN : duration(now - since));
+
 /** @param {Durability} setting */
 export function durability({ sync_mode, sync_interval_ms, allow_async_flush }) {
   const interval = sync_interval_ms ? ` ${duration(sync_interval_ms)}` : "";

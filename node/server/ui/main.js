@@ -1,33 +1,64 @@
 // Polls the node while the page is visible, and handles input.
 
-import { fetchView } from "./api.js";
-import { byId, el, field, show } from "./dom.js";
+import { get, hasToken, setToken } from "./api.js";
+import { browse } from "./browser.js";
+import { connectionList } from "./connections.js";
+import { attrs, byId, el, field, onAction, show } from "./dom.js";
 import { exact, time } from "./format.js";
 import { nodeCard } from "./nodes.js";
 import { record } from "./rates.js";
 import { timeline } from "./recoveries.js";
 import { select, selection } from "./selection.js";
+import { showStream } from "./stream.js";
 import { catalog, pager, statusFilter, streamList } from "./streams.js";
 import { findings, summary } from "./summary.js";
+import { link } from "./widgets.js";
 
 const POLL_MS = 1000;
+/** Each node sorts all its connections for a page, so they are requested less often. */
+const CONNECTIONS_POLL_MS = 5000;
 const TYPING_MS = 150;
+const INPUTS = /** @type {const} */ (["filter", "show", "sort", "consumer", "account", "order"]);
 
+/** @type {import("./streams.js").Expanded} */
+const expanded = new Map();
 /** @type {Set<string>} */
-const expanded = new Set();
+const refreshing = new Set();
+/** @type {{stream?: Answer<Stream>, consumers?: Answer<Consumers>, connections?: Answer<Connections>}} */
+let extras = {};
 /** @type {View | null} */
 let view = null;
-let token = "";
 let isPaused = false;
 /** Identifies the latest poll. The responses to earlier ones are dropped. */
 let timer = 0;
 
+function currentPage() {
+  const { stream, tab } = selection();
+  if (tab === "connections") return "connections";
+  return stream ? "stream" : "overview";
+}
+
 /** @param {View} view */
 function render(view) {
+  const [page, { stream, tab }] = [currentPage(), selection()];
+  for (const id of ["overview", "stream", "connections"]) byId(id).hidden = id !== page;
+  show(
+    "places",
+    attrs(link("a.tab", {}, "Cluster"), { "aria-current": `${page === "overview"}` }),
+    attrs(link("a.tab", { tab: "connections" }, "Connections"), { "aria-current": `${page === "connections"}` }),
+  );
   show("summary", summary(view));
+  if (page === "stream") return showStream(stream, tab, extras.stream, extras.consumers);
+  browse(null);
+  if (page === "connections") return show("clients", connectionList(extras.connections));
+  renderOverview(view);
+}
+
+/** @param {View} view */
+function renderOverview(view) {
   show("nodes", view.nodes.map(nodeCard));
   show("recoveries", timeline(view));
-  show("statuses", statusFilter(view, selection().get("status") ?? ""));
+  show("statuses", statusFilter(view, selection().status));
   show("streams", streamList(view, expanded));
   show("pages", pager(view));
   show("catalog", catalog(view, expanded));
@@ -54,26 +85,52 @@ function showFailure(reason) {
 }
 
 function askForToken() {
-  byId("rejected").hidden = !token;
-  [view, token] = [null, ""];
+  byId("rejected").hidden = !hasToken();
+  view = null;
+  setToken("");
+  browse(null);
   show("updated");
   document.title = "Sign in · Headwater";
   field("token").focus();
 }
 
+/** The poll does not wait for this, because one leader that hangs would delay every row. @param {string} name */
+async function refreshExpanded(name) {
+  if (!name || !expanded.has(name) || refreshing.has(name)) return;
+  refreshing.add(name);
+  const answer = await get("stream", { stream: name });
+  refreshing.delete(name);
+  if (expanded.has(name)) expanded.set(name, answer);
+  if (view) render(view);
+}
+
+/** Requests what the page on screen shows besides the view. @returns {Promise<typeof extras>} */
+async function fetchExtras() {
+  const { stream, tab, consumer, account, order, page } = selection();
+  if (tab === "connections") return { connections: await get("connections", { account, sort: order, page }) };
+  if (stream) {
+    const consumers = tab ? undefined : get("consumers", { stream, filter: consumer, page });
+    return { stream: await get("stream", { stream }), consumers: await consumers };
+  }
+  for (const { name } of view?.streams ?? []) refreshExpanded(name);
+  return {};
+}
+
 async function poll() {
   if (document.hidden) return;
   const own = timer;
-  const result = await fetchView(selection(), token);
+  const { filter, status, show: kind, sort, page } = selection();
+  const query = currentPage() === "overview" ? { filter, status, show: kind, sort, page } : undefined;
+  const [result, fetched] = await Promise.all([get("view", query ?? {}), fetchExtras()]);
   if (own !== timer) return;
   byId("login").hidden = !("needsToken" in result);
   byId("main").classList.toggle("stale", "failure" in result);
   if ("failure" in result) showFailure(result.failure);
   else show("failure");
   if ("needsToken" in result) askForToken();
-  else if (!isPaused) schedule(POLL_MS);
-  if ("view" in result) {
-    view = result.view;
+  else if (!isPaused) schedule(fetched.connections ? CONNECTIONS_POLL_MS : POLL_MS);
+  if ("body" in result) {
+    [view, extras] = [result.body, fetched];
     view.nodes.forEach(record);
     render(view);
     showAge(view);
@@ -87,31 +144,31 @@ function schedule(delay = 0) {
 }
 
 function loadSelection() {
-  field("filter").value = selection().get("filter") ?? "";
-  field("sort").value = selection().get("sort") ?? "status";
+  for (const key of INPUTS) field(key).value = selection()[key];
   schedule();
 }
 
-for (const key of ["filter", "sort"]) {
+for (const key of INPUTS) {
   field(key).addEventListener("input", () => {
     select(key, field(key).value);
     schedule(TYPING_MS);
   });
 }
-byId("main").addEventListener("click", ({ target }) => {
-  if (!(target instanceof HTMLButtonElement) || !view) return;
-  const { action = "", value = "" } = target.dataset;
+onAction("main", (action, value) => {
+  if (!view) return;
   if (action === "expand") {
-    if (!expanded.delete(value)) expanded.add(value);
-    return render(view);
+    if (!expanded.delete(value)) expanded.set(value, undefined);
+    render(view);
+    return refreshExpanded(value);
   }
-  if (action === "page") byId("statuses").scrollIntoView();
+  const listTop = { overview: "statuses", stream: "contents", connections: "main" }[currentPage()];
+  if (action === "page") byId(listTop).scrollIntoView();
   select(action, value);
-  schedule();
+  return schedule();
 });
 byId("login").addEventListener("submit", (event) => {
   event.preventDefault();
-  token = field("token").value.trim();
+  setToken(field("token").value);
   field("token").value = "";
   schedule();
 });
@@ -130,5 +187,12 @@ document.addEventListener("visibilitychange", () => {
   byId("main").classList.add("stale");
   schedule();
 });
-addEventListener("hashchange", loadSelection);
+addEventListener("hashchange", ({ oldURL }) => {
+  // Another stream's figures must not appear under this stream's name.
+  const isSameStream = new URLSearchParams(new URL(oldURL).hash.slice(1)).get("stream") === selection().stream;
+  extras = isSameStream ? { stream: extras.stream } : {};
+  if (!isSameStream) scrollTo(0, 0);
+  if (view) render(view);
+  loadSelection();
+});
 loadSelection();

@@ -4,7 +4,11 @@ import { details } from "./details.js";
 import { attrs, button, el } from "./dom.js";
 import { UNKNOWN, bytes, durability, exact, plural, short, visible } from "./format.js";
 import { legend, replicaLine } from "./replicas.js";
+import { heldNotes, kindBadges, shownName } from "./settings.js";
 import { TONES, counts, streamCount } from "./summary.js";
+import { link, pageButtons } from "./widgets.js";
+
+/** @typedef {Map<string, Answer<Stream> | undefined>} Expanded The expanded rows, with their streams' settings. */
 
 /** @param {Row} row */
 function facts({ contents, rate, lag, is_asleep }) {
@@ -42,19 +46,30 @@ function notes({ status, problems, origins, change, replicas }) {
   ];
 }
 
-/** @param {Row} row @param {string} key @param {Set<string>} expanded */
-function group(row, key, expanded) {
-  const name = attrs(button("button.name", "expand", key, visible(row.name)), {
+/** @param {Row} row @param {string} key @param {Expanded} expanded @param {number} now */
+function group(row, key, expanded, now) {
+  const name = attrs(button("button.name", "expand", key, shownName(row.name, row.kind)), {
     "aria-expanded": `${expanded.has(key)}`,
   });
   const article = el(
     "article.group",
-    el(".about", el(".title", name, el(`span.badge.status.${TONES[row.status]}`, row.status)), facts(row)),
+    el(
+      ".about",
+      el(
+        ".title",
+        name,
+        el(`span.badge.status.${TONES[row.status]}`, row.status),
+        kindBadges(row.kind, row.takes_dead_letters),
+      ),
+      facts(row),
+      !row.isCatalog && link("a.more", { stream: row.name }, row.kind === "stream" ? "Open stream" : "Open bucket"),
+    ),
     el(
       ".replicas",
       row.replicas.map((replica) => replicaLine(replica, row)),
       notes(row),
-      expanded.has(key) && details(row),
+      heldNotes(row.name, row.held),
+      expanded.has(key) && details(row, expanded.get(key), now),
     ),
   );
   return attrs(article, { "data-key": key });
@@ -63,16 +78,17 @@ function group(row, key, expanded) {
 /** @param {string} label */
 const heading = (label) => el(".group.heading", el(".about.muted", label), legend());
 
-/** @param {View} view @param {Set<string>} expanded */
+/** @param {View} view @param {Expanded} expanded */
 export function streamList(view, expanded) {
-  if (view.streams.length > 0) return [heading("stream"), ...view.streams.map((row) => group(row, row.name, expanded))];
+  const rows = view.streams.map((row) => group(row, row.name, expanded, view.now_ms));
+  if (rows.length > 0) return [heading("stream"), ...rows];
   if (streamCount(view) > 0) return el("p.empty.muted", "No stream matches.");
   return el("p.empty.muted", "No streams yet. Apply a Stream manifest or run ", el("code", "nats stream add"), ".");
 }
 
-/** @param {View} view @param {Set<string>} expanded */
+/** @param {View} view @param {Expanded} expanded */
 export function catalog(view, expanded) {
-  return [heading("catalog"), group({ ...view.catalog, isCatalog: true }, "", expanded)];
+  return [heading("catalog"), group({ ...view.catalog, isCatalog: true }, "", expanded, view.now_ms)];
 }
 
 /** @param {View} view @param {string} chosen */
@@ -90,15 +106,10 @@ export function statusFilter(view, chosen) {
 }
 
 /** @param {View} view */
-export function pager({ paging: { page, pages, matches }, survey_seconds }) {
-  /** @param {string} label @param {number} to */
-  const step = (label, to) =>
-    attrs(button("button", "page", `${to}`, label), to < 1 || to > pages ? { disabled: "" } : {});
+export function pager({ paging, survey_seconds }) {
   const isSlow = survey_seconds >= 2;
   return [
-    pages > 1 && step("Previous", page - 1),
-    pages > 1 && step("Next", page + 1),
-    pages > 1 && el("span", `Page ${page} of ${pages}, ${plural(matches, "stream")}`),
+    ...pageButtons("page", paging, plural(paging.matches, "stream")),
     isSlow && el("span.muted", `Totals, rates and order refresh every ${Math.round(survey_seconds)} s.`),
   ];
 }

@@ -1,4 +1,15 @@
-// The body of GET /ui/api/view, as src/admin/console/view.rs and row.rs write it. This file is not served.
+// The bodies of GET /ui/api/…, as src/admin/console writes them. This file is not served.
+
+interface Routes {
+  view: View;
+  stream: Stream;
+  consumers: Consumers;
+  connections: Connections;
+  messages: Messages;
+  keys: Keys;
+}
+
+type Answer<Body> = { body: Body } | { needsToken: true } | { failure: string };
 
 type Status = "unavailable" | "damaged" | "degraded" | "recovering" | "changing" | "healthy";
 type Cause = "CleanStop" | "Crash" | "PowerLoss" | "Repair";
@@ -11,7 +22,7 @@ interface View {
   nodes: NodeView[];
   catalog: Row;
   streams: Row[];
-  paging: { page: number; pages: number; matches: number };
+  paging: Paging;
 }
 
 interface NodeView {
@@ -47,11 +58,14 @@ interface Recovery {
 
 interface Row {
   name: string;
+  kind: Kind;
+  takes_dead_letters: boolean;
+  held: Held | null;
   status: Status;
   rate: number | null;
   is_asleep: boolean;
   contents: { messages: number; bytes: number; consumers: number } | null;
-  lag: { name: string; pending: number; ack_pending: number; redelivered: number }[] | null;
+  lag: { name: string; pending: number; ack_pending: number; redelivered: number; oldest: Oldest }[] | null;
   origins: { name: string; remote?: string; lag?: number; error?: string }[];
   problems: string[];
   change: { target: Durability | null; barrier: number | null; waiting: string[] } | null;
@@ -88,4 +102,97 @@ interface Durability {
   sync_mode: string;
   sync_interval_ms?: number;
   allow_async_flush: boolean;
+}
+
+type Kind = "stream" | "kv" | "objects";
+type Paging = Record<"page" | "pages" | "matches", number>;
+type Oldest = Record<"undelivered_ms" | "unacknowledged_ms", number | null>;
+
+interface Held {
+  bytes: number;
+  bytes_max: number;
+  is_full: boolean;
+  targets: { stream: string; messages: number; error: string | null }[];
+}
+
+interface Settings {
+  values: Record<string, string | number | boolean>;
+  metadata: Record<string, string>;
+  subjects: string[];
+  subjects_omitted: number;
+}
+
+interface Stream {
+  kind: Kind;
+  settings: Settings;
+  created_ms: number;
+  messages: number;
+  bytes: number;
+  first_seq: number;
+  last_seq: number;
+  last_ms: number;
+  subjects: number;
+  consumers: number;
+  held: Held | null;
+  can_browse: boolean;
+}
+
+interface Consumers {
+  now_ms: number;
+  consumers: Consumer[];
+  paging: Paging;
+}
+
+interface Consumer {
+  name: string;
+  settings: Settings;
+  pending: number;
+  ack_pending: number;
+  redelivered: number;
+  waiting_pulls: number;
+  delivered_seq: number;
+  ack_floor_seq: number;
+  is_paused: boolean;
+  oldest: Oldest;
+  dead_letters_held: number;
+}
+
+interface Connections {
+  page: number;
+  pages: number;
+  nodes: { name: string; error: string | null; total: number; connections: Connection[] }[];
+}
+
+type Connection = Record<"cid" | "port" | "subscriptions" | "pending_bytes" | "in_msgs" | "out_msgs", number> &
+  Record<"type" | "ip" | "name" | "lang" | "version" | "uptime" | "idle", string> &
+  Partial<Record<"account" | "authorized_user" | "rtt", string>>;
+
+interface Messages {
+  messages: Message[];
+  next: number | null;
+}
+
+interface Message {
+  seq: number;
+  error: string | null;
+  time_ms: number;
+  subject: string;
+  headers: [string, string][];
+  headers_omitted: number;
+  payload: string;
+  payload_bytes: number;
+  shown_bytes: number;
+  object: { name: string; size: number; deleted: boolean } | null;
+}
+
+interface Keys {
+  keys: Key[];
+  paging: Paging;
+}
+
+interface Key {
+  subject: string;
+  messages: number;
+  last_seq: number;
+  last: Message | null;
 }

@@ -34,17 +34,39 @@ class Scene(Cluster):
     def stream(self, name: str, verb: str = "CREATE", **config: object) -> None:
         self.api(f"STREAM.{verb}.{name}", **{"name": name, "num_replicas": len(self.ports), **config})
 
-    def consumer(self, stream: str, name: str) -> None:
+    def consumer(self, stream: str, name: str, **config: object) -> None:
         self.api(
             f"CONSUMER.CREATE.{stream}.{name}",
             stream_name=stream,
-            config={"durable_name": name, "ack_policy": "explicit"},
+            config={"durable_name": name, "ack_policy": "explicit", **config},
         )
 
     def publish(self, stream: str, count: int, payload: str = "x") -> None:
         with Client(self.client_ports[0]) as client:
             for _ in range(count):
                 eventually(lambda: "seq" in client.request(stream, payload))
+
+    def put(self, subject: str, payload: bytes, headers: bytes = b"") -> None:
+        """Stores any bytes. `headers` has whole lines."""
+        block = b"NATS/1.0\r\n" + headers + b"\r\n"
+        head = f"HPUB {subject} ack {len(block)} {len(block) + len(payload)}\r\n".encode()
+        with Client(self.client_ports[0]) as client:
+            acks = client.subscribe("ack")
+
+            def is_stored() -> bool:
+                client.send_bytes(head + block + payload + b"\r\n")
+                return b'"seq"' in client.next(acks).payload
+
+            eventually(is_stored)
+
+    def deliver(self, stream: str, consumer: str, answer: str = "") -> None:
+        """Pulls one message, and answers it if `answer` is given."""
+        with Client(self.client_ports[0]) as client:
+            inbox = client.subscribe("pulled")
+            client.publish(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}", "1", "pulled")
+            reply = client.next(inbox).reply
+            if answer:
+                client.request(reply, answer)
 
     def report(self, stream: str, node: int = 0) -> Any:
         return next(group for group in self.admin("/v1/recovery", node)["groups"] if group["stream"] == stream)

@@ -1,4 +1,3 @@
-import http.client
 import http.server
 import itertools
 import json
@@ -6,10 +5,9 @@ import os
 import re
 import signal
 import threading
-import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from browser import chromium
+from case import ConsoleCase, get
 from lib.client import Client
 from lib.files import replace, scratch
 from lib.logins import user
@@ -18,44 +16,7 @@ from playwright.sync_api import expect
 from scene import RELAXED, Scene
 
 
-def setUpModule():
-    global BROWSER
-    BROWSER = unittest.enterModuleContext(chromium())
-
-
-def get(scene, path, method="GET"):
-    """Sends the path as it is, and follows no redirect."""
-    connection = http.client.HTTPConnection("127.0.0.1", scene.ports[0][1], timeout=15)
-    connection.request(method, path, headers={"Connection": "close"})
-    response = connection.getresponse()
-    return response.status, response.headers, response.read()
-
-
-class Console(unittest.TestCase):
-    def start(self, nodes, *flags):
-        scene = self.enterContext(Scene(self.enterContext(scratch()), nodes, *flags))
-        eventually(lambda: all(scene.get(node, "/readyz") for node in range(nodes)))
-        return scene
-
-    def open(self, url):
-        """The test fails on a script error, a policy violation, or a request for anything but the console."""
-        self.page, self.requests, errors = self.enterContext(BROWSER.new_context()).new_page(), [], []
-        self.page.on("pageerror", errors.append)
-        self.page.on("console", lambda line: "Content Security" in line.text and errors.append(line.text))
-        self.page.on("request", lambda request: self.requests.append(request.url))
-        self.addCleanup(
-            lambda: self.assertEqual(errors + [r for r in self.requests if not r.startswith(url.rstrip("/"))], [])
-        )
-        self.page.goto(url)
-        return self.page
-
-    def sees(self, selector, text):
-        # Left to itself, Playwright backs off to one check a second.
-        eventually(lambda: expect(self.page.locator(selector)).to_contain_text(text, timeout=200) is None)
-
-    def lists(self, *names):
-        expect(self.page.locator("#streams .name")).to_have_text(list(names))
-
+class Console(ConsoleCase):
     def shows_the_positions_of(self, scene, stream):
         def agree(node):
             report = scene.report(stream, node)
@@ -235,7 +196,7 @@ class Console(unittest.TestCase):
         page.fill("#filter", markup)
         self.lists(markup)
         page.click("#streams .name")
-        expect(page.locator("td")).to_have_text([markup, "1", "0", "0"])
+        expect(page.locator("td")).to_have_text([markup, "1", "0", "0", re.compile("s$"), "\u2013"])
         self.assertNotIn(b"confidential", get(scene, "/ui/api/view")[2])
         with self.assertRaisesRegex(Exception, "TrustedHTML"):
             page.evaluate("document.body.innerHTML = '<b>'")

@@ -9,7 +9,6 @@ const TARGETS_SHOWN: usize = 10;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Held {
-    messages: u64,
     bytes: u64,
     bytes_max: u64,
     is_full: bool,
@@ -38,7 +37,6 @@ impl Held {
             error: target.error.as_ref().map(text::line),
         });
         Some(Self {
-            messages: status.targets.iter().map(|target| target.messages).sum(),
             bytes: status.held_bytes,
             bytes_max: status.max_held_bytes,
             is_full: status.is_full,
