@@ -69,6 +69,17 @@ var scenarios = map[string]func(*bench){
 	"object":    largeObject,
 	"publish":   publishes,
 
+	"unordered":         consumeUnordered,
+	"ordered":           consumeInOrder(uniformBacklog, orderedByKey),
+	"ordered-skewed":    consumeInOrder(skewedBacklog, orderedByKey),
+	"serial":            consumeInOrder(serialBacklog, jetstream.ConsumerConfig{MaxAckPending: 1}),
+	"local-gets":        directGets(false),
+	"linearizable-gets": directGets(true),
+	"terminate":         terminateAll,
+	"dead-letters":      deadLetters,
+	"unlimited":         publishUpTo(0),
+	"at-max-msgs":       publishUpTo(20_000),
+
 	"grow-history": growHistory,
 	"read-history": readHistory,
 
