@@ -9,6 +9,10 @@ pub mod consumer;
 pub mod consumer_config;
 pub mod consumer_position;
 pub mod consumer_rules;
+#[doc(hidden)]
+pub mod consumer_settings;
+#[doc(hidden)]
+pub mod dead_letters;
 pub mod envelope;
 pub mod error;
 #[doc(hidden)]
@@ -16,6 +20,8 @@ pub mod in_memory;
 pub mod level;
 #[doc(hidden)]
 pub mod limits;
+#[doc(hidden)]
+pub mod linearizable_reads;
 pub mod message;
 pub mod origins;
 pub mod page;

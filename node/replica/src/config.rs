@@ -4,6 +4,7 @@ use headwater_core::catalog::{StreamEntry, durability_of};
 use headwater_core::durability::{Durability, MetadataError};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream as core_stream;
+use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::stream_config::{Discard, Retention, Storage, StreamConfig};
 use headwater_protocol::mapping::Mapping;
 
@@ -66,6 +67,8 @@ pub fn settings(config: &StreamConfig) -> core_stream::Settings {
         allow_msg_schedules: config.allow_msg_schedules,
         origins: core_stream::Origin::all(config).map(|origin| origin.id).collect(),
         replaced_sources: Vec::new(),
+        dead_letters_from: dead_letters::sources(config).map(str::to_owned).collect(),
+        max_held_bytes: dead_letters::max_held_bytes(config),
     }
 }
 

@@ -13,6 +13,7 @@ mod dead_letters;
 mod delivery;
 mod effects;
 mod flush;
+mod forwarding;
 mod local;
 mod log;
 mod loss_copies;
@@ -41,6 +42,7 @@ use tokio::sync::Notify;
 
 use self::background::SideFiles;
 use self::consumers::ConsumerTask;
+use self::forwarding::Forwarding;
 use self::log::LogDriver;
 use self::loss_copies::LossCopies;
 pub(crate) use self::loss_copies::pass_on_losses;
@@ -84,6 +86,8 @@ pub(crate) struct Driver {
     /// The check of all blocks that precedes the removal of other replicas.
     pub(crate) verification: Mutex<Verification>,
     pub(crate) recent_log_end: Mutex<RecentLogEnd>,
+    /// Locked after the machine, if both are.
+    pub(crate) forwarding: Mutex<Forwarding>,
     stall: Mutex<Stall>,
     machine: NoSyncMutex<(Machine, Effects)>,
     clients: Arc<dyn Clients>,
@@ -126,6 +130,7 @@ impl Driver {
             consumers: Arc::default(),
             verification: Mutex::default(),
             recent_log_end: Mutex::default(),
+            forwarding: Mutex::default(),
             stall: Mutex::default(),
             machine: NoSyncMutex::new((machine, Effects::default())),
             clients,

@@ -3,6 +3,7 @@
 mod carried_pulls;
 mod consumers;
 mod copies;
+mod dead_letters;
 mod export;
 mod lag;
 mod reads;
@@ -20,6 +21,7 @@ use headwater_raft::{GroupState, RaftGroup};
 use headwater_storage::FileError;
 
 pub use self::carried_pulls::CarriedPulls;
+pub use self::dead_letters::{DeadLetterStatus, DeadLetterTargetStatus};
 pub use self::transfer::Parked;
 use crate::driver::Driver;
 use crate::machine::{Log, failure_of};

@@ -62,7 +62,7 @@ pub use files::{folders, log_check};
 pub use forward::PublishOutcome;
 #[doc(hidden)]
 pub use handle::CarriedPulls;
-pub use handle::{Parked, Replica};
+pub use handle::{DeadLetterStatus, DeadLetterTargetStatus, Parked, Replica};
 pub use machine::{CommandError, Receipt, View};
 pub use set::{Replicas, ServeError};
 #[doc(hidden)]

@@ -18,7 +18,9 @@ use headwater_core::ids::{RaftNodeId, StreamId, Term, Timestamp};
 use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_core::recovery::{Doubts, Stop};
 use headwater_core::stream::StreamState;
+use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::stream::PeerInfo;
+use headwater_protocol::copy::Batch;
 use headwater_raft::{GroupState, RaftNet, Receiver};
 use headwater_storage::blocks::{FlushJob, StoreOptions};
 use headwater_storage::disk::Disk;
@@ -262,4 +264,14 @@ pub trait Routing: Send + Sync {
     /// [Closes the intake](Replica::close_intake) of a replica that is about to reopen. Publishes in flight are
     /// answered first, and later ones wait for its successor.
     fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()>;
+    /// Passes a stream's dead letters to [`Replica::store_dead_letters`] at the leader of `target`, in the same account.
+    #[doc(hidden)]
+    fn store_dead_letters<'a>(
+        &'a self,
+        _source: &'a ReplicaSpec,
+        _target: &'a str,
+        _batch: Batch,
+    ) -> BoxFuture<'a, Result<u64, ApiError>> {
+        Box::pin(async { Err(error::stream_general("this node cannot reach other streams")) })
+    }
 }

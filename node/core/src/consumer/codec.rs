@@ -62,4 +62,8 @@ impl<'a> Reader<'a> {
         let len = self.count(what, 1)?;
         self.0.raw(len).map_err(|_| self.fail(what))
     }
+
+    pub(super) fn text(&mut self, what: &'static str) -> Result<&'a str, Malformed> {
+        str::from_utf8(self.bytes(what)?).map_err(|_| self.fail(what))
+    }
 }

@@ -1,5 +1,6 @@
 //! What the state machine needs to know of a consumer's configuration.
 
+use headwater_protocol::api::consumer_settings::KeyOrder;
 use headwater_protocol::subject;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -125,6 +126,14 @@ pub struct ConsumerConfig {
     /// State in memory only.
     #[serde(default)]
     pub mem_storage: bool,
+    /// At most one message of a key is outstanding. Format level 4.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order: Option<KeyOrder>,
+    /// The stream that receives the messages which the consumer gives up or misses. Format level 4.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_stream: Option<String>,
 }
 
 /// An update names a field that is fixed at creation.

@@ -1,6 +1,7 @@
 //! From the JetStream API's consumer configuration to the state machine's.
 
 use headwater_protocol::api::consumer_config as api;
+use headwater_protocol::api::consumer_settings;
 use headwater_protocol::rfc3339::ApiTime;
 use thiserror::Error;
 
@@ -47,6 +48,8 @@ impl ConsumerConfig {
             pause_until: config.pause_until.and_then(ApiTime::ns).map(Timestamp::new),
             replicas: u8::try_from(config.num_replicas).unwrap_or(0),
             mem_storage: config.mem_storage,
+            order: consumer_settings::order(config),
+            dead_letter_stream: consumer_settings::dead_letter_stream(config).map(str::to_owned),
         })
     }
 }

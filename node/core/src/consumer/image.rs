@@ -1,7 +1,7 @@
 //! The checkpoint image of a stream's consumers: version byte, then varints (see `codec`).
 //!
 //! ```text
-//! version u8 = 1 or 2 | ids given | count | count × consumer
+//! version u8 = 1, 2 or 3 | ids given | count | count × consumer | in version 3: held dead letters
 //! consumer: id | create JSON | created | delivered consumer, stream | last delivered (0 none) |
 //!           last-per-subject through + 1 (0 none) | exhausted runs | pending count | pending |
 //!           from version 2: backfill runs
@@ -11,6 +11,7 @@
 use roaring::RoaringTreemap;
 
 use super::codec::{Malformed, Reader, put_bytes, put_u64};
+use super::letters::HeldLetters;
 use super::op::{ConsumerId, SeqRun, UpdateConsumer, put_runs, read_runs};
 use super::set::ConsumerSet;
 use super::state::{ConsumerState, SequencePair};
@@ -21,6 +22,8 @@ use crate::runs;
 const VERSION: u8 = 1;
 /// Written only while a consumer has a backfill, which takes format level 4.
 const VERSION_WITH_BACKFILL: u8 = 2;
+/// Written once the stream has had a dead letter, which also takes format level 4.
+const VERSION_WITH_LETTERS: u8 = 3;
 /// The most exhausted messages of one consumer that an image may list. This bounds the memory that a corrupt image can
 /// allocate, which is a few dozen bytes for every 65 536 messages of a run.
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
@@ -28,7 +31,12 @@ pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
 impl ConsumerSet {
     /// A copy without the derived indexes, which is only good for [`Self::image`].
     pub(crate) fn clone_for_image(&self) -> Self {
-        Self { consumers: self.consumers.clone(), ids_given: self.ids_given, ..Self::default() }
+        Self {
+            consumers: self.consumers.clone(),
+            ids_given: self.ids_given,
+            letters: self.letters.clone(),
+            ..Self::default()
+        }
     }
 
     /// Whether the image needs format level 4.
@@ -47,16 +55,23 @@ impl ConsumerSet {
     pub(crate) fn append_image(&self, out: &mut Vec<u8>) {
         // A buffer that grows is held twice for a moment, while capacity that stays unused takes no memory.
         out.reserve(self.consumers.values().map(|state| 512 + 2 * state.config_json.len()).sum());
-        let has_backfill = self.has_backfill();
-        out.push(if has_backfill { VERSION_WITH_BACKFILL } else { VERSION });
+        let version = match (self.letters.was_used(), self.has_backfill()) {
+            (true, _) => VERSION_WITH_LETTERS,
+            (false, true) => VERSION_WITH_BACKFILL,
+            (false, false) => VERSION,
+        };
+        out.push(version);
         put_u64(out, self.ids_given);
         put_u64(out, self.consumers.len() as u64);
         for (id, state) in &self.consumers {
             put_u64(out, id.get());
             put_consumer(out, state);
-            if has_backfill {
+            if version >= VERSION_WITH_BACKFILL {
                 put_set(out, &state.backfill);
             }
+        }
+        if version == VERSION_WITH_LETTERS {
+            self.letters.append_image(out);
         }
     }
 
@@ -69,7 +84,7 @@ impl ConsumerSet {
     pub(crate) fn from_image_within(image: &[u8], mut exhausted_max: u64) -> Result<Self, Malformed> {
         let mut from = Reader::new(image);
         let version = from.u8("image version")?;
-        if !matches!(version, VERSION | VERSION_WITH_BACKFILL) {
+        if !matches!(version, VERSION..=VERSION_WITH_LETTERS) {
             return Err(from.fail("image version"));
         }
         let mut set = Self { ids_given: from.u64("ids given")?, ..Self::default() };
@@ -80,7 +95,7 @@ impl ConsumerSet {
         for _ in 0..from.count("consumer count", 8)? {
             let id = ConsumerId::new(from.u64("consumer id")?);
             let mut state = read_consumer(&mut from)?;
-            if version == VERSION_WITH_BACKFILL {
+            if version >= VERSION_WITH_BACKFILL {
                 state.backfill = read_set(&mut from, state.delivered.stream, "backfill")?;
             }
             let listed = state.exhausted.len() + state.backfill.len();
@@ -90,6 +105,9 @@ impl ConsumerSet {
             if name_taken || id.get() > set.ids_given || set.consumers.insert(id, state).is_some() {
                 return Err(from.fail("consumer identity"));
             }
+        }
+        if version == VERSION_WITH_LETTERS {
+            set.letters = HeldLetters::read(&mut from)?;
         }
         if !from.is_empty() {
             return Err(from.fail("image end"));

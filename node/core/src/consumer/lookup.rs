@@ -28,6 +28,8 @@ pub(super) fn distinct<'a>(ids: impl Iterator<Item = &'a ConsumerId>) -> Ids {
 pub(super) struct Lookup {
     filtered: Sublist<ConsumerId>,
     pub(super) unfiltered: BTreeSet<ConsumerId>,
+    /// Consumers with a dead-letter stream.
+    pub(super) with_letters: BTreeSet<ConsumerId>,
     /// Each chunk with the consumers that have a pending message in it. Filters cannot tell: they may have changed.
     pending: BTreeSet<(u64, ConsumerId)>,
     /// Consumers with messages that reached `max_deliver`, or with a backfill.
@@ -58,6 +60,9 @@ impl Lookup {
 
     pub(super) fn add_filters(&mut self, id: ConsumerId, state: &ConsumerState) {
         let filters: &Filters = &state.config.filters;
+        if state.config.dead_letter_stream.is_some() {
+            self.with_letters.insert(id);
+        }
         if filters.is_all() {
             self.unfiltered.insert(id);
         }
@@ -69,6 +74,7 @@ impl Lookup {
 
     pub(super) fn remove_filters(&mut self, id: ConsumerId, state: &ConsumerState) {
         self.unfiltered.remove(&id);
+        self.with_letters.remove(&id);
         for filter in state.config.filters.as_slice() {
             self.filtered.remove(filter.as_bytes(), None, &id);
         }

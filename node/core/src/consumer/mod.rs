@@ -12,12 +12,14 @@
 //!
 //! A message is *pending* from its delivery until it is *settled* by an ack or a term, or *exhausted* by reaching
 //! `max_deliver`. A *backfill* is the set of messages behind a work queue consumer's position that it must still
-//! deliver, because an update added their subject to its filters.
+//! deliver, because an update added their subject to its filters. A consumer that keeps the order per key has one too:
+//! the messages that it has *deferred*, because an earlier message of their key was outstanding.
 
 mod codec;
 mod config;
 mod from_api;
 mod image;
+pub(crate) mod letters;
 mod lookup;
 mod nats;
 mod op;
@@ -34,17 +36,25 @@ mod window;
 pub use codec::Malformed;
 pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, Filters, UpdateRefusal};
 pub use from_api::Unsupported;
-pub(crate) use op::decode_changes;
+#[doc(hidden)]
+pub use headwater_protocol::api::consumer_settings::KeyOrder;
+#[doc(hidden)]
+pub use letters::{HeldLetters, LetterQueue};
+#[doc(hidden)]
+pub use op::encode_forwarded;
+#[cfg(test)]
+pub(crate) use op::encode_reason;
+pub(crate) use op::{ConsumerEntry, decode_changes};
 pub use op::{
     ConsumerId, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, UpdateConsumer, decode_ops, encode_ops,
 };
 pub use position::CheckedPosition;
-#[doc(hidden)]
-pub use pump::CarriedPull;
 pub use pump::{
     Ack, AckVerb, ConsumerEvent, ConsumerInfo, ConsumerPump, Delivery, EndReason, GroupRequest, Listeners, Notice, Pin,
     PullRequest, PumpAction, PumpSet, StreamTraits, Token, Tracking, Turn,
 };
+#[doc(hidden)]
+pub use pump::{CarriedPull, OldestMessages};
 pub(crate) use set::Rules;
 pub use set::{ConsumerEffects, ConsumerSet, CreateOutcome};
 pub use state::{ConsumerState, SequencePair};

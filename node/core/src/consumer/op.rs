@@ -17,6 +17,10 @@
 //! | 10 | exhausted | runs |
 //! | 11 | skip | through |
 //! | 12 | reset | next |
+//! | 13 | reason of a term | seq, text |
+//! | 14 | dead letters forwarded (id absent) | target's name, through |
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -79,10 +83,15 @@ pub struct UpdateConsumer {
 pub struct DeliveredRun {
     /// The first message.
     pub seq: StreamSeq,
-    /// The consumer sequence of that delivery.
+    /// The consumer sequence of that delivery. From format level 4, zero defers the run's messages instead.
     pub cseq: ConsumerSeq,
     /// At least 1.
     pub len: u64,
+}
+
+impl DeliveredRun {
+    /// The consumer sequence of messages that the consumer passes, and delivers later.
+    pub(super) const DEFERRED: ConsumerSeq = ConsumerSeq::new(0);
 }
 
 /// `len` consecutive messages.
@@ -157,6 +166,11 @@ const PROGRESS: u8 = 9;
 const EXHAUSTED: u8 = 10;
 const SKIP: u8 = 11;
 const RESET: u8 = 12;
+const TERM_REASON: u8 = 13;
+const FORWARDED: u8 = 14;
+
+/// The most bytes of a client's reason that a dead letter carries.
+const REASON_BYTES_MAX: usize = 1024;
 
 impl ConsumerOp {
     /// The consumer it is about; a create has none yet.
@@ -235,8 +249,7 @@ impl ConsumerOp {
         }
     }
 
-    fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let tag = from.u8("operation tag")?;
+    fn decode(tag: u8, from: &mut Reader<'_>) -> Result<Self, Malformed> {
         if tag == CREATE {
             let ts = Timestamp::new(from.u64("create time")?);
             return Ok(Self::Create { ts, create: Box::new(read_json(from, "create")?) });
@@ -273,12 +286,49 @@ pub fn encode_ops<'a>(ops: impl IntoIterator<Item = &'a ConsumerOp>, out: &mut V
 
 /// Decodes what [`encode_ops`] wrote.
 pub fn decode_ops(body: &[u8]) -> Result<Vec<ConsumerOp>, Malformed> {
-    let mut from = Reader::new(body);
-    let mut ops = Vec::new();
-    while !from.is_empty() {
-        ops.push(ConsumerOp::decode(&mut from)?);
+    Ok(ConsumerEntry::decode(body)?.ops)
+}
+
+/// The body of a `Consumers` record, including what it says about dead letters. That part needs format level 4.
+#[derive(Debug, Default)]
+pub(crate) struct ConsumerEntry {
+    pub(crate) ops: Vec<ConsumerOp>,
+    /// The reasons that clients gave for terminating messages.
+    pub(crate) reasons: BTreeMap<(ConsumerId, StreamSeq), String>,
+    /// Each target with the number of the last dead letter that it has stored.
+    pub(crate) forwarded: Vec<(String, u64)>,
+}
+
+impl ConsumerEntry {
+    pub(crate) fn decode(body: &[u8]) -> Result<Self, Malformed> {
+        let (mut from, mut entry) = (Reader::new(body), Self::default());
+        while !from.is_empty() {
+            match from.u8("operation tag")? {
+                TERM_REASON => {
+                    let key = (ConsumerId(from.u64("consumer id")?), StreamSeq::new(from.u64("terminated seq")?));
+                    entry.reasons.insert(key, from.text("reason")?.to_owned());
+                }
+                FORWARDED => entry.forwarded.push((from.text("target")?.to_owned(), from.u64("forwarded")?)),
+                tag => entry.ops.push(ConsumerOp::decode(tag, &mut from)?),
+            }
+        }
+        Ok(entry)
     }
-    Ok(ops)
+}
+
+/// Appends the reason for a term in the same entry.
+pub(crate) fn encode_reason(id: ConsumerId, seq: StreamSeq, reason: &str, out: &mut Vec<u8>) {
+    out.push(TERM_REASON);
+    put_u64(out, id.get());
+    put_u64(out, seq.get());
+    put_bytes(out, &reason.as_bytes()[..reason.floor_char_boundary(REASON_BYTES_MAX)]);
+}
+
+/// Appends the record that `target` has stored its dead letters up to the number `through`.
+pub fn encode_forwarded(target: &str, through: u64, out: &mut Vec<u8>) {
+    out.push(FORWARDED);
+    put_bytes(out, target.as_bytes());
+    put_u64(out, through);
 }
 
 /// As [`decode_ops`] for a body that starts by creating, updating or resetting a consumer, and empty for any other.

@@ -8,6 +8,7 @@ use roaring::RoaringTreemap;
 
 pub(crate) use self::sliced::Rules;
 use super::codec::Malformed;
+use super::letters::{Cause, HeldLetters, Reason};
 use super::lookup::{Lookup, distinct};
 use super::op::{ConsumerId, ConsumerOp, CreateConsumer, SeqRun, UpdateConsumer, decode_ops};
 use super::state::ConsumerState;
@@ -64,6 +65,7 @@ pub struct ConsumerSet {
     pub(super) names: BTreeMap<String, ConsumerId>,
     /// The number of ids issued so far.
     pub(super) ids_given: u64,
+    pub(crate) letters: HeldLetters,
     pub(super) lookup: Lookup,
 }
 
@@ -109,11 +111,32 @@ impl ConsumerSet {
         self.needs_on_any_subject(seq) || self.needs_by_filter(seq, subject)
     }
 
-    /// Whether the message is unacknowledged, or ahead of a consumer without filters.
+    /// Whether the message is unacknowledged, ahead of a consumer without filters, or a held dead letter.
     pub(crate) fn needs_on_any_subject(&self, seq: StreamSeq) -> bool {
-        let holds = |state: &ConsumerState| state.pending(seq).is_some() || state.is_exhausted(seq);
-        self.lookup.holding(seq, seq).filter_map(|id| self.consumers.get(id)).any(holds)
+        self.lookup.holding(seq, seq).filter_map(|id| self.consumers.get(id)).any(|state| state.holds(seq))
             || self.lookup.unfiltered.iter().any(|id| self.is_before(*id, seq))
+            || self.letters.refers_to(seq)
+    }
+
+    /// The dead letters that wait for their targets.
+    #[doc(hidden)]
+    pub fn letters(&self) -> &HeldLetters {
+        &self.letters
+    }
+
+    /// Whether any consumer has a dead-letter stream.
+    #[inline]
+    pub(crate) fn makes_letters(&self) -> bool {
+        !self.lookup.with_letters.is_empty()
+    }
+
+    /// The dead letters that removing a message by a limit would make, in the order of their consumers.
+    pub(crate) fn letters_for(&self, seq: StreamSeq, subject: &[u8], reason: Reason) -> Vec<Cause> {
+        let matching = self.lookup.matching(subject);
+        let unfiltered = self.lookup.with_letters.intersection(&self.lookup.unfiltered);
+        let concerned = distinct(self.lookup.holding(seq, seq).chain(&matching).chain(unfiltered));
+        let needing = concerned.iter().filter_map(|id| self.get(*id)).filter(|state| state.needs(seq, subject));
+        needing.filter_map(|state| state.cause(seq, reason)).collect()
     }
 
     /// Whether the message is ahead of a consumer whose filters match it.
@@ -234,6 +257,7 @@ impl ConsumerSet {
     /// weak sync mode. Returns their names, for a warning.
     pub fn clamp(&mut self, next_seq: StreamSeq) -> Vec<String> {
         self.messages_removed(next_seq, StreamSeq::new(u64::MAX));
+        self.letters.truncate(next_seq);
         self.consumers
             .values_mut()
             .filter_map(|state| state.clamp(next_seq).then(|| state.config.name.clone()))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use roaring::RoaringTreemap;
 
 use super::config::{AckPolicy, ConsumerConfig};
+use super::letters::{Cause, Reason};
 use super::op::{CreateConsumer, DeliveredRun, SeqRun, StartAt};
 use super::view::LiveMessages;
 use super::window::{Pending, Window};
@@ -38,7 +39,8 @@ pub struct ConsumerState {
     pub(super) pending: Window,
     /// Messages that reached `max_deliver`: not delivered again, but kept by the stream's retention.
     pub(super) exhausted: RoaringTreemap,
-    /// Messages of a work queue behind `delivered` that were never delivered, because an update added their subject.
+    /// Messages behind `delivered` that were never delivered: an update added their subject to a work queue's consumer,
+    /// or they wait for an earlier message of their key.
     pub(super) backfill: RoaringTreemap,
 }
 
@@ -117,8 +119,10 @@ impl ConsumerState {
         self.pending.iter()
     }
 
-    pub(super) fn exhausted_runs(&self) -> impl Iterator<Item = SeqRun> {
-        crate::runs::of(&self.exhausted).map(|(first, len)| SeqRun { seq: StreamSeq::new(first), len })
+    /// The messages that the consumer [holds](Self::holds) and that are not pending.
+    pub(super) fn idle_runs(&self) -> impl Iterator<Item = SeqRun> {
+        let runs = crate::runs::of(&self.exhausted).chain(crate::runs::of(&self.backfill));
+        runs.map(|(first, len)| SeqRun { seq: StreamSeq::new(first), len })
     }
 
     /// Number of pending entries.
@@ -151,7 +155,28 @@ impl ConsumerState {
         if seq > self.delivered.stream {
             return self.config.filters.matches(subject);
         }
-        self.pending.get(seq).is_some() || self.exhausted.contains(seq.get())
+        self.holds(seq)
+    }
+
+    /// Whether the message is behind the consumer's position and not settled.
+    pub(super) fn holds(&self, seq: StreamSeq) -> bool {
+        self.pending.get(seq).is_some() || self.is_exhausted(seq) || self.is_backfill(seq)
+    }
+
+    /// The cause of a dead letter for an unsettled message. `None` if the consumer has no dead-letter stream.
+    pub(crate) fn cause(&self, seq: StreamSeq, reason: Reason) -> Option<Cause> {
+        let (target, consumer) = (self.config.dead_letter_stream.as_deref()?.into(), self.config.name.as_str().into());
+        let exhausted = self.config.max_deliver.filter(|_| self.is_exhausted(seq));
+        let deliveries = self.pending(seq).map(|entry| entry.deliveries).or(exhausted).unwrap_or(0);
+        Some(Cause { target, consumer, deliveries, reason, detail: String::new() })
+    }
+
+    /// The pending messages of a run.
+    pub(crate) fn pending_in(&self, run: SeqRun) -> impl Iterator<Item = StreamSeq> {
+        self.pending
+            .iter_from(run.seq)
+            .map(|entry| entry.seq)
+            .take_while(move |seq| seq.get() - run.seq.get() < run.len)
     }
 
     pub(super) fn waits_differ(&self, config: &ConsumerConfig) -> bool {
@@ -175,8 +200,14 @@ impl ConsumerState {
         live: &dyn LiveMessages,
         settled: &mut Vec<SeqRun>,
     ) {
-        self.last_delivered_at = self.last_delivered_at.max(Some(ts));
+        if runs.is_empty() || runs.iter().any(|run| run.cseq != DeliveredRun::DEFERRED) {
+            self.last_delivered_at = self.last_delivered_at.max(Some(ts));
+        }
         for run in runs {
+            if run.cseq == DeliveredRun::DEFERRED {
+                self.defer(SeqRun { seq: run.seq, len: run.len }, live);
+                continue;
+            }
             for step in 0..run.len {
                 let seq = StreamSeq::new(run.seq.get() + step);
                 let cseq = ConsumerSeq::new(run.cseq.get() + step);
@@ -189,6 +220,16 @@ impl ConsumerState {
                 } else {
                     self.redelivery(seq, ts);
                 }
+            }
+        }
+    }
+
+    /// Moves the position past messages that are delivered later.
+    fn defer(&mut self, run: SeqRun, live: &dyn LiveMessages) {
+        for seq in run.iter() {
+            if seq > self.delivered.stream {
+                self.delivered.stream = seq;
+                self.backfill.extend(live.contains(seq).then_some(seq.get()));
             }
         }
     }

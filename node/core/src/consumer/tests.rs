@@ -8,6 +8,7 @@ mod image;
 mod leader;
 mod many;
 mod model;
+mod order;
 mod pressure;
 mod pulls;
 mod pump_rules;

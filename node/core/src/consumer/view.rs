@@ -66,6 +66,13 @@ pub trait MessageView: LiveMessages {
         None
     }
 
+    /// Passes a stored message's subject to `read`, unless the message is not [ready](Self::is_ready) or cannot be read
+    /// for now. A subject that is permanently lost is empty.
+    #[doc(hidden)]
+    fn with_subject(&self, _seq: StreamSeq, read: &mut dyn FnMut(&[u8])) {
+        read(&[]);
+    }
+
     /// The state behind the view. With it, expensive searches and counts run in slices.
     fn stream(&self) -> Option<&StreamState> {
         None

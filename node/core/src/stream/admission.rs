@@ -6,6 +6,7 @@ mod batch;
 mod checks;
 mod copies;
 mod counter;
+mod dead_letters;
 mod growth;
 mod interest;
 mod outlook;

@@ -238,6 +238,7 @@ impl StreamState {
         let source = Source {
             frame: (header.kind == FrameKind::Messages).then_some(frame),
             records,
+            now: header.base_ts,
             budget: Cell::new(budget.as_deref().copied().unwrap_or_else(Budget::unlimited)),
             is_sliced: budget.is_some(),
         };

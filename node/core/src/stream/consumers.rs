@@ -1,15 +1,20 @@
 //! Connects a stream to its consumers: the view of messages that they read, and the messages that their operations
 //! remove under interest and work queue retention.
 
+use std::collections::VecDeque;
+
 use super::Records;
 use super::apply::StreamEvent;
 use super::apply::steps::{Step, Steps, Which};
+use super::dead_letters::{LETTER_COST, given_up};
 use super::limits::Retention;
 use super::remove::Removals;
 use super::slice::{Source, Stop};
 use super::state::StreamState;
+use crate::consumer::letters::{Body, Cause};
 use crate::consumer::{
-    AckPolicy, ConsumerEffects, ConsumerId, ConsumerOp, Filters, LiveMessages, MessageView, Readable, Rules,
+    AckPolicy, ConsumerEffects, ConsumerEntry, ConsumerId, ConsumerOp, Filters, LiveMessages, MessageView, Readable,
+    Rules,
 };
 use crate::ids::{StreamSeq, Timestamp};
 use crate::subject_index::{PerSubject, Selection};
@@ -87,6 +92,19 @@ impl LiveMessages for StreamView<'_> {
 impl MessageView for StreamView<'_> {
     fn is_ready(&self, seq: StreamSeq) -> bool {
         self.records.is_ready(seq)
+    }
+
+    fn with_subject(&self, seq: StreamSeq, read: &mut dyn FnMut(&[u8])) {
+        if let Some(outline) = self.records.resident_outline(seq) {
+            return read(&outline.subject);
+        }
+        match self.records.is_ready(seq).then(|| self.records.stored_record(seq)) {
+            Some(Ok(Some(stored))) => read(stored.as_record().subject()),
+            Some(_) if !self.has_peers && self.records.is_damaged(seq) => {
+                read(&self.records.outline(seq).map(|outline| outline.subject).unwrap_or_default());
+            }
+            _ => {}
+        }
     }
 
     fn stream(&self) -> Option<&StreamState> {
@@ -216,7 +234,7 @@ impl Backfill {
 /// The consumer operations of an entry, and how far they are applied.
 #[derive(Default)]
 pub(super) struct Operations {
-    ops: Vec<ConsumerOp>,
+    entry: ConsumerEntry,
     applied: usize,
     /// The position within the next operation, once that has begun.
     position: Option<StreamSeq>,
@@ -227,11 +245,12 @@ pub(super) struct Operations {
     merged: usize,
     has_level_4_rules: bool,
     backfills: Vec<Backfill>,
+    letters: VecDeque<(StreamSeq, Cause)>,
 }
 
 impl Operations {
-    pub(super) fn new(ops: Vec<ConsumerOp>, has_level_4_rules: bool) -> Self {
-        Self { ops, has_level_4_rules, ..Self::default() }
+    pub(super) fn new(entry: ConsumerEntry, has_level_4_rules: bool) -> Self {
+        Self { entry, has_level_4_rules, ..Self::default() }
     }
 }
 
@@ -243,13 +262,34 @@ impl StreamState {
         source: &Source<'_>,
         events: &mut Vec<StreamEvent>,
     ) -> Result<Steps, Stop> {
-        let Operations { ops, applied, position, effects, released, settled, merged, has_level_4_rules, backfills } =
-            operations;
+        let Operations {
+            entry,
+            applied,
+            position,
+            effects,
+            released,
+            settled,
+            merged,
+            has_level_4_rules,
+            backfills,
+            letters,
+        } = operations;
         let live = Live { first: self.first_seq, last: self.last_seq, deleted: &self.deleted };
         let is_interest = self.settings.retention == Retention::Interest;
         let rules = Rules { releases: is_interest, keeps_naks: *has_level_4_rules };
-        while let Some(op) = ops.get(*applied) {
+        while let Some(mut op) = entry.ops.get(*applied) {
             source.check()?;
+            let terminated;
+            if self.consumers.makes_letters() {
+                // These operations are applied in one slice, so this happens once.
+                let made = given_up(op, entry, &self.consumers);
+                // A dead letter takes the place of an exhausted message.
+                if let (ConsumerOp::Exhausted { id, runs }, false) = (op, made.is_empty()) {
+                    terminated = ConsumerOp::Term { id: *id, runs: runs.clone() };
+                    op = &terminated;
+                }
+                letters.extend(made);
+            }
             if is_interest && position.is_none() {
                 released.extend(released_by(&self.consumers, op).cloned());
             }
@@ -260,6 +300,14 @@ impl StreamState {
             source.run(|budget| self.consumers.apply_within(op, at, rules, &live, effects, budget).then_some(()))?;
             (*applied, *position) = (*applied + 1, None);
         }
+        for (target, through) in &entry.forwarded {
+            while let Some(letter) = source.check().map(|()| self.consumers.letters.pop_through(target, *through))? {
+                if letter.original.body == Body::InStream && self.settings.retention != Retention::Limits {
+                    settled.insert(letter.original.seq.get());
+                }
+                source.spend(LETTER_COST);
+            }
+        }
         while let Some(run) = effects.settled.get(*merged).filter(|_| self.settings.retention != Retention::Limits) {
             source.check()?;
             settled.insert_range(run.seq.get()..run.seq.get() + run.len);
@@ -267,13 +315,20 @@ impl StreamState {
             *merged += 1;
         }
         let mut steps = Steps::new();
+        if !letters.is_empty() {
+            steps.push(Step::HoldLetters(std::mem::take(letters)));
+        }
         if !settled.is_empty() {
-            steps.push(Step::remove(std::mem::take(settled), if is_interest { Which::Unneeded } else { Which::All }));
+            let which = if is_interest { Which::Unneeded } else { Which::WithoutLetter };
+            steps.push(Step::remove(std::mem::take(settled), which));
         }
         released.sort_unstable_by(|a, b| a.as_slice().cmp(b.as_slice()));
         released.dedup();
         steps.extend(released.iter().map(|filters| self.drop_unneeded(filters)));
         steps.extend(backfills.drain(..).map(|backfill| Step::Backfill(Box::new(backfill))));
+        if self.consumers.letters.has_paused_limit && !self.is_full_of_letters() {
+            steps.extend(self.plan_limits());
+        }
         events.push(StreamEvent::Consumers(std::mem::take(effects)));
         Ok(steps)
     }

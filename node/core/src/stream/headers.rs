@@ -153,6 +153,11 @@ impl<'a> FeatureHeaders<'a> {
     }
 }
 
+/// Whether a delete marker stands for messages that have expired.
+pub(super) fn marks_expiry(block: &[u8]) -> bool {
+    HeaderBlock(block).get("Nats-Marker-Reason") == Some(b"MaxAge")
+}
+
 /// Whether a message is exempt from the age limit.
 pub(super) fn never_expires(record: &Record<'_>) -> bool {
     record.flags.has(RecordFlags::HAS_TTL) && ttl(record.headers()) == Some(Ttl::Never)

@@ -34,6 +34,7 @@ pub use self::nats::{NatsExport, NatsExportError, NatsImport, NatsImported, Nats
 pub use self::restore::{Restoration, RestorePoint};
 use super::apply::SeqRange;
 use super::consumers::ConsumerSet;
+use super::dead_letters::Received;
 use super::dedup::{DedupWindow, IdQueue};
 use super::digest::Digest;
 use super::headers;
@@ -100,6 +101,8 @@ struct Head {
     removed: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     cursors: BTreeMap<OriginId, Cursor>,
+    #[serde(default, skip_serializing_if = "Received::is_empty")]
+    received: Received,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     restored_from: Option<Cursor>,
 }
@@ -242,6 +245,7 @@ impl StreamState {
             applied: self.applied,
             removed: self.removed,
             cursors: self.cursors.clone(),
+            received: self.received.clone(),
             restored_from: self.restored_from,
         };
         ImageCapture {
@@ -328,6 +332,7 @@ impl StreamState {
             applied: head.applied,
             removed: head.removed,
             cursors: head.cursors,
+            received: head.received,
             restored_from: head.restored_from,
             damaged: None,
             rebuild: Some(Box::new(RebuildCounts { ids: ids.into(), ..RebuildCounts::default() })),

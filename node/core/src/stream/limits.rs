@@ -121,6 +121,14 @@ pub struct Settings {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_sources: Vec<ReplacedSource>,
+    /// The streams whose dead letters this one stores.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub dead_letters_from: BTreeSet<String>,
+    /// The bytes of dead letters that the stream may hold for their targets, if that is not the default.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_held_bytes: Option<u64>,
 }
 
 impl Settings {
@@ -167,6 +175,8 @@ impl Default for Settings {
             allow_msg_schedules: false,
             origins: BTreeSet::new(),
             replaced_sources: Vec::new(),
+            dead_letters_from: BTreeSet::new(),
+            max_held_bytes: None,
         }
     }
 }

@@ -29,6 +29,7 @@ mod block_summary;
 mod command;
 mod consumers;
 mod counter;
+mod dead_letters;
 mod dedup;
 mod digest;
 mod headers;

@@ -17,6 +17,7 @@ pub(super) use recovery::SourceNames;
 pub use replaced::ReplacedSource;
 use serde::{Deserialize, Serialize};
 
+use super::dead_letters::Position;
 use super::{FeatureError, Rejection, StreamState, counter};
 use crate::frame::Frame;
 use crate::hash;
@@ -173,9 +174,12 @@ impl StreamState {
     /// Takes the cursor from a copied frame, before its messages are stored.
     pub(super) fn begin_copied(&mut self, frame: &Frame) {
         let header = frame.header();
+        let last_headers = frame.get(header.count - 1).map_or(&[][..], |last| last.headers());
         if self.settings.is_mirror() {
             self.skip_through(StreamSeq::new(header.base_seq.get() - 1));
-        } else if let Some((origin, seq)) = frame.get(header.count - 1).and_then(|last| position_in(last.headers())) {
+        } else if let Some(position) = Position::of(last_headers) {
+            self.received.record(position);
+        } else if let Some((origin, seq)) = position_in(last_headers) {
             self.cursors.entry(origin).or_default().seq = seq;
         }
     }

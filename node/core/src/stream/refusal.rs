@@ -97,10 +97,16 @@ pub enum PubRefusal {
     Feature(#[from] FeatureError),
 }
 
-/// A broken rule of counters, schedules, transforms or the memory budget. The discriminant is JetStream's error code.
+/// A broken rule of counters, schedules, transforms or the memory budget. The discriminant is JetStream's error code,
+/// except where two rules share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeatureError {
+    /// The stream holds as many bytes of dead letters as it may.
+    #[error(
+        "maximum bytes of held dead letters exceeded: a consumer's dead-letter stream is missing, full or too slow"
+    )]
+    HeldLetters = 0,
     /// A node that holds a replica has no memory for the message.
     #[error("insufficient resources: a node of this stream is near its memory limit")]
     MemoryLimit = 10_023,
@@ -156,7 +162,7 @@ impl PubRefusal {
     pub const fn code(&self) -> u16 {
         match self {
             Self::NotReady | Self::NoRoom | Self::MaxMessages | Self::MaxBytes | Self::MaxMessagesPerSubject => 503,
-            Self::Feature(FeatureError::MemoryLimit | FeatureError::MessageIdLimit) => 503,
+            Self::Feature(FeatureError::MemoryLimit | FeatureError::MessageIdLimit | FeatureError::HeldLetters) => 503,
             Self::StreamNotFound => 404,
             Self::Rollup(_) => 500,
             Self::TooManyBatches => 429,
@@ -192,6 +198,7 @@ impl PubRefusal {
             Self::BatchDuplicate => 10_201,
             Self::TooManyBatches => 10_210,
             Self::SourceHeader => 10_227,
+            Self::Feature(FeatureError::HeldLetters) => 10_077,
             Self::Feature(error) => *error as u16,
             Self::MaxMessages | Self::MaxBytes | Self::MaxMessagesPerSubject => 10_077,
         }

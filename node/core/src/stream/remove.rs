@@ -10,6 +10,7 @@ use super::slice::{Source, Stop};
 use super::state::StreamState;
 use super::{Outline, headers};
 use crate::consumer::ConsumerId;
+use crate::consumer::letters::Reason;
 use crate::frame::Record;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::subject_index::SubjectIndex;
@@ -78,6 +79,9 @@ impl StreamState {
             let highest = removals.ranges.drain(..).max_by_key(|range| range.last);
             removals.ranges.extend(highest);
             (removals.notified, removals.is_unlisted) = (Default::default(), true);
+        }
+        if self.consumers.letters.refers_to(seq) {
+            self.copy_into_letters(seq, source)?;
         }
         if self.cold_end().is_some_and(|end| seq < end) && seq > self.first_seq {
             self.list_predecessor(seq, source)?;
@@ -158,7 +162,7 @@ impl StreamState {
         }
     }
 
-    /// Removes every live message without reading one.
+    /// Removes every live message without reading one. No dead letter may refer to any.
     pub(super) fn remove_all(&mut self, removals: &mut Removals) {
         if self.messages == 0 {
             return;
@@ -174,16 +178,34 @@ impl StreamState {
         self.first_seq = self.last_seq.next();
     }
 
+    /// Removes a live message, because of a `limit` if there is one. Returns false if that limit must pause.
+    #[inline]
+    pub(super) fn remove_for(
+        &mut self,
+        seq: StreamSeq,
+        limit: Option<Reason>,
+        source: &Source<'_>,
+        removals: &mut Removals,
+    ) -> Result<bool, Stop> {
+        match limit.filter(|_| self.consumers.makes_letters()) {
+            Some(reason) => self.evict(seq, reason, self.is_full_of_letters(), source, removals),
+            None => self.remove_one(seq, source, removals).map(|()| true),
+        }
+    }
+
     /// Removes the oldest messages up to `bound` while `more` returns true.
     pub(super) fn remove_front(
         &mut self,
         bound: StreamSeq,
+        limit: Option<Reason>,
         source: &Source<'_>,
         removals: &mut Removals,
         more: impl Fn(&Self) -> bool,
     ) -> Result<(), Stop> {
         while self.messages > 0 && self.first_seq <= bound && more(self) {
-            self.remove_one(self.first_seq, source, removals)?;
+            if !self.remove_for(self.first_seq, limit, source, removals)? {
+                break;
+            }
         }
         Ok(())
     }

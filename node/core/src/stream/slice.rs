@@ -4,8 +4,8 @@ use std::cell::Cell;
 
 use super::{Damaged, Records};
 use crate::budget::Budget;
-use crate::frame::{Frame, Record, StoredRecord};
-use crate::ids::StreamSeq;
+use crate::frame::{Frame, OwnedRecord, Record, StoredRecord};
+use crate::ids::{StreamSeq, Timestamp};
 
 /// Why a step did not finish.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +24,8 @@ pub(super) struct Source<'a> {
     /// Holds the messages that the store does not have yet.
     pub(super) frame: Option<&'a Frame>,
     pub(super) records: &'a dyn Records,
+    /// The time in the entry's frame.
+    pub(super) now: Timestamp,
     pub(super) budget: Cell<Budget>,
     /// False if the entry is applied in one call, which then waits for the disk.
     pub(super) is_sliced: bool,
@@ -41,6 +43,14 @@ impl Source<'_> {
         match stored.as_ref().map(StoredRecord::as_record) {
             Some(record) if record.seq == seq => Ok(read(&record)),
             _ => Err(Stop::Damaged(Damaged { seq })),
+        }
+    }
+
+    /// A message that [`Self::with`] has just read, with its payload decompressed. `None` if that fails.
+    pub(super) fn published(&self, seq: StreamSeq) -> Option<OwnedRecord> {
+        match self.frame.filter(|frame| frame.by_seq(seq).is_some()) {
+            Some(frame) => frame.owned_record((seq.get() - frame.header().base_seq.get()) as u32),
+            None => self.records.stored_record(seq).ok()??.published(),
         }
     }
 

@@ -6,6 +6,7 @@ use roaring::RoaringTreemap;
 
 use super::apply::Applying;
 use super::consumers::ConsumerSet;
+use super::dead_letters::Received;
 use super::dedup::DedupWindow;
 use super::digest::Digest;
 use super::history::HistoryReader;
@@ -63,6 +64,7 @@ pub struct StreamState {
 
     pub(super) consumers: ConsumerSet,
     pub(super) cursors: BTreeMap<OriginId, Cursor>,
+    pub(super) received: Received,
     /// The stream from whose backup this one was restored, and the last sequence that they share.
     pub(super) restored_from: Option<Cursor>,
 
@@ -129,6 +131,7 @@ impl StreamState {
             schedules: Schedules::default(),
             consumers: ConsumerSet::default(),
             cursors: BTreeMap::new(),
+            received: Received::default(),
             restored_from: None,
             term: Term::default(),
             ordinal: Ordinal::default(),

@@ -9,9 +9,9 @@ use crate::api::consumer::{ConsumerAction, CreateConsumerRequest};
 use crate::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 use crate::api::error::{self, ApiError};
 use crate::api::route::ApiRoute;
-use crate::api::stream_config::{Retention, StreamConfig, unknown_setting};
+use crate::api::stream_config::{Retention, StreamConfig};
 use crate::api::stream_rules::SUBJECTS_WORK_MAX as FILTERS_WORK_MAX;
-use crate::api::{level, unsupported};
+use crate::api::{consumer_settings, level, unsupported};
 use crate::subject::{self, FilterSet};
 
 /// The default `ack_wait`, in ns.
@@ -109,11 +109,7 @@ pub fn validate_consumer_config(
     if level::size(&config.metadata) > level::METADATA_BYTES_MAX {
         return Err(error::CONSUMER_METADATA_TOO_LONG);
     }
-    if let Some(key) = unknown_setting(&config.metadata, &[]) {
-        return Err(error::consumer_create(format_args!(
-            "metadata key {key:?} is not known: consumers have no settings of that kind"
-        )));
-    }
+    consumer_settings::normalize(&mut config, &stream.name)?;
     if config.ack_wait < 0 {
         return Err(error::CONSUMER_ACK_WAIT_NEGATIVE);
     }
@@ -221,7 +217,7 @@ pub fn replicas_on(config: &ConsumerConfig, stream: &StreamConfig) -> i64 {
 }
 
 /// As [`validate_consumer_config`] for a consumer that exists. A value that it already has stays valid when the
-/// stream's replica count or `consumer_limits` change.
+/// stream's replica count or `consumer_limits` change, and `headwater.*` metadata that `config` does not name stays.
 ///
 /// # Errors
 /// The first rule that is broken.
@@ -232,6 +228,7 @@ pub fn validate_consumer_update(
     stream: &StreamConfig,
     clustered: bool,
 ) -> Result<ConsumerConfig, ApiError> {
+    consumer_settings::keep_unnamed(&mut config, current);
     let (mut stream, num_replicas) = (stream.clone(), config.num_replicas);
     if num_replicas == current.num_replicas {
         config.num_replicas = 0;

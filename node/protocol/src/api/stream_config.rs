@@ -253,8 +253,16 @@ pub(crate) const SYNC_INTERVAL: &str = "headwater.sync_interval";
 pub const HEADWATER_KEYS: [&str; 3] = ["headwater.allow_async_flush", SYNC_INTERVAL, SYNC_MODE];
 /// Every key under [`HEADWATER_PREFIX`]. Any other is rejected, because it would look like a setting and have no
 /// effect.
-pub(crate) const SETTING_KEYS: [&str; 5] =
-    [HEADWATER_KEYS[0], super::in_memory::KEY, super::replay_limit::KEY, SYNC_INTERVAL, SYNC_MODE];
+pub(crate) const SETTING_KEYS: [&str; 8] = [
+    HEADWATER_KEYS[0],
+    super::dead_letters::MAX_HELD_KEY,
+    super::dead_letters::FROM_KEY,
+    super::in_memory::KEY,
+    super::linearizable_reads::KEY,
+    super::replay_limit::KEY,
+    SYNC_INTERVAL,
+    SYNC_MODE,
+];
 
 impl StreamConfig {
     /// Whether a create or update with `self` would change `current`: server-owned metadata does not count, nor do

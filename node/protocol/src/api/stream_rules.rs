@@ -4,17 +4,20 @@
 
 mod features;
 mod graph;
+mod letter_cycles;
 mod origins;
 #[cfg(test)]
 mod restore_tests;
 
 pub use graph::{check_consumers, check_origins, check_restored_origins};
+#[doc(hidden)]
+pub use letter_cycles::dead_letter_cycle;
 
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::{
     Discard, PersistMode, Retention, SETTING_KEYS, Storage, StreamConfig, keep_unnamed_settings, unknown_setting,
 };
-use crate::api::{in_memory, level, replay_limit, unsupported};
+use crate::api::{dead_letters, in_memory, level, linearizable_reads, replay_limit, unsupported};
 use crate::subject::{self, FilterSet};
 
 /// Most replicas of a stream.
@@ -200,6 +203,8 @@ fn normalized(mut config: StreamConfig, context: &Context) -> Result<StreamConfi
     }
     replay_limit::normalize(&mut config)?;
     in_memory::check(&config)?;
+    linearizable_reads::normalize(&mut config)?;
+    dead_letters::normalize(&mut config)?;
     normalize_limits(&mut config, context)?;
     normalize_windows(&mut config, context.pedantic)?;
     check_replicas(&mut config, context)?;

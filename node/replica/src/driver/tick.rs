@@ -70,6 +70,7 @@ impl Driver {
                 machine.set_capacity(self.capacity(group.as_ref()));
                 machine.set_format_level(env.catalog.format_level());
                 machine.tick_leader(&**self, self.is_low_on_space(), now, fx);
+                self.start_forwarding(machine);
                 // At a low format level, followers serve reads without asking their leader, so it must keep telling
                 // them of commits at once.
                 if machine.allows_direct()

@@ -1,6 +1,6 @@
 //! Consumer lag, for callers that poll many streams.
 
-use headwater_core::consumer::ConsumerInfo;
+use headwater_core::consumer::{ConsumerInfo, OldestMessages};
 
 use crate::Replica;
 
@@ -16,6 +16,16 @@ impl Replica {
             });
             (machine.applied().get(), progress.fold(0, |sum: u64, each| sum.wrapping_add(each).wrapping_add(1)))
         })
+    }
+
+    /// When a consumer's oldest unfinished messages were stored, if it is led here. Must run on the stream's thread.
+    pub async fn oldest_messages(&self, name: &str) -> Option<OldestMessages> {
+        let found = self.0.in_slices(|machine, fx, budget| {
+            let found =
+                machine.with_pump(name, fx, |pump, consumer, view| pump.oldest_messages(consumer, view, budget));
+            found.map_or(Some(None), |oldest| oldest.map(Some))
+        });
+        found.await?
     }
 
     /// A consumer's counts, if it is led here. Must run on the stream's thread.

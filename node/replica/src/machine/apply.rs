@@ -190,8 +190,10 @@ impl Machine {
         }
         let Some((_, waiters)) = leader.in_flight.pop_front_if(|(other, _)| *other == ordinal) else { return };
         let (mut actions, mut ack_replies, mut decided) = (Vec::new(), Vec::new(), Vec::new());
+        let mut keys = Vec::new();
         for (id, token) in waiters.tokens {
             let Some(pump) = leader.pumps.set.wake(id) else { continue };
+            keys.extend(Some((id, pump.keys_awaiting_sync(token))).filter(|(_, seqs)| !seqs.is_empty()));
             match state.consumers().get(id) {
                 Some(consumer) => pump.applied(token, consumer, now, &mut decided),
                 None => pump.refused(token),
@@ -212,7 +214,7 @@ impl Machine {
             Outcome::Rejected(why) => (waiter, Err(CommandError::Rejected(why))),
             _ => (waiter, Ok(Box::new(applied))),
         });
-        gate.push(state.applied().index, need, Answers { acks: waiters.acks, command, ack_replies });
+        gate.push(state.applied().index, need, Answers { acks: waiters.acks, command, ack_replies, keys });
         if !actions.is_empty() {
             fx.push(Effect::Consumers(actions));
         }
@@ -233,6 +235,12 @@ impl Machine {
             fx.push(Effect::WakeConsumers);
         }
         while let Some(answers) = self.gate.pop_ready(progress) {
+            for (id, seqs) in &answers.keys {
+                if let Some(pump) = self.wake_pump(*id) {
+                    pump.release_keys(seqs);
+                    fx.push(Effect::WakeConsumers);
+                }
+            }
             answers.send(fx);
         }
         if self.leader.as_ref().is_some_and(|leader| leader.admission.has_room()) {

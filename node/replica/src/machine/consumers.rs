@@ -144,6 +144,7 @@ impl Machine {
             && let Some(pump) = leader.pumps.set.get_mut(id)
         {
             pump.retract_undelivered(consumer, &mut ops);
+            pump.encode_reasons(token, consumer, &mut batch.body);
             batch.lingering += usize::from(pump.may_linger(token));
         }
         encode_ops(&ops, &mut batch.body);

@@ -1,11 +1,13 @@
-//! Admits the messages that a mirror or source has copied, at the leader.
+//! Admits messages from other streams, at the leader: those that a mirror or source has copied, and dead letters.
 
 use headwater_core::ids::Timestamp;
-use headwater_core::stream::{Copied, CopyError, Origin, OriginId, PubRefusal};
+use headwater_core::stream::{Copied, CopyError, Origin, OriginId, PubRefusal, StreamState};
+use headwater_protocol::api::error::ApiError;
 use headwater_protocol::copy::Batch;
+use headwater_storage::blocks::StreamStore;
 use tokio::sync::oneshot;
 
-use super::leader::CommandResult;
+use super::leader::{CommandResult, Leader};
 use super::{Effect, Effects, Machine, PublishFacts};
 
 /// Lets the caller wait until an admitted batch is stored.
@@ -36,14 +38,7 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> Result<Option<Receipt>, CopyError> {
-        let space = self.account_space(facts);
-        let Self { state, store, leader, .. } = self;
-        let leader = leader.as_mut().ok_or(CopyError::Stream(PubRefusal::NotReady))?;
-        if let Some(why) = leader.load(store, facts.is_low_on_space).rejection() {
-            return Err(CopyError::Stream(why));
-        }
-        leader.admission.set_compressing(facts.may_compress);
-        leader.admission.set_account_room(space);
+        let (leader, state, store) = self.prepare_copy(facts)?;
         let copied = leader.admission.admit_copies(state, store, origin, batch, now);
         leader.queue_republished();
         fx.push(Effect::WakeLog);
@@ -53,5 +48,37 @@ impl Machine {
             leader.waiters(ordinal).command = Some(waiter);
             result
         }))))
+    }
+
+    /// Admits as many dead letters of a batch as it can for now.
+    pub(crate) fn admit_dead_letters(
+        &mut self,
+        source: &str,
+        batch: &Batch,
+        now: Timestamp,
+        facts: PublishFacts<'_>,
+        fx: &mut Effects,
+    ) -> Result<(), ApiError> {
+        let (leader, state, store) = self.prepare_copy(facts)?;
+        let admitted = leader.admission.admit_dead_letters(state, store, source, batch, now);
+        leader.queue_republished();
+        fx.push(Effect::WakeLog);
+        admitted
+    }
+
+    /// Checks that this replica leads and has capacity.
+    fn prepare_copy(
+        &mut self,
+        facts: PublishFacts<'_>,
+    ) -> Result<(&mut Leader, &StreamState, &StreamStore), CopyError> {
+        let space = self.account_space(facts);
+        let Self { state, store, leader, .. } = self;
+        let leader = leader.as_mut().ok_or(CopyError::Stream(PubRefusal::NotReady))?;
+        if let Some(why) = leader.load(store, facts.is_low_on_space).rejection() {
+            return Err(CopyError::Stream(why));
+        }
+        leader.admission.set_compressing(facts.may_compress);
+        leader.admission.set_account_room(space);
+        Ok((leader, state, store))
     }
 }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use headwater_core::consumer::{ConsumerId, PumpAction, Token};
-use headwater_core::ids::{LogIndex, Ordinal, Term};
+use headwater_core::ids::{LogIndex, Ordinal, StreamSeq, Term};
 use headwater_core::stream::{Admission, Applied, Rejection, StreamState};
 use tokio::sync::oneshot;
 
@@ -46,7 +46,7 @@ impl Waiters {
             ack.outcome = outcome.clone();
         }
         let command = self.command.map(|waiter| (waiter, Err(CommandError::Unknown)));
-        Answers { acks: self.acks, command, ack_replies: Vec::new() }.send(fx);
+        Answers { acks: self.acks, command, ..Answers::default() }.send(fx);
         self.tokens
     }
 }
@@ -58,6 +58,8 @@ pub(super) struct Answers {
     pub(super) command: Option<(CommandWaiter, CommandResult)>,
     /// Inboxes of clients that want a reply to their consumer ack.
     pub(super) ack_replies: Vec<Bytes>,
+    /// Settled messages whose keys are released then, for consumers that keep the order per key.
+    pub(super) keys: Vec<(ConsumerId, Vec<StreamSeq>)>,
 }
 
 impl Answers {

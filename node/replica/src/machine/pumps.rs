@@ -24,6 +24,8 @@ pub(crate) struct Pumps {
     /// Dropping one ends the watch on a push consumer's subject.
     pub(super) watches: BTreeMap<ConsumerId, Box<dyn Any + Send>>,
     has_peers: bool,
+    /// Whether the stream was full of dead letters after the last entry. Their consumers then get no new messages.
+    was_full: bool,
     /// A change away from limits retention is in flight. Consumer positions will then decide which messages are
     /// removed, so new consumers must log their position already.
     pub(super) leaves_limits: bool,
@@ -39,8 +41,14 @@ impl Pumps {
         now: Timestamp,
         fx: &mut Effects,
     ) -> Self {
-        let mut pumps =
-            Self { set: PumpSet::default(), watches: BTreeMap::new(), has_peers, leaves_limits: false, offered: None };
+        let mut pumps = Self {
+            set: PumpSet::default(),
+            watches: BTreeMap::new(),
+            has_peers,
+            was_full: state.is_full_of_letters(),
+            leaves_limits: false,
+            offered: None,
+        };
         pumps.set.set_budget(budget.clone());
         for (id, consumer) in state.consumers().iter() {
             pumps.insert(state, ConsumerPump::start(id, pumps.tracking(state, consumer), consumer, now), fx);
@@ -94,6 +102,10 @@ impl Pumps {
             self.report_abandoned(state, fx);
             let ranges = applied.removed.iter().map(|range| (range.first, range.last));
             self.set.messages_removed(state.consumers(), state, ranges);
+        }
+        if std::mem::replace(&mut self.was_full, state.is_full_of_letters()) && !self.was_full {
+            self.set.wake_all();
+            fx.push(Effect::WakeConsumers);
         }
         for event in &applied.events {
             if let StreamEvent::Consumers(changes) = event {

@@ -82,7 +82,9 @@ impl Machine {
             && self.weakest_mode.lagging().is_none()
             && !self.flush.are_files_in_use()
             && self.leader.as_ref().is_none_or(|leader| {
-                leader.capacity == Capacity::default() && leader.admission.is_idle_until(&self.state, until)
+                leader.capacity == Capacity::default()
+                    && self.state.consumers().letters().is_empty()
+                    && leader.admission.is_idle_until(&self.state, until)
             })
     }
 

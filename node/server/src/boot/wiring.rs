@@ -163,6 +163,7 @@ pub(super) fn assemble(
     let forwards = Forwards::new(&transport, &broker, &meta, &routes, &peers_port, &threads, &config.budget);
     let pauses = Pauses::new(&transport, &nodes, &routes, &held, &forwards);
     let leadership = Leadership::new(&transport, &nodes, &routes, &formats, &pauses, &threads, &shutdown);
+    let routing = RoutingPort::new(&routes, &advisories, &leadership);
     let env = store.machine().observe(Env {
         node: this_boot(&config, &store),
         disk: Arc::clone(store.disk()),
@@ -174,7 +175,7 @@ pub(super) fn assemble(
         clients: ClientsPort::new(&broker, &Account::GLOBAL),
         peers: peers_port,
         catalog: CatalogPort::new(&meta, &formats, &placer),
-        routing: RoutingPort::new(&routes, &advisories, &leadership),
+        routing: Arc::clone(&routing) as _,
         told_to_stop: shutdown.requested.clone(),
         stopping: shutdown.stopped.clone(),
     });
@@ -207,7 +208,7 @@ pub(super) fn assemble(
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &streams, &config.budget);
     let stream_api =
         StreamApi::new(&meta, &nodes, &streams, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);
-    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &streams);
+    let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &streams, &catch_up);
     let account_api =
         AccountApi::new(&transport, &meta, &nodes, &accounts, &formats, &streams, &api_stats, &stream_infos, &config);
     let backups = Arc::new(Backups {
@@ -240,6 +241,7 @@ pub(super) fn assemble(
     );
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &streams, &endpoints);
     let copy_api = CopyApi::new(&transport, &meta, &streams, &remotes);
+    routing.send_dead_letters_to(&copy_api);
     let client_api =
         ClientApi::new(&broker, &advisories, &catch_up, &streams, &api_relay, &copy_api, &api_stats, &config.budget);
 

@@ -26,6 +26,7 @@ use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
+use crate::shard::catch_up::CatchUp;
 
 /// The consumer endpoints.
 pub(crate) struct ConsumerApi {
@@ -35,6 +36,7 @@ pub(crate) struct ConsumerApi {
     accounts: Arc<Accounts>,
     formats: Arc<Formats>,
     streams: Arc<LocalStreams>,
+    catch_up: Arc<CatchUp>,
 }
 
 impl ConsumerApi {
@@ -45,6 +47,7 @@ impl ConsumerApi {
         accounts: &Arc<Accounts>,
         formats: &Arc<Formats>,
         streams: &Arc<LocalStreams>,
+        catch_up: &Arc<CatchUp>,
     ) -> Arc<Self> {
         Arc::new(Self {
             broker: broker.clone(),
@@ -53,6 +56,7 @@ impl ConsumerApi {
             accounts: Arc::clone(accounts),
             formats: Arc::clone(formats),
             streams: Arc::clone(streams),
+            catch_up: Arc::clone(catch_up),
         })
     }
 

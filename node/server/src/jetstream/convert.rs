@@ -3,6 +3,7 @@
 use headwater_core::consumer as core_consumer;
 use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_protocol::api::consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy};
+use headwater_protocol::api::consumer_settings;
 
 /// `-1` and `0` mean "no limit" in the API.
 fn limit(value: i64) -> Option<u64> {
@@ -48,5 +49,7 @@ pub(crate) fn consumer(config: &ConsumerConfig) -> core_consumer::ConsumerConfig
         pause_until: config.pause_until.and_then(headwater_protocol::rfc3339::ApiTime::ns).map(Timestamp::new),
         replicas: u8::try_from(config.num_replicas).unwrap_or(0),
         mem_storage: config.mem_storage,
+        order: consumer_settings::order(config),
+        dead_letter_stream: consumer_settings::dead_letter_stream(config).map(str::to_owned),
     }
 }

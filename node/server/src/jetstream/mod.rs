@@ -10,6 +10,7 @@ mod consumer_input;
 pub(crate) mod consumers;
 mod convert;
 pub(crate) mod copy;
+mod dead_letters;
 mod direct;
 pub(crate) mod endpoints;
 pub(crate) mod ingress;

@@ -17,11 +17,14 @@ use headwater_core::memory::{Limit, MemoryBudget};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
-use headwater_protocol::api::{error, in_memory, level, limits, replay_limit, stream_rules};
+use headwater_protocol::api::{
+    dead_letters, error, in_memory, level, limits, linearizable_reads, replay_limit, stream_rules,
+};
 use headwater_raft::Receiver;
 
 use super::account_limits;
 use super::copy::remotes::Remotes;
+use super::dead_letters::{is_linked, letter_cycle};
 use super::placement::{check_update, required_tags};
 use crate::config::NodeConfig;
 use crate::meta::accounts::Accounts;
@@ -49,7 +52,7 @@ pub(crate) struct StreamCatalog {
     keeps_memory_streams_in_memory: bool,
     remotes: Arc<Remotes>,
     /// Serializes the changes whose checks depend on other streams: a creation near the limit on streams, and a change
-    /// in an account with limits or to a stream with origins.
+    /// in an account with limits or to a stream that [is linked](is_linked).
     creating: tokio::sync::Mutex<()>,
 }
 
@@ -168,7 +171,7 @@ impl StreamCatalog {
         let limits = self.accounts.limits(account.as_str()).filter(|limits| !limits.lacks_jetstream);
         let limits = limits.ok_or(error::NOT_ENABLED_FOR_ACCOUNT)?;
         let depends_on_others =
-            self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits) || config.has_origins();
+            self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits) || is_linked(&config);
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
         self.check_lease().await?;
         let as_asked = config.clone();
@@ -266,7 +269,7 @@ impl StreamCatalog {
             self.admit_replication(&next)?;
         }
         let limits = self.accounts.limits(account.as_str()).unwrap_or_default();
-        let depends_on_others = account_limits::are_shared(&limits) || next.has_origins();
+        let depends_on_others = account_limits::are_shared(&limits) || is_linked(&next);
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
         self.check_origins(account, &next)?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, Some(current), &next))?;
@@ -338,7 +341,13 @@ impl StreamCatalog {
 
     fn check_origins(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
         self.check_origin_access(account, config)?;
+        self.check_letter_cycle(account, config)?;
         self.check_with_others(account, |find| stream_rules::check_origins(config, find))
+    }
+
+    fn check_letter_cycle(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
+        let cycle = is_linked(config).then(|| letter_cycle(&self.meta, account, config)).flatten();
+        cycle.map_or(Ok(()), |why| Err(error::stream_invalid_config(why)))
     }
 
     /// Checks that the remotes exist, and that no other stream copies through the named consumers.
@@ -421,6 +430,11 @@ impl StreamCatalog {
         if config.metadata.contains_key(in_memory::KEY) {
             // An older node would write the messages to its disk.
             self.formats.require(FormatLevel::FOUR, in_memory::KEY).await.map_err(error::stream_invalid_config)?;
+        }
+        for key in [dead_letters::FROM_KEY, dead_letters::MAX_HELD_KEY, linearizable_reads::KEY] {
+            if config.metadata.contains_key(key) {
+                self.formats.require(FormatLevel::FOUR, key).await.map_err(error::stream_invalid_config)?;
+            }
         }
         if config.allow_msg_counter && !config.sources.is_empty() {
             // An older leader would store each origin's total in place of the sum.

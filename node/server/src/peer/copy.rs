@@ -1,4 +1,4 @@
-//! The requests of mirrors and sources, which a stream's leader answers. Format level 3.
+//! The requests of mirrors and sources, which a stream's leader answers. Format level 3, and 4 for dead letters.
 
 use bytes::Bytes;
 use headwater_core::codec::SharedReader;
@@ -50,9 +50,14 @@ pub(crate) enum CopyVerb {
     Fetch(Box<Fetch>),
     /// An encoded batch. The answer is the batch without its messages.
     Import(Bytes),
+    /// An encoded batch of dead letters from the stream `source`. The answer's `through` says how far they are stored.
+    DeadLetters {
+        source: String,
+        batch: Bytes,
+    },
 }
 
-/// `name length u16 | name | 0 and JSON, or 1 and a batch`.
+/// `name | 0 and JSON, 1 and a batch, or 2 and the source's name and a batch`. A name follows its length, a `u16`.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyRequest {
     pub(crate) stream: String,
@@ -69,22 +74,30 @@ impl Request for CopyRequest {
 
 impl Payload for CopyRequest {
     fn encode(&self) -> Bytes {
-        let len = u16::try_from(self.stream.len()).expect("the name was found in the catalog");
-        let (tag, body) = match &self.verb {
-            CopyVerb::Fetch(fetch) => (0, fetch.encode()),
-            CopyVerb::Import(batch) => (1, batch.clone()),
+        let name = |name: &str| {
+            let len = u16::try_from(name.len()).expect("the name was found in the catalog");
+            [&len.to_le_bytes()[..], name.as_bytes()].concat()
         };
-        [&len.to_le_bytes()[..], self.stream.as_bytes(), &[tag], &body].concat().into()
+        let (tag, source, body) = match &self.verb {
+            CopyVerb::Fetch(fetch) => (0, Vec::new(), fetch.encode()),
+            CopyVerb::Import(batch) => (1, Vec::new(), batch.clone()),
+            CopyVerb::DeadLetters { source, batch } => (2, name(source), batch.clone()),
+        };
+        [&name(&self.stream)[..], &[tag], &source, &body].concat().into()
     }
 
     fn decode(body: Bytes) -> Result<Self, Malformed> {
         let mut body = SharedReader::new(body);
-        let len = body.u16()?;
-        let stream = String::from_utf8(body.raw(len.into())?.into()).map_err(|_| Malformed::Not("a stream name"))?;
+        let name = |body: &mut SharedReader| {
+            let len = body.u16()?;
+            String::from_utf8(body.raw(len.into())?.into()).map_err(|_| Malformed::Not("a stream name"))
+        };
+        let stream = name(&mut body)?;
         let verb = match body.u8()? {
             0 => CopyVerb::Fetch(Box::new(Fetch::decode(body.rest())?)),
             1 => CopyVerb::Import(body.rest()),
-            _ => return Err(Malformed::Not("a fetch or an import")),
+            2 => CopyVerb::DeadLetters { source: name(&mut body)?, batch: body.rest() },
+            _ => return Err(Malformed::Not("a fetch, an import or dead letters")),
         };
         Ok(Self { stream, verb })
     }

@@ -38,7 +38,7 @@ impl ConsumerPump {
             let takes_effect = self.take_ack(&ack, state, view, now, decided);
             // A former leader may have sent a message whose delivery never reached the log. It will be delivered again,
             // so its ack must get no reply.
-            let unknown = state.is_ahead(ack.seq) && !self.cursor.is_ahead_of_log(ack.seq, state);
+            let unknown = state.is_ahead(ack.seq) && !self.is_sent_ahead(ack.seq, state);
             if let Some(to) = ack.reply.as_ref().filter(|_| takes_effect || !unknown) {
                 if takes_effect {
                     decided.replies.push(to.clone());
@@ -66,7 +66,7 @@ impl ConsumerPump {
     /// The event for an ack that terminates an outstanding message.
     fn termination(&self, ack: &Ack, state: &ConsumerState) -> Option<ConsumerEvent> {
         let Ack { seq, cseq, verb: AckVerb::Term { ref reason }, .. } = *ack else { return None };
-        let sent_ahead = self.cursor.is_ahead_of_log(seq, state);
+        let sent_ahead = self.is_sent_ahead(seq, state);
         let deliveries = state.pending(seq).map(|entry| entry.deliveries).or(sent_ahead.then_some(1))?;
         (!self.is_settling(seq)).then(|| ConsumerEvent::Terminated { seq, cseq, deliveries, reason: reason.clone() })
     }
@@ -98,7 +98,7 @@ impl ConsumerPump {
             return false;
         }
         let entry = state.pending(seq);
-        let sent_ahead = entry.is_none() && self.cursor.is_ahead_of_log(seq, state);
+        let sent_ahead = entry.is_none() && self.is_sent_ahead(seq, state);
         // A message that was removed before its delivery is applied never counts as pending, so nothing is freed by it.
         let sent_ahead = sent_ahead && view.contains(seq);
         let acked = matches!(ack.verb, AckVerb::Ack | AckVerb::Next(_));
@@ -174,6 +174,7 @@ impl ConsumerPump {
     pub(super) fn mark_settling(&mut self, seq: StreamSeq, decided: &mut Decided) {
         self.in_flight.settling.insert(seq);
         decided.settling.push(seq);
+        self.release_key(seq);
     }
 }
 

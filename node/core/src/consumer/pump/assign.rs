@@ -3,10 +3,12 @@
 use super::super::state::ConsumerState;
 use super::super::view::{MessageView, Readable};
 use super::cursor::Stall;
+use super::key_queues::Key;
 use super::requests::Ending;
 use super::turn::Decided;
 use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::stream::StreamState;
 
 /// The most messages assigned in one turn, so that other work on the thread gets its share.
 pub(super) const TURN_MAX: usize = 1024;
@@ -17,7 +19,7 @@ const PUSH_TURN_BYTES: u64 = 1 << 20;
 /// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
 /// The delay before an unreadable message is tried again. Meanwhile this replica gives up leadership.
-const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
+pub(super) const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
 
 /// Where the next message comes from, in the order of precedence.
 #[derive(Clone, Copy)]
@@ -25,6 +27,8 @@ enum Source {
     Returned(Assigned),
     Redelivery,
     New,
+    /// A new message of a consumer that keeps the order per key.
+    InOrder(Key),
 }
 
 impl ConsumerPump {
@@ -52,7 +56,7 @@ impl ConsumerPump {
                 return;
             }
             let ack_pending = self.ack_pending(state, new_in_turn).saturating_sub(acked);
-            let Some((seq, source)) = self.next_message(state, view, ack_pending, now) else { return };
+            let Some((seq, source)) = self.next_message(state, view, ack_pending, now, decided) else { return };
             if !self.choose_request(state, view, ack_pending) {
                 return;
             }
@@ -71,6 +75,10 @@ impl ConsumerPump {
                     Readable::UpTo(last) => seq..=last,
                     // Assigning it would count as a delivery that no client receives.
                     Readable::Elsewhere => return self.pause(now.plus_ns(UNREADABLE_PAUSE_NS)),
+                    // Its delivery fails and terminates it, which releases its key and makes its dead letter.
+                    Readable::Nowhere if self.order.is_some() || state.config().dead_letter_stream.is_some() => {
+                        seq..=seq
+                    }
                     Readable::Nowhere => {
                         lost += 1;
                         self.skip_lost(seq, source, state, decided, out);
@@ -78,7 +86,7 @@ impl ConsumerPump {
                     }
                 };
             }
-            let is_new = matches!(source, Source::New);
+            let is_new = matches!(source, Source::New | Source::InOrder(_));
             let len = || view.message_len(seq, state.config().headers_only);
             let bytes = match bytes_left {
                 Some(_) => len().map(|len| len + self.ack_subject_len(state, view, seq, is_new)),
@@ -86,7 +94,7 @@ impl ConsumerPump {
                 None => Some(0),
             };
             let Some(bytes) = bytes else {
-                self.take_message(seq, source);
+                self.take_message(seq, source, false);
                 continue;
             };
             if bytes_left.is_some_and(|left| bytes > left) {
@@ -97,7 +105,7 @@ impl ConsumerPump {
                 self.paced_until = Some(due);
                 return;
             }
-            self.take_message(seq, source);
+            self.take_message(seq, source, true);
             self.pin_front(now);
             self.requests.assign_front(bytes);
             new_in_turn += usize::from(is_new);
@@ -105,7 +113,8 @@ impl ConsumerPump {
             if !is_new {
                 self.in_flight.redelivering.insert(seq);
             }
-            let pending = self.cursor.pending(state, view) + self.redelivery.returned.len() as u64;
+            let pending =
+                self.cursor.pending(state, view) + self.waiting_count() + self.redelivery.returned.len() as u64;
             let assigned = if let Source::Returned(returned) = source {
                 // The log has this delivery already: only its ack wait starts again.
                 decided.restart_wait(seq);
@@ -126,6 +135,7 @@ impl ConsumerPump {
         view: &dyn MessageView,
         ack_pending: u64,
         now: Timestamp,
+        decided: &mut Decided,
     ) -> Option<(StreamSeq, Source)> {
         let config = state.config();
         while let Some((&seq, returned)) = self.redelivery.returned.first_key_value() {
@@ -151,16 +161,27 @@ impl ConsumerPump {
         if config.tracks_acks() && ack_pending >= self.ack_pending_max(config) {
             return None;
         }
+        if config.dead_letter_stream.is_some() && view.stream().is_some_and(StreamState::is_full_of_letters) {
+            return None;
+        }
+        if self.order.is_some() {
+            return self.next_in_order(state, view, now, decided).map(|(seq, key)| (seq, Source::InOrder(key)));
+        }
+        Some((self.peek_new(state, view)?, Source::New))
+    }
+
+    /// The cursor's next message.
+    pub(super) fn peek_new(&mut self, state: &ConsumerState, view: &dyn MessageView) -> Option<StreamSeq> {
         let next = self.cursor.peek(state, view);
         match self.cursor.stall.take() {
             Some(Stall::Yield) => self.backlog = true,
             Some(Stall::Read) => self.awaits_read = true,
             None => {}
         }
-        Some((next?, Source::New))
+        next
     }
 
-    fn take_message(&mut self, seq: StreamSeq, source: Source) {
+    fn take_message(&mut self, seq: StreamSeq, source: Source, is_assigned: bool) {
         match source {
             Source::Returned(_) => {
                 let taken = self.redelivery.returned.remove(&seq);
@@ -171,6 +192,7 @@ impl ConsumerPump {
                 debug_assert_eq!(taken, Some(seq), "the redelivered message is the first that is ready");
             }
             Source::New => self.cursor.advance(seq),
+            Source::InOrder(key) => self.take_in_order(seq, key, is_assigned),
         }
     }
 
@@ -198,7 +220,7 @@ impl ConsumerPump {
         let deliveries = state.pending(seq).map_or(0, |entry| entry.deliveries);
         let reason = Some("it cannot be read".to_owned());
         let event = ConsumerEvent::Terminated { seq, cseq: ConsumerSeq::default(), deliveries, reason };
-        self.take_message(seq, source);
+        self.take_message(seq, source, false);
         if matches!(source, Source::New) {
             out.push(PumpAction::Event(event));
             return;
@@ -216,7 +238,7 @@ impl ConsumerPump {
         let digits = |value: u64| value.checked_ilog10().unwrap_or(0) as usize + 1;
         let deliveries = if is_new { 1 } else { next_delivery_count(state, seq) };
         // The pending count excludes the message itself.
-        let pending = self.cursor.pending(state, view).saturating_sub(u64::from(is_new));
+        let pending = (self.cursor.pending(state, view) + self.waiting_count()).saturating_sub(u64::from(is_new));
         let numbers = [u64::from(deliveries), seq.get(), self.next_cseq.get(), pending];
         let names = view.stream_name_len() + state.config().name.len();
         (FIXED + names + numbers.map(digits).iter().sum::<usize>()) as u64

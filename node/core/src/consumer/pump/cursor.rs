@@ -222,6 +222,13 @@ impl Cursor {
         }
     }
 
+    /// As [`Self::advance`], for a consumer that may defer the message. That adds it to the backfill, where the cursor
+    /// must not find it again.
+    pub(super) fn advance_in_order(&mut self, seq: StreamSeq) {
+        self.advance(seq);
+        self.backfill_next = seq.next();
+    }
+
     /// Matching messages never delivered.
     pub(super) fn pending(&mut self, state: &ConsumerState, view: &dyn MessageView) -> u64 {
         self.load_initial(state, view);

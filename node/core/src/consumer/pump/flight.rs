@@ -1,10 +1,10 @@
 //! Proposals in flight: the deliveries and replies that wait for them, and what happens when they are applied or
 //! refused.
 
-use super::super::op::{ConsumerOp, DeliveredRun};
+use super::super::op::{ConsumerOp, DeliveredRun, encode_reason};
 use super::super::state::ConsumerState;
 use super::turn::{Decided, IN_FLIGHT_MAX};
-use super::{Assigned, ConsumerPump, Delivery, InFlight, Proposal, PumpAction, Token, Tracking};
+use super::{Assigned, ConsumerEvent, ConsumerPump, Delivery, InFlight, Proposal, PumpAction, Token, Tracking};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
 /// How long a push consumer waits after a delivery failed although its subject has a subscriber.
@@ -84,6 +84,21 @@ impl ConsumerPump {
         }
     }
 
+    /// Appends the reasons that clients gave for the terms in a proposal, which its dead letters carry.
+    #[doc(hidden)]
+    pub fn encode_reasons(&self, token: Token, state: &ConsumerState, out: &mut Vec<u8>) {
+        if state.config().dead_letter_stream.is_none() {
+            return;
+        }
+        for event in
+            self.in_flight.proposals.iter().filter(|flight| flight.token == token).flat_map(|flight| &flight.events)
+        {
+            if let ConsumerEvent::Terminated { seq, reason: Some(reason), .. } = event {
+                encode_reason(self.id, *seq, reason, out);
+            }
+        }
+    }
+
     /// A reset or an update is being proposed. The pump proposes nothing until the returned token is reported as
     /// applied or refused, because its proposal would be applied after that entry but be based on the old position or
     /// filters.
@@ -117,6 +132,9 @@ impl ConsumerPump {
                 self.redelivery.returned.insert(assigned.seq, *assigned);
             }
         }
+        if let Some(order) = &mut self.order {
+            order.refused(&flight.settling);
+        }
         self.in_flight.refused_acks.extend(flight.acks);
         self.in_flight.refused = true;
         self.in_flight.deleting &= !flight.deletes;
@@ -136,6 +154,7 @@ impl ConsumerPump {
             settling,
             events,
             deliveries,
+            deferred: _,
             skip: _,
             delete,
         } = decided;
@@ -202,8 +221,9 @@ impl ConsumerPump {
         let tracked = state.config().tracks_acks();
         if tracked {
             for seq in &flight.timed {
-                if let Some(entry) = state.pending(*seq) {
-                    self.redelivery.timers.push(entry.due, *seq);
+                match state.pending(*seq) {
+                    Some(entry) => self.redelivery.timers.push(entry.due, *seq),
+                    None => self.key_removed(*seq),
                 }
             }
         }
@@ -239,17 +259,27 @@ impl ConsumerPump {
     }
 }
 
-/// The deliveries as runs for the log, without the returned ones, which are already logged.
-pub(super) fn delivered_runs(deliveries: &[Assigned]) -> Vec<DeliveredRun> {
+/// The deliveries as runs for the log, without the returned ones, which are already logged. Each deferred message
+/// precedes the deliveries beyond it, because those move the consumer's position.
+pub(super) fn delivered_runs(deliveries: &[Assigned], mut deferred: &[StreamSeq]) -> Vec<DeliveredRun> {
     let mut runs: Vec<DeliveredRun> = Vec::new();
-    for assigned in deliveries.iter().filter(|assigned| !assigned.is_returned) {
+    let mut push = |seq: StreamSeq, cseq: ConsumerSeq| {
         let follows = |run: &DeliveredRun| {
-            run.seq.get() + run.len == assigned.seq.get() && run.cseq.get() + run.len == assigned.cseq.get()
+            let step = if run.cseq == DeliveredRun::DEFERRED { 0 } else { run.len };
+            run.seq.get() + run.len == seq.get() && run.cseq.get() + step == cseq.get()
         };
         match runs.last_mut() {
             Some(run) if follows(run) => run.len += 1,
-            _ => runs.push(DeliveredRun { seq: assigned.seq, cseq: ConsumerSeq::new(assigned.cseq.get()), len: 1 }),
+            _ => runs.push(DeliveredRun { seq, cseq, len: 1 }),
         }
+    };
+    for assigned in deliveries.iter().filter(|assigned| !assigned.is_returned) {
+        while let Some((seq, later)) = deferred.split_first().filter(|(seq, _)| **seq <= assigned.seq) {
+            push(*seq, DeliveredRun::DEFERRED);
+            deferred = later;
+        }
+        push(assigned.seq, assigned.cseq);
     }
+    deferred.iter().for_each(|seq| push(*seq, DeliveredRun::DEFERRED));
     runs
 }

@@ -14,8 +14,11 @@ mod cursor;
 mod dead_letters;
 mod flight;
 mod inactivity;
+mod key_queues;
+mod lag;
 mod local;
 mod notice;
+mod order;
 mod pacing;
 mod pressure;
 mod priority;
@@ -33,7 +36,9 @@ use hashbrown::HashSet;
 
 pub use self::carried::CarriedPull;
 use self::cursor::Cursor;
+pub use self::lag::OldestMessages;
 pub use self::notice::{Listeners, Notice};
+use self::order::Order;
 pub use self::priority::{GroupRequest, Pin};
 use self::requests::Requests;
 pub use self::set::{PumpSet, Turn};
@@ -145,6 +150,7 @@ pub struct ConsumerPump {
     local: Option<ConsumerState>,
     switch: local::Switch,
     cursor: Cursor,
+    order: Option<Box<Order>>,
     next_cseq: ConsumerSeq,
     requests: Requests,
     arrivals: VecDeque<(PullRequest, Option<GroupRequest>)>,
@@ -190,6 +196,7 @@ impl ConsumerPump {
             local: (tracking == Tracking::Local).then(|| state.clone()),
             switch: local::Switch::NotWanted,
             cursor: Cursor::at(state),
+            order: Order::of(state.config()),
             next_cseq: state.delivered().consumer.next(),
             requests: Requests::default(),
             arrivals: VecDeque::new(),
@@ -303,6 +310,7 @@ impl ConsumerPump {
             self.in_flight.settling.retain(|seq| *seq < first || *seq > last);
         }
         self.cursor.messages_removed(first, last);
+        self.keys_removed(first, last, |_| true);
     }
 
     /// An update entry of this consumer was applied.
@@ -333,6 +341,7 @@ impl ConsumerPump {
         self.redelivery.dead_letters = dead_letters::DeadLetters::default();
         self.pacing = pacing::Pacing::default();
         self.cursor = Cursor::at(state);
+        self.order = Order::of(state.config());
         self.push.last_sent = ConsumerSeq::default();
         self.last_ack_at = None;
         self.resync = true;
@@ -387,7 +396,7 @@ impl ConsumerPump {
         let local = self.local.take();
         let current = local.as_ref().unwrap_or(state);
         // A message is either delivered or pending: clients add the two.
-        let num_pending = self.cursor.pending(current, view) + self.in_flight.new_count as u64;
+        let num_pending = self.cursor.pending(current, view) + self.waiting_count() + self.in_flight.new_count as u64;
         // With "last per subject", nothing before the first listed message is ever delivered, so report the position as
         // just before that message.
         let mut behind = StreamSeq::ZERO;

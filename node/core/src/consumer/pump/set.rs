@@ -149,17 +149,24 @@ impl PumpSet {
                 pump.cursor.recount();
             }
             pump.in_flight.settling.retain(|seq| live.contains(*seq));
+            pump.keys_removed(StreamSeq::ZERO, highest.unwrap_or_default(), |seq| !live.contains(seq));
         };
-        let Some(matches) = &consumers.lookup.removed else {
+        let Some(matches) = consumers.lookup.removed.as_ref().filter(|_| consumers.lookup.abandoned_unlisted == 0)
+        else {
             for (id, _) in consumers.iter() {
                 self.note_removal(id, recount);
             }
             return;
         };
+        // An update may have taken the subject of a pending message out of its consumer's filters.
+        for (id, entry) in &consumers.lookup.abandoned {
+            self.note_removal(*id, |pump| pump.key_removed(entry.seq));
+        }
         for (id, seq) in matches {
             self.note_removal(*id, |pump| {
                 pump.cursor.message_removed(*seq);
                 pump.in_flight.settling.remove(seq);
+                pump.key_removed(*seq);
             });
         }
         let unfiltered = &consumers.lookup.unfiltered;
@@ -195,6 +202,12 @@ impl PumpSet {
     /// Resumes delivery after a transfer that failed.
     pub fn unpark(&mut self) {
         self.parked = false;
+        self.wake_all();
+    }
+
+    /// Makes the next turn poll every pump.
+    #[doc(hidden)]
+    pub fn wake_all(&mut self) {
         self.due.extend(self.slots.keys());
     }
 

@@ -9,6 +9,7 @@ use super::super::status::Status;
 use super::super::view::MessageView;
 use super::flight::delivered_runs;
 use super::notice::{Everyone, Listeners, Notice};
+use super::order::Order;
 use super::requests::Ending;
 use super::{Ack, AckVerb, Assigned, ConsumerEvent, ConsumerPump, Cursor, PullRequest, PumpAction, Timers, Tracking};
 use crate::budget::Budget;
@@ -38,6 +39,8 @@ pub(super) struct Decided {
     pub(super) settling: Vec<StreamSeq>,
     pub(super) events: Vec<ConsumerEvent>,
     pub(super) deliveries: Vec<Assigned>,
+    /// Messages that the cursor has passed because their keys are busy, ascending.
+    pub(super) deferred: Vec<StreamSeq>,
     pub(super) skip: Option<StreamSeq>,
     pub(super) delete: bool,
 }
@@ -74,8 +77,8 @@ impl Decided {
             by_due.entry(*due).or_default().push(*seq);
         }
         ops.extend(by_due.into_iter().map(|(due, seqs)| ConsumerOp::Nak { id, due, runs: runs(&seqs) }));
-        if self.deliveries.iter().any(|assigned| !assigned.is_returned) {
-            ops.push(ConsumerOp::Delivered { id, ts: now, runs: delivered_runs(&self.deliveries) });
+        if !self.deferred.is_empty() || self.deliveries.iter().any(|assigned| !assigned.is_returned) {
+            ops.push(ConsumerOp::Delivered { id, ts: now, runs: delivered_runs(&self.deliveries, &self.deferred) });
         }
         if let Some(through) = self.skip {
             ops.push(ConsumerOp::Skip { id, through });
@@ -130,6 +133,9 @@ impl ConsumerPump {
         self.is_counting = is_asked && !self.cursor.prepare(current, view, &mut work);
         self.awaits_read = self.is_counting && !work.is_spent();
         self.work = work.spent() + self.redelivery.timers.begin_turn(current) as u64;
+        if let Some(order) = &mut self.order {
+            order.begin_turn();
+        }
         let may_propose = !self.is_blocked();
         let mut decided = Decided::default();
         if may_propose {
@@ -189,6 +195,7 @@ impl ConsumerPump {
     fn resynchronize(&mut self, state: &ConsumerState) {
         assert!(self.in_flight.proposals.is_empty(), "the pump restarts from a state that no proposal will change");
         self.cursor = Cursor::at(state);
+        self.order = Order::restarted(self.order.take(), state);
         self.redelivery.timers = Timers::of(state);
         self.next_cseq = state.delivered().consumer.next();
         self.push.last_sent = state.delivered().consumer;
@@ -285,8 +292,9 @@ impl ConsumerPump {
         if !request.no_wait {
             return None;
         }
-        let available =
-            self.cursor.pending(state, view) + (self.redelivery.ready.len() + self.redelivery.returned.len()) as u64;
+        let available = self.cursor.pending(state, view)
+            + self.waiting_count()
+            + (self.redelivery.ready.len() + self.redelivery.returned.len()) as u64;
         if available == 0 {
             let waits = request.expires_ns.is_some_and(|ns| ns > 0);
             return (!waits).then_some(Status::NoMessages);

@@ -42,7 +42,7 @@ impl ConsumerSet {
                 let settled = if releases { &mut effects.settled } else { &mut ignored };
                 let is_drained = self.settle(*id, everything, settled, budget);
                 if let Some(state) = self.get(*id).filter(|_| is_drained && releases) {
-                    settled.extend(state.exhausted_runs());
+                    settled.extend(state.idle_runs());
                 }
                 is_drained
             }

@@ -82,6 +82,16 @@ impl MessageView for Messages {
         }
     }
 
+    fn stored_at(&self, seq: StreamSeq) -> Option<Timestamp> {
+        self.stored.get(&seq.get()).map(|(_, ts)| Timestamp::new(*ts))
+    }
+
+    fn with_subject(&self, seq: StreamSeq, read: &mut dyn FnMut(&[u8])) {
+        if !self.unreadable.contains(&seq.get()) {
+            read(self.stored[&seq.get()].0.as_bytes());
+        }
+    }
+
     fn stream_name_len(&self) -> usize {
         STREAM.len()
     }

@@ -93,6 +93,9 @@ impl Admission {
         publish: &Publish<'_>,
         flags: RecordFlags,
     ) -> Result<Net, PubRefusal> {
+        if state.is_full_of_letters() {
+            return Err(FeatureError::HeldLetters.into());
+        }
         if self.bypasses_limits(state, publish.subject) {
             // The message will be dropped, but its id stays in the duplicate window.
             if flags.has(RecordFlags::HAS_MSG_ID) {

@@ -12,6 +12,7 @@ use super::checks::{rollup_flags, ttl_flags};
 use super::{Admission, FRAME_COUNT_MAX, HEADERS_LEN_MAX, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
+use crate::stream::dead_letters::Received;
 use crate::stream::headers::{FeatureHeaders, PublishHeaders};
 use crate::stream::origin::{MIRROR_SPAN_MAX, published_len};
 use crate::stream::{Advance, Command, Cursor, Origin, OriginId, PubRefusal, Records, StreamState};
@@ -28,6 +29,7 @@ const SUMMED_BYTES_MAX: usize = 256 << 10;
 #[derive(Debug)]
 pub(super) struct Copies {
     cursors: BTreeMap<OriginId, Cursor>,
+    pub(super) letters: Received,
     /// The time of a mirror's last message, which can be far behind the clock.
     last_ts: Timestamp,
     /// A mirror's first message will not be below this.
@@ -41,7 +43,14 @@ pub(super) struct Copies {
 impl Copies {
     pub(super) fn new(state: &StreamState) -> Self {
         let (last_ts, first_seq) = (state.last_ts(), state.first_seq());
-        Self { cursors: BTreeMap::new(), last_ts, first_seq, is_open: false, summed_bytes: 0 }
+        Self {
+            cursors: BTreeMap::new(),
+            letters: Received::default(),
+            last_ts,
+            first_seq,
+            is_open: false,
+            summed_bytes: 0,
+        }
     }
 
     pub(super) fn rewind(&mut self, to: Timestamp) {

@@ -10,6 +10,7 @@ use super::{Admission, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
 use crate::memory::Growth;
+use crate::stream::dead_letters::Allowance;
 use crate::stream::in_flight::Net;
 use crate::stream::{Command, Expire, ExpireListed, PubRefusal, Records, StreamState, headers, stored_len};
 
@@ -89,7 +90,7 @@ impl Admission {
         }
         // Until a rewind is applied, the oldest message can be later than those that follow it.
         self.timers.oldest = self.timers.oldest.min(self.last_ts);
-        if !round.is_full && self.pressure().admits(Growth::Message) {
+        if !round.is_full && !state.is_full_of_letters() && self.pressure().admits(Growth::Message) {
             self.fire_schedules(state, records, round.now);
         }
         let has_acted = before != (self.next_ordinal, self.last_seq);
@@ -128,7 +129,12 @@ impl Admission {
         let cutoff = self.age_cutoff(state, now)?;
         self.timers.oldest =
             state.time_of(state.next_live(StreamSeq::FIRST).filter(|seq| records.is_ready(*seq))?, records);
-        (self.timers.oldest <= cutoff).then_some(Expire { now, max_count: EXPIRE_COUNT_MAX })
+        let is_due = self.timers.oldest <= cutoff && self.allowance(state).admits(state.first_seq(), state, records);
+        is_due.then_some(Expire { now, max_count: EXPIRE_COUNT_MAX })
+    }
+
+    fn allowance(&self, state: &StreamState) -> Allowance {
+        Allowance::new(state, self.pressure().admits(Growth::Message))
     }
 
     fn list_expired(&mut self, state: &StreamState, records: &dyn Records, round: TimerRound) -> Option<ExpireListed> {
@@ -140,8 +146,10 @@ impl Admission {
             .take(round_len(state));
         // A marker needs the subject.
         let is_ready = |seq: &StreamSeq| state.settings().marker_ttl_ns.is_none() || records.is_ready(*seq);
-        let mut seqs: Vec<StreamSeq> = one_round(by_ttl, records).take_while(is_ready).collect();
-        self.list_too_old(state, records, round, &mut seqs);
+        let mut allowance = self.allowance(state);
+        let due = one_round(by_ttl, records).take_while(is_ready);
+        let mut seqs: Vec<StreamSeq> = due.take_while(|seq| allowance.admits(*seq, state, records)).collect();
+        self.list_too_old(state, records, round, &mut allowance, &mut seqs);
         // A long run of exempt messages is logged too, so that the next leader does not read it again.
         if seqs.is_empty() && self.timers.skipped < EXPIRE_COUNT_MAX {
             return None;
@@ -163,6 +171,7 @@ impl Admission {
         state: &StreamState,
         records: &dyn Records,
         round: TimerRound,
+        allowance: &mut Allowance,
         seqs: &mut Vec<StreamSeq>,
     ) {
         self.timers.age_from = self.timers.age_from.max(state.age_from);
@@ -174,7 +183,10 @@ impl Admission {
                 _ => break,
             };
             self.timers.oldest = ts;
-            if ts > cutoff || seqs.len() >= 2 * round_len(state) {
+            if ts > cutoff
+                || seqs.len() >= 2 * round_len(state)
+                || !(is_exempt || allowance.admits(seq, state, records))
+            {
                 break;
             }
             if is_exempt {

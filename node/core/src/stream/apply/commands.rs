@@ -4,7 +4,7 @@ use smallvec::smallvec;
 
 use super::steps::{Step, Steps, Which};
 use super::{Done, Rejection, StreamEvent};
-use crate::consumer::{Filters, decode_ops};
+use crate::consumer::{ConsumerEntry, Filters};
 use crate::durability::DurabilityOutcome;
 use crate::ids::{Generation, LogPosition, StreamSeq};
 use crate::stream::consumers::Operations;
@@ -34,12 +34,18 @@ impl StreamState {
             Command::ExpireListed(expire) => {
                 self.log_time = self.log_time.max(expire.now);
                 self.age_from = expire.age_from;
-                smallvec![Step::ExpireIds, Step::remove(expire.seqs.iter().map(|seq| seq.get()).collect(), Which::All)]
+                smallvec![
+                    Step::ExpireIds,
+                    Step::remove(expire.seqs.iter().map(|seq| seq.get()).collect(), Which::Expired)
+                ]
             }
-            Command::Purge(purge) => self.plan_purge(&purge, done),
+            Command::Purge(purge) => self.plan_purge(&purge),
             Command::DeleteMessage(delete) if !self.is_live(delete.seq) => return Err(Rejection::NotFound),
             Command::DeleteMessage(delete) => {
-                done.events.extend(delete.erase.then_some(StreamEvent::Erase(delete.seq)));
+                if delete.erase {
+                    self.consumers.letters.detach(delete.seq, None);
+                    done.events.push(StreamEvent::Erase(delete.seq));
+                }
                 smallvec![Step::remove([delete.seq.get()].into(), Which::All)]
             }
             Command::Config(change) => self.plan_config(*change)?,
@@ -48,8 +54,8 @@ impl StreamState {
                 Steps::new()
             }
             Command::Consumers(body) => {
-                let ops = decode_ops(&body).map_err(|_| Rejection::Malformed)?;
-                smallvec![Step::Consumers(Box::new(Operations::new(ops, backfills)))]
+                let entry = ConsumerEntry::decode(&body).map_err(|_| Rejection::Malformed)?;
+                smallvec![Step::Consumers(Box::new(Operations::new(entry, backfills)))]
             }
             Command::Durability(command) => match self.durability.apply(at.index, &command) {
                 DurabilityOutcome::Done => {
@@ -66,7 +72,7 @@ impl StreamState {
         })
     }
 
-    fn plan_purge(&mut self, purge: &Purge, done: &mut Done) -> Steps {
+    fn plan_purge(&self, purge: &Purge) -> Steps {
         let newest = purge.up_to_last.min(self.last_seq);
         // On the wire a zero is an absent field.
         let bound = match purge.seq.map(StreamSeq::get) {
@@ -80,8 +86,7 @@ impl StreamState {
             return smallvec![Step::select(selection, Which::All, keep)];
         }
         if bound == self.last_seq && keep == 0 {
-            self.remove_all(&mut done.removals);
-            return Steps::new();
+            return smallvec![Step::Clear];
         }
         smallvec![Step::TrimTo { remaining: self.messages - self.live_count_up_to(bound).saturating_sub(keep) }]
     }
@@ -106,17 +111,25 @@ impl StreamState {
         if settings.retention == Retention::Interest && self.settings.retention != Retention::Interest {
             steps.push(self.drop_unneeded(&Filters::default()));
         }
+        self.settings = settings;
+        steps.extend(self.plan_limits());
+        steps.push(Step::Configure { config_json, generation });
+        Ok(steps)
+    }
+
+    /// The steps that bring the stream within its limits on messages and bytes.
+    pub(in crate::stream) fn plan_limits(&mut self) -> Steps {
+        self.consumers.letters.has_paused_limit = false;
+        let (settings, mut steps) = (&self.settings, Steps::new());
         if let Some(max) = settings.limits.max_msgs_per_subject
             && !(settings.discard == Discard::New && settings.discard_new_per_subject)
         {
             let excess = Selection::new(&[">"], self.first_seq..=self.last_seq, PerSubject::AllButNewest(max));
-            steps.push(Step::select(excess, Which::All, 0));
+            steps.push(Step::select(excess, Which::Excess, 0));
         }
         if settings.discard == Discard::Old {
             steps.push(Step::EnforceTotals);
         }
-        steps.push(Step::Configure { config_json, generation });
-        self.settings = settings;
-        Ok(steps)
+        steps
     }
 }

@@ -1,6 +1,7 @@
 //! Stores a frame's messages and enforces the limits after each.
 
 use super::SeqRange;
+use crate::consumer::letters::Reason;
 use crate::frame::{Record, RecordFlags};
 use crate::ids::StreamSeq;
 use crate::stream::remove::Removals;
@@ -105,7 +106,7 @@ impl StreamState {
         let limits = self.settings.limits;
         self.roll_up(record, slot, source, removals)?;
         if let Some(max) = limits.max_msgs_per_subject {
-            self.trim_subject(slot, max.max(1), source, removals)?;
+            self.trim_subject(slot, max.max(1), Some(Reason::MaxMessagesPerSubject), source, removals)?;
         }
         if self.settings.discard == Discard::Old {
             self.enforce_totals(before, source, removals)?;
@@ -121,9 +122,11 @@ impl StreamState {
         removals: &mut Removals,
     ) -> Result<(), Stop> {
         if record.flags.has(RecordFlags::ROLLUP_ALL) {
-            self.remove_front(StreamSeq::new(record.seq.get() - 1), source, removals, |_| true)?;
+            self.remove_front(StreamSeq::new(record.seq.get() - 1), None, source, removals, |_| true)?;
         } else if record.flags.has(RecordFlags::ROLLUP_SUBJECT) {
-            self.trim_subject(slot, 1, source, removals)?;
+            // The marker of an expiry precedes it in the log, and removes the expired messages itself.
+            let is_expiry = record.flags.has(RecordFlags::MARKER) && headers::marks_expiry(record.headers());
+            self.trim_subject(slot, 1, is_expiry.then_some(Reason::Expired), source, removals)?;
         }
         Ok(())
     }
@@ -132,6 +135,7 @@ impl StreamState {
         &mut self,
         slot: SubjectSlot,
         keep: u64,
+        limit: Option<Reason>,
         source: &Source<'_>,
         removals: &mut Removals,
     ) -> Result<(), Stop> {
@@ -139,7 +143,9 @@ impl StreamState {
             let Some(oldest) = self.subjects.at(slot).first() else {
                 break;
             };
-            self.remove_one(oldest, source, removals)?;
+            if !self.remove_for(oldest, limit, source, removals)? {
+                break;
+            }
         }
         Ok(())
     }
@@ -152,10 +158,10 @@ impl StreamState {
     ) -> Result<(), Stop> {
         let limits = self.settings.limits;
         if let Some(max) = limits.max_msgs {
-            self.remove_front(bound, source, removals, |state| state.messages > max)?;
+            self.remove_front(bound, Some(Reason::MaxMessages), source, removals, |state| state.messages > max)?;
         }
         if let Some(max) = limits.max_bytes {
-            self.remove_front(bound, source, removals, |state| state.bytes > max)?;
+            self.remove_front(bound, Some(Reason::MaxBytes), source, removals, |state| state.bytes > max)?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The resumable steps of an entry. A step that stops keeps its position, and continues there when it is run again.
 
+use std::collections::VecDeque;
 use std::iter::Peekable;
 
 use roaring::RoaringTreemap;
@@ -7,6 +8,7 @@ use roaring::treemap::IntoIter;
 use smallvec::SmallVec;
 
 use super::{Done, StreamEvent};
+use crate::consumer::letters::{Cause, Reason};
 use crate::ids::{Generation, StreamSeq};
 use crate::stream::consumers::{Backfill, Operations};
 use crate::stream::remove::Removals;
@@ -33,6 +35,10 @@ pub(in crate::stream) enum Step {
     ExpireByAge { next: StreamSeq, most: u64 },
     /// Removes the oldest messages until `remaining` are left.
     TrimTo { remaining: u64 },
+    /// Removes all messages.
+    Clear,
+    /// Makes dead letters of the messages that consumers have given up.
+    HoldLetters(VecDeque<(StreamSeq, Cause)>),
     /// Enforces `max_msgs` and `max_bytes`.
     EnforceTotals,
     /// Finds the messages to remove, except the newest `keep`, and becomes [`Step::Remove`].
@@ -53,6 +59,12 @@ pub(in crate::stream) enum Which {
     All,
     /// Those that no consumer needs.
     Unneeded,
+    /// Those that no dead letter refers to.
+    WithoutLetter,
+    /// All, as messages above the limit of their subject, until that limit must pause.
+    Excess,
+    /// All, as expired messages. The leader has listed no more than the held dead letters allow.
+    Expired,
 }
 
 impl Step {
@@ -80,11 +92,25 @@ impl StreamState {
                 Step::ExpireByTtl { most } => self.expire_by_ttl(*most, source, removals)?,
                 Step::ExpireByAge { next, most } => self.expire_by_age(next, *most, source, removals)?,
                 Step::TrimTo { remaining } => {
-                    self.remove_front(self.last_seq, source, removals, |state| state.messages > *remaining)?;
+                    self.remove_front(self.last_seq, None, source, removals, |state| state.messages > *remaining)?;
+                }
+                Step::Clear => {
+                    while let Some(seq) = self.consumers.letters.first_reference() {
+                        source.check()?;
+                        self.copy_into_letters(seq, source)?;
+                    }
+                    self.remove_all(removals);
+                }
+                Step::HoldLetters(letters) => {
+                    while let Some((seq, cause)) = letters.front() {
+                        self.hold_letter(*seq, cause, source)?;
+                        letters.pop_front();
+                    }
                 }
                 Step::EnforceTotals => self.enforce_totals(self.last_seq, source, removals)?,
                 Step::Select { selection, which, keep } => {
-                    *step = Step::remove(self.select_removals(selection, *which, *keep, source)?, Which::All);
+                    let selected = if *which == Which::Unneeded { Which::All } else { *which };
+                    *step = Step::remove(self.select_removals(selection, *which, *keep, source)?, selected);
                     continue;
                 }
                 Step::Remove { seqs, which } => self.remove_listed(seqs, *which, source, removals)?,
@@ -112,7 +138,7 @@ impl StreamState {
     ) -> Result<RoaringTreemap, Stop> {
         let mut seqs = source.read_history(self.first_seq, |load, budget| {
             self.advance_selection(selection, load, budget, |seq, subject, budget| {
-                which == Which::All || {
+                which != Which::Unneeded || {
                     budget.spend(self.consumers.needs_cost());
                     !self.consumers.needs(seq, subject)
                 }
@@ -131,11 +157,21 @@ impl StreamState {
         source: &Source<'_>,
         removals: &mut Removals,
     ) -> Result<(), Stop> {
-        let cost = if which == Which::All { 1 } else { self.consumers.needs_cost() };
+        let cost = if which == Which::Unneeded { self.consumers.needs_cost() } else { 1 };
         while let Some(seq) = seqs.peek().copied().map(StreamSeq::new) {
             source.check()?;
-            if self.is_live(seq) && (which == Which::All || !self.is_needed(seq, source)?) {
-                self.remove_one(seq, source, removals)?;
+            let continues = match which {
+                _ if !self.is_live(seq) => true,
+                Which::Unneeded if self.is_needed(seq, source)? => true,
+                Which::WithoutLetter if self.consumers.letters.refers_to(seq) => true,
+                Which::Excess => self.remove_for(seq, Some(Reason::MaxMessagesPerSubject), source, removals)?,
+                Which::Expired if self.consumers.makes_letters() => {
+                    self.evict(seq, Reason::Expired, false, source, removals)?
+                }
+                _ => self.remove_for(seq, None, source, removals)?,
+            };
+            if !continues {
+                break;
             }
             source.spend(cost);
             seqs.next();
@@ -147,8 +183,8 @@ impl StreamState {
         while removals.count < most
             && let Some(&(deadline, seq)) = self.ttls.first().filter(|(deadline, _)| *deadline <= self.log_time)
         {
-            if self.is_live(seq) {
-                self.remove_one(seq, source, removals)?;
+            if self.is_live(seq) && !self.remove_for(seq, Some(Reason::Expired), source, removals)? {
+                break;
             }
             self.ttls.remove(&(deadline, seq));
         }
@@ -185,8 +221,8 @@ impl StreamState {
             if ts.plus_ns(max_age_ns) > self.log_time {
                 break;
             }
-            if !is_exempt {
-                self.remove_one(seq, source, removals)?;
+            if !is_exempt && !self.remove_for(seq, Some(Reason::Expired), source, removals)? {
+                break;
             }
             source.spend(2);
             *next = seq.next();

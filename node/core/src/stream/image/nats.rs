@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub use self::export::{NatsExport, NatsExportError, NatsOutput};
 pub use self::import::{NatsImport, NatsImported};
 use crate::ids::{StreamSeq, Timestamp};
+use crate::stream::dead_letters::Received;
 use crate::stream::{Cursor, OriginId, Settings};
 
 /// What an image holds beyond the messages and the consumers. A new field of the image belongs here too, unless a
@@ -25,6 +26,8 @@ struct Carried {
     removed_ids: Vec<(String, StreamSeq, Timestamp)>,
     schedules: Vec<(StreamSeq, Timestamp)>,
     cursors: BTreeMap<OriginId, Cursor>,
+    #[serde(skip_serializing_if = "Received::is_empty")]
+    received: Received,
 }
 
 /// A message id may be any bytes, so each becomes one character.

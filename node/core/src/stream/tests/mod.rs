@@ -5,6 +5,7 @@ mod apply;
 mod batches;
 mod cold;
 mod copies;
+mod dead_letters;
 mod features;
 mod growth;
 mod invariants;

@@ -82,7 +82,8 @@ fn refusals() {
         (
             r#"{"metadata":{"headwater.sync_mode":"noWait"}}"#,
             10012,
-            "metadata key \"headwater.sync_mode\" is not known: consumers have no settings of that kind",
+            "metadata key \"headwater.sync_mode\" is not known; there are headwater.dead_letter_stream, \
+             headwater.order_key, headwater.order_lookahead",
         ),
         (r#"{"ack_policy":"all","ack_wait":-1}"#, 10183, "consumer ack wait needs to be positive"),
         (r#"{"backoff":[-1]}"#, 10184, "consumer backoff needs to be positive"),

@@ -13,7 +13,7 @@ const STEPS_MAX: usize = 200_000;
 /// A stream and all that it copies from, directly or not.
 type Upstream = BTreeMap<String, StreamConfig>;
 
-fn local_origins(config: &StreamConfig) -> impl Iterator<Item = &StreamSource> {
+pub(super) fn local_origins(config: &StreamConfig) -> impl Iterator<Item = &StreamSource> {
     config.origins().filter(|origin| origin.external.is_none())
 }
 
@@ -119,13 +119,15 @@ fn stored_subjects(config: &StreamConfig, origin: &StreamSource) -> Vec<String> 
     let transforms = origin.subject_transforms.iter().chain(&config.subject_transform);
     let templates = transforms.map(|each| if each.dest.is_empty() { &each.src } else { &each.dest });
     let unchanged = origin.subject_transforms.is_empty().then_some(&origin.filter_subject);
-    let cover = |template: &String| {
-        let is_position = |token: &str| token.strip_prefix('$').is_some_and(|rest| rest.parse::<i64>().is_ok());
-        let mut tokens: Vec<_> = template.split('.').collect();
-        if let Some(at) = tokens.iter().position(|t| t.is_empty() || t.contains("{{") || is_position(t)) {
-            tokens.splice(at.., [">"]);
-        }
-        tokens.join(".")
-    };
-    templates.chain(unchanged).map(cover).collect()
+    templates.chain(unchanged).map(|template| covering_filter(template)).collect()
+}
+
+/// A filter that matches every subject that a transform's destination can produce.
+pub(super) fn covering_filter(template: &str) -> String {
+    let is_position = |token: &str| token.strip_prefix('$').is_some_and(|rest| rest.parse::<i64>().is_ok());
+    let mut tokens: Vec<_> = template.split('.').collect();
+    if let Some(at) = tokens.iter().position(|t| t.is_empty() || t.contains("{{") || is_position(t)) {
+        tokens.splice(at.., [">"]);
+    }
+    tokens.join(".")
 }

@@ -215,10 +215,31 @@ fn absent_durability_settings_stay() {
 }
 
 #[test]
+fn settings_of_dead_letters_and_reads_are_checked_kept_and_removed() {
+    let with = |key: &str, value: &str| format!(r#"{{"name":"s","metadata":{{"headwater.{key}":"{value}"}}}}"#);
+    for (key, valid, invalid) in [
+        ("dead_letters_from", "A, B", ["s", "A,,B", "A B", "*"]),
+        ("dead_letter_max_held_bytes", "1024", ["1023", "67108865", "8MiB", "-1"]),
+        ("linearizable_reads", "true", ["yes", "TRUE", "1", " "]),
+    ] {
+        let full_key = format!("headwater.{key}");
+        for value in invalid {
+            let why = update(&with(key, valid), &with(key, value)).unwrap_err();
+            assert!(why.contains(&full_key), "{value}: {why}");
+        }
+        let current = validate_stream_config(parse(&with(key, valid)), &ALONE).unwrap();
+        let after = |json: &str| validate_stream_update(&current, parse(json), &ALONE).unwrap().metadata;
+        assert_eq!(after(r#"{"name":"s"}"#)[&full_key], valid);
+        assert!(!after(&with(key, "")).contains_key(&full_key));
+    }
+}
+
+#[test]
 fn settings_that_do_not_exist_are_refused_by_name() {
     for key in ["headwater.sync-mode", "headwater.syncMode", "headwater.bogus", "headwater.", "Headwater.sync_mode"] {
         let config = format!(r#"{{"name":"s","metadata":{{"team":"a","{key}":"noWait"}}}}"#);
-        let known = "headwater.allow_async_flush, headwater.in_memory, headwater.max_replay_bytes, \
+        let known = "headwater.allow_async_flush, headwater.dead_letter_max_held_bytes, headwater.dead_letters_from, \
+                     headwater.in_memory, headwater.linearizable_reads, headwater.max_replay_bytes, \
                      headwater.sync_interval, headwater.sync_mode";
         let text = format!("metadata key \"{key}\" is not known; there are {known}");
         let create = validate_stream_config(parse(&config), &ALONE).unwrap_err();

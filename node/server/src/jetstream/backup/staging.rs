@@ -167,7 +167,7 @@ impl Staging {
         if *no_consumers {
             *consumers = ConsumerSet::default();
         }
-        rules.check_consumers(consumers.len(), consumers.has_backfill())?;
+        rules.check_consumers(consumers.len(), consumers.has_backfill() || consumers.letters().was_used())?;
         consumers.reconfigure(|consumer| {
             let name = &consumer.config().name;
             rules.adapt(name, consumer_config(name, consumer.config_json())?)

@@ -17,12 +17,13 @@ use headwater_protocol::api::consumer_rules::{
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
-use headwater_protocol::api::{error, level, limits, parse_body};
+use headwater_protocol::api::{consumer_settings, error, level, limits, parse_body};
 use headwater_replica::{Replica, View};
 
 use super::ConsumerApi;
 use crate::jetstream::api::{Answer, ok};
 use crate::jetstream::convert;
+use crate::jetstream::dead_letters::check_target;
 use crate::jetstream::streams::{command_error, leader_of};
 
 /// Metadata key of the object that owns a consumer. Its prefix keeps it out of comparisons with a client's request.
@@ -77,12 +78,23 @@ impl ConsumerApi {
         if is_pedantic {
             check_pedantic(&named, &stream)?;
         }
-        let config = match stored {
-            Some(current) => validate_consumer_update(named, &current, &stream, self.nodes.is_clustered())?,
+        let config = match &stored {
+            Some(current) => validate_consumer_update(named, current, &stream, self.nodes.is_clustered())?,
             None => validate_consumer_config(named, &stream, self.nodes.is_clustered())?,
         };
         if let Some(field) = config.level_3_field() {
             self.formats.require(FormatLevel::STREAM_FEATURES, field).await.map_err(error::consumer_create)?;
+        }
+        if let Some(key) = consumer_settings::first_in_use(&config) {
+            self.formats.require(FormatLevel::FOUR, key).await.map_err(error::consumer_create)?;
+        }
+        if let Some(target) = consumer_settings::dead_letter_stream(&config)
+            && stored.as_ref().and_then(consumer_settings::dead_letter_stream) != Some(target)
+            && check_target(&self.meta, account, &stream.name, target).is_err()
+        {
+            // The target may have been updated through another node a moment ago.
+            self.catch_up.after_change().await;
+            check_target(&self.meta, account, &stream.name, target)?;
         }
         let is_near_limit =
             replica.read(|view| view.budget().node().is_near(Limit::Consumers, view.state.consumers().len()));

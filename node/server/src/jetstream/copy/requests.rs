@@ -1,15 +1,16 @@
-//! Routes a fetch or an import to its stream's leader.
+//! Routes a fetch, an import or dead letters to their stream's leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use headwater_core::ids::Account;
 use headwater_protocol::api::envelope::{self, ResponseType};
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::Batch;
-use headwater_replica::Replica;
+use headwater_replica::{Replica, ReplicaSpec};
 use headwater_transport::{NodeTransport, RequestError, Unreachable};
 
 use super::remotes::Remotes;
@@ -19,11 +20,12 @@ use crate::peer::copy::{CopyRequest, CopyVerb};
 use crate::peer::{self, CallError};
 use crate::shard::LocalStreams;
 use crate::shard::copies::{Copier, Progress};
+use crate::shard::ports::routing::DeadLetterSink;
 use crate::shard::routes::LeaderLocation;
 
 /// How long a request looks for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the leader may take. Both requests can be repeated safely.
+/// How long the leader may take. All requests can be repeated safely.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 const NOT_IMPORTING: ApiError =
@@ -113,10 +115,27 @@ impl CopyApi {
                 match request.verb {
                     CopyVerb::Fetch(fetch) => super::fetch::serve(&replica, *fetch).await,
                     CopyVerb::Import(batch) => store_import(&replica, copier.as_deref(), batch).await,
+                    CopyVerb::DeadLetters { source, batch } => {
+                        let batch = Batch::decode(batch).map_err(error::stream_general)?;
+                        Ok(Batch { through: replica.store_dead_letters(&source, &batch).await?, ..Batch::default() })
+                    }
                 }
             })
         });
         tokio::time::timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(Err(error::CLUSTER_NOT_AVAILABLE))
+    }
+}
+
+impl DeadLetterSink for CopyApi {
+    fn store<'a>(
+        &'a self,
+        source: &'a ReplicaSpec,
+        target: &'a str,
+        batch: Batch,
+    ) -> BoxFuture<'a, Result<u64, ApiError>> {
+        let verb = CopyVerb::DeadLetters { source: source.name.clone(), batch: batch.encode().into() };
+        let request = CopyRequest { stream: target.to_owned(), verb };
+        Box::pin(async move { Ok(self.call(&Account::new(&source.account), &request).await?.through) })
     }
 }
 

@@ -84,6 +84,7 @@ impl StreamCatalog {
         let account = Account::new(&key.account);
         self.admit_replication(config)?;
         self.check_origin_access(&account, config)?;
+        self.check_letter_cycle(&account, config)?;
         self.check_with_others(&account, |find| stream_rules::check_restored_origins(config, find))?;
         self.meta.read(|catalog| {
             catalog.check_vacant(key, &config.subjects).map_err(refusal)?;

@@ -1,21 +1,34 @@
 //! Keeps the routes in line with what the replicas do.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures::future::BoxFuture;
 use headwater_core::ids::{NodeId, StreamId, Term, UntypedNodeId};
-use headwater_replica::Replica;
+use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::copy::Batch;
 use headwater_replica::ports::{PortError, Routing};
+use headwater_replica::{Replica, ReplicaSpec};
 
 use crate::shard::advisories::Advisories;
 use crate::shard::leadership::Leadership;
 use crate::shard::routes::{LeaderLocation, Routes};
+
+/// Takes dead letters to their target, as [`Routing::store_dead_letters`] describes. A higher layer implements it.
+pub(crate) trait DeadLetterSink: Send + Sync {
+    fn store<'a>(
+        &'a self,
+        source: &'a ReplicaSpec,
+        target: &'a str,
+        batch: Batch,
+    ) -> BoxFuture<'a, Result<u64, ApiError>>;
+}
 
 /// Also announces elections to peers and clients.
 pub(crate) struct RoutingPort {
     routes: Arc<Routes>,
     advisories: Arc<Advisories>,
     leadership: Arc<Leadership>,
+    dead_letters: OnceLock<Weak<dyn DeadLetterSink>>,
 }
 
 impl RoutingPort {
@@ -24,7 +37,12 @@ impl RoutingPort {
             routes: Arc::clone(routes),
             advisories: Arc::clone(advisories),
             leadership: Arc::clone(leadership),
+            dead_letters: OnceLock::new(),
         })
+    }
+
+    pub(crate) fn send_dead_letters_to(&self, sink: &Arc<impl DeadLetterSink + 'static>) {
+        self.dead_letters.get_or_init(|| Arc::downgrade(sink) as _);
     }
 }
 
@@ -56,5 +74,15 @@ impl Routing for RoutingPort {
 
     fn close_for_reopening(&self, replica: Replica) -> BoxFuture<'_, ()> {
         Box::pin(self.leadership.close_for_reopening(replica))
+    }
+
+    fn store_dead_letters<'a>(
+        &'a self,
+        source: &'a ReplicaSpec,
+        target: &'a str,
+        batch: Batch,
+    ) -> BoxFuture<'a, Result<u64, ApiError>> {
+        let sink = self.dead_letters.get().and_then(Weak::upgrade);
+        Box::pin(async move { sink.ok_or(error::CLUSTER_NOT_AVAILABLE)?.store(source, target, batch).await })
     }
 }

@@ -62,10 +62,12 @@ pub struct NatsExport {
 }
 
 impl NatsExport {
-    /// Whether the format can list every message that the stream keeps for its consumers.
+    /// Whether the format can list every message that the stream keeps for its consumers. It has no place for dead
+    /// letters.
     pub fn can_hold(state: &StreamState) -> bool {
-        state.settings.retention == Retention::Limits
-            || state.consumers.iter().all(|(_, consumer)| consumer.fits_nats())
+        let fits = |(_, consumer): (_, &ConsumerState)| consumer.fits_nats();
+        state.consumers.letters().is_empty()
+            && (state.settings.retention == Retention::Limits || state.consumers.iter().all(fits))
     }
 
     /// `state` must be [read from an image](StreamState::from_image) and not rebuilt. `shown` provides what an image
@@ -80,6 +82,7 @@ impl NatsExport {
             last_msg_id,
             schedules,
             cursors,
+            received,
             consumers,
             rebuild,
             // In the archive's state, or implied by its messages.
@@ -119,6 +122,7 @@ impl NatsExport {
             removed_ids: removed.map(|entry| (id_to_text(&entry.id), entry.seq, entry.ts)).collect(),
             schedules: schedules.moved(),
             cursors: cursors.clone(),
+            received: received.clone(),
         };
         let carried = serde_json::to_string(&carried).and_then(RawValue::from_string);
         let counts = state.counts();

@@ -89,6 +89,7 @@ impl NatsImport {
                 return Err(Error::invalid(STATE, "a time, a cursor or a message id is out of range"));
             }
             state.cursors = std::mem::take(&mut carried.cursors);
+            state.received = std::mem::take(&mut carried.received);
             state.schedules = Schedules::with_moved(std::mem::take(&mut carried.schedules));
         }
         Ok(Self {

@@ -10,6 +10,7 @@ use headwater_core::stream::Settings;
 use headwater_protocol::api::backup::{RestoreOptions, rejected};
 use headwater_protocol::api::consumer_config::ConsumerConfig;
 use headwater_protocol::api::consumer_rules::validate_consumer_update;
+use headwater_protocol::api::consumer_settings;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::limits::check_stream;
 use headwater_protocol::api::stream_config::StreamConfig;
@@ -45,12 +46,14 @@ impl Rules {
         Ok(())
     }
 
-    pub(super) fn check_consumers(&self, count: usize, has_backfill: bool) -> Result<(), ApiError> {
+    pub(super) fn check_consumers(&self, count: usize, needs_level_4: bool) -> Result<(), ApiError> {
         if count as u64 > self.limits.consumers {
             return Err(error::MAXIMUM_CONSUMERS_LIMIT);
         }
-        if has_backfill && self.limits.format_level < FormatLevel::FOUR {
-            return Err(rejected("a consumer whose filter was widened needs format level 4"));
+        if needs_level_4 && self.limits.format_level < FormatLevel::FOUR {
+            return Err(rejected(
+                "a consumer whose filter was widened, or that has had an order or dead letters, needs format level 4",
+            ));
         }
         Ok(())
     }
@@ -83,6 +86,11 @@ impl Rules {
         let stream = &self.options.config;
         if !subject::is_valid_name(name) || name.len() > subject::NAME_BYTES_MAX {
             return Err(bad_consumer(name, "its name is invalid"));
+        }
+        if let Some(key) =
+            consumer_settings::first_in_use(&config).filter(|_| self.limits.format_level < FormatLevel::FOUR)
+        {
+            return Err(bad_consumer(name, format_args!("{key} needs format level 4")));
         }
         config.metadata.remove(META_OWNER);
         if config.num_replicas != stream.num_replicas {

@@ -1,0 +1,250 @@
+//! The *dead letters* that a stream holds until their target streams have stored them (ADR 75). They are replicated
+//! state, and outlive the consumer that they came from.
+//!
+//! A letter refers to its message while that is in the stream, and gets a copy when the message is removed.
+
+mod image;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::ids::{StreamSeq, Timestamp};
+
+/// The bytes that a letter counts besides its message.
+pub(crate) const LETTER_OVERHEAD: u64 = 256;
+
+/// Why a message became a dead letter. The discriminant is stored.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Reason {
+    MaxDeliver = 0,
+    Terminated = 1,
+    Expired = 2,
+    MaxMessages = 3,
+    MaxBytes = 4,
+    MaxMessagesPerSubject = 5,
+}
+
+impl Reason {
+    const ALL: [Self; 6] = [
+        Self::MaxDeliver,
+        Self::Terminated,
+        Self::Expired,
+        Self::MaxMessages,
+        Self::MaxBytes,
+        Self::MaxMessagesPerSubject,
+    ];
+
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::MaxDeliver => "max_deliver",
+            Self::Terminated => "terminated",
+            Self::Expired => "expired",
+            Self::MaxMessages => "max_msgs",
+            Self::MaxBytes => "max_bytes",
+            Self::MaxMessagesPerSubject => "max_msgs_per_subject",
+        }
+    }
+}
+
+/// Which consumer did not process a message, and why.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Cause {
+    pub(crate) target: Arc<str>,
+    pub(crate) consumer: Arc<str>,
+    pub(crate) deliveries: u32,
+    pub(crate) reason: Reason,
+    /// The reason that a client gave, or empty.
+    pub(crate) detail: String,
+}
+
+/// The message of a letter.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Original {
+    pub(crate) seq: StreamSeq,
+    pub(crate) stored_at: Timestamp,
+    pub(crate) subject: Bytes,
+    /// Bytes of its headers and payload.
+    pub(crate) len: u32,
+    pub(crate) body: Body,
+}
+
+/// Where a message's headers and payload are.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum Body {
+    InStream,
+    Copied {
+        headers: Bytes,
+        payload: Bytes,
+    },
+    /// The only replica could not read them.
+    Damaged,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Letter {
+    pub(crate) cause: Cause,
+    pub(crate) original: Original,
+}
+
+impl Letter {
+    fn bytes(&self) -> u64 {
+        LETTER_OVERHEAD + u64::from(self.original.len) + (self.original.subject.len() + self.cause.detail.len()) as u64
+    }
+}
+
+/// The letters for one target. It is never empty.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct LetterQueue {
+    /// By number, which is the order in which the target stores them.
+    pub(crate) letters: BTreeMap<u64, Letter>,
+    bytes: u64,
+    by_consumer: BTreeMap<Arc<str>, u64>,
+}
+
+impl LetterQueue {
+    /// The number of letters.
+    pub fn messages(&self) -> u64 {
+        self.letters.len() as u64
+    }
+
+    /// Their size, as the stream's limit on held bytes counts it.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The number of letters of each consumer that has any.
+    pub fn by_consumer(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.by_consumer.iter().map(|(name, count)| (&**name, *count))
+    }
+}
+
+/// All dead letters of one stream.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct HeldLetters {
+    /// The number of the first letter ever, or 0. It tells this stream from an earlier one of the same name.
+    epoch: u64,
+    last_number: u64,
+    queues: BTreeMap<Arc<str>, LetterQueue>,
+    /// The target of each letter that refers to a message in the stream, by sequence and number.
+    references: BTreeMap<(StreamSeq, u64), Arc<str>>,
+    bytes: u64,
+    /// A limit on messages or bytes has stopped short, because too many bytes were held.
+    pub(crate) has_paused_limit: bool,
+}
+
+impl HeldLetters {
+    /// Whether no letter is held.
+    pub fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    /// The size of all letters.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Each target that has letters waiting.
+    pub fn queues(&self) -> impl Iterator<Item = (&str, &LetterQueue)> {
+        self.queues.iter().map(|(target, queue)| (&**target, queue))
+    }
+
+    /// The letters for a target.
+    pub fn queue(&self, target: &str) -> Option<&LetterQueue> {
+        self.queues.get(target)
+    }
+
+    /// Whether the stream has ever had a letter. Its image then needs format level 4.
+    pub fn was_used(&self) -> bool {
+        self.epoch > 0
+    }
+
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Adds a letter in an entry of time `now`.
+    ///
+    /// Its number is at least that time. A stream that has lost its newest entries, or was restored from a backup,
+    /// therefore reuses no number, which its target would take for a repeat.
+    pub(crate) fn push(&mut self, letter: Letter, now: Timestamp) {
+        self.last_number = (self.last_number + 1).max(now.get());
+        if self.epoch == 0 {
+            self.epoch = self.last_number;
+        }
+        self.insert(self.last_number, letter);
+    }
+
+    fn insert(&mut self, number: u64, letter: Letter) {
+        let Cause { target, consumer, .. } = &letter.cause;
+        if letter.original.body == Body::InStream {
+            self.references.insert((letter.original.seq, number), Arc::clone(target));
+        }
+        let queue = self.queues.entry(Arc::clone(target)).or_default();
+        *queue.by_consumer.entry(Arc::clone(consumer)).or_default() += 1;
+        queue.bytes += letter.bytes();
+        self.bytes += letter.bytes();
+        queue.letters.insert(number, letter);
+    }
+
+    fn remove(&mut self, target: &str, number: u64) -> Option<Letter> {
+        let queue = self.queues.get_mut(target)?;
+        let letter = queue.letters.remove(&number)?;
+        self.references.remove(&(letter.original.seq, number));
+        queue.bytes -= letter.bytes();
+        self.bytes -= letter.bytes();
+        match queue.by_consumer.get_mut(&letter.cause.consumer) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(queue.by_consumer.remove(&letter.cause.consumer)),
+        }
+        if queue.letters.is_empty() {
+            self.queues.remove(target);
+        }
+        Some(letter)
+    }
+
+    /// Takes the oldest letter of a target, unless its number is above `through`.
+    pub(crate) fn pop_through(&mut self, target: &str, through: u64) -> Option<Letter> {
+        let number = *self.queues.get(target)?.letters.keys().next().filter(|number| **number <= through)?;
+        self.remove(target, number)
+    }
+
+    /// Whether a letter still reads this message from the stream.
+    #[inline]
+    pub(crate) fn refers_to(&self, seq: StreamSeq) -> bool {
+        !self.references.is_empty() && self.reference_to(seq).is_some()
+    }
+
+    fn reference_to(&self, seq: StreamSeq) -> Option<(u64, Arc<str>)> {
+        let ((_, number), target) = self.references.range((seq, 0)..=(seq, u64::MAX)).next()?;
+        Some((*number, Arc::clone(target)))
+    }
+
+    /// The lowest message that a letter refers to.
+    pub(crate) fn first_reference(&self) -> Option<StreamSeq> {
+        self.references.keys().next().map(|(seq, _)| *seq)
+    }
+
+    /// Gives a message's letters their own copy, or drops them if there is none.
+    pub(crate) fn detach(&mut self, seq: StreamSeq, body: Option<&Body>) {
+        debug_assert!(body != Some(&Body::InStream), "a detached letter needs nothing from the stream");
+        while let Some((number, target)) = self.reference_to(seq) {
+            let mut letter = self.remove(&target, number).expect("every reference has its letter");
+            if let Some(body) = body {
+                letter.original.body = body.clone();
+                self.insert(number, letter);
+            }
+        }
+    }
+
+    /// Drops the letters of the messages from `first` on, which the stream no longer has.
+    pub(super) fn truncate(&mut self, first: StreamSeq) {
+        let letters = self.queues.values().flat_map(|queue| &queue.letters);
+        let beyond = letters.filter(|(_, letter)| letter.original.seq >= first);
+        let beyond: Vec<_> = beyond.map(|(number, letter)| (*number, Arc::clone(&letter.cause.target))).collect();
+        for (number, target) in beyond {
+            self.remove(&target, number);
+        }
+    }
+}

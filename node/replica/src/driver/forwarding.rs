@@ -1,0 +1,77 @@
+//! Sends a leader's held dead letters to their target streams, with one task for each target (ADR 75).
+//!
+//! A batch always starts at the oldest letter, and the target skips those that it has. So after any failure, on either
+//! side, the task or its successor simply sends again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use headwater_core::consumer::encode_forwarded;
+use headwater_core::stream::Command;
+use headwater_protocol::api::error::{self, ApiError};
+
+use super::Driver;
+use crate::Replica;
+use crate::machine::Machine;
+
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(1);
+/// How long a task waits for further letters. Otherwise they wait for the next tick.
+const LINGER: Duration = Duration::from_secs(1);
+
+/// The targets that have a task, each with the reason why its last batch was not stored.
+pub(crate) type Forwarding = BTreeMap<String, Option<String>>;
+
+impl Driver {
+    /// Starts the tasks that are missing.
+    pub(super) fn start_forwarding(self: &Arc<Self>, machine: &Machine) {
+        for (target, _) in machine.state().consumers().letters().queues() {
+            let mut tasks = self.forwarding.lock();
+            if !tasks.contains_key(target) {
+                tasks.insert(target.to_owned(), None);
+                self.spawn(Arc::clone(self).forward(target.to_owned()));
+            }
+        }
+    }
+
+    async fn forward(self: Arc<Self>, target: String) {
+        let has_letters = |machine: &Machine| machine.state().consumers().letters().queue(&target).is_some();
+        let mut pause = RETRY_MIN;
+        while tokio::time::timeout(LINGER, self.until(has_letters)).await.is_ok() && self.status.leads() {
+            let why = self.forward_batch(&target).await.err().map(|why| why.description.into_owned());
+            let previous = self.forwarding.lock().insert(target.clone(), why.clone()).flatten();
+            match &why {
+                Some(why) if previous.as_ref() != Some(why) && self.status.leads() => {
+                    tracing::warn!(stream = self.spec.name, target, why, "dead letters are held back: retrying");
+                }
+                None if previous.is_some() => {
+                    tracing::info!(stream = self.spec.name, target, "dead letters are stored again")
+                }
+                _ => {}
+            }
+            if why.is_some() {
+                tokio::time::sleep(pause).await;
+            }
+            pause = if why.is_some() { (pause * 2).min(RETRY_MAX) } else { RETRY_MIN };
+        }
+        self.forwarding.lock().remove(&target);
+    }
+
+    /// Has the target store some letters, and logs that.
+    async fn forward_batch(self: &Arc<Self>, target: &str) -> Result<(), ApiError> {
+        let replica = Replica(Arc::clone(self));
+        let batch = replica.read_in_slices(|view, _| view.stream_view().dead_letter_batch(target)).await;
+        let batch = batch.ok_or(error::CLUSTER_NOT_AVAILABLE)?.map_err(|damaged| {
+            error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()))
+        })?;
+        // An R1 stream must not send a letter that a crash could take back, because it would be made again (I-5).
+        if !replica.consumers_settled().await {
+            return Err(error::CLUSTER_NOT_AVAILABLE);
+        }
+        let (sent, mut body) = (batch.through, Vec::new());
+        let stored = self.env.routing.store_dead_letters(&self.spec, target, batch).await?;
+        encode_forwarded(target, stored.min(sent), &mut body);
+        self.command(Command::Consumers(body.into()), None).await.map(drop).map_err(|_| error::CLUSTER_NOT_AVAILABLE)
+    }
+}

@@ -1,0 +1,89 @@
+//! Both ends of a dead letter's way: the stream that holds it, and the target that stores it.
+
+use std::collections::BTreeMap;
+
+use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::copy::Batch;
+
+use crate::Replica;
+use crate::machine::Machine;
+
+/// The dead letters that a stream holds.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DeadLetterStatus {
+    pub held_bytes: u64,
+    pub max_held_bytes: u64,
+    /// Whether publishes are rejected.
+    pub is_full: bool,
+    /// The targets that have letters waiting.
+    pub targets: Vec<DeadLetterTargetStatus>,
+}
+
+/// The dead letters that wait for one target.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DeadLetterTargetStatus {
+    /// The target's name.
+    pub stream: String,
+    pub messages: u64,
+    pub bytes: u64,
+    /// The letters of each consumer, which may have been deleted since.
+    pub by_consumer: BTreeMap<String, u64>,
+    /// Why the last attempt to store them failed. Only the leader knows.
+    pub error: Option<String>,
+}
+
+impl Replica {
+    pub fn dead_letter_status(&self) -> DeadLetterStatus {
+        self.0.read(|machine| {
+            let (state, tasks) = (machine.state(), self.0.forwarding.lock());
+            let held = state.consumers().letters();
+            let targets = held.queues().map(|(target, queue)| DeadLetterTargetStatus {
+                stream: target.to_owned(),
+                messages: queue.messages(),
+                bytes: queue.bytes(),
+                by_consumer: queue.by_consumer().map(|(name, count)| (name.to_owned(), count)).collect(),
+                error: tasks.get(target).cloned().flatten(),
+            });
+            DeadLetterStatus {
+                held_bytes: held.bytes(),
+                max_held_bytes: state.max_held_bytes(),
+                is_full: state.is_full_of_letters(),
+                targets: targets.collect(),
+            }
+        })
+    }
+
+    /// Stores dead letters from the stream `source`. Returns the number up to which they are as durable as this stream
+    /// promises, which covers at least the first.
+    #[doc(hidden)]
+    pub async fn store_dead_letters(&self, source: &str, batch: &Batch) -> Result<u64, ApiError> {
+        let first = batch.messages.first().map_or(0, |letter| letter.seq);
+        let admitted = |machine: &Machine| {
+            Some(machine.leader()?.admission.last_letter_from(machine.state(), source, batch.incarnation))
+        };
+        let through = loop {
+            self.until_not_full().await;
+            let (result, through, read) = self.0.admit(|machine, facts, fx| {
+                let result = machine.admit_dead_letters(source, batch, self.0.now(), facts, fx);
+                (result, admitted(machine), machine.store().take_pending_read())
+            });
+            // The rejection of a later letter is reported when that one comes first.
+            if let Some(through) = through.filter(|through| *through >= first) {
+                break through;
+            }
+            result?;
+            match read {
+                Some(read) => read.await,
+                None => tokio::task::yield_now().await,
+            }
+        };
+        let is_applied = |machine: &Machine| {
+            !machine.state().is_applying() && machine.state().last_letter_from(source, batch.incarnation) >= through
+        };
+        // The sequencer forgets the letters in flight if it restarts.
+        self.0.until(|machine| is_applied(machine) || admitted(machine) < Some(through)).await;
+        if self.0.read(is_applied) && self.settled().await { Ok(through) } else { Err(error::CLUSTER_NOT_AVAILABLE) }
+    }
+}
