@@ -12,7 +12,7 @@ BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-workers bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
 
 help: ## list the main targets
 	@echo "  make demo       run three local nodes through two crashes and a durability change"
@@ -93,6 +93,8 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	  $(CARGO) test --workspace --locked -q --test cluster; done
 	@HEADWATER_LONG=1 $(CARGO) test --workspace --locked -q --test sim scenarios::
 	@CARGO=$(CARGO) HEADWATER_SIM_WORKLOADS=memory tests/sim/run $(SEED) 500
+	@CARGO=$(CARGO) HEADWATER_SIM_WORKLOADS=keys tests/sim/run $(SEED) 500
+	@CARGO=$(CARGO) HEADWATER_SIM_WORKLOADS=letters tests/sim/run $(SEED) 500
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/histories/run
 	@tests/tools/install nats
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/differential/run
@@ -168,6 +170,11 @@ bench-websocket: ## publish and subscribe over WebSocket beside nats-server, abo
 	@$(BUILD_SHIPPED)
 	@tests/tools/install nats
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/websocket.py
+
+bench-workers: ## order per key, linearizable gets and dead letters beside nats-server, and plain streams beside BASELINE=an earlier binary; about 3 minutes; needs Go
+	@tests/tools/install nats
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) tests/bench/workers.py $(if $(BASELINE),--baseline $(BASELINE))
 
 bench-backup: ## backup and restore of 5 GB beside a plain copy; needs 17 GB of disk
 	@$(BUILD_SHIPPED)

@@ -28,6 +28,8 @@ pub(crate) fn op_seeds() -> Vec<Vec<u8>> {
     };
     let mut seeds: Vec<Vec<u8>> = (1..=ops.len()).map(|count| encoded(&ops[..count])).collect();
     seeds.extend(ops.iter().map(|op| encoded(std::slice::from_ref(op))));
+    // The reason for a term, and a target that has stored dead letters.
+    seeds.push(b"\x0d\x01\x05\x03bad\x0e\x01D\x05".to_vec());
     seeds
 }
 
@@ -58,6 +60,8 @@ pub(crate) fn image_seeds() -> Vec<Vec<u8>> {
         set.apply(&op, &Live, &mut ConsumerEffects::default());
         seeds.push(set.image());
     }
+    // No consumers, and one dead letter with a copy of its message.
+    seeds.push(b"\x03\x00\x00\x05\x05\x00\x01\x05\x01D\x01c\x00\x03\x00\x01\x05\x03s.a\x01\x01\x00\x01x".to_vec());
     seeds
 }
 

@@ -6,12 +6,13 @@ use headwater_protocol::headers::HeaderBlock;
 use super::slices::{self, create, deliver, operate};
 use super::world::{Store, World};
 use crate::consumer::{
-    AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, SeqRun, StartAt, encode_forwarded, encode_ops, encode_reason,
+    AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, ConsumerSet, SeqRun, StartAt, encode_forwarded, encode_ops, encode_reason,
 };
 use crate::format_level::FormatLevel;
 use crate::frame::{OwnedRecord, StoredRecord};
 use crate::hash::mix64;
 use crate::ids::{StreamSeq, Timestamp};
+use crate::stream::image::tests::example;
 use crate::stream::{
     Command, Damaged, DeleteMessage, Discard, FeatureError, Limits, PubRefusal, Purge, Records, Retention, Settings,
     StreamView,
@@ -278,4 +279,18 @@ fn each_letter_is_stored_once_whatever_is_repeated() {
         assert_eq!(forward(&mut w, &mut target), expected, "seed {seed}");
         target.check_replicas(&target_settings());
     }
+}
+
+#[test]
+fn dead_letters_match_the_documented_examples() {
+    let page = include_str!("../../../../../docs/formats/consumers.md");
+    let mut w = source(&limited(Limits { max_msgs: Some(1), ..Limits::default() }));
+    fill(&mut w, &["s.a"; 2]);
+    let image = w.leader.state.consumers().image();
+    assert!(image[0] == 3 && image.ends_with(&example(page, "Example of dead letters")), "{image:02x?}");
+    assert!((0..image.len()).all(|len| ConsumerSet::from_image(&image[..len]).is_err()));
+    let mut body = Vec::new();
+    encode_reason(id(), StreamSeq::new(5), "bad", &mut body);
+    encode_forwarded("D", 1000, &mut body);
+    assert_eq!(body, example(page, "Example of operations on dead letters"));
 }
