@@ -4,6 +4,7 @@
 //! is deleted only after its copy is acknowledged, and the copy's message id makes a second attempt a duplicate.
 
 mod args;
+mod interest;
 mod letter;
 mod output;
 mod redirect;

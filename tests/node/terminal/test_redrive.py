@@ -159,11 +159,39 @@ class Redrive(unittest.TestCase):
         self.create({"subject_transform": {"src": "*.*", "dest": f"{self.source}.x{self.source}"}})
         self.kill()
         self.assertIn("again; name a subject with --to", self.redrive("--send", code=1)["letters"][0]["error"])
-        self.assertIn("no stream listens", self.redrive("--send", "--to=nowhere", code=1, sent=0)["error"])
         self.redrive("--send", "--keep", f"--to={self.source}.b", sent=1)
         self.api("STREAM.CREATE.RETRY", name="RETRY", subjects=["retry.*"])
         self.redrive("--send", "--subject=*.*", "--to=retry.{{wildcard(1)}}", sent=1, deleted=1)
         self.assertEqual(self.stored("RETRY", 1)[::2], (f"retry.{self.source}", b"job"))
+
+    def test_a_letter_without_a_listener_does_not_stop_the_others(self):
+        self.create()
+        for token in ["nowhere", "nowhere", self.source]:
+            self.kill(token)
+        flags = ["--send", "--subject=*.*", "--to={{wildcard(2)}}.b"]
+        letters = self.redrive(*flags, code=1, sent=1, deleted=1, not_sent=2, error=None)["letters"]
+        for letter in letters[:2]:
+            self.assertIn("no stream listens on nowhere.b", letter["error"])
+
+    def test_a_copy_for_another_subject_is_not_a_duplicate(self):
+        self.create()
+        self.kill()
+        self.redrive("--send", "--keep", f"--to={self.source}.b", sent=1)
+        self.redrive("--send", sent=1, duplicates=0, deleted=1)
+        self.assertEqual(self.stored(self.source, 3)[0], f"{self.source}.a")
+
+    def test_a_letter_stays_if_an_interest_stream_would_drop_its_copy(self):
+        self.create({"retention": "interest"})
+        self.kill("a")
+        self.kill("b")
+        self.api(f"CONSUMER.DELETE.{self.source}.w")
+        self.assertIn("no consumer's filter", self.redrive("--send", code=1, not_sent=2)["letters"][0]["error"])
+        for name, filters, left in [("b", {"filter_subject": f"{self.source}.b"}, 1), ("all", {}, 0)]:
+            config = {"durable_name": name, "ack_policy": "explicit", **filters}
+            self.api(f"CONSUMER.CREATE.{self.source}.{name}", stream_name=self.source, config=config)
+            self.redrive("--send", code=left, sent=1, deleted=1, not_sent=left, error=None)
+            self.assertEqual(self.state(self.target)["messages"], left)
+        self.assertEqual([self.stored(self.source, seq)[0] for seq in (3, 4)], [f"{self.source}.{t}" for t in "ba"])
 
     def test_a_rejected_copy_stops_the_run_and_keeps_its_letter(self):
         self.create({"max_msgs": 5, "discard": "new"})

@@ -4,6 +4,7 @@ use headwater_protocol::api::dead_letters::header;
 use headwater_protocol::copy::Message;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder, VERSION_LINE};
 use headwater_protocol::subject;
+use ring::digest::{SHA256, digest};
 
 /// How the header lines begin that a copy must not have. They describe the letter, were instructions for the first
 /// publish, or may only be set by a server. `Nats-Schedule` also covers `Nats-Scheduler`.
@@ -50,8 +51,9 @@ impl Letter {
         })
     }
 
-    /// The header block of a copy for the stream `destination`. The publisher's own lines stay byte for byte.
-    pub(super) fn headers_of_copy(&self, target: &str, destination: &str, allows_ttl: bool) -> Vec<u8> {
+    /// The header block of a copy for the subject `to` of the stream `destination`. The publisher's own lines stay byte
+    /// for byte.
+    pub(super) fn headers_of_copy(&self, target: &str, destination: &str, to: &[u8], allows_ttl: bool) -> Vec<u8> {
         let is_dropped = |line: &[u8]| {
             DROPPED.iter().any(|start| line.starts_with(start.as_bytes()))
                 || (!allows_ttl && line.starts_with(b"Nats-TTL:"))
@@ -61,8 +63,10 @@ impl Letter {
             block.extend_from_slice(line);
         }
         block.extend_from_slice(b"\r\n");
-        // The time tells this letter from one with the same sequence in a recreated target.
-        let id = format!("redrive.{target}.{}.{}", self.message.seq, self.message.time_ns);
+        // The time tells this letter from one with the same sequence in a recreated target. The hash keeps a copy
+        // for one subject from counting as a duplicate of a copy for another.
+        let hash = digest(&SHA256, to).as_ref()[..8].iter().fold(0_u64, |hash, byte| (hash << 8) | u64::from(*byte));
+        let id = format!("redrive.{target}.{}.{}.{hash:016x}", self.message.seq, self.message.time_ns);
         let mut headers = HeaderBuilder::from_block(&block);
         headers.add("Nats-Msg-Id", id).add("Nats-Expected-Stream", destination);
         headers.finish()
@@ -96,9 +100,12 @@ mod tests {
             Nats-Rollup: all\r\nNats-Schedule: @daily\r\nNats-Scheduler: s\r\nNats-Stream-Source: S 1\r\n\
             Nats-Counter-Sources: {}\r\nNats-TTL: 5\r\n";
         let letter = letter("JOBS", &[own, instructions].concat()).unwrap();
-        let added: &[u8] = b"Nats-Msg-Id: redrive.DEAD.7.9\r\nNats-Expected-Stream: JOBS\r\n\r\n";
-        assert_eq!(letter.headers_of_copy("DEAD", "JOBS", false), [VERSION_LINE, own, added].concat());
-        assert_eq!(HeaderBlock(&letter.headers_of_copy("DEAD", "JOBS", true)).get("Nats-TTL"), Some(&b"5"[..]));
+        let added: &[u8] = b"Nats-Msg-Id: redrive.DEAD.7.9.8898c85f1a6279d9\r\nNats-Expected-Stream: JOBS\r\n\r\n";
+        assert_eq!(letter.headers_of_copy("DEAD", "JOBS", b"jobs.a", false), [VERSION_LINE, own, added].concat());
+        assert_eq!(
+            HeaderBlock(&letter.headers_of_copy("DEAD", "JOBS", b"jobs.a", true)).get("Nats-TTL"),
+            Some(&b"5"[..])
+        );
     }
 
     #[test]
