@@ -7,6 +7,7 @@
 use headwater_crds::ConsumerStatus;
 use headwater_protocol::rfc3339::ApiTime;
 
+use super::ObservedConsumer;
 use super::wire::ConsumerReport;
 use crate::Now;
 
@@ -37,15 +38,15 @@ pub(super) fn times(status: &ConsumerStatus) -> [Option<&str>; 2] {
     [status.oldest_undelivered.as_deref(), status.oldest_unacknowledged.as_deref()]
 }
 
-/// Those of the `observed` times that the status shows.
-pub(super) fn shown(
-    observed: &[Option<String>; 2],
-    previous: Option<&ConsumerStatus>,
-    now: Now,
-) -> [Option<String>; 2] {
+/// Those of the `observed` times that the status shows. If there are messages but no time, the node could not read it
+/// before its deadline, and the previous time stays.
+pub(super) fn shown(observed: &ObservedConsumer, previous: Option<&ConsumerStatus>, now: Now) -> [Option<String>; 2] {
     let sampled = previous.filter(|previous| previous.observed_at.is_some()).map(times);
     [0, 1].map(|index: usize| {
-        let time = observed[index].as_deref();
+        let time = observed.oldest[index].as_deref();
+        if time.is_none() && observed.counts.is_some_and(|counts| counts[index] > 0) {
+            return sampled.and_then(|earlier| earlier[index]).map(str::to_owned);
+        }
         let is_shown = is_lag(time, now) || sampled.is_none_or(|earlier| earlier[index] == time);
         time.filter(|_| is_shown).map(str::to_owned)
     })

@@ -3,18 +3,13 @@
 //! In an update an absent key means "unchanged", and an empty value removes the setting. Nodes of earlier releases
 //! reject these keys, so an empty value is sent only if the consumer has the key.
 
-use std::collections::BTreeSet;
-
 use headwater_crds::ConsumerSpec;
 use headwater_crds::consumer::{AckPolicy, DeliverPolicy, OrderKey};
 use headwater_protocol::api::consumer_settings::{
-    DEAD_LETTER_STREAM, KEYS, LOOKAHEAD_MAX, ORDER_KEY, ORDER_LOOKAHEAD, WHOLE_SUBJECT,
+    DEAD_LETTER_STREAM, KEYS, KeyOrder, LOOKAHEAD_MAX, ORDER_KEY, ORDER_LOOKAHEAD, WHOLE_SUBJECT,
 };
 use headwater_protocol::subject;
 use serde_json::{Value, json};
-
-const TOKENS_MAX: usize = 16;
-const POSITION_MAX: i64 = 255;
 
 /// The manifest's metadata with the settings that it declares; null if it has neither.
 pub(super) fn metadata(spec: &ConsumerSpec) -> Value {
@@ -60,14 +55,9 @@ pub(super) fn with_removals(mut config: Value, server: &Value) -> Value {
 pub(super) fn problems(spec: &ConsumerSpec) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     let order = spec.order_key.as_ref();
-    if let Some(tokens) = order.and_then(|order| order.tokens.as_ref()) {
-        let valid: BTreeSet<i64> = tokens.iter().copied().filter(|at| (1..=POSITION_MAX).contains(at)).collect();
-        if valid.len() != tokens.len() || !(1..=TOKENS_MAX).contains(&tokens.len()) {
-            let why = format!(
-                "must be 1 to {TOKENS_MAX} different positions from 1 to {POSITION_MAX}; leave it out for the whole subject"
-            );
-            found.push(("orderKey.tokens", why));
-        }
+    if order.is_some_and(|order| KeyOrder::parse(&order_key(order), None).is_err()) {
+        let why = "must be 1 to 16 different positions from 1 to 255; leave it out for the whole subject";
+        found.push(("orderKey.tokens", why.to_owned()));
     }
     if order.and_then(|order| order.lookahead).is_some_and(|count| !(1..=i64::from(LOOKAHEAD_MAX)).contains(&count)) {
         found.push(("orderKey.lookahead", format!("must be between 1 and {LOOKAHEAD_MAX}")));

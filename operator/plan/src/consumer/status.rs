@@ -73,7 +73,7 @@ pub fn report(
     });
     let signed = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
     let count = |index: usize| observed.counts.map(|counts| signed(counts[index]));
-    let [oldest_undelivered, oldest_unacknowledged] = lag::shown(&observed.oldest, previous, now);
+    let [oldest_undelivered, oldest_unacknowledged] = lag::shown(observed, previous, now);
     ConsumerStatus {
         observed_generation: Some(object.generation),
         name: Some(object.name.clone()),

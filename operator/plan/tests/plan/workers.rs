@@ -113,6 +113,18 @@ fn a_recent_time_is_shown_only_in_the_first_sample_and_while_it_stays() {
 }
 
 #[test]
+fn a_time_that_the_node_could_not_read_keeps_the_previous_one() {
+    let time = Some(at(0).to_string());
+    let both = ConsumerReport { oldest_unacknowledged: time.clone(), ..backlog(Some(0)) };
+    let before = status_at(500, both, None);
+    for (num_pending, num_ack_pending) in [(1, 0), (0, 1)] {
+        let after = status_at(1000, ConsumerReport { num_pending, num_ack_pending, ..backlog(None) }, Some(&before));
+        let expected = [num_pending, num_ack_pending].map(|count| time.as_deref().filter(|_| count > 0));
+        assert_eq!([after.oldest_undelivered.as_deref(), after.oldest_unacknowledged.as_deref()], expected);
+    }
+}
+
+#[test]
 fn lag_is_written_when_it_begins_ends_or_is_overstated_and_never_while_idle() {
     const NEVER: i64 = i64::MAX;
     let idle = status_at(0, backlog(None), None);
