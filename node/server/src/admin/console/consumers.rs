@@ -8,14 +8,16 @@ use headwater_host::clock;
 use headwater_replica::{DeadLetterStatus, Replica};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::kind::Kind;
-use super::lag::Oldest;
+use super::lag::{OLDEST_TIMEOUT, Oldest};
 use super::leaders::{Asked, Leaders, stopped};
 use super::selection::{PAGE_SIZE, Paging};
 use super::settings::Settings;
 use super::{millis, respond};
 use crate::admin::http::error::Refusal;
+use crate::admin::streams::consumers::oldest_messages_here;
 use crate::runtime::TimeSlice;
 
 #[derive(Deserialize)]
@@ -61,6 +63,7 @@ pub(crate) async fn get(
 }
 
 async fn list(replica: Replica, filter: String, page: usize) -> Result<Page, Refusal> {
+    let deadline = Instant::now() + OLDEST_TIMEOUT;
     replica.between_entries().await;
     let (names, paging) = replica.read(|view| {
         let all = view.state.consumers().iter_by_name().map(|(name, _)| name);
@@ -69,10 +72,15 @@ async fn list(replica: Replica, filter: String, page: usize) -> Result<Page, Ref
         let names: Vec<String> = found.into_iter().skip(paging.offset()).take(PAGE_SIZE).map(str::to_owned).collect();
         (names, paging)
     });
-    let (held, mut consumers, mut slice) = (replica.dead_letter_status(), Vec::new(), TimeSlice::start());
+    let (held, mut consumers, mut slice) = (replica.dead_letter_status(), Vec::<Consumer>::new(), TimeSlice::start());
     for name in names {
         consumers.extend(describe(&replica, name, &held).await);
         slice.yield_if_spent().await;
+    }
+    let names: Vec<String> = consumers.iter().map(|consumer| consumer.name.clone()).collect();
+    let found = oldest_messages_here(replica.clone(), names, deadline).await;
+    for consumer in &mut consumers {
+        consumer.oldest = found.get(&consumer.name).map(Oldest::from).unwrap_or_default();
     }
     if !replica.leads() {
         return Err(stopped());
@@ -83,7 +91,6 @@ async fn list(replica: Replica, filter: String, page: usize) -> Result<Page, Ref
 /// `None` if the consumer was deleted meanwhile.
 async fn describe(replica: &Replica, name: String, held: &DeadLetterStatus) -> Option<Consumer> {
     let counts = replica.consumer_counts(&name).await?;
-    let oldest = Oldest::of(replica, &name).await;
     let config = replica.read(|view| {
         let (_, consumer) = view.state.consumers().by_name(&name)?;
         serde_json::from_str::<Value>(consumer.config_json()).ok()
@@ -99,7 +106,7 @@ async fn describe(replica: &Replica, name: String, held: &DeadLetterStatus) -> O
         delivered_seq: counts.delivered.stream.get(),
         ack_floor_seq: counts.ack_floor.stream.get(),
         is_paused: counts.paused_until.is_some(),
-        oldest,
+        oldest: Oldest::default(),
         dead_letters_held,
     })
 }

@@ -3,16 +3,18 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use headwater_core::consumer::OldestMessages;
 use headwater_core::ids::StreamId;
 use headwater_replica::Replica;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::millis;
+use crate::admin::streams::consumers::oldest_messages_here;
 use crate::runtime::{TimeSlice, spawn};
 use crate::shard::LocalStreams;
 
@@ -23,6 +25,8 @@ const PAUSE_PER_CONSUMER: Duration = Duration::from_millis(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 /// After this time a stream's lag is unknown, and the next stream is counted.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
+/// A read leaves out the oldest messages after this time, so that a slow disk does not cost it the counts.
+pub(super) const OLDEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Most pending messages first.
 pub(super) type Lag = Vec<ConsumerLag>;
@@ -44,16 +48,15 @@ pub(super) struct Oldest {
     unacknowledged_ms: Option<u64>,
 }
 
-impl Oldest {
-    /// Must run on the stream's thread.
-    pub(super) async fn of(replica: &Replica, consumer: &str) -> Self {
-        let oldest = replica.oldest_messages(consumer).await.unwrap_or_default();
+impl From<&OldestMessages> for Oldest {
+    fn from(oldest: &OldestMessages) -> Self {
         Self { undelivered_ms: oldest.undelivered.map(millis), unacknowledged_ms: oldest.unacknowledged.map(millis) }
     }
 }
 
 struct Counted {
-    version: (u64, u64),
+    /// `None` if a time is missing, so that the stream is read again even if it does not change.
+    version: Option<(u64, u64)>,
     not_before: Instant,
     lag: Lag,
 }
@@ -99,17 +102,20 @@ impl LagCache {
     async fn refresh_stream(&self, replica: &Replica) {
         let stream = replica.spec().stream;
         let last = self.counted.lock().get(&stream).map(|counted| (counted.not_before, counted.version));
-        if last.is_some_and(|(not_before, version)| Instant::now() < not_before || version == replica.lag_version()) {
+        if last
+            .is_some_and(|(not_before, version)| Instant::now() < not_before || version == Some(replica.lag_version()))
+        {
             return;
         }
-        match timeout(STREAM_TIMEOUT, self.streams.at_home(replica, count)).await {
+        let deadline = Instant::now() + OLDEST_TIMEOUT;
+        match timeout(STREAM_TIMEOUT, self.streams.at_home(replica, move |replica| count(replica, deadline))).await {
             Ok(counted) if replica.leads() => self.counted.lock().insert(stream, counted),
             _ => self.counted.lock().remove(&stream),
         };
     }
 }
 
-async fn count(replica: Replica) -> Counted {
+async fn count(replica: Replica, deadline: Instant) -> Counted {
     let (version, mut not_before) = (replica.lag_version(), Instant::now());
     let names: Vec<String> =
         replica.read(|view| view.state.consumers().iter_by_name().map(|(name, _)| name.to_owned()).collect());
@@ -128,8 +134,10 @@ async fn count(replica: Replica) -> Counted {
         not_before += PAUSE_PER_CONSUMER;
         slice.yield_if_spent().await;
     }
+    let names: Vec<String> = lag.iter().map(|consumer| consumer.name.clone()).collect();
+    let found = oldest_messages_here(replica, names, deadline).await;
     for consumer in &mut lag {
-        consumer.oldest = Oldest::of(&replica, &consumer.name).await;
+        consumer.oldest = found.get(&consumer.name).map(Oldest::from).unwrap_or_default();
     }
-    Counted { version, not_before, lag }
+    Counted { version: (found.len() == lag.len()).then_some(version), not_before, lag }
 }

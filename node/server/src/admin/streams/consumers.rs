@@ -51,7 +51,8 @@ pub(crate) async fn oldest_messages(
     streams.at_home(replica, |replica| oldest_messages_here(replica, names, deadline)).await
 }
 
-async fn oldest_messages_here(
+/// The same, for a caller on the stream's thread.
+pub(crate) async fn oldest_messages_here(
     replica: Replica,
     names: Vec<String>,
     deadline: Instant,
