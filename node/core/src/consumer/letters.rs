@@ -130,7 +130,7 @@ pub struct HeldLetters {
     /// The target of each letter that refers to a message in the stream, by sequence and number.
     references: BTreeMap<(StreamSeq, u64), Arc<str>>,
     bytes: u64,
-    /// A limit on messages or bytes has stopped short, because too many bytes were held.
+    /// The limit on messages per subject has stopped short, because too many bytes were held.
     pub(crate) has_paused_limit: bool,
 }
 
@@ -174,6 +174,14 @@ impl HeldLetters {
             self.epoch = self.last_number;
         }
         self.insert(self.last_number, letter);
+    }
+
+    /// Skips the numbers that the stream may have used after its backup. A mirror's entries have the times of its
+    /// origin, which can be earlier.
+    pub(crate) fn number_after(&mut self, restored_at: Timestamp) {
+        if self.was_used() {
+            self.last_number = self.last_number.max(restored_at.get());
+        }
     }
 
     fn insert(&mut self, number: u64, letter: Letter) {

@@ -124,10 +124,16 @@ impl ConsumerSet {
         &self.letters
     }
 
-    /// Whether any consumer has a dead-letter stream.
+    /// Whether any consumer has a dead-letter stream, or has left letters behind.
     #[inline]
     pub(crate) fn makes_letters(&self) -> bool {
-        !self.lookup.with_letters.is_empty()
+        !self.lookup.with_letters.is_empty() || !self.letters.is_empty()
+    }
+
+    /// Drops the consumers. Their dead letters stay, because they may be the only copies of their messages.
+    #[doc(hidden)]
+    pub fn drop_consumers(&mut self) {
+        *self = Self { letters: std::mem::take(&mut self.letters), ..Self::default() };
     }
 
     /// The dead letters that removing a message by a limit would make, in the order of their consumers.

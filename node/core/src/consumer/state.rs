@@ -145,6 +145,10 @@ impl ConsumerState {
         self.backfill.contains(seq.get())
     }
 
+    pub(crate) fn first_backfill(&self) -> Option<StreamSeq> {
+        self.backfill.min().map(StreamSeq::new)
+    }
+
     /// Whether the consumer's position has not passed the message, or will come back to it.
     pub(super) fn is_ahead(&self, seq: StreamSeq) -> bool {
         seq > self.delivered.stream || self.is_backfill(seq)

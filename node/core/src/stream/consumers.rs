@@ -208,9 +208,10 @@ fn released_by<'a>(consumers: &'a ConsumerSet, op: &ConsumerOp) -> Option<&'a Fi
 }
 
 /// A search for the messages that a work queue's consumer skipped under its previous filters, and that its new filters
-/// match.
+/// match. Under another retention, it finds the deferred messages that the new filters still match.
 pub(super) struct Backfill {
     id: ConsumerId,
+    /// No message that they match is added.
     previous: Filters,
     selection: Selection,
 }
@@ -218,14 +219,16 @@ pub(super) struct Backfill {
 impl Backfill {
     /// `None` unless the operation changes a consumer's filters. A source's consumer gets no backfill either: the
     /// source never rereads earlier sequences, so its acks would remove those messages without copying them.
-    fn after(op: &ConsumerOp, consumers: &ConsumerSet, live: &Live<'_>) -> Option<Self> {
+    fn after(op: &ConsumerOp, consumers: &ConsumerSet, live: &Live<'_>, retention: Retention) -> Option<Self> {
         let ConsumerOp::Update { id, update } = op else { return None };
         let state = consumers.get(*id).filter(|state| state.config().name == update.config.name)?;
         let (previous, filters) = (&state.config().filters, &update.config.filters);
-        let behind = live.first..=state.delivered().stream.min(live.last);
+        let is_queue = retention == Retention::WorkQueue;
+        let first = if is_queue { live.first } else { state.first_backfill()? };
+        let behind = first..=state.delivered().stream.min(live.last);
         (previous != filters && update.config.ack_policy == AckPolicy::Explicit).then(|| Self {
             id: *id,
-            previous: previous.clone(),
+            previous: if is_queue { previous.clone() } else { Filters::default() },
             selection: Selection::new(filters.as_slice(), behind, PerSubject::All),
         })
     }
@@ -293,8 +296,8 @@ impl StreamState {
             if is_interest && position.is_none() {
                 released.extend(released_by(&self.consumers, op).cloned());
             }
-            if *has_level_4_rules && self.settings.retention == Retention::WorkQueue && position.is_none() {
-                backfills.extend(Backfill::after(op, &self.consumers, &live));
+            if *has_level_4_rules && position.is_none() {
+                backfills.extend(Backfill::after(op, &self.consumers, &live, self.settings.retention));
             }
             let at = position.get_or_insert(StreamSeq::ZERO);
             source.run(|budget| self.consumers.apply_within(op, at, rules, &live, effects, budget).then_some(()))?;
@@ -324,10 +327,10 @@ impl StreamState {
         }
         released.sort_unstable_by(|a, b| a.as_slice().cmp(b.as_slice()));
         released.dedup();
-        steps.extend(released.iter().map(|filters| self.drop_unneeded(filters)));
         steps.extend(backfills.drain(..).map(|backfill| Step::Backfill(Box::new(backfill))));
-        if self.consumers.letters.has_paused_limit && !self.is_full_of_letters() {
-            steps.extend(self.plan_limits());
+        steps.extend(released.iter().map(|filters| self.drop_unneeded(filters)));
+        if !entry.forwarded.is_empty() {
+            steps.extend(self.resume_limits());
         }
         events.push(StreamEvent::Consumers(std::mem::take(effects)));
         Ok(steps)

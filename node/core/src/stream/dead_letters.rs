@@ -10,6 +10,7 @@ use bytes::Bytes;
 use headwater_protocol::api::dead_letters::HELD_BYTES_DEFAULT;
 
 pub(super) use self::received::{Position, Received};
+use super::apply::steps::Steps;
 use super::remove::Removals;
 use super::slice::{Source, Stop};
 use super::{Outline, Records, StreamState};
@@ -77,6 +78,14 @@ impl StreamState {
         self.consumers.letters.bytes() >= self.max_held_bytes()
     }
 
+    /// The steps that continue the limits after a target has stored letters.
+    pub(super) fn resume_limits(&mut self) -> Steps {
+        // Each search of all subjects should be able to remove many messages.
+        let searches =
+            self.consumers.letters.has_paused_limit && 2 * self.consumers.letters.bytes() <= self.max_held_bytes();
+        self.plan_limits(searches)
+    }
+
     /// Makes a letter of a message that stays in the stream.
     pub(super) fn hold_letter(&mut self, seq: StreamSeq, cause: &Cause, source: &Source<'_>) -> Result<(), Stop> {
         source.check()?;
@@ -94,7 +103,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Removes a live message because of a limit, and makes its letters. If there would be any and the stream `is_full`
+    /// Removes a live message because of a limit, and makes its letters. If it would be copied and the stream `is_full`
     /// of them, it leaves the message and returns false.
     pub(super) fn evict(
         &mut self,
@@ -109,9 +118,9 @@ impl StreamState {
             Some(outline) => self.consumers.letters_for(seq, &outline.subject, reason),
             None => self.consumers.letters_for(seq, &read_original(seq, false, source)?.subject, reason),
         };
-        if is_full && !causes.is_empty() {
-            // The leader's timers repeat an expiry.
-            self.consumers.letters.has_paused_limit |= reason != Reason::Expired;
+        if is_full && (!causes.is_empty() || self.consumers.letters.refers_to(seq)) {
+            // The other limits find their next message without a search.
+            self.consumers.letters.has_paused_limit |= reason == Reason::MaxMessagesPerSubject;
             return Ok(false);
         }
         let original = if causes.is_empty() { None } else { Some(read_original(seq, true, source)?) };
@@ -146,7 +155,8 @@ impl Allowance {
         // Applying the expiry deals with an unreadable message.
         let Ok(Some(stored)) = records.stored_record(seq) else { return true };
         let record = stored.as_record();
-        let letters = state.consumers.letters_for(seq, record.subject(), Reason::Expired).len() as u64;
+        let made = state.consumers.letters_for(seq, record.subject(), Reason::Expired).len() as u64;
+        let letters = made + u64::from(state.consumers.letters.refers_to(seq));
         let is_admitted = letters == 0 || self.0 > 0;
         self.0 = self.0.saturating_sub(letters * (LETTER_OVERHEAD + state.len_of(&record)));
         is_admitted

@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::contents::Span;
 pub use self::nats::{NatsExport, NatsExportError, NatsImport, NatsImported, NatsOutput};
+pub(super) use self::restore::is_deliverable_subject;
 pub use self::restore::{Restoration, RestorePoint};
 use super::apply::SeqRange;
 use super::consumers::ConsumerSet;

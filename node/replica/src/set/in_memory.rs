@@ -6,7 +6,8 @@
 //!
 //! Without a quorum, the replicas cannot resume as those of other streams do, because some have no log to resume with.
 //! Once every member has answered, the stream moves to a new group that starts from the longest remaining log, as in a
-//! forced recovery. So it starts empty only if every member has reported that it holds nothing (I-16).
+//! forced recovery. So it starts empty only if every member has reported that it holds nothing (I-16). A member
+//! whose store was replaced is not waited for.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

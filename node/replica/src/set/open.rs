@@ -64,7 +64,7 @@ pub(super) fn open(
     let mut loaded = load::recover(env, &spec, created, unclean_boots.since(judged, file.weakest).unsynced_lost)?;
     stale_mode::correct(env, &spec, &loaded.state, &mut file)?;
     let last_run = unclean_boots.since(judged, file.weakest);
-    if is_renewed && created > entry.created && loaded.state.created() == created {
+    if is_renewed && created > entry.created && loaded.state.created() == created && loaded.head.is_none() {
         tracing::info!(stream = spec.name, "this R1 stream was in memory, so it starts empty");
     }
     let (mark, lost) = (SnapshotMark::read(disk, &dir), loaded.lost.take());

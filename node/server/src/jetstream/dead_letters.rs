@@ -25,7 +25,7 @@ pub(super) fn letter_cycle(meta: &Meta, account: &Account, config: &StreamConfig
 pub(super) fn check_target(meta: &Meta, account: &Account, source: &str, target: &str) -> Result<(), ApiError> {
     let Some(config) = meta.config_named(account, target)? else { return Ok(()) };
     let why = match dead_letters::sources(&config.api).any(|name| name == source) {
-        // A change of subjects can close a cycle through republishing, and is not checked itself.
+        // The source may have been created after a stream that republishes to its subjects.
         true => letter_cycle(meta, account, &config.api),
         false => Some(dead_letters::not_listed(target, source)),
     };

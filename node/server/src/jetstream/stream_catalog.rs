@@ -187,6 +187,9 @@ impl StreamCatalog {
             };
         }
         self.check_origins(account, &config)?;
+        if is_linked(&config) {
+            self.check_letter_cycle(account, &config)?;
+        }
         self.budget.admit_stream(count())?;
         self.admit_replication(&config)?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
@@ -269,9 +272,14 @@ impl StreamCatalog {
             self.admit_replication(&next)?;
         }
         let limits = self.accounts.limits(account.as_str()).unwrap_or_default();
-        let depends_on_others = account_limits::are_shared(&limits) || is_linked(&next);
+        // New subjects may capture what another stream republishes.
+        let may_close_cycle = is_linked(&next) || next.subjects != current.subjects;
+        let depends_on_others = account_limits::are_shared(&limits) || may_close_cycle;
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
         self.check_origins(account, &next)?;
+        if may_close_cycle {
+            self.check_letter_cycle(account, &next)?;
+        }
         self.meta.read(|c| account_limits::check(c, &key, &limits, Some(current), &next))?;
         let mut stored = next.clone();
         level::stamp_stored(&mut stored.metadata, next.required_level());
@@ -341,13 +349,11 @@ impl StreamCatalog {
 
     fn check_origins(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
         self.check_origin_access(account, config)?;
-        self.check_letter_cycle(account, config)?;
         self.check_with_others(account, |find| stream_rules::check_origins(config, find))
     }
 
     fn check_letter_cycle(&self, account: &Account, config: &StreamConfig) -> Result<(), ApiError> {
-        let cycle = is_linked(config).then(|| letter_cycle(&self.meta, account, config)).flatten();
-        cycle.map_or(Ok(()), |why| Err(error::stream_invalid_config(why)))
+        letter_cycle(&self.meta, account, config).map_or(Ok(()), |why| Err(error::stream_invalid_config(why)))
     }
 
     /// Checks that the remotes exist, and that no other stream copies through the named consumers.

@@ -34,11 +34,23 @@ impl ConsumerPump {
         if self.cursor.stall.take().is_some() {
             return None;
         }
-        let time_of = |seq: Option<StreamSeq>| match seq {
-            Some(seq) => view.is_ready(seq).then(|| view.stored_at(seq)),
-            None => Some(None),
-        };
-        let unacknowledged = time_of(state.iter_pending().next().map(|entry| entry.seq));
-        Some(OldestMessages { undelivered: time_of(undelivered)?, unacknowledged: unacknowledged? })
+        let [first, second] = &mut self.known_times;
+        let unacknowledged = second.of(state.iter_pending().next().map(|entry| entry.seq), view);
+        Some(OldestMessages { undelivered: first.of(undelivered, view)?, unacknowledged: unacknowledged? })
+    }
+}
+
+/// The time of the message that was looked up last, so that polling a stalled consumer does not read the disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct KnownTime(Option<StreamSeq>, Option<Timestamp>);
+
+impl KnownTime {
+    /// `None` if the message is being loaded.
+    fn of(&mut self, seq: Option<StreamSeq>, view: &dyn MessageView) -> Option<Option<Timestamp>> {
+        if seq != self.0 {
+            seq.is_none_or(|seq| view.is_ready(seq)).then_some(())?;
+            *self = Self(seq, seq.and_then(|seq| view.stored_at(seq)));
+        }
+        Some(self.1)
     }
 }

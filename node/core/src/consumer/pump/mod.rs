@@ -184,6 +184,8 @@ pub struct ConsumerPump {
     notices: Vec<Notice>,
     last_activity: Timestamp,
     last_ack_at: Option<Timestamp>,
+    /// Of the oldest undelivered and the oldest unacknowledged message.
+    known_times: [lag::KnownTime; 2],
     budget: Option<GroupBudget>,
 }
 
@@ -222,6 +224,7 @@ impl ConsumerPump {
             notices: Vec::new(),
             last_activity: now,
             last_ack_at: None,
+            known_times: Default::default(),
             budget: None,
         }
     }

@@ -83,7 +83,7 @@ impl ConsumerPump {
         loop {
             let order = self.order.as_mut()?;
             match order.keys.first_ready() {
-                // The pump is not told of a removal if the message is no longer within its filters.
+                // The pump is not told of a removal that follows a change of its filters at once.
                 Some((seq, _)) if !view.contains(seq) => {
                     order.keys.release(seq);
                     continue;

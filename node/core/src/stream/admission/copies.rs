@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::{Batch, Message, TOO_EARLY};
+use headwater_protocol::headers::HeaderBlock;
 use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
 use headwater_protocol::subject;
 
@@ -296,7 +298,10 @@ impl Admission {
         let (summed, counter) = self.sum(state, records, origin, subject, message).map_err(rejected)?.unzip();
         self.copies.summed_bytes += summed.as_ref().map_or(0, Message::encoded_len);
         let message = summed.as_ref().unwrap_or(message);
-        let (found, settings) = (PublishHeaders::scan(&message.headers), self.settings(state));
+        // A dead letter's own headers have no effect here, as in its target.
+        let is_letter = HeaderBlock(&message.headers).get(dead_letters::header::POSITION).is_some();
+        let (found, settings) =
+            (PublishHeaders::scan(if is_letter { &[] } else { &message.headers }), self.settings(state));
         if settings.limits.max_msg_size.is_some_and(|max| published_len(message) as u64 > max) {
             return Err(rejected(PubRefusal::MessageTooLarge));
         }

@@ -9,6 +9,7 @@ use super::{Admission, HEADERS_LEN_MAX, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::Timestamp;
 use crate::stream::dead_letters::Position;
+use crate::stream::image::is_deliverable_subject;
 use crate::stream::{CopyError, PubRefusal, Records, StreamState};
 
 impl Admission {
@@ -34,7 +35,6 @@ impl Admission {
         now: Timestamp,
     ) -> Result<(), ApiError> {
         self.sync(state);
-        let rejected = |why| ApiError::from(CopyError::Stream(why));
         self.check_open(state).map_err(rejected)?;
         let settings = self.settings(state);
         if !settings.dead_letters_from.contains(source) {
@@ -55,7 +55,7 @@ impl Admission {
         }
         self.seal_open();
         self.copies.is_open = false;
-        result.map(drop).map_err(rejected)
+        result.map(drop)
     }
 
     /// Returns false if the letter must wait.
@@ -66,28 +66,37 @@ impl Admission {
         position: Position,
         letter: &Message,
         now: Timestamp,
-    ) -> Result<bool, PubRefusal> {
+    ) -> Result<bool, ApiError> {
         let Message { subject, payload, .. } = letter;
         let now = now.max(self.last_ts);
         if !self.has_room() || !self.is_ready(state, records, &Publish { subject, headers: &[], payload: &[], now }) {
             return Ok(false);
         }
-        if letter.headers.len() > 3 * HEADERS_LEN_MAX {
-            return Err(PubRefusal::HeadersTooLarge);
+        // The source may have been restored from a forged archive.
+        if !is_deliverable_subject(subject) || letter.headers.len() > 3 * HEADERS_LEN_MAX {
+            return Err(error::stream_general("the next dead letter has an invalid subject or header size"));
+        }
+        if self.bypasses_limits(state, subject) {
+            let subject = String::from_utf8_lossy(subject);
+            return Err(error::stream_general(format_args!("no consumer of this interest stream wants {subject:?}")));
         }
         if self.settings(state).limits.max_msg_size.is_some_and(|max| published_len(letter) as u64 > max) {
-            return Err(PubRefusal::MessageTooLarge);
+            return Err(rejected(PubRefusal::MessageTooLarge));
         }
-        self.check_payload(payload)?;
+        self.check_payload(payload).map_err(rejected)?;
         let mut headers = HeaderBuilder::from_block(&letter.headers);
         headers.add(header::POSITION, position.to_header());
         // Without flags, the message's own id, TTL and rollup have no effect here.
         let publish = Publish { subject, headers: &headers.finish(), payload, now };
-        let net = self.check_capacity(state, records, &publish, RecordFlags::NONE)?;
-        self.store(state, records, &publish, None, Plan { net, ..Plan::default() })?;
+        let net = self.check_capacity(state, records, &publish, RecordFlags::NONE).map_err(rejected)?;
+        self.store(state, records, &publish, None, Plan { net, ..Plan::default() }).map_err(rejected)?;
         self.copies.letters.record(position);
         Ok(true)
     }
+}
+
+fn rejected(why: PubRefusal) -> ApiError {
+    CopyError::Stream(why).into()
 }
 
 /// At most the size that a letter's message had, so that a target can have the `max_msg_size` of its source.

@@ -112,16 +112,16 @@ impl StreamState {
             steps.push(self.drop_unneeded(&Filters::default()));
         }
         self.settings = settings;
-        steps.extend(self.plan_limits());
+        steps.extend(self.plan_limits(true));
         steps.push(Step::Configure { config_json, generation });
         Ok(steps)
     }
 
-    /// The steps that bring the stream within its limits on messages and bytes.
-    pub(in crate::stream) fn plan_limits(&mut self) -> Steps {
-        self.consumers.letters.has_paused_limit = false;
+    /// The steps that bring the stream within its limits on messages and bytes, and if `per_subject` within that one.
+    pub(in crate::stream) fn plan_limits(&mut self, per_subject: bool) -> Steps {
+        self.consumers.letters.has_paused_limit &= !per_subject;
         let (settings, mut steps) = (&self.settings, Steps::new());
-        if let Some(max) = settings.limits.max_msgs_per_subject
+        if let Some(max) = settings.limits.max_msgs_per_subject.filter(|_| per_subject)
             && !(settings.discard == Discard::New && settings.discard_new_per_subject)
         {
             let excess = Selection::new(&[">"], self.first_seq..=self.last_seq, PerSubject::AllButNewest(max));

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ConsumerSet, Digest, StreamState};
+use super::{Digest, StreamState};
 use crate::archive::ArchiveError;
 use crate::codec::DecodeError;
 use crate::frame::{Frame, FrameKind};
@@ -69,7 +69,7 @@ impl StreamState {
     /// The same image without consumers.
     pub fn image_without_consumers(image: &[u8]) -> Result<Vec<u8>, DecodeError> {
         let mut state = Self::from_image(image)?;
-        state.consumers = ConsumerSet::default();
+        state.consumers.drop_consumers();
         if let Some(mut counts) = state.rebuild.take() {
             counts.restore_ids(state.last_seq.next(), &mut state.dedup);
         }

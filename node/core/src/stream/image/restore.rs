@@ -119,6 +119,7 @@ impl Restoration {
         if let Some(last) = point.seq.filter(|last| *last < state.last_seq) {
             state.truncate(last, last_kept.1);
         }
+        state.consumers.letters.number_after(created);
         state.finish_rebuild().map_err(|_| ArchiveError::Digest)?;
         let pending = state.consumers.iter().flat_map(|(_, consumer)| consumer.iter_pending());
         let dangling: Vec<StreamSeq> = pending.map(|entry| entry.seq).filter(|seq| !state.is_live(*seq)).collect();
@@ -148,10 +149,11 @@ impl Restoration {
 
 /// Whether a record is safe to deliver. Deliveries copy its bytes to a client's connection unchanged.
 fn is_deliverable(record: &Record<'_>) -> bool {
-    !record.subject().is_empty()
-        && !record.subject().iter().any(|byte| b" \t\r\n".contains(byte))
-        && record.bytes().ends_with(b"\r\n")
-        && record.ts <= TIME_MAX
+    is_deliverable_subject(record.subject()) && record.bytes().ends_with(b"\r\n") && record.ts <= TIME_MAX
+}
+
+pub(in crate::stream) fn is_deliverable_subject(subject: &[u8]) -> bool {
+    !subject.is_empty() && !subject.iter().any(|byte| b" \t\r\n".contains(byte))
 }
 
 impl StreamState {

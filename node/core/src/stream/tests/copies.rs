@@ -163,3 +163,15 @@ fn an_impossible_batch_changes_nothing() {
         assert_eq!(w.leader.state.last_seq().get(), 1);
     }
 }
+
+#[test]
+fn the_headers_of_a_dead_letter_have_no_effect_in_a_copy_of_its_target() {
+    for config in [MIRROR, SOURCE] {
+        let (mut w, origin) = world(config, Settings { allow_rollup: true, ..Settings::default() });
+        let mut letters = batch(0, &[1, 2], 2);
+        let headers = [("Nats-Msg-Id", "m"), ("Nats-Rollup", "all"), ("Headwater-Dead-Letter-Position", "1-1")];
+        letters.messages.iter_mut().for_each(|letter| letter.headers = block(&headers).into());
+        copy(&mut w, &origin, &letters).unwrap();
+        assert_eq!(payloads(&w), [1, 2]);
+    }
+}

@@ -6,7 +6,8 @@ use headwater_protocol::headers::HeaderBlock;
 use super::slices::{self, create, deliver, operate};
 use super::world::{Store, World};
 use crate::consumer::{
-    AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, ConsumerSet, SeqRun, StartAt, encode_forwarded, encode_ops, encode_reason,
+    AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, ConsumerSet, SeqRun, StartAt, encode_forwarded, encode_ops,
+    encode_reason,
 };
 use crate::format_level::FormatLevel;
 use crate::frame::{OwnedRecord, StoredRecord};
@@ -15,7 +16,7 @@ use crate::ids::{StreamSeq, Timestamp};
 use crate::stream::image::tests::example;
 use crate::stream::{
     Command, Damaged, DeleteMessage, Discard, FeatureError, Limits, PubRefusal, Purge, Records, Retention, Settings,
-    StreamView,
+    StreamState, StreamView,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -293,4 +294,39 @@ fn dead_letters_match_the_documented_examples() {
     encode_reason(id(), StreamSeq::new(5), "bad", &mut body);
     encode_forwarded("D", 1000, &mut body);
     assert_eq!(body, example(page, "Example of operations on dead letters"));
+}
+
+#[test]
+fn a_target_that_would_drop_or_garble_a_letter_rejects_it() {
+    let mut w = source(&limited(Limits { max_msgs: Some(1), ..Limits::default() }));
+    fill(&mut w, &["s.a"; 2]);
+    let mut target = World::new(Settings { retention: Retention::Interest, ..target_settings() });
+    target.admission.set_format_level(FormatLevel::FOUR);
+    assert_eq!(offer(&mut target, &batch(&w)).unwrap_err(), "no consumer of this interest stream wants \"s.a\"");
+    operate(&mut target, &[create(slices::config("reader", &[]), StartAt::AfterLast)]);
+    let mut forged = batch(&w);
+    forged.messages[0].subject = "s.a 1\r\nMSG".into();
+    assert!(offer(&mut target, &forged).unwrap_err().contains("invalid subject"));
+    assert_eq!(forward(&mut w, &mut target), ["1 0 max_msgs"]);
+}
+
+#[test]
+fn a_full_stream_copies_no_terminated_message_for_a_limit_and_a_backup_keeps_its_letters() {
+    for allow_msg_ttl in [false, true] {
+        let aged = limited(Limits { max_age_ns: Some(SECOND), ..Limits::default() });
+        let mut w = source(&Settings { max_held_bytes: Some(1024), allow_msg_ttl, ..aged });
+        fill(&mut w, &["s.a"; 8]);
+        let given_up =
+            [deliver(id(), 1, 8), ConsumerOp::Term { id: id(), runs: runs(1, 8) }, ConsumerOp::Delete { id: id() }];
+        operate(&mut w, &given_up);
+        w.tick(2 * SECOND);
+        w.drain();
+        assert_eq!(w.live().len(), 8);
+        let image = StreamState::image_without_consumers(&w.leader.state.image()).unwrap();
+        assert_eq!(StreamState::from_image(&image).unwrap().consumers().letters().queue("D").unwrap().messages(), 8);
+        assert_eq!(forward(&mut w, &mut World::new(target_settings())).len(), 8);
+        w.tick(SECOND);
+        w.drain();
+        assert_eq!(w.live(), [0; 0]);
+    }
 }

@@ -2,9 +2,11 @@
 
 use super::slices::{self, create, deliver, operate};
 use super::world::World;
-use crate::consumer::{AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, SeqRun, StartAt, UpdateConsumer, encode_ops};
+use crate::consumer::{
+    AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, DeliveredRun, SeqRun, StartAt, UpdateConsumer, encode_ops,
+};
 use crate::format_level::FormatLevel;
-use crate::ids::StreamSeq;
+use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 use crate::stream::{Command, DeleteMessage, Discard, Limits, PubRefusal, Retention, Settings};
 
 fn config(name: &str, filters: &[&str]) -> ConsumerConfig {
@@ -167,4 +169,24 @@ fn a_full_bucket_takes_the_markers_of_existing_keys_only() {
     world.drain();
     assert_eq!(world.live(), [4, 5, 6]);
     world.publish("new", &[], b"fits").unwrap();
+}
+
+#[test]
+fn a_deferred_message_is_kept_until_the_filters_exclude_it() {
+    let settings = interest(Limits::default(), Discard::Old);
+    let (mut world, id) = world(&settings, FormatLevel::FOUR);
+    operate(&mut world, &[update(id, &["s.*"]), create(config("other", &[]), StartAt::AfterLast)]);
+    for subject in ["s.a", "s.a", "s.b", "s.c"] {
+        world.seq(subject, &[]);
+    }
+    let runs = vec![DeliveredRun { seq: StreamSeq::new(2), cseq: ConsumerSeq::new(0), len: 2 }];
+    let deferred = ConsumerOp::Delivered { id, ts: Timestamp::new(2), runs };
+    operate(
+        &mut world,
+        &[deliver(id, 1, 1), deferred, deliver(id, 4, 1), ConsumerOp::Delete { id: ConsumerId::new(2) }],
+    );
+    assert_eq!((backfill(&world, id), world.live()), (vec![2, 3], vec![1, 2, 3, 4]));
+    operate(&mut world, &[update(id, &["s.b"])]);
+    assert_eq!((backfill(&world, id), world.live()), (vec![3], vec![1, 3, 4]));
+    world.check_replicas(&settings);
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use headwater_core::account::storage::StreamSize;
 use headwater_core::archive::{ArchiveError, Decoder, Item};
-use headwater_core::consumer::ConsumerSet;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::Frame;
 use headwater_core::ids::{GroupId, StreamId, StreamSeq, Timestamp};
@@ -165,7 +164,7 @@ impl Staging {
         rules.check_stream(Some((restoration.settings(), restoration.config_json())))?;
         let consumers = restoration.consumers_mut();
         if *no_consumers {
-            *consumers = ConsumerSet::default();
+            consumers.drop_consumers();
         }
         rules.check_consumers(consumers.len(), consumers.has_backfill() || consumers.letters().was_used())?;
         consumers.reconfigure(|consumer| {
