@@ -149,6 +149,29 @@ spec:
                   rule: self.name == oldSelf.name
                 - message: 'clusterRef.namespace is immutable: data does not move between clusters'
                   rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
+              deadLetterMaxHeldBytes:
+                description: |-
+                  Limit on the dead letters that this stream holds until their targets have stored them, in bytes or as a quantity
+                  from `1Ki` to `64Mi`; -1 or 0 is the default. At the limit, publishes are rejected. Default: 8Mi.
+                maxLength: 32
+                minimum: -1.0
+                pattern: ^([0-9]{1,18}|[0-9]{1,9}(\.[0-9]{1,3})?(k|Ki|Mi?|Gi?)|[0-9]{1,6}(\.[0-9]{1,3})?Ti?|[0-9]{1,3}(\.[0-9]{1,3})?Pi?)$
+                x-kubernetes-int-or-string: true
+                x-kubernetes-validations:
+                - message: deadLetterMaxHeldBytes must be between 1Ki and 64Mi, or -1 for the default
+                  rule: quantity(string(self)).compareTo(quantity('0')) <= 0 || (quantity(string(self)).compareTo(quantity('1Ki')) >= 0 && quantity(string(self)).compareTo(quantity('64Mi')) <= 0)
+              deadLettersFrom:
+                description: |-
+                  Streams of this account, by their names in JetStream, whose consumers may send their dead letters to this one.
+                  `[]` means none. Default: none.
+                items:
+                  maxLength: 255
+                  minLength: 1
+                  pattern: ^[^\s.*>/\\,]+$
+                  type: string
+                maxItems: 256
+                type: array
+                x-kubernetes-list-type: set
               deletionPolicy:
                 description: |-
                   What happens to the data when the object is deleted: `Retain` keeps the stream on the server,
@@ -192,6 +215,11 @@ spec:
                 format: int64
                 minimum: 0.0
                 type: integer
+              linearizableReads:
+                description: |-
+                  Make direct gets linearizable: on any replica, they see every write that was acknowledged before they began.
+                  Default: false.
+                type: boolean
               maxAge:
                 description: 'Maximum message age, such as `72h` or `7d`: at least `100ms`, or `0s` for unlimited. Default: 0s.'
                 maxLength: 32
@@ -612,6 +640,9 @@ spec:
             - fieldPath: .allowMsgSchedules
               message: allowMsgSchedules cannot be combined with mirror or sources
               rule: '!(has(self.allowMsgSchedules) && self.allowMsgSchedules) || !(has(self.mirror) || (has(self.sources) && size(self.sources) > 0))'
+            - fieldPath: .deadLettersFrom
+              message: deadLettersFrom cannot be combined with mirror or allowMsgCounter
+              rule: '!has(self.deadLettersFrom) || size(self.deadLettersFrom) == 0 || !(has(self.mirror) || (has(self.allowMsgCounter) && self.allowMsgCounter))'
           status:
             default:
               conditions:
@@ -1120,6 +1151,8 @@ spec:
           rule: '(has(self.spec.name) ? self.spec.name : self.metadata.name) == (has(oldSelf.spec.name) ? oldSelf.spec.name : oldSelf.metadata.name)'
         - message: spec.name is required when metadata.name contains a dot, because a stream name may not
           rule: has(self.spec.name) || !self.metadata.name.contains('.')
+        - message: spec.deadLettersFrom cannot list the stream itself
+          rule: '!has(self.spec.deadLettersFrom) || !((has(self.spec.name) ? self.spec.name : self.metadata.name) in self.spec.deadLettersFrom)'
     selectableFields:
     - jsonPath: .spec.clusterRef.namespace
     - jsonPath: .spec.clusterRef.name

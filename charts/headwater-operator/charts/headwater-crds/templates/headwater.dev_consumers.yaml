@@ -47,6 +47,15 @@ spec:
     - jsonPath: .status.ackPending
       name: Ack-Pending
       type: integer
+    - jsonPath: .status.oldestUndelivered
+      name: Oldest-Undelivered
+      type: date
+    - jsonPath: .status.oldestUnacknowledged
+      name: Oldest-Unacked
+      type: date
+    - jsonPath: .status.deadLettersHeld
+      name: Dead-Letters-Held
+      type: integer
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -66,6 +75,10 @@ spec:
       name: Observed
       priority: 1
       type: date
+    - jsonPath: .status.conditions[?(@.type=="DeadLettersHeld")].message
+      name: Dead-Letter-Error
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:
@@ -138,6 +151,14 @@ spec:
                   rule: self.name == oldSelf.name
                 - message: 'clusterRef.namespace is immutable: data does not move between clusters'
                   rule: '(has(self.__namespace__) ? self.__namespace__ : '''') == (has(oldSelf.__namespace__) ? oldSelf.__namespace__ : '''')'
+              deadLetterStream:
+                description: |-
+                  Name in JetStream of the stream that receives the messages that exhaust `maxDeliver`, are terminated, or are
+                  removed unacknowledged by a limit. It must be in the same account, and list `streamName` in its
+                  `deadLettersFrom`. `""` means none. Default: none.
+                maxLength: 255
+                pattern: ^[^\s.*>/\\,]*$
+                type: string
               deletionPolicy:
                 description: |-
                   What happens to the data when the object is deleted: `Retain` keeps the stream on the server,
@@ -269,6 +290,31 @@ spec:
                 format: date-time
                 maxLength: 64
                 type: string
+              orderKey:
+                description: |-
+                  Keep at most one message of each key outstanding, in stream order. `{}` makes the whole subject the key.
+                  Default: no order per key.
+                properties:
+                  lookahead:
+                    description: 'Maximum messages that wait for their keys. At the limit, the consumer reads no further. Default: 10000.'
+                    format: int64
+                    maximum: 1000000.0
+                    minimum: 1.0
+                    type: integer
+                  tokens:
+                    description: 'Positions of the subject tokens that form the key, counted from 1. Default: the whole subject.'
+                    items:
+                      format: int64
+                      maximum: 255.0
+                      minimum: 1.0
+                      type: integer
+                    maxItems: 16
+                    minItems: 1
+                    type: array
+                type: object
+                x-kubernetes-validations:
+                - message: orderKey.tokens cannot repeat a position
+                  rule: '!has(self.tokens) || self.tokens.all(t, self.tokens.exists_one(u, u == t))'
               pauseUntil:
                 description: 'Deliver nothing before this time (RFC 3339). Default: not paused.'
                 format: date-time
@@ -358,6 +404,15 @@ spec:
             - fieldPath: .ackWait
               message: ackWait must be unset or equal the first entry of backoff, which replaces it
               rule: '!has(self.ackWait) || !has(self.backoff) || size(self.backoff) == 0 || self.ackWait == self.backoff[0]'
+            - fieldPath: .orderKey
+              message: 'orderKey needs ackPolicy: explicit, and a deliverPolicy other than lastPerSubject'
+              rule: '!has(self.orderKey) || ((!has(self.ackPolicy) || self.ackPolicy == ''explicit'') && (!has(self.deliverPolicy) || self.deliverPolicy != ''lastPerSubject''))'
+            - fieldPath: .deadLetterStream
+              message: 'deadLetterStream needs ackPolicy: explicit, and a deliverPolicy other than lastPerSubject'
+              rule: '!has(self.deadLetterStream) || size(self.deadLetterStream) == 0 || ((!has(self.ackPolicy) || self.ackPolicy == ''explicit'') && (!has(self.deliverPolicy) || self.deliverPolicy != ''lastPerSubject''))'
+            - fieldPath: .deadLetterStream
+              message: deadLetterStream cannot be the consumer's own stream
+              rule: '!has(self.deadLetterStream) || self.deadLetterStream != self.streamName'
             - fieldPath: .account
               message: account is immutable
               rule: '(has(self.account) ? self.account : ''$G'') == (has(oldSelf.account) ? oldSelf.account : ''$G'')'
@@ -434,6 +489,10 @@ spec:
               created:
                 description: When the server created the consumer; a later value means that it was recreated.
                 type: string
+              deadLettersHeld:
+                description: Dead letters that their target stream has not stored yet. Absent if there are none.
+                format: int64
+                type: integer
               name:
                 description: Name of the consumer in JetStream.
                 type: string
@@ -445,6 +504,18 @@ spec:
                 description: The `metadata.generation` that this status was computed from.
                 format: int64
                 type: integer
+              oldestUnacknowledged:
+                description: |-
+                  When the oldest delivered message that awaits an acknowledgment was stored. A time within the last minute may be
+                  left out.
+                format: date-time
+                type: string
+              oldestUndelivered:
+                description: |-
+                  When the oldest message that has not been delivered yet was stored. A time within the last minute may be left
+                  out.
+                format: date-time
+                type: string
               pending:
                 description: Matching messages that have not been delivered yet.
                 format: int64

@@ -173,6 +173,11 @@ spec:
                 x-kubernetes-validations:
                 - message: limitMarkerTtl must be 0s (no markers) or at least 1s
                   rule: self.contains('d') || duration(self) == duration('0s') || duration(self) >= duration('1s')
+              linearizableReads:
+                description: |-
+                  Make gets linearizable: on any replica, they see every write that was acknowledged before they began. Default:
+                  false.
+                type: boolean
               maxBytes:
                 description: 'Maximum size of the bucket, in bytes or as a quantity such as `10Gi`; -1 or 0 is unlimited. Default: -1.'
                 maxLength: 32

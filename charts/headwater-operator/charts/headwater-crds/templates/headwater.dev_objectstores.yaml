@@ -156,6 +156,11 @@ spec:
                 description: Free text, kept with the bucket.
                 maxLength: 4096
                 type: string
+              linearizableReads:
+                description: |-
+                  Make direct gets of an object's metadata linearizable: on any replica, they see every write that was
+                  acknowledged before they began. Default: false.
+                type: boolean
               maxBytes:
                 description: 'Maximum size of the bucket, in bytes or as a quantity such as `10Gi`; -1 or 0 is unlimited. Default: -1.'
                 maxLength: 32

@@ -10,6 +10,8 @@ use headwater_core::ids::{StreamId, Term, Timestamp};
 use headwater_core::memory::Pressure;
 use headwater_core::recovery::Doubts;
 use headwater_core::stream::{StorageKind, StreamState};
+use headwater_protocol::api::error::ApiError;
+use headwater_protocol::copy::Batch;
 use headwater_replica::ports::{CatalogAccess, Env, Host, NodeId, PortError, Routing};
 use headwater_replica::{Replica, ReplicaSpec};
 use headwater_sim::{random, sleep_ms};
@@ -180,6 +182,15 @@ impl Routing for Tap<dyn Routing> {
 
     fn remote_leader(&self, stream: StreamId) -> Option<NodeId> {
         self.port.remote_leader(stream)
+    }
+
+    fn store_dead_letters<'a>(
+        &'a self,
+        source: &'a ReplicaSpec,
+        target: &'a str,
+        batch: Batch,
+    ) -> BoxFuture<'a, Result<u64, ApiError>> {
+        self.port.store_dead_letters(source, target, batch)
     }
 
     fn transfer_leadership(&self, replica: Replica, to: Vec<NodeId>) -> BoxFuture<'_, Result<(), PortError>> {
