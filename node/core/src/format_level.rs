@@ -21,8 +21,11 @@ impl FormatLevel {
     pub const STREAM_FEATURES: Self = Self(3);
     /// Entries may follow the rules that `docs/formats/README.md` lists for this level.
     pub const FOUR: Self = Self(4);
+    /// Entries may follow the rules that `docs/formats/README.md` lists for this level.
+    #[doc(hidden)]
+    pub const FIVE: Self = Self(5);
     /// The highest that this build reads.
-    pub const NEWEST: Self = Self::FOUR;
+    pub const NEWEST: Self = Self::FIVE;
 
     /// Wraps a raw level from a file, a peer or a flag.
     pub const fn new(raw: u16) -> Self {
