@@ -53,14 +53,23 @@ impl Compressor {
 /// One compressed message, unless it would be no shorter.
 pub(super) fn deflate(bytes: &[u8]) -> Option<Vec<u8>> {
     thread_local! {
-        static DEFLATER: RefCell<Compress> = RefCell::new(Compress::new(Compression::fast(), false));
+        static DEFLATER: RefCell<Compress> = RefCell::new(new_deflater());
     }
     DEFLATER.with_borrow_mut(|deflater| {
         let mut out = Vec::with_capacity(bytes.len());
         let status = deflater.compress_vec(bytes, &mut out, FlushCompress::Sync);
         let is_whole = status.is_ok() && deflater.total_in() == bytes.len() as u64 && out.len() < bytes.len();
-        deflater.reset();
+        // `reset` leaves a block open if the output did not fit, and the next message would then have no block header.
+        if is_whole {
+            deflater.reset();
+        } else {
+            *deflater = new_deflater();
+        }
         out.truncate(out.strip_suffix(&FLUSH_END).filter(|_| is_whole)?.len());
         Some(out)
     })
+}
+
+fn new_deflater() -> Compress {
+    Compress::new(Compression::fast(), false)
 }

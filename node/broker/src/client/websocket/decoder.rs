@@ -236,7 +236,7 @@ fn closed(payload: &[u8]) -> End {
 }
 
 /// Also masks. Leaves `mask` rotated for the bytes that follow.
-pub(super) fn unmask(bytes: &mut [u8], mask: &mut [u8; 4]) {
+fn unmask(bytes: &mut [u8], mask: &mut [u8; 4]) {
     let wide = u128::from_ne_bytes(std::array::from_fn(|at| mask[at % 4]));
     let (chunks, rest) = bytes.as_chunks_mut::<16>();
     for chunk in chunks {

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::compressor::deflate;
-use super::decoder::{Decoder, End, unmask};
+use super::decoder::{Decoder, End};
 use super::fuzzing::decode;
 use super::*;
 
@@ -109,15 +109,16 @@ fn an_idle_decoder_holds_nothing_and_remembers_only_the_last_ping() {
 }
 
 #[test]
-fn random_bytes_are_sent_as_they_are() {
-    let mut noise = vec![0; 5000];
+fn random_bytes_are_sent_as_they_are_and_do_not_affect_the_next_frame() {
+    let mut noise = vec![0; 200_000];
     StdRng::seed_from_u64(1).fill(&mut noise[..]);
-    assert_eq!(deflate(&noise), None);
-    // The abandoned attempt leaves nothing behind.
-    let mut next = frame(FIN | RSV1 | BINARY, &deflate(&[7; 300]).unwrap());
-    assert_eq!(decode(&next, 1, 1), (vec![7; 300], None));
-    unmask(&mut next[6..], &mut [0x11, 0x22, 0x33, 0x44]);
-    assert_eq!(next[6..], deflate(&[7; 300]).unwrap());
+    let next = deflate(&[7; 300]).unwrap();
+    assert_eq!(decode(&frame(FIN | RSV1 | BINARY, &next), 1, 1), (vec![7; 300], None));
+    // Near multiples of 64 KiB, the deflater's own buffer fills together with the output.
+    for len in [5000, 63_000].into_iter().chain((60_000..noise.len()).step_by(1999)) {
+        assert_eq!(deflate(&noise[..len]), None);
+        assert_eq!(deflate(&[7; 300]).as_ref(), Some(&next), "after {len} random bytes");
+    }
 }
 
 fn ask(headers: &str, settings: &WebSocketSettings) -> Result<Upgrade, String> {
