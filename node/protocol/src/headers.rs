@@ -150,14 +150,38 @@ impl HeaderBuilder {
         Self { bytes }
     }
 
+    /// Starts from the headers of a publisher's block whose names `is_kept` accepts, in a form that every SDK reads
+    /// alike, so that they can neither forge nor hide a header that is added later.
+    ///
+    /// Some SDKs end a line at a lone CR or LF, trim a name, or stop at a line without a name. So lone line breaks become
+    /// blanks, `is_kept` sees a trimmed name, and lines without a name are dropped. The name itself stays as it is,
+    /// because trimming could turn an ordinary header into an instruction. No line grows.
+    #[doc(hidden)]
+    pub fn from_untrusted(block: &[u8], is_kept: impl Fn(&[u8]) -> bool) -> Self {
+        let mut builder = Self::new();
+        let mut rest = HeaderBlock(block).iter().rest;
+        while let Some(end) = line_end(rest) {
+            let (line, after) = rest.split_at(end);
+            rest = after.get(2..).unwrap_or_default();
+            let name = memchr(b':', line).and_then(|colon| line.get(..colon)).unwrap_or_default().trim_ascii();
+            if !name.is_empty() && is_kept(name) {
+                builder.end_line_with(line);
+            }
+        }
+        builder
+    }
+
     /// Appends a line. Line breaks in `value` become blanks, so that a value cannot forge a header.
     pub fn add(&mut self, name: &str, value: impl AsRef<[u8]>) -> &mut Self {
         self.bytes.extend_from_slice(name.as_bytes());
         self.bytes.extend_from_slice(b": ");
-        let value = value.as_ref().iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte });
-        self.bytes.extend(value);
-        self.bytes.extend_from_slice(b"\r\n");
+        self.end_line_with(value.as_ref());
         self
+    }
+
+    fn end_line_with(&mut self, text: &[u8]) {
+        self.bytes.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
+        self.bytes.extend_from_slice(b"\r\n");
     }
 
     /// Appends a line with a decimal value.
@@ -245,6 +269,24 @@ mod tests {
         let mut builder = HeaderBuilder::from_block(block);
         assert_eq!(builder.remove("Evil").clone().finish(), kept);
         assert_eq!(builder.remove("B").clone().finish(), b"NATS/1.0\r\n\r\n");
+    }
+
+    #[test]
+    fn an_untrusted_block_can_neither_forge_nor_hide_a_header() {
+        let cases: [(&[u8], &[u8]); 7] = [
+            (b"A:1 \r\n\xff: \xe9\r\nA:\r\n", b"A:1 \r\n\xff: \xe9\r\nA:\r\n"),
+            (b"A: 1\nOwn: 2\r\n", b"A: 1 Own: 2\r\n"),
+            (b"A: 1\rOwn: 2\r\r\n", b"A: 1 Own: 2 \r\n"),
+            (b"A\nOwn: 2\r\n", b"A Own: 2\r\n"),
+            (b"Own: 1\r\n\tOwn: 2\r\n\nOwn: 3\r\nOwn : 4\r\n", b""),
+            (b" Nats-TTL: 1\r\n\nNats-TTL: 2\r\n", b" Nats-TTL: 1\r\n Nats-TTL: 2\r\n"),
+            (b"nameless\r\n: 1\r\n\r\nA: 1\r\n", b"A: 1\r\n"),
+        ];
+        for (lines, expected) in cases {
+            let block = [b"NATS/1.0 503\nOwn: 0\r\n", lines, b"\r\n"].concat();
+            let rebuilt = HeaderBuilder::from_untrusted(&block, |name| name != b"Own").finish();
+            assert_eq!(rebuilt, [VERSION_LINE, expected, b"\r\n"].concat(), "{}", lines.escape_ascii());
+        }
     }
 
     #[test]

@@ -634,4 +634,10 @@ impl Plan {
         headers.set(name, value);
         self.headers = Some(headers.finish());
     }
+
+    fn remove_header(&mut self, publish: &Publish<'_>, name: &str) {
+        let mut headers = HeaderBuilder::from_block(self.rewritten(publish).headers);
+        headers.remove(name);
+        self.headers = Some(headers.finish());
+    }
 }

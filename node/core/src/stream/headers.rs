@@ -2,8 +2,11 @@
 //!
 //! Names and values are parsed exactly as nats-server parses them, including whitespace. The block is not modified.
 
+use headwater_protocol::api::dead_letters::header::POSITION;
 use headwater_protocol::headers::HeaderBlock;
+use headwater_protocol::headers::name::STREAM_SOURCE;
 
+use super::dead_letters::Position;
 use super::ttl::Ttl;
 use crate::frame::{Record, RecordFlags};
 use crate::ids::Timestamp;
@@ -43,6 +46,8 @@ pub(super) struct PublishHeaders<'a> {
     pub(super) batch_commit: Option<&'a [u8]>,
     /// Whether `Nats-Stream-Source` is present. It names a message's origin, and only the server may set it.
     pub(super) has_source: bool,
+    /// Whether `Headwater-Dead-Letter-Position` is present. It marks a dead letter, so a publish is stored without it.
+    pub(super) has_letter_position: bool,
     pub(super) bad: Option<BadHeader>,
 }
 
@@ -55,6 +60,7 @@ impl<'a> PublishHeaders<'a> {
         }
         for (name, value) in HeaderBlock(block).iter() {
             let Some(name) = name.strip_prefix(b"Nats-") else {
+                found.has_letter_position |= name == POSITION.as_bytes();
                 continue;
             };
             // An empty value counts as absent, as in nats-server. The exception is `Nats-Batch-Commit`, which is then
@@ -153,6 +159,13 @@ impl<'a> FeatureHeaders<'a> {
     }
 }
 
+/// Whether a stored message is a dead letter, whose own headers have no effect. A target adds the position last, and only
+/// a source adds a header after it. nats-server and earlier releases also store that header from publishers.
+pub(super) fn is_dead_letter(block: &[u8]) -> bool {
+    let last = HeaderBlock(block).iter().filter(|(name, _)| *name != STREAM_SOURCE.as_bytes()).last();
+    last.is_some_and(|(name, value)| name == POSITION.as_bytes() && Position::from_header(value).is_some())
+}
+
 /// Whether a delete marker stands for messages that have expired.
 pub(super) fn marks_expiry(block: &[u8]) -> bool {
     HeaderBlock(block).get("Nats-Marker-Reason") == Some(b"MaxAge")
@@ -219,6 +232,7 @@ mod tests {
             ("Nats-Batch-Sequence", "3"),
             ("Nats-Batch-Commit", "eob"),
             ("Nats-Stream-Source", "S 1 > >"),
+            ("Headwater-Dead-Letter-Position", ""),
             ("Nats-Msg-Id", "too late"),
         ]);
         let expected = PublishHeaders {
@@ -234,6 +248,7 @@ mod tests {
             batch_seq: Some(3),
             batch_commit: Some(b"eob"),
             has_source: true,
+            has_letter_position: true,
             bad: None,
         };
         assert_eq!(PublishHeaders::scan(&block), expected);

@@ -124,13 +124,11 @@ impl Origin {
     /// The headers of a sourced message. The last header names the origin, and headers that were instructions for the
     /// origin are dropped.
     pub(super) fn sourced_headers(&self, message: &Message) -> Vec<u8> {
-        let mut headers = HeaderBuilder::new();
-        for (name, value) in HeaderBlock(&message.headers).iter() {
-            let name = String::from_utf8_lossy(name);
-            if name != STREAM_SOURCE && !name.starts_with("Nats-Expected-") && !name.starts_with("Nats-Batch-") {
-                headers.add(&name, value);
-            }
-        }
+        let mut headers = HeaderBuilder::from_untrusted(&message.headers, |name| {
+            name != STREAM_SOURCE.as_bytes()
+                && !name.starts_with(b"Nats-Expected-")
+                && !name.starts_with(b"Nats-Batch-")
+        });
         let (name, subject) = (&self.source.name, String::from_utf8_lossy(&message.subject));
         headers.add(STREAM_SOURCE, format!("{name} {} {} {subject} {:x}", message.seq, self.label, self.id.0));
         headers.finish()

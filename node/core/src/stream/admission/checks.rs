@@ -1,5 +1,7 @@
 //! The checks that a published message must pass, in their order.
 
+use headwater_protocol::api::dead_letters;
+
 use super::{Admission, Admitted, Decision, HEADERS_LEN_MAX, Plan, Publish, counter};
 use crate::frame::{FrameKind, RecordFlags};
 use crate::ids::{StreamSeq, Timestamp};
@@ -77,6 +79,10 @@ impl Admission {
             // A counter stream has no schedules or TTLs, so nothing above has changed the headers.
             (plan.headers, plan.payload) = (counter.headers(publish.headers), Some(counter.payload()));
             plan.counter = Some(counter);
+        }
+        // Mirrors and sources would take the message for a dead letter, and ignore its id, rollup and TTL.
+        if found.has_letter_position {
+            plan.remove_header(publish, dead_letters::header::POSITION);
         }
         let stored = plan.rewritten(publish);
         check_size(self.settings(state), &stored)?;

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::{Batch, Message, TOO_EARLY};
-use headwater_protocol::headers::HeaderBlock;
 use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
 use headwater_protocol::subject;
 
@@ -15,7 +13,7 @@ use super::{Admission, FRAME_COUNT_MAX, HEADERS_LEN_MAX, Plan, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::{Ordinal, StreamSeq, Timestamp};
 use crate::stream::dead_letters::Received;
-use crate::stream::headers::{FeatureHeaders, PublishHeaders};
+use crate::stream::headers::{FeatureHeaders, PublishHeaders, is_dead_letter};
 use crate::stream::origin::{MIRROR_SPAN_MAX, published_len};
 use crate::stream::{Advance, Command, Cursor, Origin, OriginId, PubRefusal, Records, StreamState};
 
@@ -299,9 +297,9 @@ impl Admission {
         self.copies.summed_bytes += summed.as_ref().map_or(0, Message::encoded_len);
         let message = summed.as_ref().unwrap_or(message);
         // A dead letter's own headers have no effect here, as in its target.
-        let is_letter = HeaderBlock(&message.headers).get(dead_letters::header::POSITION).is_some();
-        let (found, settings) =
-            (PublishHeaders::scan(if is_letter { &[] } else { &message.headers }), self.settings(state));
+        let found = PublishHeaders::scan(&message.headers);
+        let is_letter = found.has_letter_position && is_dead_letter(&message.headers);
+        let (found, settings) = (if is_letter { PublishHeaders::default() } else { found }, self.settings(state));
         if settings.limits.max_msg_size.is_some_and(|max| published_len(message) as u64 > max) {
             return Err(rejected(PubRefusal::MessageTooLarge));
         }
@@ -309,7 +307,7 @@ impl Admission {
         // A header that this stream does not allow stays plain text.
         let rollup = rollup_flags(settings, &found).ok().filter(|_| counter.is_none()).unwrap_or_default();
         let mut flags = rollup.with(ttl_flags(settings, &found).unwrap_or_default());
-        if settings.allow_msg_ttl && FeatureHeaders::scan(&message.headers).is_marker() {
+        if settings.allow_msg_ttl && !is_letter && FeatureHeaders::scan(&message.headers).is_marker() {
             flags = flags.with(RecordFlags::MARKER);
         }
         // Another origin or a client may use the same id, and a sum must not miss either's value.

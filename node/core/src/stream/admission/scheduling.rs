@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
+use headwater_protocol::headers::HeaderBuilder;
 use headwater_protocol::mapping::SUBJECT_BYTES_MAX;
 use headwater_protocol::{rfc3339, subject};
 
@@ -165,14 +165,9 @@ impl Admission {
 
 /// The headers of `block` without those that were instructions for storing it.
 fn inherited_headers(block: &[u8]) -> HeaderBuilder {
-    let mut headers = HeaderBuilder::new();
-    for (name, value) in HeaderBlock(block).iter() {
-        let name = String::from_utf8_lossy(name);
-        let is_instruction = matches!(&*name, "Nats-Msg-Id" | "Nats-TTL" | "Nats-Rollup")
-            || ["Nats-Schedule", "Nats-Expected-", "Nats-Batch-"].iter().any(|prefix| name.starts_with(prefix));
-        if !is_instruction {
-            headers.add(&name, value);
-        }
-    }
-    headers
+    HeaderBuilder::from_untrusted(block, |name| {
+        let prefixes = ["Nats-Schedule", "Nats-Expected-", "Nats-Batch-"];
+        !matches!(name, b"Nats-Msg-Id" | b"Nats-TTL" | b"Nats-Rollup")
+            && !prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+    })
 }

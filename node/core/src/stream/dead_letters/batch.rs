@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use headwater_protocol::api::dead_letters::header;
 use headwater_protocol::copy::{Batch, Message};
-use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
+use headwater_protocol::headers::HeaderBuilder;
 use headwater_protocol::rfc3339;
 
 use crate::consumer::letters::{Body, Letter};
@@ -85,15 +85,7 @@ impl StreamView<'_> {
 
 /// A message's headers without those of a dead letter, which a publisher may have forged.
 fn own_headers(block: &[u8]) -> HeaderBuilder {
-    let is_own = |name: &[u8]| {
-        !name.get(..header::PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(header::PREFIX.as_bytes()))
-    };
-    if HeaderBlock(block).is_well_formed() && HeaderBlock(block).iter().all(|(name, _)| is_own(name)) {
-        return HeaderBuilder::from_block(block);
-    }
-    let mut headers = HeaderBuilder::new();
-    for (name, value) in HeaderBlock(block).iter().filter(|(name, _)| is_own(name)) {
-        headers.add(&String::from_utf8_lossy(name), value);
-    }
-    headers
+    // SDKs differ in which characters they trim from a name, so the prefix counts anywhere in it.
+    let prefix = header::PREFIX.as_bytes();
+    HeaderBuilder::from_untrusted(block, |name| !name.windows(prefix.len()).any(|it| it.eq_ignore_ascii_case(prefix)))
 }

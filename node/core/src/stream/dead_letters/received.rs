@@ -34,7 +34,11 @@ impl Position {
     /// Parses the last header of a copied message, which no publisher controls. `None` if it is no dead letter.
     pub(in crate::stream) fn of(headers: &[u8]) -> Option<Self> {
         let line = str::from_utf8(headers.trim_ascii_end().rsplit(|byte| *byte == b'\n').next()?).ok()?;
-        let (sender, number) = line.strip_prefix(header::POSITION)?.strip_prefix(": ")?.split_once('-')?;
+        Self::from_header(line.strip_prefix(header::POSITION)?.strip_prefix(": ")?.as_bytes())
+    }
+
+    pub(in crate::stream) fn from_header(value: &[u8]) -> Option<Self> {
+        let (sender, number) = str::from_utf8(value).ok()?.split_once('-')?;
         Some(Self { sender: u64::from_str_radix(sender, 16).ok()?, number: u64::from_str_radix(number, 16).ok()? })
     }
 }

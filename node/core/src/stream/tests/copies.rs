@@ -1,10 +1,12 @@
 //! Mirrors and sources.
 
+use headwater_protocol::api::dead_letters::header::POSITION;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::copy::{Batch, Message};
 use proptest::prelude::*;
 
 use super::world::{World, block};
+use crate::frame::RecordFlags;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::stream::{Copied, CopyError, Discard, Limits, Origin, PubRefusal, Settings};
 
@@ -167,11 +169,59 @@ fn an_impossible_batch_changes_nothing() {
 #[test]
 fn the_headers_of_a_dead_letter_have_no_effect_in_a_copy_of_its_target() {
     for config in [MIRROR, SOURCE] {
-        let (mut w, origin) = world(config, Settings { allow_rollup: true, ..Settings::default() });
+        let (mut w, origin) = world(config, with_rollups_and_ttls());
         let mut letters = batch(0, &[1, 2], 2);
-        let headers = [("Nats-Msg-Id", "m"), ("Nats-Rollup", "all"), ("Headwater-Dead-Letter-Position", "1-1")];
-        letters.messages.iter_mut().for_each(|letter| letter.headers = block(&headers).into());
+        let own = [("Nats-Msg-Id", "m"), ("Nats-Rollup", "all"), ("Nats-TTL", "1s"), ("KV-Operation", "PURGE")];
+        let letter = [&own[..], &[(POSITION, "1-1")]].concat();
+        letters.messages[0].headers = block(&letter).into();
+        letters.messages[1].headers = block(&[&letter[..], &[("Nats-Stream-Source", "D 2 > >")]].concat()).into();
         copy(&mut w, &origin, &letters).unwrap();
         assert_eq!(payloads(&w), [1, 2]);
+        assert_eq!([1, 2].map(|seq| w.leader.record(seq).flags()), [RecordFlags::NONE; 2]);
     }
+}
+
+fn with_rollups_and_ttls() -> Settings {
+    Settings { allow_rollup: true, allow_msg_ttl: true, ..Settings::default() }
+}
+
+#[test]
+fn a_publish_with_the_position_of_a_dead_letter_has_the_same_effect_in_its_copies() {
+    let resent =
+        [("Nats-Msg-Id", "m"), ("Nats-Rollup", "sub"), ("Nats-TTL", "1h"), (POSITION, "1-1"), (POSITION, "1-2")];
+    let atomic = [("Nats-Batch-Id", "b"), ("Nats-Batch-Sequence", "1"), ("Nats-Batch-Commit", "1")];
+    for (config, first) in [(MIRROR, &[][..]), (SOURCE, &[]), (MIRROR, &atomic)] {
+        let mut published = World::new(Settings { allow_atomic: true, ..with_rollups_and_ttls() });
+        published.publish("a", &[first, &resent].concat(), b"2").unwrap();
+        published.drain();
+        let stored = published.leader.record(1);
+        assert_eq!(stored.headers(), block(&[first, &resent[..3]].concat()));
+
+        let (mut w, origin) = world(config, with_rollups_and_ttls());
+        let mut copies = batch(0, &[1, 2], 2);
+        copies.messages[1].headers = stored.headers().to_vec().into();
+        copy(&mut w, &origin, &copies).unwrap();
+        assert_eq!((payloads(&w), w.leader.record(2).flags()), (vec![2], stored.flags()));
+    }
+}
+
+#[test]
+fn a_position_that_no_target_can_have_added_does_not_make_a_dead_letter() {
+    let rollup = ("Nats-Rollup", "sub");
+    for headers in [[rollup, (POSITION, "any")], [(POSITION, "1-1"), rollup]] {
+        let (mut w, origin) = world(MIRROR, with_rollups_and_ttls());
+        let mut copies = batch(0, &[1, 2], 2);
+        copies.messages[1].headers = block(&headers).into();
+        copy(&mut w, &origin, &copies).unwrap();
+        assert_eq!(payloads(&w), [2]);
+    }
+}
+
+#[test]
+fn a_publisher_cannot_forge_the_origin_of_a_sourced_message() {
+    let (mut w, origin) = world(SOURCE, Settings::default());
+    let mut copies = batch(0, &[1], 1);
+    copies.messages[0].headers = block(&[("\nNats-Stream-Source", "X 9"), (" Nats-Stream-Source", "X 9")]).into();
+    copy(&mut w, &origin, &copies).unwrap();
+    assert!(w.leader.record(1).headers().starts_with(b"NATS/1.0\r\nNats-Stream-Source: O 1 "));
 }

@@ -147,6 +147,23 @@ fn a_letter_has_its_message_whose_headers_have_no_effect() {
 }
 
 #[test]
+fn a_publisher_cannot_forge_or_hide_the_headers_of_a_letter() {
+    let cases = [
+        (("A", "1\nHeadwater-Dead-Letter-Stream: X"), "A: 1 Headwater-Dead-Letter-Stream: X\r\n"),
+        (("A", "1\r\n\r\nnameless"), "A: 1\r\n"),
+        ((" Headwater-Dead-Letter-Stream", "X"), ""),
+        (("\u{a0}Headwater-Dead-Letter-Stream", "X"), ""),
+    ];
+    for (published, kept) in cases {
+        let mut w = source(&limited(Limits { max_msgs: Some(1), ..Limits::default() }));
+        w.seq("s.a", &[published]);
+        fill(&mut w, &["s.a"]);
+        let headers = String::from_utf8(batch(&w).messages[0].headers.to_vec()).unwrap();
+        assert!(headers.starts_with(&format!("NATS/1.0\r\n{kept}Headwater-Dead-Letter-Stream: S\r\n")), "{headers:?}");
+    }
+}
+
+#[test]
 fn every_limit_makes_letters_of_what_the_consumer_has_not_acknowledged() {
     let aged = Limits { max_age_ns: Some(SECOND), ..Limits::default() };
     let cases = [

@@ -244,7 +244,7 @@ impl NatsImport {
 
     /// The flags that still matter once a message is stored.
     fn flags_of(&mut self, message: &Message<'_>) -> RecordFlags {
-        if message.headers.is_empty() {
+        if message.headers.is_empty() || headers::is_dead_letter(message.headers) {
             return RecordFlags::NONE;
         }
         let (settings, found) = (&self.state.settings, FeatureHeaders::scan(message.headers));
