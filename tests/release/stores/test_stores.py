@@ -1,4 +1,7 @@
-"""Opens every archive in fixtures/ with HEADWATER_BIN, and audits it against the ledger in it."""
+"""Opens every archive in fixtures/ with HEADWATER_BIN, and audits it against the ledger in it.
+
+Arguments select the tests whose name or fixture, such as `workers/0.2.0-level-4.tar.xz`, contains one of them.
+"""
 
 import asyncio
 import json
@@ -14,6 +17,7 @@ from pathlib import Path
 import features
 import nats
 import nodes
+import workers
 from nats.js.errors import NotFoundError
 
 # A direct get adds these.
@@ -125,6 +129,70 @@ async def restores_whole(root):
         await features.work(accounts, features.ROUNDS)
 
 
+async def finishes_its_work(root):
+    """At the store's own format level, as in a cluster that is pinned."""
+    fixture = json.loads((root / "ledger.json").read_text())
+    async with features.running(os.environ["HEADWATER_BIN"], root, fixture["format_level"], signal.SIGKILL) as accounts:
+        await workers.audit(accounts["$G"], fixture["streams"])
+        await workers.finish(accounts["$G"], fixture["streams"])
+
+
+async def finishes_its_work_after_an_upgrade(root):
+    """At the newest level, after this build has replayed the store, purged held messages, and written checkpoints."""
+    binary, ledger = os.environ["HEADWATER_BIN"], json.loads((root / "ledger.json").read_text())["streams"]
+    async with features.running(binary, root, None, signal.SIGKILL) as accounts:
+        await workers.audit(accounts["$G"], ledger)
+        await accounts["$G"].api("STREAM.PURGE.STORED")
+        ledger["STORED"]["seen"] = await workers.observe(accounts["$G"], "STORED")
+    async with features.running(binary, root, None, signal.SIGTERM) as accounts:
+        await workers.audit(accounts["$G"], ledger)
+    async with features.running(binary, root, None, signal.SIGKILL) as accounts:
+        await workers.audit(accounts["$G"], ledger)
+        await workers.finish(accounts["$G"], ledger)
+
+
+async def finishes_restored_work(root, restore):
+    """In a new cluster. `restore` returns the ledger of the streams that it has restored."""
+    binary, ledger = os.environ["HEADWATER_BIN"], json.loads((root / "ledger.json").read_text())["streams"]
+    for name in nodes.HOSTS:
+        shutil.rmtree(root / name)
+    async with features.running(binary, root, None, signal.SIGKILL) as accounts:
+        ledger = restore(binary, ledger)
+        await workers.audit(accounts["$G"], ledger, is_restored=True)
+        await workers.finish(accounts["$G"], ledger, is_restored=True)
+
+
+async def finishes_the_work_in_its_backup(root):
+    def restore(binary, ledger):
+        features.backup(binary, root, "restore", features.ADMIN)
+        return ledger
+
+    await finishes_restored_work(root, restore)
+
+
+async def finishes_the_work_in_its_snapshots(root):
+    """Those of streams that hold letters have Headwater's format, and the others nats-server's."""
+
+    def restore(_, ledger):
+        for name in workers.in_files(ledger):
+            features.nats_cli(root, "stream", "restore", f"snapshots/{name}", f"--timeout={nodes.TIMEOUT}s")
+        return workers.in_files(ledger)
+
+    await finishes_restored_work(root, restore)
+
+
+TESTS = {
+    "stores": [opens_whole],
+    "features": [keeps_its_features, restores_whole],
+    "workers": [
+        finishes_its_work,
+        finishes_its_work_after_an_upgrade,
+        finishes_the_work_in_its_backup,
+        finishes_the_work_in_its_snapshots,
+    ],
+}
+
+
 def logged_no_error(root):
     # A replica that could not read its files would be repaired from its peers and pass the audit.
     lines = [line for log in root.glob("*.log") for line in log.read_text().splitlines()]
@@ -132,9 +200,11 @@ def logged_no_error(root):
 
 
 def main():
-    kinds = (("stores", opens_whole), ("features", keeps_its_features), ("features", restores_whole))
-    found = [(sorted(Path(__file__).with_name("fixtures").glob(f"{kind}/*.tar.xz")), test) for kind, test in kinds]
-    tests, failed = [(fixture, test) for fixtures, test in found for fixture in fixtures], 0
+    found = {kind: sorted(Path(__file__).with_name("fixtures").glob(f"{kind}/*.tar.xz")) for kind in TESTS}
+    tests, failed = [(fixture, test) for kind in TESTS for test in TESTS[kind] for fixture in found[kind]], 0
+    if words := sys.argv[1:]:
+        names = [f"{test.__name__} {fixture.parent.name}/{fixture.name}" for fixture, test in tests]
+        tests = [test for test, name in zip(tests, names, strict=True) if any(word in name for word in words)]
     for fixture, test in tests:
         root = Path(tempfile.mkdtemp(prefix="headwater-stores-"))
         try:
@@ -147,7 +217,7 @@ def main():
         else:
             shutil.rmtree(root)
     print(f"stores: {len(tests) - failed} passed, {failed} failed")
-    return 1 if failed or not all(fixtures for fixtures, _ in found) else 0
+    return 1 if failed or not tests or not all(found.values()) else 0
 
 
 if __name__ == "__main__":
