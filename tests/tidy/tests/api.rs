@@ -81,7 +81,7 @@ fn breaks_after(edits: &[(&str, &str)]) -> String {
         assert_eq!(code.matches(from).count(), 1, "{from}");
         code.replace(from, to)
     });
-    api(&edited).breaks(&api(RELEASED).snapshot()).join("\n")
+    api(&edited).breaks(&api(RELEASED).snapshot("")).join("\n")
 }
 
 #[test]
@@ -163,4 +163,81 @@ fn compatible_changes_pass() {
     for edits in changes {
         assert_eq!(breaks_after(edits), "", "{edits:?}");
     }
+}
+
+/// Every name that contains `secret` is hidden, by its own attribute or by that of what leads to it.
+const PARTLY_HIDDEN: &str = r#"
+    #[doc(hidden)] pub fn secret_function() -> private::SecretResult { loop {} }
+    #[doc(hidden)] pub mod secret_module {
+        pub struct Shown { pub field: u8 }
+        pub mod nested { pub const LIMIT: u8 = 0; }
+    }
+    pub use secret_module::Shown;
+    pub mod secret_inside { #![doc(hidden)] pub fn inner() {} }
+    mod private {
+        pub struct SecretResult { pub size: u8 }
+        pub struct SecretExport;
+        impl SecretExport { pub fn method() {} }
+        #[doc(hidden)] pub struct SecretItem;
+        pub mod starred { pub fn secret_starred() {} }
+    }
+    #[doc(hidden)] pub use private::{SecretExport, starred::*};
+    pub use private::SecretItem;
+    #[doc(hidden)] pub use Point as ASecretName;
+    #[doc(hidden)] pub type SecretAlias = Point;
+    #[doc(hidden)] #[derive(Clone)] pub struct SecretType { pub inner: u8 }
+    impl SecretType { pub fn new() {} }
+    #[doc(hidden)] pub trait SecretTrait { fn call(&self); }
+    #[derive(Clone)] pub struct Point { pub x: u8, #[doc(hidden)] pub secret_field: u8 }
+    impl Point { pub fn get(&self) {} #[doc(hidden)] pub fn secret_method() {} #[doc(hidden)] pub const SECRET: u8 = 0; }
+    #[doc(hidden)] impl Point { pub fn secret_block() {} }
+    #[doc(hidden)] impl other::SecretForeign for Point {}
+    impl SecretTrait for Point {}
+    impl From<SecretType> for Point {}
+    impl From<SecretType> for u64 {}
+    pub enum Mode { Fast, Slow { by: u8, #[doc(hidden)] secret_why: u8 }, #[doc(hidden)] SecretVariant(u8) }
+    pub trait Port { fn must(&self); #[doc(hidden)] fn secret_default(&self) {} }
+    pub trait Sealed { #[doc(hidden)] fn secret_required(&self); }
+"#;
+
+/// The same library with nothing hidden.
+fn unhidden() -> String {
+    PARTLY_HIDDEN.replace("#[doc(hidden)]", "").replace("#![doc(hidden)]", "")
+}
+
+#[test]
+fn a_snapshot_omits_hidden_items_and_keeps_the_rest() {
+    let snapshot = api(PARTLY_HIDDEN).snapshot("");
+    assert!(!snapshot.to_lowercase().contains("secret"), "{snapshot}");
+    let shown = "
+        #[derive(Clone)] pub struct Point { pub x: u8 }
+        impl Point { pub fn get(&self) {} }
+        pub struct Shown { pub field: u8 }
+        pub enum Mode { Fast, Slow { by: u8 } }
+        pub trait Port { fn must(&self); }
+        pub trait Sealed {}
+    ";
+    for code in [PARTLY_HIDDEN, shown] {
+        assert_eq!(api(code).breaks(&snapshot).join("\n"), "");
+    }
+    let found = api("").breaks(&snapshot).join("\n");
+    for kept in ["Shown.field", "Point.x", "Point::get", "Point implements Clone", "Slow.by", "Port requires must"] {
+        assert!(found.contains(kept), "{kept} is not guarded:\n{snapshot}");
+    }
+}
+
+#[test]
+fn a_snapshot_keeps_the_hidden_items_that_an_earlier_one_lists() {
+    let earlier = api(&unhidden()).snapshot("");
+    assert!(earlier.contains("secret_module::nested::LIMIT"), "{earlier}");
+    let grown = PARTLY_HIDDEN
+        .replace("pub const LIMIT", "pub fn added() {} pub const LIMIT")
+        .replace("impl SecretType {", "impl other::Added for SecretType {} impl SecretType { pub fn added() {}");
+    assert_eq!(api(&grown).snapshot(&earlier), earlier);
+}
+
+#[test]
+fn a_snapshot_omits_a_hidden_library() {
+    let snapshot = api("#![doc(hidden)] pub fn secret() {}").snapshot("");
+    assert!(snapshot.contains("headwater_core::Id") && !snapshot.contains("secret"), "{snapshot}");
 }

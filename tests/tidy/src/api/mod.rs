@@ -19,6 +19,8 @@ use spelling::is_in_name;
 const AND: &str = " | ";
 /// Precedes the `cfg` of an item that is not always there.
 const IF: &str = " if ";
+/// Precedes the fields of an exhaustive variant.
+const THAT: &str = " that ";
 /// Stands between the crate and the name of a type that has no public path.
 const UNNAMED: &str = "::_::";
 
@@ -39,9 +41,10 @@ impl Api {
         &self.0.unexpanded
     }
 
-    /// The snapshot to check later trees against.
-    pub fn snapshot(&self) -> String {
-        let facts = facts::of(&self.0, &BTreeSet::new());
+    /// The snapshot to check later trees against. It has a `#[doc(hidden)]` item only if `earlier`, the text of the earlier
+    /// releases' snapshots, lists it.
+    pub fn snapshot(&self, earlier: &str) -> String {
+        let facts = facts::promised(&self.0, &Listed::new(earlier));
         // A type without a public path matters only if the facts of a named item mention it, and do not mean a namesake.
         let named = facts.iter().filter(|fact| !fact.contains(UNNAMED));
         let mentioned: BTreeSet<_> = named.flat_map(|fact| fact.split(|c| !is_in_name(c) && c != ':')).collect();
@@ -62,7 +65,7 @@ impl Api {
 
     /// Describes each fact of a release's snapshot that no longer holds.
     pub fn breaks(&self, snapshot: &str) -> Vec<String> {
-        let now = facts::of(&self.0, &snapshot.lines().map(|fact| split(fact).0).collect());
+        let now = facts::all(&self.0, &snapshot.lines().map(|fact| split(fact).0).collect());
         let mut found = Vec::new();
         for released in snapshot.lines().filter(|fact| !now.contains(*fact)) {
             let (path, kind, _) = split(released);
@@ -75,6 +78,26 @@ impl Api {
             }
         }
         found
+    }
+}
+
+/// The items in the snapshots of earlier releases.
+struct Listed<'a> {
+    paths: BTreeSet<&'a str>,
+    /// A type's path and a trait that it implements, or `impl` and the rest of such a fact.
+    traits: BTreeSet<(&'a str, &'a str)>,
+}
+
+impl<'a> Listed<'a> {
+    fn new(snapshots: &'a str) -> Self {
+        let mut listed = Self { paths: BTreeSet::new(), traits: BTreeSet::new() };
+        for fact in snapshots.lines() {
+            let (path, kind, rest) = split(fact);
+            listed.paths.insert(path);
+            listed.traits.extend(fact.split_once(' ').filter(|_| path == "impl"));
+            listed.traits.extend(rest.split(AND).filter(|_| kind == "implements").map(|name| (path, name)));
+        }
+        listed
     }
 }
 
@@ -91,6 +114,9 @@ fn is_compatible(released: &str, current: &str) -> bool {
     match split(released).1 {
         "implements" => members(released).is_subset(&members(current)),
         "requires" => members(released).is_superset(&members(current)),
+        "variant" if !released.contains(THAT) && !current.contains(IF) => {
+            current.split(THAT).next() == released.split(IF).next()
+        }
         _ => released.split_once(IF).is_some_and(|(unconditional, _)| unconditional == current),
     }
 }

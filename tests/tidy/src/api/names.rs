@@ -2,7 +2,7 @@
 
 use syn::{Item, Type};
 
-use super::source::{ModulePath, Source};
+use super::source::{ModulePath, Source, attributes, is_hidden};
 
 /// A module and a function may have the same name.
 #[derive(Clone, Copy, PartialEq)]
@@ -20,6 +20,14 @@ pub(super) enum Target {
     Foreign(Vec<String>),
 }
 
+/// A path that another crate can name.
+pub(super) struct Export {
+    pub(super) path: String,
+    pub(super) target: Target,
+    /// Whether the item, or a module or re-export on this path, has `#[doc(hidden)]`.
+    pub(super) is_hidden: bool,
+}
+
 /// The lookups in progress, since imports may form cycles.
 type Trail = Vec<(ModulePath, String, Namespace)>;
 
@@ -33,45 +41,60 @@ impl Source {
         self.follow(module, path, namespace, &mut Trail::new()).map(|target| self.without_alias(target))
     }
 
-    /// Every public path, with what it leads to.
-    pub(super) fn exports(&self) -> Vec<(String, Target)> {
+    /// Every public path.
+    pub(super) fn exports(&self) -> Vec<Export> {
         let mut found = Vec::new();
-        for root in self.modules.keys().filter(|module| module.len() == 1) {
-            self.export(root, &root[0], &mut Vec::new(), &mut found);
+        for (root, content) in self.modules.iter().filter(|(module, _)| module.len() == 1) {
+            self.export(root, &root[0], content.is_hidden, &mut Vec::new(), &mut found);
         }
         found
     }
 
-    fn export(&self, module: &[String], prefix: &str, open: &mut Vec<ModulePath>, found: &mut Vec<(String, Target)>) {
+    fn export(
+        &self,
+        module: &[String],
+        prefix: &str,
+        in_hidden: bool,
+        open: &mut Vec<ModulePath>,
+        found: &mut Vec<Export>,
+    ) {
         if open.iter().any(|outer| outer == module) {
             return;
         }
         open.push(module.to_vec());
         let content = &self.modules[module];
         let defined = content.definitions.iter().filter(|id| self.definitions[**id].is_public);
-        let mut names: Vec<_> =
-            defined.map(|&id| (&self.definitions[id].name, self.without_alias(Target::Defined(id)))).collect();
+        let mut names: Vec<_> = defined.map(|&id| (&self.definitions[id].name, Target::Defined(id), false)).collect();
         for import in content.imports.iter().filter(|import| import.is_public) {
-            let targets = [Namespace::Types, Namespace::Values].map(|it| self.resolve(module, &import.path, it));
+            let targets = [Namespace::Types, Namespace::Values]
+                .map(|it| self.follow(module, &import.path, it, &mut Trail::new()));
             // A name that one namespace lacks looks foreign there.
             let is_foreign = |target: &Target| matches!(target, Target::Foreign(_));
             let is_own = !targets.iter().flatten().all(is_foreign);
             let targets = targets.into_iter().flatten().filter(|target| is_foreign(target) != is_own);
-            names.extend(targets.map(|target| (&import.name, target)));
+            names.extend(targets.map(|target| (&import.name, target, import.is_hidden)));
         }
-        for (name, target) in names {
+        for (name, target, is_import_hidden) in names {
             let path = format!("{prefix}::{name}");
             match self.as_module(&target) {
-                Some(inner) if name == "*" => self.export(&inner, prefix, open, found),
+                // As in rustdoc, a re-export shows the items of a hidden module.
+                Some(inner) if name == "*" => self.export(&inner, prefix, in_hidden || is_import_hidden, open, found),
                 inner => {
+                    let is_hidden = in_hidden || is_import_hidden || self.is_hidden(&target);
                     if let Some(inner) = inner {
-                        self.export(&inner, &path, open, found);
+                        self.export(&inner, &path, is_hidden, open, found);
                     }
-                    found.push((path, target));
+                    found.push(Export { path, target: self.without_alias(target), is_hidden });
                 }
             }
         }
         open.pop();
+    }
+
+    /// Whether the item itself has `#[doc(hidden)]`.
+    pub(super) fn is_hidden(&self, target: &Target) -> bool {
+        self.as_module(target).is_some_and(|module| self.modules[&module].is_hidden)
+            || matches!(target, Target::Defined(id) if is_hidden(attributes(&self.definitions[*id].item)))
     }
 
     pub(super) fn as_module(&self, target: &Target) -> Option<ModulePath> {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use proc_macro2::{Delimiter, Group, TokenStream, TokenTree};
 use quote::format_ident;
-use syn::{Attribute, Item, ItemImpl, ItemMacro, UseTree, Visibility, parse_quote};
+use syn::{Attribute, Item, ItemImpl, ItemMacro, ItemUse, UseTree, Visibility, parse_quote};
 
 use super::macros;
 
@@ -25,6 +25,7 @@ pub(super) struct Import {
     pub(super) name: String,
     pub(super) path: Vec<String>,
     pub(super) is_public: bool,
+    pub(super) is_hidden: bool,
 }
 
 #[derive(Default)]
@@ -32,6 +33,8 @@ pub(super) struct Module {
     /// Indexes into [`Source::definitions`].
     pub(super) definitions: Vec<usize>,
     pub(super) imports: Vec<Import>,
+    /// Whether its file starts with `#![doc(hidden)]`.
+    pub(super) is_hidden: bool,
 }
 
 #[derive(Default)]
@@ -54,7 +57,7 @@ impl Source {
             let name = manifest.lines().find_map(|line| line.strip_prefix("name = \"")?.strip_suffix('"'));
             if let Some(name) = name.filter(|name| name.starts_with("headwater")) {
                 let directory = directory.join("src");
-                source.add(&[name.replace('-', "_")], &directory, parse(&directory.join("lib.rs"))?)?;
+                source.add_file(&[name.replace('-', "_")], &directory, &directory.join("lib.rs"))?;
             }
         }
         while let Some((module, call)) = source.calls.pop() {
@@ -69,6 +72,12 @@ impl Source {
         Ok(source)
     }
 
+    fn add_file(&mut self, module: &[String], directory: &Path, file: &Path) -> Result<(), String> {
+        let file = parse(file)?;
+        self.modules.entry(module.to_vec()).or_default().is_hidden = is_hidden(&file.attrs);
+        self.add(module, directory, file.items)
+    }
+
     /// Adds items to a module whose submodules are in `directory`.
     fn add(&mut self, module: &[String], directory: &Path, items: Vec<Item>) -> Result<(), String> {
         self.modules.entry(module.to_vec()).or_default();
@@ -76,7 +85,7 @@ impl Source {
             match &mut item {
                 Item::Use(import) => {
                     let imports = &mut self.modules.entry(module.to_vec()).or_default().imports;
-                    flatten(&import.tree, Vec::new(), is_public(&import.vis), imports);
+                    flatten(&import.tree, Vec::new(), import, imports);
                 }
                 Item::Impl(block) => self.impls.push((module.to_vec(), block.clone())),
                 Item::Macro(call) => match &call.ident {
@@ -91,11 +100,11 @@ impl Source {
                 Item::Mod(child) => {
                     let inner = directory.join(child.ident.to_string());
                     let file = Some(inner.with_extension("rs")).filter(|file| file.exists());
-                    let items = match child.content.take() {
-                        Some((_, items)) => items,
-                        None => parse(&file.unwrap_or_else(|| inner.join("mod.rs")))?,
-                    };
-                    self.add(&[module, &[child.ident.to_string()]].concat(), &inner, items)?;
+                    let path = [module, &[child.ident.to_string()]].concat();
+                    match child.content.take() {
+                        Some((_, items)) => self.add(&path, &inner, items)?,
+                        None => self.add_file(&path, &inner, &file.unwrap_or_else(|| inner.join("mod.rs")))?,
+                    }
                     self.define(module, item);
                 }
                 Item::Struct(spec) => {
@@ -142,6 +151,10 @@ pub(super) fn arguments<'a>(attributes: &'a [Attribute], name: &'a str) -> impl 
     named.filter_map(|attribute| Some(&attribute.meta.require_list().ok()?.tokens))
 }
 
+pub(super) fn is_hidden(attributes: &[Attribute]) -> bool {
+    arguments(attributes, "doc").cloned().flatten().any(|it| matches!(it, TokenTree::Ident(word) if word == "hidden"))
+}
+
 pub(super) fn is_for_tests(attributes: &[Attribute]) -> bool {
     arguments(attributes, "cfg").map(ToString::to_string).any(|cfg| cfg == "test" || cfg.starts_with("all (test"))
 }
@@ -174,23 +187,25 @@ fn custom_resource(spec: &syn::ItemStruct) -> Option<Item> {
     Some(parse_quote! { #visibility struct #kind { pub spec: #spec, #(pub status: Option<#status>,)* } })
 }
 
-fn flatten(tree: &UseTree, mut path: Vec<String>, is_public: bool, imports: &mut Vec<Import>) {
+fn flatten(tree: &UseTree, mut path: Vec<String>, whole: &ItemUse, imports: &mut Vec<Import>) {
+    let import =
+        |name, path| Import { name, path, is_public: is_public(&whole.vis), is_hidden: is_hidden(&whole.attrs) };
     let (last, name) = match tree {
         UseTree::Path(step) => {
             path.push(step.ident.to_string());
-            return flatten(&step.tree, path, is_public, imports);
+            return flatten(&step.tree, path, whole, imports);
         }
         UseTree::Group(group) => {
-            return group.items.iter().for_each(|tree| flatten(tree, path.clone(), is_public, imports));
+            return group.items.iter().for_each(|tree| flatten(tree, path.clone(), whole, imports));
         }
-        UseTree::Glob(_) => return imports.push(Import { name: "*".to_owned(), path, is_public }),
+        UseTree::Glob(_) => return imports.push(import("*".to_owned(), path)),
         UseTree::Name(it) => (&it.ident, None),
         UseTree::Rename(it) => (&it.ident, Some(it.rename.to_string())),
     };
     if last != "self" {
         path.push(last.to_string());
     }
-    imports.extend(name.or_else(|| path.last().cloned()).map(|name| Import { name, path, is_public }));
+    imports.extend(name.or_else(|| path.last().cloned()).map(|name| import(name, path)));
 }
 
 /// The directories at or below this one that hold a library.
@@ -209,10 +224,10 @@ fn text(file: &Path) -> Result<String, String> {
     std::fs::read_to_string(file).map_err(|error| format!("{}: {error}", file.display()))
 }
 
-fn parse(file: &Path) -> Result<Vec<Item>, String> {
+fn parse(file: &Path) -> Result<syn::File, String> {
     let tokens = text(file)?.parse::<TokenStream>().map_err(syn::Error::from);
     let parsed = tokens.and_then(|tokens| syn::parse2::<syn::File>(without_bodies(tokens)));
-    parsed.map(|parsed| parsed.items).map_err(|error| format!("{}: {error}", file.display()))
+    parsed.map_err(|error| format!("{}: {error}", file.display()))
 }
 
 /// Empties every function, since parsing their statements would take most of the time.

@@ -8,12 +8,19 @@ use std::process::ExitCode;
 
 use headwater_tidy::api::Api;
 
+/// The text of the snapshots in a source tree.
+#[expect(clippy::disallowed_methods, reason = "reads the sources, not a store")]
+fn earlier_snapshots(root: &Path) -> std::io::Result<String> {
+    let files = std::fs::read_dir(root.join("tests/tidy/api")).into_iter().flatten();
+    files.map(|file| std::fs::read_to_string(file?.path())).collect()
+}
+
 fn run(arguments: &[String]) -> Result<(), Box<dyn Error>> {
     match arguments {
         [root] => {
             let api = Api::read(Path::new(root))?;
             api.unexpanded().iter().for_each(|call| eprintln!("not expanded: {call}"));
-            match api.snapshot() {
+            match api.snapshot(&earlier_snapshots(Path::new(root))?) {
                 snapshot if snapshot.is_empty() => return Err(format!("{root} has no libraries").into()),
                 snapshot => print!("{snapshot}"),
             }
