@@ -212,8 +212,12 @@ fn a_node_reports_a_read_only_disk_and_recovers_when_it_is_writable() {
             })
             .await?;
         let before = ledger.confirmed();
-        sleep(1000).await;
-        ensure!(ledger.confirmed() > before + 200, "its peers do not continue");
+        cluster
+            .until(RECOVERED, "its peers continue", async |_: &mut Cluster| {
+                ensure!(ledger.confirmed() > before + 200, "{} acknowledged since", ledger.confirmed() - before);
+                Ok(())
+            })
+            .await?;
         cluster.no_faults(victim)?;
         cluster.wait_recovered(victim, RECOVERED).await?;
         cluster.set_faults(victim, "any / fail EROFS")?;

@@ -70,6 +70,37 @@ async fn keeps_serving(
     Ok(())
 }
 
+/// Waits until the first two nodes have their messages only on disk.
+async fn wait_until_cold(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let is_written = async |cluster: &mut Cluster| {
+        let (first, second) = (cluster.recovery(0).await?, cluster.recovery(1).await?);
+        for name in ["SUM", "COLD", "FULL"] {
+            let [a, b] = [&first, &second].map(|node| node.stream(name).map(|group| group.watermarks));
+            let (a, b) = a.zip(b).context("no replica")?;
+            ensure!([a.stored, b.stored, b.applied] == [a.applied; 3], "{name}: {a:?}, {b:?}");
+        }
+        Ok(())
+    };
+    cluster.until(TIMEOUT, "both nodes have written their messages", is_written).await?;
+    // The first scrape reads a consumer's oldest message into the cache, after it has reported the cache's size. Later
+    // scrapes know that message's time.
+    let is_age_known = async |cluster: &mut Cluster| {
+        let leader = cluster.leader_of("COLD").await?;
+        let age = metric(cluster, leader, r#"headwater_stream_max_undelivered_age_seconds{stream="COLD"}"#).await?;
+        ensure!(age > 0.0);
+        Ok(())
+    };
+    cluster.until(TIMEOUT, "the consumer's lag is known", is_age_known).await?;
+    let are_caches_empty = async |cluster: &mut Cluster| {
+        for (node, pool) in [(0, "read_cache"), (0, "log_cache"), (1, "read_cache"), (1, "log_cache")] {
+            let bytes = metric(cluster, node, &format!("headwater_memory_pool_bytes{{pool=\"{pool}\"}}")).await?;
+            ensure!(bytes == 0.0, "{bytes} bytes in {pool}");
+        }
+        Ok(())
+    };
+    cluster.until(TIMEOUT, "idle caches are empty", are_caches_empty).await
+}
+
 #[test]
 fn hung_reads_delay_only_the_requests_that_need_them() {
     run(async |cluster| {
@@ -92,16 +123,7 @@ fn hung_reads_delay_only_the_requests_that_need_them() {
         for subject in ["COLD.a", "FULL.a"] {
             expect(&client, subject, "old", r#""seq":1"#).await?;
         }
-        cluster
-            .until(TIMEOUT, "idle caches are empty", async |cluster: &mut Cluster| {
-                for (node, pool) in [(0, "read_cache"), (0, "log_cache"), (1, "read_cache"), (1, "log_cache")] {
-                    let bytes =
-                        metric(cluster, node, &format!("headwater_memory_pool_bytes{{pool=\"{pool}\"}}")).await?;
-                    ensure!(bytes == 0.0, "{bytes} bytes in {pool}");
-                }
-                Ok(())
-            })
-            .await?;
+        wait_until_cold(cluster).await?;
 
         (0..2).try_for_each(|node| cluster.set_faults(node, "read blocks/ hang\nread wal/ hang"))?;
         cluster.restart(2)?;

@@ -11,7 +11,7 @@ use headwater_cluster_tests::Cluster;
 use serde_json::{Value, json};
 
 use crate::replication::answers::call;
-use crate::{run, run_on, sleep};
+use crate::{RECOVERED, run, run_on, sleep};
 
 async fn next(subscriber: &mut async_nats::Subscriber) -> anyhow::Result<String> {
     let message = tokio::time::timeout(Duration::from_secs(5), subscriber.next()).await.context("no message in 5 s")?;
@@ -68,8 +68,8 @@ fn core_messages_cross_the_nodes() {
                 }
             }
         });
-        sleep(300).await;
-        let answer = clients[0].request("svc", "ping".into()).await?;
+        let ask = async |_: &mut Cluster| anyhow::Ok(clients[0].request("svc", "ping".into()).await?);
+        let answer = cluster.until(RECOVERED, "the other node knows of the service", ask).await?;
         ensure!(answer.payload == "ping", "{answer:?}");
         let nobody = clients[0].request("nobody.home", "".into()).await;
         ensure!(matches!(&nobody, Err(error) if error.kind() == RequestErrorKind::NoResponders), "{nobody:?}");
@@ -78,9 +78,10 @@ fn core_messages_cross_the_nodes() {
         let mut members = Vec::new();
         for client in &clients[1..] {
             members.push(client.queue_subscribe("q", "group".into()).await?);
-            client.flush().await?;
         }
-        sleep(500).await;
+        for member in &mut members {
+            wait_for_interest(&clients[0], "q", member).await?;
+        }
         for n in 0..200 {
             clients[0].publish("q", n.to_string().into()).await?;
         }
@@ -90,6 +91,7 @@ fn core_messages_cross_the_nodes() {
                 *seen.entry(String::from_utf8(message.payload.to_vec())?).or_default() += 1;
             }
         }
+        seen.remove("probe");
         ensure!(seen.len() == 200 && seen.values().all(|&times| times == 1), "{} messages, some not once", seen.len());
         Ok(())
     });

@@ -1,11 +1,23 @@
 //! Advisories about streams, the catalog and API requests.
 
 use anyhow::ensure;
+use async_nats::{Message, Subscriber};
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::{Value, json};
 
 use crate::replication::answers::{call, json_of, next};
 use crate::{RECOVERED, run, sleep};
+
+/// Waits for `count` messages, and adds any duplicates that follow them.
+async fn at_least(count: usize, subscriber: &mut Subscriber) -> anyhow::Result<Vec<Message>> {
+    let mut messages = Vec::new();
+    for _ in 0..count {
+        messages.push(next(subscriber).await?);
+    }
+    sleep(200).await;
+    messages.extend(std::iter::from_fn(|| subscriber.next().now_or_never()?));
+    Ok(messages)
+}
 
 #[test]
 fn each_stream_event_is_announced_once() {
@@ -26,10 +38,8 @@ fn each_stream_event_is_announced_once() {
         let elected = json_of(&next(&mut catalog).await?);
         ensure!(elected["replicas"].as_array().is_some_and(|all| all.len() == 3), "{elected}");
 
-        // Time for duplicates to arrive.
-        sleep(200).await;
         let mut seen = Vec::new();
-        while let Some(Some(event)) = actions.next().now_or_never() {
+        for event in at_least(4, &mut actions).await? {
             let body = json_of(&event);
             seen.push(json!([event.subject.split('.').nth(4), body.get("action").or(body.get("leader"))]));
         }
@@ -39,7 +49,7 @@ fn each_stream_event_is_announced_once() {
             json!([["CREATED", "create"], ["DELETED", "delete"], ["LEADER_ELECTED", leader], ["UPDATED", "modify"]]);
         ensure!(json!(seen) == wanted, "{seen:?}");
 
-        let audited: Vec<Value> = std::iter::from_fn(|| audit.next().now_or_never()?).map(|m| json_of(&m)).collect();
+        let audited: Vec<Value> = at_least(6, &mut audit).await?.iter().map(json_of).collect();
         ensure!(audited.len() == 6, "{audited:?}");
         let (first, request) = (&audited[0], config.to_string());
         ensure!(first["subject"] == "$JS.API.STREAM.CREATE.S" && first["request"] == request, "{first}");
