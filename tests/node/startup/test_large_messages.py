@@ -81,7 +81,7 @@ class LargeMessages(Case):
 
     def until_level(self, level):
         eventually(lambda: all(page("/healthz", 8220 + n) for n in NODES))
-        eventually(lambda: all(page("/v1/recovery", 8220 + n)["format_level"] == level for n in NODES))
+        eventually(lambda: all(page("/v1/recovery", 8220 + n)["format_level"] >= level for n in NODES))
 
     def assert_same(self, found, payload, how):
         self.assertTrue(found == payload, f"{how}: {len(found)} bytes, {found[:200]!r}")

@@ -14,7 +14,7 @@ use crate::replication::answers::call;
 use crate::{RECOVERED, run_on, sleep};
 
 /// The newest format level of the build under test.
-pub(crate) const NEWEST: u16 = 4;
+pub(crate) const NEWEST: u16 = 5;
 /// Time for the format level to rise. The catalog's leader first makes two requests to every node.
 const RISEN: Duration = Duration::from_secs(15);
 
