@@ -52,8 +52,8 @@ test: ## every tier: Rust, cluster, SDK, conformance, Kubernetes (docs/testing.m
 check: ## the quick one: Rust only
 	@tests/run rust
 
-# The commits of 0.1.0 (level 2) and 0.1.0 (level 3).
-FROM ?= 641c74f 85af755
+# The commits of 0.1.0 (level 2), 0.1.0 (level 3) and 0.2.0.
+FROM ?= 641c74f 85af755 fa1191c3
 upgrade: ## roll a loaded cluster from each release (built once, cached; FROM=commit for one) to this tree's shipped build, then `helm upgrade` and `helm rollback` on real Kubernetes nodes (needs root)
 	@$(BUILD_SHIPPED)
 	@$(CARGO) build --workspace --bins --test cluster --locked -q

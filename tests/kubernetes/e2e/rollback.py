@@ -66,7 +66,7 @@ def upgrade_pinned(world: Any) -> None:
 
 
 def roll_back_unprepared(world: Any) -> None:
-    """helm rollback returns to 0.1.0 (level 3) without further steps"""
+    """helm rollback returns to 0.1.0 (level 3) or a later release without further steps"""
     helm("rollback", "headwater-operator", "--namespace", OPERATOR_SPACE)
     _wait_for_image(world, SPACE, world.first_image)
 

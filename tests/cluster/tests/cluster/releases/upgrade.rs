@@ -23,12 +23,12 @@ fn released() -> PathBuf {
     released.into()
 }
 
-/// Waits until a cluster of the release uses its newest format level, and returns that level. The version number does
-/// not tell, because two releases share one.
+/// Waits until a cluster with nodes of the release uses the release's newest format level, and returns that level. The
+/// version number does not tell, because two releases share one.
 async fn released_level(cluster: &mut Cluster) -> anyhow::Result<u16> {
     cluster
         .until(RECOVERED, "the release is at its newest format level", async |cluster: &mut Cluster| {
-            let supported = cluster.known_nodes(0).await?.iter().filter_map(|node| node.format_level).max();
+            let supported = cluster.known_nodes(0).await?.iter().filter_map(|node| node.format_level).min();
             let newest = supported.context("no node reports a level")?;
             ensure!(cluster.format_level(0).await? == newest);
             Ok(newest)
@@ -134,7 +134,7 @@ fn a_crashed_node_comes_back_as_the_other_build() {
     });
 }
 
-/// The release leaves `noWait` in its replica files.
+/// Release 0.1.0 leaves `noWait` in its replica files.
 #[test]
 fn a_stream_that_the_release_changed_to_always_recovers_as_always() {
     crate::crashes::finished_changes::change_and_lose_a_node(&Build { binary: Some(released()), format_level: None });

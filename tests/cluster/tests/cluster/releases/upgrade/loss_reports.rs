@@ -7,7 +7,7 @@ use headwater_audit::{Ledger, Verifier};
 use headwater_cluster_tests::{Build, Cluster, DIRECT_VIEWS, Durable, Load, LoadOptions, Loss, Mode, Moment};
 use serde_json::Value;
 
-use super::{RECOVERED, released, writes_continue};
+use super::{RECOVERED, released, released_level, writes_continue};
 use crate::releases::versions::change_build;
 use crate::run_on;
 
@@ -54,13 +54,14 @@ async fn accept(cluster: &Cluster, node: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A node of the release ignores the copies that it is sent, so it needs its own acceptance until it is upgraded.
+/// A node of release 0.1.0 ignores the copies that it is sent, so it needs its own acceptance until it is upgraded.
 #[test]
 fn a_loss_report_and_its_acceptance_survive_a_rollback_and_an_upgrade() {
     let (old, new) = (&Build { binary: Some(released()), format_level: None }, &Build::default());
     run_on(async { Cluster::prepare(3) }, async |cluster| {
         cluster.set_build(&[1, 2], old);
         cluster.start_all().await?;
+        let takes_copies = released_level(cluster).await? >= 4;
         let durable = Durable { mode: Mode::NoWait, async_flush: true, replicas: 3 };
         cluster.create_stream(Cluster::durable_config(STREAM, durable)).await?;
         cluster.wait_replicas(STREAM).await?;
@@ -88,11 +89,16 @@ fn a_loss_report_and_its_acceptance_survive_a_rollback_and_an_upgrade() {
         }
 
         accept(cluster, 0).await?;
-        accept(cluster, other).await?;
-        expect_reports(cluster, &after, &losses, &[witness]).await.context("after the acceptance")?;
+        let unaware = if takes_copies {
+            Vec::new()
+        } else {
+            accept(cluster, other).await?;
+            vec![witness]
+        };
+        expect_reports(cluster, &after, &losses, &unaware).await.context("after the acceptance")?;
         change_build(cluster, 0, old).await?;
-        expect_reports(cluster, &after, &losses, &[witness]).await.context("after the rollback")?;
-        // The witness brings its outdated record along, which must not undo the acceptance.
+        expect_reports(cluster, &after, &losses, &unaware).await.context("after the rollback")?;
+        // A witness of 0.1.0 brings its outdated record along, which must not undo the acceptance.
         for node in [0, other, witness] {
             change_build(cluster, node, new).await?;
         }
