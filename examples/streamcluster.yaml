@@ -9,7 +9,7 @@ spec:
   # 1, 3, 5, 7 or 9. Scaling in first moves replicas off the departing nodes.
   replicas: 3
   # Default: the image that the operator runs, so that both are upgraded together.
-  # image: headwater:0.2.0
+  # image: headwater:0.3.0
   imagePullPolicy: IfNotPresent
   # Credentials for a private registry.
   # imagePullSecrets:

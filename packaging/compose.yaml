@@ -2,7 +2,7 @@
 name: headwater
 
 x-node: &node
-  image: headwater:0.2.0
+  image: headwater:0.3.0
   pull_policy: never
   environment:
     HEADWATER_LISTEN: 0.0.0.0:4222

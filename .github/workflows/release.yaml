@@ -1,4 +1,4 @@
-# Builds a tag such as v0.2.0 and attaches the files to a draft release, which a maintainer publishes.
+# Builds a tag such as v0.3.0 and attaches the files to a draft release, which a maintainer publishes.
 name: Release
 
 on:

@@ -2,14 +2,14 @@ apiVersion: v2
 name: headwater-operator
 description: Runs Headwater clusters and keeps their streams, from Kubernetes objects.
 type: application
-version: 0.2.0
-appVersion: "0.2.0"
+version: 0.3.0
+appVersion: "0.3.0"
 kubeVersion: ">=1.31.0-0"
 keywords: [headwater, nats, jetstream, streaming, operator]
 dependencies:
   # Without a repository: the chart lies in charts/, so that a checkout installs as it is.
   - name: headwater-crds
-    version: 0.2.0
+    version: 0.3.0
     alias: crds
     condition: crds.enabled
 annotations:

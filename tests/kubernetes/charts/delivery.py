@@ -14,7 +14,7 @@ case $call in
   "docker image inspect"*) echo sha256:0123456789abcdef ;;
 esac
 """
-IMAGE = "headwater:0.2.0-0123456789ab"
+IMAGE = "headwater:0.3.0-0123456789ab"
 
 
 def deploy(charts: Path, arguments: str, failing: str = "nothing") -> tuple[int, str, list[str]]:

@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/instance: headwater-operator
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: headwater
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: headwater-operator-0.2.0
+    helm.sh/chart: headwater-operator-0.3.0
 rules:
   - apiGroups: [headwater.dev]
     resources: [streams, consumers, keyvalues, objectstores]
@@ -97,9 +97,9 @@ metadata:
     app.kubernetes.io/instance: headwater-operator
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: headwater
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: headwater-operator-0.2.0
+    helm.sh/chart: headwater-operator-0.3.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -120,9 +120,9 @@ metadata:
     app.kubernetes.io/instance: headwater-operator
     app.kubernetes.io/component: operator
     app.kubernetes.io/part-of: headwater
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: headwater-operator-0.2.0
+    helm.sh/chart: headwater-operator-0.3.0
 spec:
   replicas: 2
   selector:
@@ -136,9 +136,9 @@ spec:
         app.kubernetes.io/instance: headwater-operator
         app.kubernetes.io/component: operator
         app.kubernetes.io/part-of: headwater
-        app.kubernetes.io/version: "0.2.0"
+        app.kubernetes.io/version: "0.3.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: headwater-operator-0.2.0
+        helm.sh/chart: headwater-operator-0.3.0
       annotations:
         kubectl.kubernetes.io/default-container: operator
     spec:
@@ -155,7 +155,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: headwater:0.2.0
+          image: headwater:0.3.0
           imagePullPolicy: IfNotPresent
           command: [headwater-operator]
           args:
@@ -168,7 +168,7 @@ spec:
           env:
             # What StreamClusters run that name no image.
             - name: HEADWATER_NODE_IMAGE
-              value: headwater:0.2.0
+              value: headwater:0.3.0
             # With an IPv6 address among them, the operator and the nodes listen on both IP families.
             - name: POD_IPS
               valueFrom:

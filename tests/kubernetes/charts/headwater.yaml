@@ -10,9 +10,9 @@ metadata:
     app.kubernetes.io/name: headwater
     app.kubernetes.io/instance: headwater
     app.kubernetes.io/part-of: headwater
-    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/version: "0.3.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: headwater-0.2.0
+    helm.sh/chart: headwater-0.3.0
 spec:
   {}
 ---
@@ -41,7 +41,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: check
-      image: headwater:0.2.0
+      image: headwater:0.3.0
       command: [headwater]
       args:
         - check

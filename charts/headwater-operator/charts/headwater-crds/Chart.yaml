@@ -2,8 +2,8 @@ apiVersion: v2
 name: headwater-crds
 description: The CustomResourceDefinitions of Headwater, kept on uninstall.
 type: application
-version: 0.2.0
-appVersion: "0.2.0"
+version: 0.3.0
+appVersion: "0.3.0"
 kubeVersion: ">=1.31.0-0"
 keywords: [headwater, crds]
 annotations:
