@@ -23,6 +23,7 @@ use openraft::network::{NetSnapshot, RaftNetworkFactory};
 use openraft::{ChangeMembers, EntryPayload, Precondition, ServerState, SnapshotPolicy};
 use tokio::sync::oneshot;
 
+use super::clock::BootInstant;
 use super::containment::{Containment, uncontained};
 use super::elections::VoteSyncs;
 use super::log_pins::LogPins;
@@ -346,7 +347,7 @@ impl RaftGroup {
     /// The caller must also check [`has_given_up_lease`](Self::has_given_up_lease).
     #[doc(hidden)]
     pub fn state_and_lease_ms(&self) -> (GroupState, u64) {
-        let (now, state) = (tokio::time::Instant::now(), self.state());
+        let (now, state) = (BootInstant::now(), self.state());
         let lease = Timing::of(self.kind).lease;
         let promise_ms = |voter| {
             let acked = state.heard_ms.iter().find(|(id, _)| *id == voter);
@@ -722,8 +723,8 @@ impl RaftGroup {
 }
 
 /// Milliseconds since the later of the last acknowledged heartbeat and the last acknowledged keepalive.
-fn age_ms(heartbeat: Option<&impl openraft::Instant>, keepalive: Option<tokio::time::Instant>) -> Option<u64> {
-    let age = heartbeat.map(openraft::Instant::elapsed).into_iter().chain(keepalive.map(|at| at.elapsed())).min()?;
+fn age_ms(heartbeat: Option<&BootInstant>, keepalive: Option<BootInstant>) -> Option<u64> {
+    let age = heartbeat.copied().max(keepalive)?.elapsed();
     Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
 }
 

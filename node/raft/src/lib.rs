@@ -8,6 +8,7 @@
 //!
 //! | Layer | Holds |
 //! |---|---|
+//! | `clock` | The clock of leases, which counts the time for which the host is suspended |
 //! | `poll`, `registration`, `mpsc`, `watch`, `containment`, `runtime` | The tasks and channels that openraft runs on |
 //! | `types`, `codec` | The types of this crate, and the encoding of Raft messages |
 //! | `in_memory` | The log of a stream that is kept in memory |
@@ -36,6 +37,7 @@
 //! the leader's node stops probing. I-n names an invariant on the same page.
 
 mod append;
+mod clock;
 mod codec;
 mod containment;
 mod decode_any;
@@ -82,6 +84,8 @@ mod window;
 /// and a supervisor logs the death of its group.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft::raft_inner=off";
 
+#[doc(hidden)]
+pub use clock::uptime;
 #[doc(hidden)]
 pub use containment::{is_in_group_task, panic_message};
 pub use decode_any::decode_any;

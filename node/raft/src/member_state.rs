@@ -8,6 +8,7 @@ use openraft::rt::watch::{Watch as _, WatchSender as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::clock::BootInstant;
 use super::doubt::Floor;
 use super::elections::{Backing, VoteSyncs};
 use super::liveness::Liveness;
@@ -48,9 +49,9 @@ pub(super) struct MemberState {
     /// The highest commit index that this member has sent to a follower.
     sent_commit: AtomicU64,
     /// When an append from a leader was last accepted.
-    leader_heard: Mutex<Option<Instant>>,
+    leader_heard: Mutex<Option<BootInstant>>,
     /// When a leader's request last arrived. openraft may acknowledge it much later.
-    leader_request: Mutex<Option<Instant>>,
+    leader_request: Mutex<Option<BootInstant>>,
     pub(super) liveness: Liveness,
     pub(super) backing: Backing,
     /// The last term in which this member has campaigned in a `takeover`.
@@ -76,11 +77,11 @@ impl MemberState {
 
     /// Must be called before openraft gets a request whose answer can renew a leader's lease.
     pub(super) fn record_leader_request(&self) {
-        *self.leader_request.lock() = Some(Instant::now());
+        *self.leader_request.lock() = Some(BootInstant::now());
     }
 
     /// When such a request or a keepalive last arrived.
-    pub(super) fn last_leader_request(&self) -> Option<Instant> {
+    pub(super) fn last_leader_request(&self) -> Option<BootInstant> {
         let request = *self.leader_request.lock();
         request.max(self.sleep.contact().leader_heard)
     }
@@ -88,7 +89,7 @@ impl MemberState {
     /// Records that an append from a leader was accepted. `commit` is the commit index that it proves.
     pub(super) fn record_leader_contact(&self, commit: u64) {
         self.leader_commit.fetch_max(commit, Ordering::Release);
-        *self.leader_heard.lock() = Some(Instant::now());
+        *self.leader_heard.lock() = Some(BootInstant::now());
     }
 
     /// The highest commit index that a leader has proven, or 0 if none has.
@@ -108,7 +109,7 @@ impl MemberState {
     /// How long ago a leader was last heard, by an append or a keepalive.
     pub(super) fn since_leader_heard(&self) -> Option<Duration> {
         let heard = *self.leader_heard.lock();
-        heard.max(self.sleep.contact().leader_heard).map(|at| at.elapsed())
+        heard.max(self.sleep.contact().leader_heard).map(BootInstant::elapsed)
     }
 
     /// Converts the membership only if it is another one than last time.

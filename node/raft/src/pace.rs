@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use headwater_core::ids::GroupId;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::{Instant as _, RaftMetrics, ServerState};
+use openraft::{RaftMetrics, ServerState};
 use tokio_util::sync::CancellationToken;
 
 use super::member::Member;

@@ -1,4 +1,4 @@
-//! openraft's tokio runtime, with cheaper channels. Its tasks and random numbers are routed through
+//! openraft's tokio runtime, with cheaper channels and the clock of leases. Its tasks and random numbers are routed through
 //! `headwater-runtime` for the simulator.
 
 use std::time::Duration;
@@ -7,6 +7,8 @@ use futures::FutureExt as _;
 use openraft::rt::deterministic_rng::DeterministicRng;
 use openraft::rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
+
+use crate::clock::BootInstant;
 
 /// Turns a seed into a generator of the `rand` version that openraft uses.
 type Seeded = DeterministicRng<TokioRuntime>;
@@ -18,7 +20,7 @@ impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
+    type Instant = BootInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
@@ -40,7 +42,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        TokioRuntime::sleep(deadline - BootInstant::now())
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
@@ -48,7 +50,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        TokioRuntime::timeout(deadline - BootInstant::now(), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

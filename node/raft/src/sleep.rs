@@ -22,8 +22,8 @@ use std::sync::Arc;
 
 use headwater_core::ids::{GroupId, NodeId};
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
+use super::clock::BootInstant;
 use super::member::Member;
 use super::sleep_state::Sleeper;
 
@@ -36,7 +36,7 @@ struct Sessions {
     leading: BTreeMap<NodeId, leader::Session>,
     following: BTreeMap<NodeId, follower::Session>,
     /// Peers whose session failed, and when to try again.
-    retry_at: BTreeMap<NodeId, Instant>,
+    retry_at: BTreeMap<NodeId, BootInstant>,
     /// A data thread of this node hangs. No keepalives are sent, so that the sleeping groups that it leads fail over.
     is_stalled: bool,
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use headwater_core::ids::{NodeId, RaftNodeId, Term};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
+use super::clock::BootInstant;
 use super::types::TypeConfig;
 
 /// A group sleeps when its log has not grown for this long.
@@ -21,7 +21,7 @@ const WAKING: u8 = 2;
 
 /// The number and time of a session's last keepalive. At a follower, that is when it arrived. At a leader, it is when
 /// the last answered keepalive was sent.
-pub(super) type Pulse = Arc<Mutex<Option<(u64, Instant)>>>;
+pub(super) type Pulse = Arc<Mutex<Option<(u64, BootInstant)>>>;
 
 /// One member's sleep state. Reading it takes no lock that other groups share.
 #[derive(Default)]
@@ -38,7 +38,7 @@ pub(super) struct State {
     /// The contact by keepalives as of the last wakeup.
     contact: Contact,
     /// The last log index, and the time from which the group may sleep if its log has not grown.
-    pub(super) idle: Option<(Option<u64>, Instant)>,
+    pub(super) idle: Option<(Option<u64>, BootInstant)>,
 }
 
 pub(super) enum Sleeper {
@@ -50,11 +50,11 @@ pub(super) enum Sleeper {
 #[derive(Clone, Default)]
 pub(super) struct Contact {
     /// At a follower: when the last keepalive arrived.
-    pub(super) leader_heard: Option<Instant>,
+    pub(super) leader_heard: Option<BootInstant>,
     /// At a leader: the term to which the following fields apply.
     pub(super) term: Term,
-    pub(super) quorum_acked: Option<Instant>,
-    pub(super) followers_acked: Vec<(RaftNodeId, Instant)>,
+    pub(super) quorum_acked: Option<BootInstant>,
+    pub(super) followers_acked: Vec<(RaftNodeId, BootInstant)>,
 }
 
 impl Sleep {
@@ -73,7 +73,7 @@ impl Sleep {
 
     /// Whether the log has ended at `log_end` for long enough to sleep. It counts from the first call with that end.
     pub(super) fn observe_idle(&self, log_end: Option<u64>) -> bool {
-        let (idle, now) = (&mut self.state.lock().idle, Instant::now());
+        let (idle, now) = (&mut self.state.lock().idle, BootInstant::now());
         idle.take_if(|(end, _)| *end != log_end);
         now >= idle.get_or_insert((log_end, now + IDLE)).1
     }

@@ -20,8 +20,9 @@ use headwater_core::ids::{GroupId, NodeId, RaftNodeId};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::task::unconstrained;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
+use super::clock::{BootInstant, sleep_until};
 use super::doubt::inquiry;
 use super::elections::Claim;
 use super::member::Member;
@@ -45,13 +46,13 @@ pub(super) fn followed(group: GroupId, member: &Member) -> Option<(Vote, NodeId)
 }
 
 /// The leader's vote, and from when the member has abandoned it. `None` while a promise protects it.
-fn abandoning(group: GroupId, member: &Member) -> Option<(Vote, Instant)> {
+fn abandoning(group: GroupId, member: &Member) -> Option<(Vote, BootInstant)> {
     let ((vote, node), contact) = (followed(group, member)?, member.shared.last_leader_request()?);
     member.shared.liveness.has_withdrawn(node, contact).then_some((vote, contact + CONTACT_PROMISE))
 }
 
 fn abandoned(group: GroupId, member: &Member) -> Option<Vote> {
-    abandoning(group, member).filter(|(_, from)| *from <= Instant::now()).map(|(vote, _)| vote)
+    abandoning(group, member).filter(|(_, from)| *from <= BootInstant::now()).map(|(vote, _)| vote)
 }
 
 fn claim(group: GroupId, request: &VoteRequest<TypeConfig>) -> Claim {
@@ -86,18 +87,18 @@ pub(super) async fn answer_vote(
 
 /// Tries to take the leadership of the group. Returns when its leader has changed or is protected again.
 pub(super) async fn run(sleepers: Sleepers, group: GroupId, member: Member) {
-    let (end, mut pause) = (Instant::now() + TRYING_MAX, PAUSE_MIN);
+    let (end, mut pause) = (BootInstant::now() + TRYING_MAX, PAUSE_MIN);
     while let Some((vote, from)) = abandoning(group, &member)
-        && Instant::now() < end
+        && BootInstant::now() < end
         && !member.shared.is_removed()
     {
-        if Instant::now() < from {
+        if BootInstant::now() < from {
             sleep_until(from).await;
             continue;
         }
         sleepers.wake(group, &member);
         if member.shared.may_take_over() && wins_pre_vote(group, &member, vote).await {
-            campaign(group, &member, vote);
+            campaign(&sleepers, group, &member, vote);
         }
         sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
@@ -129,7 +130,9 @@ async fn wins_pre_vote(group: GroupId, member: &Member, leader: Vote) -> bool {
 
 /// Starts an election, unless the member's vote has changed. The only call of openraft that checks this is a leadership
 /// transfer. The vote requests must not claim to be one, because the other voters would then ignore their promises.
-fn campaign(group: GroupId, member: &Member, leader: Vote) {
+fn campaign(sleepers: &Sleepers, group: GroupId, member: &Member, leader: Vote) {
+    // The member may have fallen asleep during the pre-vote. Its node would then keep renewing the leader's lease.
+    sleepers.wake(group, member);
     if abandoned(group, member) != Some(leader) || !member.shared.may_take_over() {
         return;
     }

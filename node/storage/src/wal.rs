@@ -9,7 +9,8 @@
 //! * The writer thread writes everything that is queued in one call. The sync thread has at most one `fdatasync`
 //!   outstanding, which covers everything written to its file so far. Neither delays a waiting caller to fill a batch:
 //!   a batch is whatever arrived during the previous one. Entries that are acknowledged from memory linger for up to
-//!   5 ms, and a group that does not wait for syncs can have them on a timer ([`Wal::set_interval`]).
+//!   5 ms, and a group that does not wait for syncs can have them on a timer ([`Wal::set_interval`]). Its
+//!   appends wait all the same while the disk is too slow for that timer (`interval.rs`).
 //! * The records of one group reach the disk in the order of the calls. A vote is always synced, together with
 //!   everything that the group appended before it.
 //! * A failed write or sync is final, and so is a panic: see [`WalFailure`].
@@ -31,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition};
@@ -43,6 +44,7 @@ mod driven;
 pub(crate) mod erasure;
 mod failure;
 mod index;
+mod interval;
 mod keeper;
 pub(crate) mod link;
 mod links;
@@ -190,7 +192,16 @@ impl Wal {
             drop(state);
             return done(Ok(()));
         }
-        let lsn = state.groups.get(&group).map_or(Lsn(0), |log| log.newest);
+        let (lsn, interval) = state.groups.get(&group).map_or((Lsn(0), None), |log| (log.newest, log.interval));
+        if need != Need::Written || interval.is_none() {
+            return self.complete_when(state, lsn, need, done);
+        }
+        if lsn > state.written {
+            state.when_written(lsn, Some(group), done);
+            return self.start_work(state, lsn);
+        }
+        // The callback of an append without entries still stands for the earlier ones.
+        let need = if state.overdue(group, Instant::now()).is_some() { Need::Synced } else { need };
         self.complete_when(state, lsn, need, done);
     }
 
@@ -201,11 +212,16 @@ impl Wal {
             return done(Ok(()));
         }
         debug_assert!(lsn <= state.enqueued, "a caller waits only for a record that is enqueued");
-        state.write_wanted |= lsn > state.written;
         match need {
             Need::Synced => state.when_synced(lsn, done),
-            Need::Memory | Need::Written => state.when_written(lsn, done),
+            Need::Memory | Need::Written => state.when_written(lsn, None, done),
         }
+        self.start_work(state, lsn);
+    }
+
+    /// Starts the write and the sync that a caller has begun to wait for.
+    fn start_work(&self, mut state: parking_lot::MutexGuard<'_, state::State>, lsn: Lsn) {
+        state.write_wanted |= lsn > state.written;
         if state.wants_sync() {
             self.shared.sync.notify_one();
         }
@@ -275,18 +291,6 @@ impl Wal {
             self.shared.work.notify_one();
             Ok(())
         })
-    }
-
-    /// Sets the longest time that the group's written records stay unsynced. `None` turns the timer off. While any
-    /// group has one, all writes go through the page cache.
-    pub fn set_interval(&self, group: GroupId, interval: Option<Duration>) {
-        let mut state = self.shared.state.lock();
-        state.set_interval(group, interval);
-        if let Some(interval) = interval.filter(|_| state.written > state.synced) {
-            let deadline = Instant::now() + interval;
-            state.interval_deadline = Some(state.interval_deadline.map_or(deadline, |at| at.min(deadline)));
-            self.shared.sync.notify_one();
-        }
     }
 
     /// Requests a sync, and calls `done` once the group's entries up to `index` are synced. That may be at once.

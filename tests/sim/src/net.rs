@@ -89,6 +89,11 @@ impl Net {
         self.0.lock().cut.insert((from, to));
     }
 
+    /// Undoes one [`Net::cut`].
+    pub fn uncut(&self, from: usize, to: usize) {
+        self.0.lock().cut.remove(&(from, to));
+    }
+
     /// Ends every partition and refusal.
     pub fn heal(&self) {
         let mut state = self.0.lock();

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sim::Task;
@@ -41,6 +42,9 @@ struct Shared {
     is_disk_hung: bool,
     is_unplugged: bool,
     clock_ahead_ms: i64,
+    suspended_since: Option<Instant>,
+    /// The total of the suspensions that have ended.
+    suspended: Duration,
 }
 
 /// The payload that unwinds a task which has called [`Process::exit`].
@@ -116,8 +120,20 @@ impl Process {
         self.set(State::Paused);
     }
 
-    /// SIGCONT.
+    /// Suspends its host until [`Process::resume`]. The monotonic clock stops meanwhile, as `std::time::Instant` shows
+    /// within the process. The uptime and the system clock continue. So does tokio's clock, which all processes share.
+    pub fn suspend(&self) {
+        self.shared.lock().suspended_since.get_or_insert_with(Instant::now);
+        self.pause();
+    }
+
+    /// SIGCONT, or the end of a suspension.
     pub fn resume(&self) {
+        let mut shared = self.shared.lock();
+        if let Some(since) = shared.suspended_since.take() {
+            shared.suspended += since.elapsed();
+        }
+        drop(shared);
         self.set(State::Running);
     }
 
@@ -162,13 +178,18 @@ struct Turn {
 impl Turn {
     fn begin(process: Option<Process>) -> Self {
         TURN_DEPTH.set(TURN_DEPTH.get() + 1);
-        Self { outer: CURRENT.replace(process) }
+        Self { outer: Self::switch_to(process) }
+    }
+
+    fn switch_to(process: Option<Process>) -> Option<Process> {
+        headwater_sim_libc::set_lag(process.as_ref().map_or(Duration::ZERO, |process| process.shared.lock().suspended));
+        CURRENT.replace(process)
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let process = CURRENT.replace(self.outer.take()).filter(|_| TURN_DEPTH.get() == 1);
+        let process = Self::switch_to(self.outer.take()).filter(|_| TURN_DEPTH.get() == 1);
         if let Some(hook) = process.and_then(|process| process.shared.lock().after_turn.clone()) {
             hook();
         }

@@ -106,7 +106,7 @@ const ALLOWED: [(&str, &str); 16] = [
     ("storage", "core platform"),
     ("host", "admin core credentials platform runtime storage"),
     ("transport", "core credentials runtime"),
-    ("raft", "core runtime storage transport"),
+    ("raft", "core platform runtime storage transport"),
     ("broker", "core credentials host platform protocol runtime transport"),
     ("replica", "admin core protocol raft runtime storage"),
     (

@@ -10,10 +10,11 @@ use headwater_core::cluster::liveness::{PROBE_EVERY_MS, PROMISE_MS_MAX, RoundTri
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::NodeId;
 use headwater_transport::{NodeTransport, Socket};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{HEADER, Liveness, SILENCE_MAX};
+use crate::clock::{BootInstant, sleep_until};
 use crate::timing;
 
 const PROBE_EVERY: Duration = Duration::from_millis(PROBE_EVERY_MS);
@@ -26,8 +27,8 @@ const NO_EPOCH: u64 = 0;
 pub(super) struct Probed {
     epoch: u64,
     /// When the first answer of this epoch arrived.
-    since: Instant,
-    until: Instant,
+    since: BootInstant,
+    until: BootInstant,
     connection: Connection,
 }
 
@@ -44,12 +45,12 @@ impl Probed {
         self.connection == Connection::Answers
     }
 
-    fn renew(&mut self, epoch: u64, sent: Instant, promise_ms: u64) {
+    fn renew(&mut self, epoch: u64, sent: BootInstant, promise_ms: u64) {
         let until = sent + Duration::from_millis(reliable_ms(promise_ms));
         if epoch == self.epoch {
             self.until = self.until.max(until);
         } else {
-            (self.epoch, self.since, self.until) = (epoch, Instant::now(), until);
+            (self.epoch, self.since, self.until) = (epoch, BootInstant::now(), until);
         }
     }
 }
@@ -68,7 +69,7 @@ impl Liveness {
                     let start = || self.start_prober(&transport, node, &header).drop_guard();
                     probers.insert(key, former.remove(&key).unwrap_or_else(start));
                 } else if let Some(rolled_back) = self.0.lock().probed.get_mut(&node) {
-                    rolled_back.renew(NO_EPOCH, Instant::now(), PROMISE_MS_MAX);
+                    rolled_back.renew(NO_EPOCH, BootInstant::now(), PROMISE_MS_MAX);
                 }
             }
             former.into_keys().for_each(|(node, _)| self.set_connection(node, Connection::Closed));
@@ -82,7 +83,7 @@ impl Liveness {
     }
 
     /// What `node` has promised as of `now`. `None` if it was never probed.
-    pub(crate) fn support(&self, node: NodeId, now: Instant) -> Option<Support> {
+    pub(crate) fn support(&self, node: NodeId, now: BootInstant) -> Option<Support> {
         let state = self.0.lock();
         let Probed { since, until, .. } = state.probed.get(&node)?;
         Some(Support { age_ms: millis(now - *since), left_ms: millis(*until - now) })
@@ -118,11 +119,11 @@ impl Liveness {
 
     /// One probe is in flight at a time, so the probes also stop when only the answers are lost.
     async fn probe(&self, node: NodeId, mut socket: Socket) -> io::Result<Infallible> {
-        let (mut round_trip, mut due) = (RoundTrip::default(), Instant::now());
+        let (mut round_trip, mut due) = (RoundTrip::default(), BootInstant::now());
         let unpromised = Probed { epoch: NO_EPOCH, since: due, until: due, connection: Connection::Closed };
         self.0.lock().probed.entry(node).or_insert(unpromised);
         loop {
-            let (sent, promise_ms) = (Instant::now(), round_trip.promise_ms(timing::promise_ms_min()));
+            let (sent, promise_ms) = (BootInstant::now(), round_trip.promise_ms(timing::promise_ms_min()));
             self.send(&mut socket, promise_ms).await?;
             let silence = async {
                 sleep(Duration::from_millis(promise_ms)).await;
@@ -136,7 +137,7 @@ impl Liveness {
             }
             // This includes the time for which this thread was kept waiting for a CPU.
             round_trip.observe(millis(due.elapsed()));
-            due = Instant::now().max(sent + PROBE_EVERY);
+            due = BootInstant::now().max(sent + PROBE_EVERY);
             sleep_until(due).await;
         }
     }

@@ -12,6 +12,7 @@ use headwater_transport::Socket;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{HEADER, Liveness, SILENCE_MAX};
+use crate::clock::BootInstant;
 
 /// While the connection is open, a promise is withdrawn only after two waits of this length beyond its end. If this
 /// process was paused during the first, it reads during the second what has arrived meanwhile.
@@ -24,7 +25,7 @@ pub(super) struct Promised {
     boot_epoch: u64,
     current: Option<Promise>,
     /// The promise to the process before, and when its successor connected.
-    former: Option<(Promise, Instant)>,
+    former: Option<(Promise, BootInstant)>,
 }
 
 struct Promise {
@@ -50,7 +51,7 @@ impl Promised {
         if boot_epoch > self.boot_epoch {
             self.boot_epoch = boot_epoch;
             if let Some(promise) = self.current.take() {
-                self.former = Some((promise, Instant::now()));
+                self.former = Some((promise, BootInstant::now()));
             }
         }
     }
@@ -98,7 +99,7 @@ impl Liveness {
     }
 
     /// Whether no promise protects a leader on `node` whose last request arrived at `contact`.
-    pub(crate) fn has_withdrawn(&self, node: NodeId, contact: Instant) -> bool {
+    pub(crate) fn has_withdrawn(&self, node: NodeId, contact: BootInstant) -> bool {
         self.0.lock().promised.get(&node).is_some_and(|Promised { current, former, .. }| match former {
             Some((promise, replaced)) if contact < *replaced => promise.withdrawn.is_some(),
             _ => current.as_ref().is_some_and(|promise| promise.withdrawn.is_some()),
@@ -172,20 +173,20 @@ mod tests {
         assert!(!withdraws_after(&liveness, 1, PROMISE_MS_MAX - 1).await, "the first promise is the longest");
         assert_eq!([renew(800), renew(400)], [first; 2]);
         assert!(!withdraws_after(&liveness, 1, 799).await, "a shorter promise does not cut a longer one");
-        assert!(withdraws_after(&liveness, 1, 1).await && liveness.has_withdrawn(PEER, Instant::now()));
+        assert!(withdraws_after(&liveness, 1, 1).await && liveness.has_withdrawn(PEER, BootInstant::now()));
         assert_ne!(renew(400), first);
-        assert!(!liveness.has_withdrawn(PEER, Instant::now()));
+        assert!(!liveness.has_withdrawn(PEER, BootInstant::now()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_withdrawal_does_not_apply_to_the_leaders_of_the_next_process() {
-        let (liveness, before_restart) = (Liveness::default(), Instant::now());
+        let (liveness, before_restart) = (Liveness::default(), BootInstant::now() - Duration::from_millis(1));
         with(&liveness, |promised| promised.renew(1, 400));
         advance(Duration::from_millis(100)).await;
         liveness.on_called(PEER, 2);
         assert!(!liveness.has_withdrawn(PEER, before_restart), "a restart does not end the promise");
         assert!(withdraws_after(&liveness, 1, PROMISE_MS_MAX).await);
-        assert!(liveness.has_withdrawn(PEER, before_restart) && !liveness.has_withdrawn(PEER, Instant::now()));
+        assert!(liveness.has_withdrawn(PEER, before_restart) && !liveness.has_withdrawn(PEER, BootInstant::now()));
         assert_eq!(with(&liveness, |promised| promised.renew(1, 400)), None);
     }
 }

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, NodeId, RaftNodeId};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::wire::{self, Keepalive};
 use super::{Sessions, Sleepers};
 use crate::append::Append;
+use crate::clock::BootInstant;
 use crate::codec;
 use crate::member::{Member, NotServed};
 use crate::sleep_state::{Pulse, Sleeper, SleepingFollower};
@@ -73,7 +74,7 @@ impl Sessions {
         let pulse = Arc::clone(&session.pulse);
         let woken: Vec<_> = keepalive.woken.iter().filter_map(|group| session.members.remove_entry(group)).collect();
         woken.iter().for_each(|(group, member)| self.wake(*group, member));
-        *pulse.lock() = Some((keepalive.number, Instant::now()));
+        *pulse.lock() = Some((keepalive.number, BootInstant::now()));
         Ok(pulse)
     }
 

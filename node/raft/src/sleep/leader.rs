@@ -15,11 +15,11 @@ use headwater_core::replica::leader_lease::PROPOSAL_WAIT_MS;
 use headwater_transport::{Kind, NodeTransport};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
-use openraft::{Instant as _, RaftMetrics, ServerState};
-use tokio::time::Instant;
+use openraft::{RaftMetrics, ServerState};
 
 use super::wire::{self, Keepalive};
 use super::{Sessions, Sleepers};
+use crate::clock::BootInstant;
 use crate::codec;
 use crate::member::Member;
 use crate::poll::poll_once;
@@ -71,7 +71,7 @@ impl Sessions {
             }
         }
         if let Some((_, from)) = &mut member.shared.sleep.state.lock().idle {
-            *from = Instant::now() + AWAKE_MIN;
+            *from = BootInstant::now() + AWAKE_MIN;
         }
         // Keepalives no longer count for this group, and openraft's own lease has probably expired. Renew it now, and
         // not at the next regular heartbeat.
@@ -80,13 +80,13 @@ impl Sessions {
 
     pub(super) fn stop_leading(&mut self, follower: NodeId) {
         let Some(session) = self.leading.remove(&follower) else { return };
-        self.retry_at.insert(follower, Instant::now() + AWAKE_MIN);
+        self.retry_at.insert(follower, BootInstant::now() + AWAKE_MIN);
         session.members.iter().for_each(|(group, member)| self.wake(*group, member));
     }
 
     /// Handles the answer to a keepalive. `woken` is `None` if the peer has ended the session, is unreachable, or runs
     /// a release without keepalives.
-    fn answered(&mut self, node: NodeId, keepalive: &Keepalive, sent_at: Instant, woken: Option<Vec<GroupId>>) {
+    fn answered(&mut self, node: NodeId, keepalive: &Keepalive, sent_at: BootInstant, woken: Option<Vec<GroupId>>) {
         let Some(session) = self.leading.get_mut(&node).filter(|session| session.id == keepalive.session) else {
             return;
         };
@@ -136,7 +136,7 @@ impl Sleepers {
     }
 
     pub(super) fn send_keepalives(&self) {
-        let (sessions, now) = (&mut *self.0.lock(), Instant::now());
+        let (sessions, now) = (&mut *self.0.lock(), BootInstant::now());
         if sessions.is_stalled {
             return;
         }

@@ -9,8 +9,9 @@ use headwater_core::ids::{LogIndex, LogPosition, Term};
 use headwater_core::replica::overload::is_wal_stalled;
 use headwater_core::space::takes_messages;
 use headwater_raft::timing::Timing;
-use headwater_raft::{EffectiveSync, GroupKind, GroupState, LogState, RaftGroup, Role};
+use headwater_raft::{EffectiveSync, GroupKind, GroupState, LogState, RaftGroup, Role, uptime};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Driver;
 use crate::Replica;
@@ -26,7 +27,7 @@ pub(crate) struct Member {
     pub(super) group: Mutex<Option<RaftGroup>>,
     /// The sync mode in which the member acknowledges appends. It starts as `always`, which is safe for any stream.
     pub(super) sync: Arc<EffectiveSync>,
-    /// The leader lease as last computed: its term, and its end in milliseconds since the process started.
+    /// The leader lease as last computed: its term, and its end in milliseconds of [`uptime`].
     lease: Mutex<(Term, u64)>,
 }
 
@@ -89,7 +90,7 @@ impl Driver {
     /// sent no leadership transfer in this term. Always true for an R1 stream.
     pub(crate) fn has_leader_lease(&self) -> bool {
         let LogDriver::Raft(member) = &self.log else { return true };
-        let now = u64::try_from(self.env.node.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = u64::try_from(uptime().as_millis()).unwrap_or(u64::MAX);
         let (mut term, mut until) = *member.lease.lock();
         if now >= until {
             let Some((state, left)) = self.log.group().map(|group| group.state_and_lease_ms()) else { return false };
@@ -107,6 +108,14 @@ impl Driver {
         member.sync.set(mode.sync);
         let interval = (mode.sync == SyncMode::Interval).then(|| Duration::from_millis(mode.interval_ms.into()));
         self.env.wal.set_interval(self.spec.group, interval);
+    }
+
+    /// For how long this replica's acknowledgements have had to wait, because its disk is too slow for its interval.
+    pub(crate) fn sync_overdue(&self, machine: &Machine) -> Option<Duration> {
+        match self.log {
+            LogDriver::Raft(_) => self.env.wal.overdue(self.spec.group),
+            LogDriver::Local => machine.store_sync_overdue(Instant::now()),
+        }
     }
 
     /// Has the WAL remove the bytes of all entries up to the last one that erased (securely deleted) a message. An R1

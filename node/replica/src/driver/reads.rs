@@ -10,6 +10,7 @@ use bytes::Bytes;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogIndex, StreamSeq};
 use headwater_core::read_lease::{LEASE, ReadFrom, ReadIndex};
+use headwater_raft::uptime;
 
 use super::Driver;
 use crate::env::{decode_numbers, encode_numbers};
@@ -22,7 +23,7 @@ const HEARTBEAT_AGE: Duration = Duration::from_millis(250);
 
 impl Driver {
     pub(crate) fn read_from(self: &Arc<Self>) -> ReadFrom {
-        let now = self.env.node.started.elapsed();
+        let now = uptime();
         self.turn(|machine, _| {
             let applied = ReadIndex { index: machine.applied(), seq: machine.state().last_seq() };
             let reads = &mut machine.reads;
@@ -37,7 +38,7 @@ impl Driver {
         let asks = self.env.catalog.format_level() >= FormatLevel::STREAM_FEATURES;
         let renewal = if asks { self.ask_read_index().await } else { self.last_heartbeat() };
         if let Some((at, index)) = renewal {
-            debug_assert!(at <= self.env.node.started.elapsed(), "a read lease counts from a time in the past");
+            debug_assert!(at <= uptime(), "a read lease counts from a time in the past");
             self.turn(|machine, _| {
                 debug_assert!(machine.reads.is_renewing, "one renewal of a read lease runs at a time");
                 machine.reads.lease.renew(at, index);
@@ -51,7 +52,7 @@ impl Driver {
     }
 
     async fn ask_read_index(&self) -> Option<(Duration, ReadIndex)> {
-        let asked_at = self.env.node.started.elapsed();
+        let asked_at = uptime();
         let answer = self.ask_leader_for_position().await?;
         let [index, seq] = decode_numbers(&answer)?;
         Some((asked_at, ReadIndex { index: LogIndex::new(index), seq: StreamSeq::new(seq) }))
@@ -67,7 +68,7 @@ impl Driver {
     /// one. A heartbeat has no sequence, so zero leaves the decision to the index.
     fn last_heartbeat(&self) -> Option<(Duration, ReadIndex)> {
         let group = self.log.group()?;
-        let sent_at = self.env.node.started.elapsed().saturating_sub(group.leader_heard()? + HEARTBEAT_AGE);
+        let sent_at = uptime().saturating_sub(group.leader_heard()? + HEARTBEAT_AGE);
         Some((sent_at, ReadIndex { index: group.state().committed, seq: StreamSeq::ZERO }))
     }
 }

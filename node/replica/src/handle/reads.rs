@@ -119,7 +119,7 @@ impl Replica {
 
     /// Records that a client of this node may have seen a change to the stream, which its next read must reflect.
     pub fn note_change(&self) {
-        self.0.turn(|machine, _| machine.reads.lease.changed(self.0.env.node.started.elapsed()));
+        self.0.turn(|machine, _| machine.reads.lease.changed(headwater_raft::uptime()));
     }
 
     /// As [`note_change`](Self::note_change), for publish acks from the leader.
@@ -133,7 +133,7 @@ impl Replica {
                     }
                     Unknown | Kept => {}
                     // After a failed compare-and-set, the client reads the value that won.
-                    Refused(_) => machine.reads.lease.changed(self.0.env.node.started.elapsed()),
+                    Refused(_) => machine.reads.lease.changed(headwater_raft::uptime()),
                 }
             }
         });

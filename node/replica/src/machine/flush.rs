@@ -375,6 +375,12 @@ impl Machine {
             && self.store_progress().synced < self.applied()
     }
 
+    /// For how long the acks of an R1 stream in `interval` have had to wait for a sync.
+    pub(crate) fn store_sync_overdue(&self, now: Instant) -> Option<Duration> {
+        let interval = self.store_sync_interval().filter(|_| self.store_progress().synced < self.applied())?;
+        self.flush.sync_timer.overdue(interval, now)
+    }
+
     /// Without a WAL, it is the store that is synced on the interval.
     fn store_sync_interval(&self) -> Option<Duration> {
         let mode = (!self.log.has_peers()).then(|| self.acting_mode())?;

@@ -42,7 +42,12 @@ impl SyncTimer {
 
     /// Whether further acks must wait for a sync.
     pub(super) fn is_overdue(&self, interval: Duration, now: Instant) -> bool {
-        self.oldest_unsynced.is_some_and(|oldest| now - oldest >= interval.max(TICK))
+        self.overdue(interval, now).is_some()
+    }
+
+    /// For how long they have had to.
+    pub(super) fn overdue(&self, interval: Duration, now: Instant) -> Option<Duration> {
+        (now - self.oldest_unsynced?).checked_sub(interval.max(TICK))
     }
 }
 

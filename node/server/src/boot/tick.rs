@@ -17,6 +17,7 @@ use crate::store::Store;
 
 const TICKS_PER_SECOND: u64 = 10;
 const TICKS_PER_CHECKPOINT: u64 = 50;
+const TICKS_PER_WARNING: u64 = 600;
 
 /// One timer for all replicas.
 pub(crate) struct Ticker {
@@ -56,6 +57,7 @@ impl Ticker {
         let mut timer = tokio::time::interval(TICK);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (identity, mut count, mut reported) = (self.store.identity(), 0_u64, None);
+        let (mut overdue_logged, mut warns_from) = (0, 0);
         while self.shutdown.stopped.run_until_cancelled(timer.tick()).await.is_some() {
             count += 1;
             let is_full_second = count.is_multiple_of(TICKS_PER_SECOND);
@@ -81,6 +83,17 @@ impl Ticker {
                 self.streams.forwards().tick();
                 self.wal_release.run_pass().await;
                 spawn(Arc::clone(&self.member_keeper).run_pass());
+            }
+            if is_full_second && count >= warns_from {
+                let overdue = self.store.wal().overdue_append_count();
+                let appends = overdue - std::mem::replace(&mut overdue_logged, overdue);
+                if appends > 0 {
+                    tracing::warn!(
+                        appends,
+                        "acknowledgements waited for fsync: the disk is too slow for a sync interval"
+                    );
+                    warns_from = count + TICKS_PER_WARNING;
+                }
             }
             if count.is_multiple_of(TICKS_PER_CHECKPOINT) {
                 self.meta.replica().checkpoint();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_core::ids::{LogIndex, LogPosition, Term};
 
+use super::interval::Deadlines;
 use super::link::Location;
 use super::segment::SegmentSeq;
 use super::withheld::Withheld;
@@ -71,6 +72,7 @@ pub(crate) struct GroupLog {
     pub(crate) committed_dirty: bool,
     /// The longest time that the group's written records may stay unsynced.
     pub(crate) interval: Option<Duration>,
+    pub(super) deadlines: Deadlines,
     /// The group's last enqueued record, which may be written by now.
     pub(crate) newest: Lsn,
 }

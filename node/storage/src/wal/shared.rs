@@ -325,12 +325,18 @@ impl Shared {
             run.first().is_some_and(|first| first.lsn.0 == state.written.0 + 1),
             "records are written in queue order, without a gap"
         );
-        let mut delay: Option<Duration> = None;
+        let (synced, mut now, mut delay) = (state.synced, None, Duration::MAX);
         for queued in run {
             state.place(queued, Place { segment: active.seq, offset: at });
             at += queued.padded_len() as u64;
-            if let Some(interval) = state.groups.get(&queued.head.group).and_then(|log| log.interval) {
-                delay = Some(delay.map_or(interval, |delay| delay.min(interval)));
+            if let Some(log) = state.groups.get_mut(&queued.head.group)
+                && let Some(interval) = log.interval
+            {
+                let now = *now.get_or_insert_with(Instant::now);
+                delay = delay.min(interval);
+                if queued.head.record.is_entry() && !queued.head.rewritten {
+                    log.deadlines.add(queued.lsn, now, interval, synced);
+                }
             }
         }
         state.active_end = at;
@@ -339,8 +345,10 @@ impl Shared {
         state.counters.written_bytes += bytes as u64;
         let last = run.last().map_or(state.written, |queued| queued.lsn);
         let deadline = state.interval_deadline;
-        let ready =
-            state.note_written(last, run.iter().map(Queued::queued_len).sum(), delay.map(|_| Instant::now()), delay);
+        if let Some(now) = now {
+            state.start_timer(now, delay);
+        }
+        let ready = state.note_written(last, run.iter().map(Queued::queued_len).sum(), now);
         if state.wants_sync() || state.interval_deadline != deadline {
             self.sync.notify_one();
         }

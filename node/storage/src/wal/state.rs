@@ -88,6 +88,7 @@ pub(crate) struct Counters {
     pub(crate) syncs: u64,
     pub(crate) syncing: Duration,
     pub(crate) rewritten_records: u64,
+    pub(crate) overdue_appends: u64,
 }
 
 pub(crate) struct State {
@@ -99,8 +100,9 @@ pub(crate) struct State {
     pub(crate) enqueued: Lsn,
     pub(crate) written: Lsn,
     pub(crate) synced: Lsn,
-    /// Callbacks that wait for `written`, in queue order.
-    on_written: VecDeque<(Lsn, Done)>,
+    /// Callbacks that wait for `written`, in queue order. One that names a group waits for `synced` too, if that group
+    /// is overdue by then (`interval.rs`).
+    on_written: VecDeque<(Lsn, Option<GroupId>, Done)>,
     /// Callbacks that wait for `synced`. The ticket keeps those with the same LSN in call order.
     on_synced: BTreeMap<(Lsn, u64), Done>,
     synced_ticket: u64,
@@ -111,8 +113,10 @@ pub(crate) struct State {
     pub(crate) writer_sleeps: bool,
     /// After a slow write, callers leave all writes to the writer thread until this time.
     pub(crate) write_here_from: Option<Instant>,
-    /// When the next sync is due for groups that sync on an interval.
+    /// By when the next sync must end for groups that sync on an interval.
     pub(crate) interval_deadline: Option<Instant>,
+    /// The latest time to start that sync. Meaningless without a deadline.
+    pub(crate) interval_start: Option<Instant>,
     /// That deadline for the records which the running sync covers.
     pub(crate) syncing_deadline: Option<Instant>,
     /// How many groups sync on an interval.
@@ -180,6 +184,7 @@ impl State {
             writer_sleeps: false,
             write_here_from: None,
             interval_deadline: None,
+            interval_start: None,
             syncing_deadline: None,
             interval_groups: 0,
             groups: HashMap::new(),
@@ -510,24 +515,19 @@ impl State {
         self.cache.front().is_some_and(|cached| cached.tick < idle_before || !is_cached(&self.groups, cached))
     }
 
-    /// Records that everything up to `upto` is written.
-    pub(crate) fn note_written(
-        &mut self,
-        upto: Lsn,
-        bytes: usize,
-        now: Option<Instant>,
-        delay: Option<Duration>,
-    ) -> Ready {
+    /// Records that everything up to `upto` is written. `now` is the time, if the caller has read it.
+    pub(crate) fn note_written(&mut self, upto: Lsn, bytes: usize, mut now: Option<Instant>) -> Ready {
         assert!(self.written < upto && upto <= self.enqueued, "written moves forward, and never past enqueued");
         self.written = upto;
         self.queued_bytes = self.queued_bytes.saturating_sub(bytes);
-        if let (Some(now), Some(delay)) = (now, delay) {
-            let deadline = now + delay;
-            self.interval_deadline = Some(self.interval_deadline.map_or(deadline, |at| at.min(deadline)));
-        }
         let mut ready = Ready::default();
-        while self.on_written.front().is_some_and(|(lsn, _)| *lsn <= upto) {
-            ready.ok.extend(self.on_written.pop_front().map(|(_, done)| done));
+        while let Some((lsn, group, done)) = self.on_written.pop_front_if(|(lsn, ..)| *lsn <= upto) {
+            if group.is_some_and(|group| self.overdue(group, *now.get_or_insert_with(Instant::now)).is_some()) {
+                self.counters.overdue_appends += 1;
+                self.when_synced(lsn, done);
+            } else {
+                ready.ok.push(done);
+            }
         }
         if !self.on_capacity.is_empty() && self.has_capacity() {
             ready.unblocked = std::mem::take(&mut self.on_capacity);
@@ -574,8 +574,8 @@ impl State {
         lsn <= if need == Need::Synced { self.synced } else { self.written }
     }
 
-    pub(crate) fn when_written(&mut self, lsn: Lsn, done: Done) {
-        self.on_written.push_back((lsn, done));
+    pub(crate) fn when_written(&mut self, lsn: Lsn, unless_overdue: Option<GroupId>, done: Done) {
+        self.on_written.push_back((lsn, unless_overdue, done));
     }
 
     pub(crate) fn when_synced(&mut self, lsn: Lsn, done: Done) {
@@ -597,7 +597,7 @@ impl State {
         let failure = self.failure.get_or_insert(failure).clone();
         self.queue.clear();
         self.queued_bytes = 0;
-        let mut err: Vec<Done> = self.on_written.drain(..).map(|(_, done)| done).collect();
+        let mut err: Vec<Done> = self.on_written.drain(..).map(|(.., done)| done).collect();
         err.extend(std::mem::take(&mut self.on_synced).into_values());
         let unblocked = std::mem::take(&mut self.on_capacity);
         let report = if first { self.options.on_failure.clone() } else { None };

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_core::format_level::FormatLevel;
@@ -16,6 +17,7 @@ mod behaviour;
 mod crash;
 mod damage;
 mod erasure;
+mod interval;
 mod model;
 mod non_blocking;
 mod panics;

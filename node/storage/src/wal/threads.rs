@@ -111,6 +111,7 @@ fn run_writer(shared: &Shared) {
 }
 
 fn run_sync(shared: &Shared) {
+    let mut took = Duration::ZERO;
     loop {
         let force = {
             let mut state = shared.state.lock();
@@ -125,17 +126,19 @@ fn run_sync(shared: &Shared) {
                 if state.closing && state.writer_done {
                     return;
                 }
-                match state.interval_deadline {
+                match state.timed_sync_start(took) {
                     Some(_) if state.written <= state.synced => state.interval_deadline = None,
-                    Some(deadline) if deadline <= Instant::now() => break true,
-                    Some(deadline) => {
-                        shared.sync.wait_until(&mut state, deadline);
+                    Some(start) if start <= Instant::now() => break true,
+                    Some(start) => {
+                        shared.sync.wait_until(&mut state, start);
                     }
                     None => shared.sync.wait(&mut state),
                 }
             }
         };
+        let began = Instant::now();
         shared.sync_step(force);
+        took = began.elapsed();
     }
 }
 

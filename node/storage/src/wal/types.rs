@@ -28,7 +28,8 @@ pub enum Need {
     /// At once while the queue is below its bound, and otherwise like `Written`. A later failure is reported through
     /// the `on_failure` callback.
     Memory,
-    /// When the kernel has it: it survives a process crash.
+    /// When the kernel has it: it survives a process crash. Like `Synced` while an unsynced entry of the group is older
+    /// than the group's sync interval.
     Written,
     /// When the device has it: it survives a power loss.
     Synced,

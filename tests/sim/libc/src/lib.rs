@@ -12,6 +12,7 @@ use libc::{c_int, c_uint, c_void, clockid_t, size_t, ssize_t, timespec};
 
 thread_local! {
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static LAG: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static ENTROPY: Cell<Option<fn() -> u64>> = const { Cell::new(None) };
 }
 
@@ -26,6 +27,11 @@ pub fn set_time(now: Duration) {
     NOW.set(now);
 }
 
+/// Makes that clock show this much less than was set, as on a host that has been suspended for so long.
+pub fn set_lag(lag: Duration) {
+    LAG.set(lag);
+}
+
 /// See clock_gettime(2).
 ///
 /// # Safety
@@ -36,7 +42,7 @@ pub unsafe extern "C" fn clock_gettime(clock: clockid_t, time: *mut timespec) ->
         // SAFETY: the caller vouches for `time`.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     }
-    let now = NOW.get();
+    let now = NOW.get() - LAG.get();
     // SAFETY: the caller vouches for `time`.
     unsafe { time.write(timespec { tv_sec: now.as_secs() as _, tv_nsec: now.subsec_nanos().into() }) };
     0

@@ -46,7 +46,7 @@ impl Faulty {
 #[test]
 fn a_group_on_an_interval_writes_across_a_roll_while_the_device_hangs() {
     let faulty = Faulty::new("sync wal/ hang\ndirect wal/ hang");
-    faulty.wal.set_interval(group(1), Some(Duration::from_millis(10)));
+    faulty.wal.set_interval(group(1), Some(PATIENCE * 10));
     // Another group's large write and its fsync are in the way.
     let synced = faulty.append(2, 1, Need::Synced);
     for raw in 1..=8 {
@@ -65,7 +65,10 @@ fn sideloading_waits_for_a_hung_fsync_only_beyond_two_segments_and_the_interval(
         let faulty = Faulty::new("sync wal/ hang\ndirect wal/ hang");
         let wal = &faulty.wal;
         wal.allow_sideloading();
-        wal.set_interval(group(1), Some(interval));
+        // The short interval is another group's, or the appends would wait for being overdue.
+        wal.set_interval(group(1), Some(PATIENCE * 10));
+        wal.set_interval(group(2), Some(interval));
+        assert_eq!(faulty.append(2, 1, Need::Memory).recv_timeout(PATIENCE), Ok(Ok(())));
         let lease =
             wal.sideloader(0).unwrap().lease((group(1), StreamId::new(1), BlockNumber::FIRST), Some(Vec::new()), false);
         let append = |raw: u64| {

@@ -1,6 +1,6 @@
 //! How long clients of the other nodes wait when a leader's node fails, and that a slow network is no failure.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Term;
 
@@ -179,6 +179,54 @@ fn a_leader_whose_probes_alone_fail_stays_and_serves_reads() {
         world.until(500, "the leader serves reads", has_lease).await?;
         world.heal();
         Ok(())
+    });
+}
+
+/// Asleep, it would answer keepalives while it campaigns, and so renew the lease of the leader that it replaces.
+#[test]
+fn a_follower_that_falls_asleep_during_its_pre_vote_wakes_before_it_campaigns() {
+    each(3, [()], async |world, ()| {
+        let stream = settled(world).await?;
+        let [leader, candidate, voter] = [0, 1, 2].map(|offset| stream.leader().map(|leader| (leader + offset) % 3));
+        let (leader, candidate, voter) = (leader?, candidate?, voter?);
+        let raft = |host| stream.replica(host).and_then(|replica| replica.raft()).context("it runs");
+        let (member, term) = (raft(candidate)?, raft(candidate)?.state().term);
+        raft(voter)?.stand_for_election(false);
+
+        // Heartbeats are 400 ms apart, and the group falls asleep 100 ms after the ninth that follows a message.
+        stream.publish_now("a", 0).await?;
+        while !member.is_asleep() {
+            world.run_for(5).await?;
+        }
+        let sleeps_at = world.now_ms() + 4_800;
+        let until_before_sleep = async |ms: u64| world.run_for(sleeps_at - ms - world.now_ms()).await;
+        until_before_sleep(3_500).await?;
+        stream.publish_now("a", 0).await?;
+
+        // The promises end between the last two heartbeats, of which the voter gets only the first.
+        until_before_sleep(650).await?;
+        for follower in [candidate, voter] {
+            world.net.refuse(leader, follower);
+            world.net.reset_newest(leader, follower);
+        }
+        until_before_sleep(400).await?;
+        [(leader, voter), (candidate, voter), (voter, candidate)].into_iter().for_each(|(a, b)| world.net.cut(a, b));
+        until_before_sleep(100).await?;
+        world.net.uncut(candidate, voter);
+        world.until(200, "the candidate falls asleep", || member.is_asleep()).await?;
+        world.net.cut(leader, candidate);
+        // The granted pre-vote arrives once the candidate has abandoned the leader again.
+        world.run_for(280).await?;
+        ensure!(member.is_asleep());
+        world.net.uncut(voter, candidate);
+        while !member.has_given_up_lease(term) {
+            ensure!(world.now_ms() < sleeps_at + 550, "the delayed pre-vote has started no election");
+            world.run_for(1).await?;
+        }
+        ensure!(!member.is_asleep(), "it campaigns in its sleep");
+        raft(voter)?.stand_for_election(true);
+        world.heal();
+        watch_leases(&stream, 1_000).await
     });
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use headwater_core::read_lease::ReadFrom;
+use headwater_core::read_lease::{self, ReadFrom};
 use headwater_core::stream::{Command, Purge};
 use headwater_protocol::api::linearizable_reads;
 use headwater_protocol::api::stream_config::{StreamConfig, StreamSource};
@@ -86,6 +86,42 @@ fn a_linearizable_get_sees_the_last_write_or_says_that_its_node_is_cut_off() {
         world.until_healthy(RECOVERED_MS).await?;
         let answer = get(&stream, reader).await?;
         ensure!(answer.header("Nats-Sequence") == Some(seq.as_str()), "after write {seq} a get got {answer:?}");
+        Ok(())
+    });
+}
+
+/// The host wakes in a partition, so that only its clock can tell it that time has passed.
+#[test]
+fn a_suspended_host_wakes_without_its_leases() {
+    each(3, [(true, false), (true, true), (false, false)], async |world, (is_leader, is_asleep)| {
+        let subjects = vec!["key".into()];
+        let mut config =
+            StreamConfig { name: "KV".into(), subjects, num_replicas: 3, allow_direct: true, ..config(ALWAYS) };
+        if is_leader {
+            config.metadata.insert(linearizable_reads::KEY.to_owned(), linearizable_reads::ON.to_owned());
+        }
+        let stream = Stream::create_by_api(world, &config).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        let host = (stream.leader()? + usize::from(!is_leader)) % 3;
+        let old = put(&stream, host).await?.to_string();
+        if is_asleep {
+            sleep::until_asleep(&stream).await?;
+        }
+        ensure!(get(&stream, host).await?.header("Nats-Sequence") == Some(old.as_str()));
+
+        let process = world.node(host).context("it runs")?.process.clone();
+        process.suspend();
+        partition(world, &[host], false);
+        world.until(RESUMED_MS, "another member leads", || stream.leader().is_ok_and(|it| it != host)).await?;
+        put(&stream, stream.leader()?).await?;
+        world.run_for(read_lease::LEASE.as_millis() as u64).await?;
+        let (answer, ()) = tokio::join!(get(&stream, host), async {
+            headwater_sim::sleep_ms(20).await;
+            process.resume();
+        });
+        let answer = answer?;
+        ensure!(answer.status() == Some(if is_leader { 504 } else { 503 }), "a get got {answer:?}");
+        world.heal();
         Ok(())
     });
 }

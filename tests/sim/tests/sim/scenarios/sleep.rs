@@ -6,7 +6,7 @@ use headwater_core::read_lease::ReadFrom;
 use super::*;
 use crate::stream::{ALWAYS, set_max_age};
 
-async fn until_asleep(stream: &Stream) -> Result<()> {
+pub(super) async fn until_asleep(stream: &Stream) -> Result<()> {
     let hosts = stream.world.hosts().count();
     let sleeping = || stream.replicas().filter(|(_, replica)| replica.is_asleep()).count();
     stream.world.until(REJOINED_MS, "the group sleeps", || sleeping() == hosts).await

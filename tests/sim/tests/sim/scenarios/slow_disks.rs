@@ -1,8 +1,16 @@
 //! Disks whose every fsync outlasts Raft's timeouts.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, ensure};
+use futures::future::join_all;
+use headwater_core::durability::FlushMode;
+use headwater_core::ids::LogIndex;
+use headwater_sim::sleep_ms;
+use parking_lot::Mutex;
 
 use super::*;
+use crate::machine::SYNC_INTERVAL_MS;
 use crate::stream::{ALWAYS, INTERVAL};
 
 #[test]
@@ -30,6 +38,96 @@ fn a_leader_keeps_its_lease_while_publishes_wait_for_slow_disks() {
             world.run_for(50).await?;
             ensure!(stream.replica(leader).is_some_and(|replica| replica.has_leader_lease()), "reads wait");
         }
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        Ok(())
+    });
+}
+
+struct Ack {
+    at_ms: u64,
+    seq: u64,
+    /// The highest index that a replica had applied by then.
+    applied: Option<LogIndex>,
+}
+
+fn span_ms<'a>(acks: impl Iterator<Item = &'a Ack>) -> u64 {
+    let times = Vec::from_iter(acks.map(|ack| ack.at_ms));
+    times.last().zip(times.first()).map_or(0, |(last, first)| last - first)
+}
+
+/// Publishes 20 messages a second that do not wait for each other.
+async fn publish_for(stream: &Arc<Stream>, ms: u64) -> Vec<Ack> {
+    let acks = Mutex::new(Vec::new());
+    let publish = async |at_ms| {
+        sleep_ms(at_ms).await;
+        if let Ok(seq) = stream.publish_now("a.1", 0).await {
+            let applied = stream.replicas().map(|(_, replica)| replica.watermarks().applied).max();
+            acks.lock().push(Ack { at_ms: stream.world.now_ms(), seq, applied });
+        }
+    };
+    let _unanswered = tokio::time::timeout(Duration::from_millis(ms), join_all((0..ms).step_by(50).map(publish))).await;
+    acks.into_inner()
+}
+
+fn hosts_that_wait_for_fsync(stream: &Stream) -> Vec<usize> {
+    let waits = |why: String| why.contains("acknowledgements wait for fsync");
+    stream
+        .replicas()
+        .filter(|(_, replica)| replica.report().phase_why.is_some_and(waits))
+        .map(|(host, _)| host)
+        .collect()
+}
+
+#[test]
+fn a_power_cut_takes_at_most_one_interval_however_slow_the_disks_are() {
+    let cases = [(3, INTERVAL, 6_000), (3, (SyncMode::Interval, FlushMode::Sync), 12_000), (1, INTERVAL, 6_000)];
+    each(3, cases, async |world, (replicas, mode, sync_ms)| {
+        let stream = Stream::create(world, config(mode), 0..replicas).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        world.run_for(2 * SYNC_INTERVAL_MS).await?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = sync_ms);
+        world.run_for(300).await?;
+        let acks = publish_for(&stream, 4_000).await;
+        let waiting = hosts_that_wait_for_fsync(&stream);
+        let synced = stream.replicas().map(|(_, replica)| replica.watermarks().synced).max();
+        world.crash_all(Crash::Power);
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        world.start_all();
+        world.until_healthy(REJOINED_MS).await?;
+
+        let leader = stream.replica(stream.leader()?).context("it runs")?;
+        let kept = leader.read(|view| view.state.last_seq().get());
+        // Entries and acknowledgements are not equally long on their way.
+        let limit_ms = SYNC_INTERVAL_MS + 100;
+        let lost_ms = span_ms(acks.iter().filter(|ack| ack.seq > kept));
+        ensure!(lost_ms <= limit_ms, "{lost_ms} ms of acknowledged messages are lost");
+        // A power cut spares some of what was not fsynced.
+        let unsynced_ms = span_ms(acks.iter().filter(|ack| ack.applied > synced));
+        ensure!(unsynced_ms <= limit_ms, "{unsynced_ms} ms of acknowledged messages could have been lost");
+        ensure!(acks.len() >= 10, "only {} messages were acknowledged ahead of the fsync", acks.len());
+        ensure!(waiting.len() == replicas, "only {waiting:?} said that acknowledgements wait");
+        ensure!(hosts_that_wait_for_fsync(&stream).is_empty());
+        Ok(())
+    });
+}
+
+/// A quorum of fast disks continues, and equally slow disks delay acknowledgements without costing the leader.
+#[test]
+fn an_interval_stream_waits_only_if_its_quorum_has_slow_disks() {
+    each(3, [&[0][..], &[1], &[0, 1, 2]], async |world, slow: &[usize]| {
+        let stream = Stream::create(world, config(INTERVAL), 0..3).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        world.run_for(2 * SYNC_INTERVAL_MS).await?;
+        let leader = stream.leader()?;
+        let term = || Some(stream.replica(leader)?.raft_state()?.term);
+        let term_before = term();
+        slow.iter().for_each(|offset| world.host((leader + offset) % 3).sync_ms = 6_000);
+        let mut times = Vec::from_iter(publish_for(&stream, 10_000).await.into_iter().map(|ack| ack.at_ms));
+        times.push(world.now_ms());
+        let longest_gap_ms = times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(u64::MAX);
+        ensure!((longest_gap_ms > 2_000) == (slow.len() > 1), "the longest gap was {longest_gap_ms} ms");
+        // A leader whose disk alone is slow is unfit, and transfers its leadership.
+        ensure!(slow == [0] || term() == term_before, "there was an election");
         world.hosts().for_each(|host| world.host(host).sync_ms = 0);
         Ok(())
     });

@@ -109,6 +109,12 @@ impl StoreMetrics {
         counter(registry, "wal_sideloaded_bytes", "Bytes of log entries written straight to blocks", sideloads.bytes);
         let orphan_bytes = sideloads.orphan_bytes;
         gauge(registry, "wal_deleted_block_bytes", "Size of deleted blocks that still hold log entries", orphan_bytes);
+        counter(
+            registry,
+            "wal_overdue_appends",
+            "Appends that waited for fsync because the disk was too slow for their stream's sync interval",
+            self.store.wal().overdue_append_count(),
+        );
         counter(registry, "wal_syncs", "WAL fsync calls", stats.sync_count);
         let syncing = Counter::<f64, AtomicU64>::default();
         syncing.inc_by(stats.syncing.as_secs_f64());
