@@ -17,9 +17,8 @@
 //!
 //! The doubt ends when the member's own log has reached the floor and is fsynced.
 //!
-//! The skip has one known gap. If the forgotten vote was for an election that followed a peer's own skip, its term is
-//! still ahead. The member can then vote twice in that term, which could give the term two leaders. That takes corrupt
-//! tails on two nodes within one election.
+//! The skip is far enough, because `log_store` saves no vote that is as many terms ahead of the one before it, not even
+//! after a peer's own skip. The tail holds at most one vote of a group: each is fsynced before the next is written.
 
 use std::io;
 use std::sync::OnceLock;
@@ -34,12 +33,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::codec;
+use super::log_store::SKIPPED_TERMS;
 use super::timing::Timing;
 use super::types::*;
-
-/// How many terms a member in doubt skips. An election advances the term by one, so a forgotten vote is assumed to be
-/// less far ahead than this, unless a peer has just skipped terms too.
-const SKIPPED_TERMS: u64 = 1000;
 
 /// The position that a candidate's log must reach for this member to vote for it, or to be that candidate.
 #[derive(Default)]
@@ -79,10 +75,9 @@ impl Floor {
         let voted = vote.map_err(io::Error::other)?.map_or(0, |vote| vote.leader_id().term);
         let term = voted.max(last_of(wal, group).term.get()) + SKIPPED_TERMS;
         synced(|done| wal.vote(group, codec::vote_bytes(&Vote::new(term, own.get())), done)).await?;
-        // Apart from the gap that the header describes, a leader of `term` or later is elected after the truncation:
-        // either with this member's vote, which the floor guards, or by a quorum of other voters, as in ordinary Raft.
-        // So that leader has every entry that was committed in earlier terms, and so does any log that holds one of its
-        // entries. Index 0 makes all such logs pass.
+        // A leader of `term` or later is elected either with a vote that this member has yet to give, which the floor
+        // guards, or by a quorum of other voters, as in ordinary Raft. So that leader has every entry that was committed
+        // in earlier terms, and so does any log that holds one of its entries. Index 0 makes all such logs pass.
         let elected = log_pos(term, 0);
         *self.least.lock() = Some(match doubt {
             Doubt::Upto(lost) => lost.min(elected),

@@ -2,7 +2,8 @@
 //!
 //! `append` queues its entries and returns. The WAL calls back once they are in memory, written or fsynced, whichever
 //! the replica's *effective* sync mode requires, and only then does openraft count them towards a quorum. The effective
-//! mode is the one in force at this replica, which can differ from the desired one during a durability change.
+//! mode is the one in force at this replica, which can differ from the desired one during a durability change. In
+//! `interval`, the WAL also waits for the fsync while an unsynced entry of the group is older than the interval.
 //!
 //! Raft assumes that an acknowledged entry survives a crash, which holds only if it was fsynced. This file does not
 //! make up for that. A replica that may have lost acknowledged entries in a weaker mode is detected at the next start,
@@ -39,6 +40,9 @@ use super::types::*;
 /// A read for replication or apply returns at most this many payload bytes, but at least one entry. This bounds the
 /// size of one append to a follower.
 const READ_BYTES_MAX: usize = 1 << 20;
+
+/// How many terms a member skips if its last vote may have been lost to a corrupt WAL tail. See `doubt`.
+pub(super) const SKIPPED_TERMS: u64 = 1000;
 
 /// The sync mode that decides when an append is acknowledged. It can change while the group runs, because a replica
 /// derives its mode from the entries that it applies.
@@ -178,6 +182,16 @@ impl LogStore {
         }
         if shared.members.is_some() { Need::Synced } else { self.sync.need() }
     }
+
+    async fn sync_vote(&self, vote: &Vote) -> io::Result<()> {
+        let (tx, rx) = oneshot::channel::<Result<(), WalFailure>>();
+        let done = Box::new(move |result| {
+            // The receiver is gone only if this group is being dropped.
+            let _gone = tx.send(result);
+        });
+        uncontained(|| self.wal.vote(self.group, codec::vote_bytes(vote), done));
+        rx.await.map_err(|_| io::Error::other("the WAL stopped"))?.map_err(io::Error::other)
+    }
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -277,15 +291,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (tx, rx) = oneshot::channel::<Result<(), WalFailure>>();
-        let _syncing = self.vote_syncs.begin(vote.leader_id().term);
-        self.shared.lock().vote = Some(*vote);
-        let done = Box::new(move |result| {
-            // The receiver is gone only if this group is being dropped.
-            let _gone = tx.send(result);
-        });
-        uncontained(|| self.wal.vote(self.group, codec::vote_bytes(vote), done));
-        rx.await.map_err(|_| io::Error::other("the WAL stopped"))?.map_err(io::Error::other)
+        let (term, candidate) = (vote.leader_id().term, vote.leader_id().voted_for);
+        let _syncing = self.vote_syncs.begin(term);
+        let before = self.shared.lock().vote.replace(*vote).map_or(0, |before| before.leader_id().term);
+        // If a corrupt tail takes this vote, the member skips terms from the one before it, and must get past this one.
+        // So a long jump first stops one term short. No peer is told of that vote, and this one proves it fsynced.
+        if term >= before + SKIPPED_TERMS / 2 {
+            self.sync_vote(&Vote::new(term - 1, candidate)).await?;
+        }
+        self.sync_vote(vote).await
     }
 
     /// Not fsynced. If a crash loses the index, the member applies fewer entries at start and learns the rest from a

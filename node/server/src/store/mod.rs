@@ -34,7 +34,8 @@ pub(crate) struct Store {
     /// One for each data thread.
     flushers: Vec<Flusher>,
     last_run: LastRunFacts,
-    /// Where the WAL's records ended at this start. Peers compare it with what this node had reported as fsynced.
+    /// Where the WAL's records ended at this start, including a corrupt tail that has put its groups in doubt. Peers
+    /// compare it with what this node had reported as fsynced.
     log_end: Option<LogEnd>,
 }
 

@@ -279,6 +279,7 @@ pub(crate) fn open_store(
     let flushers = (0..config.threads).map(|_| machine.start_flusher(Arc::clone(&disk), wal.clone()));
     let flushers = flushers.collect::<Result<_, _>>().context("cannot start the flusher")?;
     let identity = Arc::new(Identity::new(Arc::clone(&disk), store.clone(), state, lock));
+    let log_end = scan.end_of_records().max(wal.doubted_end());
     Ok(Store {
         machine: Arc::clone(machine),
         dir: store,
@@ -289,7 +290,7 @@ pub(crate) fn open_store(
         wal,
         flushers,
         last_run,
-        log_end: scan.end_of_records(),
+        log_end,
     })
 }
 

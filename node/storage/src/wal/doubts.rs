@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Wal;
 use super::failure::WalError;
-use super::scan::FoundLog;
+use super::scan::{FoundLog, LogEnd};
 use crate::disk::{Disk, publish, read_file};
 use crate::envelope::FileError;
 use crate::signed_json;
@@ -49,12 +49,14 @@ pub(crate) struct Doubts {
     open: Mutex<ByGroup>,
     /// The content of [`FILE`]. Held across a write.
     saved: Mutex<ByGroup>,
+    /// See [`Wal::doubted_end`].
+    end: Option<LogEnd>,
 }
 
 impl Doubts {
     /// Loads the saved doubts and adds those that the scan found. Durable on return. If the file is corrupt, every
     /// group is in doubt.
-    pub(super) fn open(&self, disk: &dyn Disk, dir: &Path, found: &FoundLog) -> Result<(), WalError> {
+    pub(super) fn open(&mut self, disk: &dyn Disk, dir: &Path, found: &FoundLog) -> Result<(), WalError> {
         let path = dir.join(FILE);
         let saved = match read_file(disk, &path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => ByGroup::new(),
@@ -62,6 +64,7 @@ impl Doubts {
             Ok(bytes) => decode(&path, &bytes)
                 .unwrap_or_else(|_| found.groups.keys().map(|group| (*group, Doubt::Anything)).collect()),
         };
+        self.end = found.doubted_end;
         let mut open = saved.clone();
         for (group, doubt) in &found.doubts {
             open.entry(*group).and_modify(|before| *before = (*before).max(*doubt)).or_insert(*doubt);
@@ -92,6 +95,14 @@ impl Wal {
     #[must_use]
     pub fn doubt(&self, group: GroupId) -> Option<Doubt> {
         self.shared.doubts.open.lock().get(&group).copied()
+    }
+
+    /// Where the corrupt tail ended that the open has truncated. The doubts account for every record before that, so a
+    /// peer that knows them as synced need not take this WAL for an older copy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn doubted_end(&self) -> Option<LogEnd> {
+        self.shared.doubts.end
     }
 
     /// Clears the group's doubt. The entries that replace the lost ones must be synced first. Blocking.

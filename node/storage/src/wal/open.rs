@@ -61,7 +61,7 @@ fn random_seed() -> u64 {
 
 /// Seals the newest segment, chooses the *active* one, which gets the next records, and builds the state from the scan.
 fn start(shared: &Shared, found: FoundLog, links: FoundLinks) -> Result<(), WalError> {
-    let FoundLog { end: _, doubts: _, groups, mut segments, newest, spares } = found;
+    let FoundLog { end: _, doubts: _, doubted_end: _, groups, mut segments, newest, spares } = found;
     let dir = &shared.dir;
     // A killed process may have left directory entries unsynced. Make them durable before anything depends on them.
     shared.disk.sync_dir(dir).map_err(|error| WalError::io("sync", dir, error))?;

@@ -36,7 +36,7 @@ use super::options::LastStop;
 use super::record::{ALIGN, Found, Head, Parsed, RecordType, parse};
 use super::references::{FoundLinks, Torn};
 use super::segment::{self, FileName, HEADER_PAGE, SegmentHeader, SegmentSeq};
-use super::tail::Tail;
+use super::tail::{Cut, Tail};
 use super::window::Window;
 use crate::disk::{Disk, DiskFile};
 
@@ -190,6 +190,8 @@ pub(crate) struct FoundLog {
     /// What each group loses when the tail is truncated, and may have acknowledged. Empty if the tail looks like an
     /// interrupted write.
     pub(crate) doubts: BTreeMap<GroupId, Doubt>,
+    /// Where the records end that `doubts` accounts for.
+    pub(crate) doubted_end: Option<LogEnd>,
     pub(crate) segments: Vec<FoundSegment>,
     /// Position in `segments` of the newest with any sign of a record. Those after it are only prepared.
     pub(crate) newest: Option<usize>,
@@ -454,6 +456,7 @@ fn scan_segments(disk: &dyn Disk, dir: &Path, last_stop: LastStop, torn: Option<
         end: ScanEnd::Clean,
         groups: BTreeMap::new(),
         doubts: BTreeMap::new(),
+        doubted_end: None,
         segments: Vec::new(),
         newest: None,
         spares,
@@ -524,16 +527,20 @@ fn scan_segments(disk: &dyn Disk, dir: &Path, last_stop: LastStop, torn: Option<
         if let Some(stop) = stop.as_mut().filter(|_| is_applied) {
             open_ended = Some(nth);
             let tail = Tail::new(&mut window, header, &log.groups);
-            let doubts = match torn {
+            let cut = match torn {
                 Some(torn) => torn.may_be_corrupt.then(|| tail.doubts_from(walked.end)).transpose(),
                 None => tail.doubts(walked.end, synced, last_stop),
             };
-            let doubts = doubts.map_err(unreadable)?;
-            stop.was_complete = doubts.is_some();
-            log.doubts = doubts.unwrap_or_default();
+            if let Some(Cut { doubts, end }) = cut.map_err(unreadable)? {
+                stop.was_complete = true;
+                (log.doubts, log.doubted_end) = (doubts, Some(LogEnd { segment: seq.get(), offset: end }));
+            }
         } else if open_ended.and_then(|nth| log.segments[nth].stop.as_ref()).is_some_and(|stop| stop.was_complete) {
             let tail = Tail::new(&mut window, header, &log.groups);
-            tail.add_segment(walked.end, synced, last_stop, &mut log.doubts).map_err(unreadable)?;
+            let end = tail.add_segment(walked.end, synced, last_stop, &mut log.doubts).map_err(unreadable)?;
+            if end > HEADER_PAGE {
+                log.doubted_end = Some(LogEnd { segment: seq.get(), offset: end });
+            }
         }
         log.segments.push(FoundSegment {
             header,

@@ -31,6 +31,13 @@ use crate::tear::{SECTOR_BYTES, changed_byte, has_gap, is_blank};
 const CHECKED_FROM: usize = 8;
 const PIECE_BYTES: u64 = 64 << 10;
 
+/// What a truncation of one segment discards.
+pub(super) struct Cut {
+    pub(super) doubts: BTreeMap<GroupId, Doubt>,
+    /// Where the discarded records end; `u64::MAX` if one of them cannot be identified.
+    pub(super) end: u64,
+}
+
 pub(super) struct Tail<'a, 'f> {
     window: &'a mut Window<'f>,
     salt: u64,
@@ -51,29 +58,25 @@ impl<'a, 'f> Tail<'a, 'f> {
 
     /// What each group may lose if the segment is truncated at `at`. `None` if there is no record there, or one that
     /// looks interrupted. `synced` is the highest synced offset in the preceding records.
-    pub(super) fn doubts(
-        mut self,
-        at: u64,
-        synced: u64,
-        last_stop: LastStop,
-    ) -> io::Result<Option<BTreeMap<GroupId, Doubt>>> {
+    pub(super) fn doubts(mut self, at: u64, synced: u64, last_stop: LastStop) -> io::Result<Option<Cut>> {
         self.was_complete(at, synced, last_stop)?.then(|| self.doubts_from(at)).transpose()
     }
 
     /// What each group may lose if the segment is truncated at `at`, whatever is there.
-    pub(super) fn doubts_from(self, at: u64) -> io::Result<BTreeMap<GroupId, Doubt>> {
+    pub(super) fn doubts_from(self, at: u64) -> io::Result<Cut> {
         let mut doubts = BTreeMap::new();
-        self.add_doubts(at, None, &mut doubts).map(|()| doubts)
+        self.add_doubts(at, None, &mut doubts).map(|end| Cut { doubts, end })
     }
 
-    /// Adds what each group may lose if this whole segment is deleted, whose valid records end at `end`.
+    /// Adds what each group may lose if this whole segment is deleted, whose valid records end at `end`. Returns
+    /// [`Cut::end`].
     pub(super) fn add_segment(
         mut self,
         end: u64,
         synced: u64,
         last_stop: LastStop,
         doubts: &mut BTreeMap<GroupId, Doubt>,
-    ) -> io::Result<()> {
+    ) -> io::Result<u64> {
         let interrupted_at = (!self.was_complete(end, synced, last_stop)?).then_some(end);
         self.add_doubts(HEADER_PAGE, interrupted_at, doubts)
     }
@@ -82,9 +85,9 @@ impl<'a, 'f> Tail<'a, 'f> {
         Ok(self.repaired(at)?.is_some() || !self.is_torn(at, synced, last_stop)?)
     }
 
-    /// Adds the records from `at` on: all of them, or those before `until`, which must be valid.
-    fn add_doubts(mut self, mut at: u64, until: Option<u64>, doubts: &mut BTreeMap<GroupId, Doubt>) -> io::Result<()> {
-        let mut is_all_known = true;
+    /// Adds the records from `at` on: all of them, or those before `until`, which must be valid. Returns [`Cut::end`].
+    fn add_doubts(mut self, mut at: u64, until: Option<u64>, doubts: &mut BTreeMap<GroupId, Doubt>) -> io::Result<u64> {
+        let (mut is_all_known, mut end) = (true, at);
         while until.is_none_or(|until| at < until) {
             let known = match self.window.record(at, self.salt)? {
                 Parsed::Record(found) => Some((found.head, found.padded_len as u64)),
@@ -93,7 +96,7 @@ impl<'a, 'f> Tail<'a, 'f> {
             if let Some((head, _)) = known {
                 self.note(&head, doubts);
             }
-            let end = at + known.map_or(HEADER_LEN as u64, |(_, len)| len);
+            end = at + known.map_or(HEADER_LEN as u64, |(_, len)| len);
             let next = if until.is_some() { Some(end) } else { self.window.next_candidate(end, self.salt)? };
             // Anything but zeros after a record may be another record whose salt is corrupt.
             is_all_known &= known.is_some() && next.map_or(self.ends_in_zeros(end)?, |next| next == end);
@@ -105,7 +108,7 @@ impl<'a, 'f> Tail<'a, 'f> {
             doubts.values_mut().for_each(|doubt| *doubt = Doubt::Anything);
             doubts.extend(self.ends.keys().map(|group| (*group, Doubt::Anything)));
         }
-        Ok(())
+        Ok(if is_all_known { end } else { u64::MAX })
     }
 
     /// Adds a record that the truncation will discard to its group's doubt. Only entries and votes count, and a vote

@@ -59,6 +59,18 @@ fn only_entry_two() -> [Option<Doubt>; 2] {
 }
 
 #[test]
+fn the_doubts_account_for_a_corrupt_record_but_not_for_an_erased_one() {
+    let killed = Killed::appending(false, 50);
+    let end_of = |disk: &SimDisk| open(disk).0.doubted_end().map(|end| end.offset);
+    assert_eq!(end_of(&killed.changed(60, &[4])), Some(killed.last_write.end));
+    assert_eq!(end_of(&killed.changed(24, b"garbled!")), Some(u64::MAX));
+    let erased = killed.changed(0, &[]);
+    let zeros = vec![0; (killed.last_write.end - killed.last_write.start) as usize];
+    erased.open(&killed.path).unwrap().write_at(killed.last_write.start, &zeros).unwrap();
+    assert_eq!(end_of(&erased), None);
+}
+
+#[test]
 fn a_flipped_bit_anywhere_in_the_last_record_leaves_its_group_in_doubt() {
     for (is_recycled, len) in [(false, 50), (true, 5002)] {
         let killed = Killed::appending(is_recycled, len);

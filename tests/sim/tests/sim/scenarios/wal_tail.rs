@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
 use headwater_core::format_level::FormatLevel;
+use headwater_raft::Role;
 use headwater_storage::disk::{Disk as _, read_file};
 use headwater_storage::wal::{LastStop, ScanEnd, Wal};
 
@@ -11,10 +12,17 @@ use super::*;
 use crate::disk::store_path;
 use crate::stream::{ALWAYS, INTERVAL};
 
+// Types of WAL records.
+const APPEND: u8 = 1;
+const VOTE: u8 = 2;
+const REFERENCE: u8 = 9;
+
 #[derive(Clone, Copy, Debug)]
 enum Harm {
     /// Flips a bit at this offset in the record.
     Flip(u64),
+    /// The same, but the records after it remain.
+    FlipOnly(u64),
     /// Overwrites the record's group.
     Garble,
     /// Zeroes the record from the middle of its payload on.
@@ -23,6 +31,11 @@ enum Harm {
 
 /// Harms the newest entry in a WAL, which must be the stream's, and makes it the last record.
 fn harm_last_entry(stream: &Stream, host: usize, harm: Harm) -> Result<()> {
+    harm_last(stream, host, if stream.world.settings.sideloads { REFERENCE } else { APPEND }, harm)
+}
+
+/// The same for the newest record of any type.
+fn harm_last(stream: &Stream, host: usize, record_type: u8, harm: Harm) -> Result<()> {
     let disk = stream.world.host(host).disk.clone();
     let scan = Wal::scan(&disk, &store_path("wal"), LastStop::PowerLost)?;
     let newest = scan.segments.iter().rfind(|segment| segment.records > 0).context("the WAL is empty")?;
@@ -30,15 +43,16 @@ fn harm_last_entry(stream: &Stream, host: usize, harm: Harm) -> Result<()> {
     let (bytes, file) = (read_file(&disk, &path)?, disk.open(&path)?);
     let len_at = |at: u64| u64::from(u32::from_le_bytes(std::array::from_fn(|n| bytes[at as usize + n])));
     let records = std::iter::successors(Some(4096), |at| Some(at + len_at(*at).next_multiple_of(8)));
-    let entry_type = if stream.world.settings.sideloads { 9 } else { 1 };
-    let entries = records.take(newest.records as usize).filter(|at| bytes[*at as usize + 16] == entry_type);
-    let at = entries.last().context("the segment has no entry")?;
+    let entries = records.take(newest.records as usize).filter(|at| bytes[*at as usize + 16] == record_type);
+    let at = entries.last().context("the segment has no such record")?;
     let group = stream.entry().group.get().to_le_bytes();
-    ensure!(bytes[at as usize + 24..].starts_with(&group), "the newest entry is the catalog's");
+    ensure!(bytes[at as usize + 24..].starts_with(&group), "the newest one is the catalog's");
     let end = at + if matches!(harm, Harm::Tear) { 100 } else { len_at(at) };
-    file.write_at(end, &vec![0; (newest.end + 48 - end) as usize])?;
+    if !matches!(harm, Harm::FlipOnly(_)) {
+        file.write_at(end, &vec![0; (newest.end + 48 - end) as usize])?;
+    }
     match harm {
-        Harm::Flip(offset) => disk.flip_bit(&path, at + offset, 4),
+        Harm::Flip(offset) | Harm::FlipOnly(offset) => disk.flip_bit(&path, at + offset, 4),
         Harm::Garble => file.write_at(at + 24, b"garbled!")?,
         Harm::Tear => {}
     }
@@ -123,6 +137,61 @@ fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
         stream.publish_now("a.2", 0).await?;
         world.start(down);
         healthy_without_loss(&stream).await
+    });
+}
+
+/// The peers know that the record was fsynced, so the WAL ends too early for them, as an older copy of the store would.
+#[test]
+fn a_node_that_cut_a_corrupt_record_is_no_stale_store() {
+    each_with(without_sideloading, [0, 1], async |world, nth: usize| {
+        let (stream, hosts) = quiet(world).await?;
+        stream.publish_now("a.1", 100).await?;
+        world.run_for(300).await?;
+        world.crash(hosts[nth], Crash::Power);
+        harm_last_entry(&stream, hosts[nth], Harm::FlipOnly(140))?;
+        world.start(hosts[nth]);
+        healthy_without_loss(&stream).await
+    });
+}
+
+/// The first member's skip deposes the leader. The second has not heard of that skip when it elects the leader again.
+#[test]
+fn a_member_that_cut_its_vote_after_a_peers_skip_does_not_vote_in_that_term_again() {
+    each_with(without_sideloading, [()], async |world, ()| {
+        let (stream, [leader, first, second]) = quiet(world).await?;
+        let raft = |host| stream.replica(host).and_then(|replica| replica.raft());
+        let (candidate, voter) = raft(leader).zip(raft(second)).context("both run")?;
+        let old_term = voter.state().term;
+        voter.stand_for_election(false);
+        stream.publish_now("a.1", 100).await?;
+        world.run_for(50).await?;
+        [(first, second), (second, first)].into_iter().for_each(|(from, to)| world.net.cut(from, to));
+        world.crash(first, Crash::Power);
+        harm_last_entry(&stream, first, Harm::FlipOnly(140))?;
+        world.start(first);
+        let deadline = world.now_ms() + RECOVERED_MS;
+        // Only the voter gets the candidate's request, and nothing after it.
+        while !(voter.has_given_up_lease(old_term) && candidate.state().role == Role::Leader) {
+            ensure!(world.now_ms() < deadline, "the leader is not elected again");
+            for (member, to) in [(&candidate, first), (&voter, second)] {
+                if member.has_given_up_lease(old_term) {
+                    world.net.cut(leader, to);
+                }
+            }
+            world.run_for(1).await?;
+        }
+        world.run_for(50).await?;
+        let voted_term = candidate.state().term;
+        ensure!(voted_term.get() > old_term.get() + 1000 && voter.state().term == voted_term, "no term was skipped");
+        world.crash(second, Crash::Power);
+        harm_last(&stream, second, VOTE, Harm::FlipOnly(50))?;
+        world.heal();
+        world.start(second);
+        world.until(RECOVERED_MS, "the voter runs", || raft(second).is_some()).await?;
+        world.run_for(50).await?;
+        let term = raft(second).context("it runs")?.state().term;
+        ensure!(term > voted_term, "it has voted in term {voted_term}, and is back in term {term}");
+        world.until_healthy(REJOINED_MS).await
     });
 }
 
