@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::archive;
-use headwater_protocol::api::backup::{RestoreOptions, RestoreStatus, WRITE_BYTES_MAX};
+use headwater_protocol::api::backup::{RESTORE_EMPTIED, RestoreOptions, RestoreStatus, WRITE_BYTES_MAX};
 use headwater_protocol::api::stream_config::Retention;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
@@ -218,10 +218,15 @@ async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> 
     report.borrow_mut().missing.clone_from(&missing);
     upload_all(repository, restoration, uploads).await?;
     let (uploaded, mut restored) = (Instant::now(), Restored { id, streams: targets.len(), messages: 0, bytes: 0 });
+    let mut emptied = Vec::new();
     for name in &targets {
         let status = until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
         restored.messages += status.messages;
         restored.bytes += status.bytes;
+        emptied.extend(status.is_emptied.then_some(name));
+    }
+    if !emptied.is_empty() {
+        return Err(Reason::Rejected.error(format_args!("{}: {RESTORE_EMPTIED}", names(emptied.into_iter()))));
     }
     // The skipped streams may come from an interrupted restore, so they may not be fully replicated yet.
     for name in &skipped {

@@ -25,6 +25,11 @@ pub fn rejected(why: impl Display) -> ApiError {
     ApiError { code: 400, err_code: 10_003, description: why.to_string().into() }
 }
 
+/// Why a restore has failed although it created its stream.
+#[doc(hidden)]
+pub const RESTORE_EMPTIED: &str = "a node restarted while it had the only copy, so this in-memory stream lost all that was restored; \
+     delete the stream and restore it again";
+
 /// Another attempt may succeed.
 pub fn unavailable(why: impl Display) -> ApiError {
     ApiError { code: 503, err_code: 10_008, description: why.to_string().into() }
@@ -144,4 +149,7 @@ pub struct RestoreStatus {
     pub messages: u64,
     /// Their bytes.
     pub bytes: u64,
+    /// It lives in memory, and a restart has taken what was restored. Known once it is ready.
+    #[serde(default)]
+    pub is_emptied: bool,
 }

@@ -64,9 +64,13 @@ pub(crate) async fn restore_status(
     Path((account, stream)): Path<(String, String)>,
     _call: Call,
 ) -> Result<Json<RestoreStatus>, Refusal> {
-    let state =
-        backups.replicated_info(&check_account(&account, &stream)?, &stream).await.map(|found| found.info.state);
-    let status = state.map(|state| RestoreStatus { is_ready: true, messages: state.messages, bytes: state.bytes });
+    let account = check_account(&account, &stream)?;
+    let status = backups.replicated_info(&account, &stream).await.map(|found| RestoreStatus {
+        is_ready: true,
+        messages: found.info.state.messages,
+        bytes: found.info.state.bytes,
+        is_emptied: backups.is_emptied(&account, &found.info),
+    });
     Ok(Json(status.unwrap_or_default()))
 }
 

@@ -12,6 +12,7 @@ use headwater_protocol::api::backup::{RestoreOptions, Transfer, rejected, unavai
 use headwater_protocol::api::error::{ApiError, CLUSTER_NOT_AVAILABLE, outcome_unknown};
 use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::stream::StreamInfo;
+use headwater_protocol::rfc3339::ApiTime;
 
 use super::staging::{Limits, Staging};
 use super::transfers::Work;
@@ -128,6 +129,18 @@ impl Backups {
             && 2 * learners().count() < entry.replicas.len()
             && !learners().any(|member| self.nodes.is_up(member.node()));
         if is_replicated { self.stream_infos.ready_info(account, &entry).await.ok() } else { None }
+    }
+
+    /// Whether the stream that `info` describes lives in memory, and has started empty since it was created. Its counts
+    /// cannot tell, because limits remove messages and publishers add some.
+    pub(crate) fn is_emptied(&self, account: &Account, info: &StreamInfo) -> bool {
+        self.meta.read(|c| {
+            c.stream_by_name(&StreamKey::new(account.as_str(), &info.config.name)).is_some_and(|entry| {
+                // The catalog records that of a group, but not the restart of a single replica.
+                let has_regrouped_empty = entry.regrouped.is_some_and(|regrouped| regrouped.starts_empty());
+                entry.is_in_memory() && (has_regrouped_empty || info.created != ApiTime::from_ns(entry.created.get()))
+            })
+        })
     }
 }
 

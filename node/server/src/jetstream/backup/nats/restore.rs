@@ -8,7 +8,8 @@ use headwater_broker::Inbound;
 use headwater_core::ids::Account;
 use headwater_nats_archive::s2;
 use headwater_protocol::api::backup::{
-    RestoreOptions, RestoreRequest, RestoreResponse, Transfer, WRITE_BYTES_MAX, bad_archive, unavailable,
+    RESTORE_EMPTIED, RestoreOptions, RestoreRequest, RestoreResponse, Transfer, WRITE_BYTES_MAX, bad_archive, rejected,
+    unavailable,
 };
 use headwater_protocol::api::envelope::{self, ResponseType};
 use headwater_protocol::api::error::{ApiError, STREAM_NOT_FOUND};
@@ -123,6 +124,9 @@ impl Receiver {
         let committed = Instant::now();
         while committed.elapsed() < REPLICATION_TIMEOUT {
             if let Some(info) = api.backups.replicated_info(account, &self.stream).await {
+                if api.backups.is_emptied(account, &info.info) {
+                    return Err(rejected(RESTORE_EMPTIED));
+                }
                 return Ok(info.map(|info| StreamCreateResponse { info, did_create: true }));
             }
             if committed.elapsed() > CATALOG_LAG_MAX && api.backups.meta.stream_id(account, &self.stream).is_none() {
