@@ -1,5 +1,6 @@
 //! `/livez`, `/healthz` and `/readyz`.
 
+mod in_memory;
 mod reach;
 mod shed;
 
@@ -70,7 +71,7 @@ pub(crate) struct HealthzQuery {
 }
 
 /// Whether the node has joined and serves clients, is fit to lead, none of its replicas has failed, and their groups
-/// have leaders. A replica that is still recovering counts as healthy.
+/// have leaders. A replica that is still recovering counts as healthy, unless its stream lives in memory.
 pub(crate) async fn healthz(
     State(space): State<Arc<Space>>,
     State(accounts): State<Arc<Accounts>>,
@@ -171,6 +172,11 @@ impl Probes {
             let why = format!("{}: {why}", query::text(&name).unwrap_or("the catalog"));
             failed.push((account.to_owned(), stream.to_owned(), why));
         };
+        // Read first, because a catalog that has not caught up may lack in-memory streams.
+        let is_catalog_current = self.meta.replica().is_current();
+        for key in self.unfilled_streams().await {
+            add(&key.account, &key.name, in_memory::NOT_REFILLED);
+        }
         for group in self.reporter.report().await.groups {
             if matches!(group.phase, ReplicaPhase::Failed | ReplicaPhase::Quarantined) {
                 let why = group.phase_why.as_deref().unwrap_or("see the log");
@@ -179,6 +185,8 @@ impl Probes {
         }
         if self.meta.state().is_none_or(|state| !state.has_leader()) {
             add("", "", LEADERLESS);
+        } else if !is_catalog_current && self.meta.replica().failure().is_none() {
+            add("", "", "this node's copy has not caught up yet");
         }
         let mut slice = TimeSlice::start();
         for replica in self.streams.replicas().all() {

@@ -34,14 +34,14 @@ pub(crate) async fn get(
     let in_memory: BTreeMap<u64, usize> = meta.read(|c| {
         c.streams()
             .filter(|entry| entry.is_in_memory())
-            .map(|entry| (entry.group.get(), entry.members().count()))
+            .map(|entry| (entry.group.get(), entry.members().count().max(entry.wanted_replicas())))
             .collect()
     });
     blocking(move || Json(with_in_memory_risks(check(&own, &reports), &own, &in_memory)).into_response()).await
 }
 
 /// Corrects the risks of in-memory streams whose only voter is here: a restart takes their messages. `members` has the
-/// number of members of each such stream's group.
+/// number of members that each such stream has or is to get.
 fn with_in_memory_risks(mut check: RestartCheck, own: &RecoveryReport, members: &BTreeMap<u64, usize>) -> RestartCheck {
     let alone: BTreeSet<u64> =
         own.groups.iter().filter(|group| group.voters.len() == 1).map(|group| group.group).collect();
