@@ -55,7 +55,7 @@ use crate::meter::Meter;
 use crate::no_sync_mutex::NoSyncMutex;
 use crate::ports::{Clients, Env};
 use crate::recorder::Recorder;
-use crate::set::Verification;
+use crate::set::{Salvage, Verification};
 use crate::ticks::Ticks;
 use crate::{AckWriter, ReplicaSpec};
 
@@ -70,6 +70,7 @@ pub(crate) struct Recovery {
     /// Set while a member is kept from its group because it is corrupt or may have lost acknowledged entries, and after
     /// it resumes until the group has a leader: its id, and the state that it reports to its peers.
     pub(crate) quarantine: Mutex<Option<(RaftNodeId, Standing)>>,
+    pub(crate) salvage: Mutex<Salvage>,
     /// Held while the replica's files are being opened, which may create them.
     pub(crate) opening: tokio::sync::Mutex<()>,
 }

@@ -196,6 +196,9 @@ pub enum PeerRequest {
     ///
     /// If the sender's [`Losses`](headwater_core::loss::Losses) follow as JSON, the member merges them into its own,
     /// and answers with those instead once they are on disk.
+    ///
+    /// If `verify` follows, the member reads all of its blocks in the background, and answers with one byte, which is 1
+    /// once it has finished. Format level 5.
     Standing,
     /// `stream u64 | raft id u64`, answered once that learner has left the group.
     RemoveLearner,

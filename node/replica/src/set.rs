@@ -7,6 +7,7 @@ mod open;
 mod peers;
 mod rejoin;
 mod resize;
+mod salvage;
 mod shrink;
 mod slots;
 mod supervisor;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 pub use self::peers::ServeError;
+pub(crate) use self::salvage::Salvage;
 pub(crate) use self::shrink::Verification;
 use self::slots::Slots;
 use self::supervisor::Supervisor;
@@ -85,6 +87,9 @@ impl Replicas {
             {
                 // It was opened before this node's catalog had caught up.
                 resize::retire(&replica, "the replica continues as a new member".to_owned());
+            }
+            if entry.leaving.is_empty() && !replica.leads() {
+                replica.0.verification.lock().expire();
             }
             replica.0.adopt(entry);
         }

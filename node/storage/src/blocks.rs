@@ -54,6 +54,7 @@ mod reclaim;
 mod remove;
 mod rewrite;
 mod roll;
+mod salvage;
 mod scans;
 mod scrub;
 mod sideload;
@@ -73,6 +74,8 @@ pub(crate) use open::frame_at;
 pub use open::{BlockScan, ReplayFrame, TornBlock};
 pub(crate) use reader::Reader;
 pub use remove::remove_stream;
+#[doc(hidden)]
+pub use salvage::prepare_salvage;
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 #[doc(hidden)]
 pub use sideload::{recall_beyond, truncate_beyond};
@@ -191,6 +194,8 @@ struct Block {
     indexer: Option<Indexer>,
     /// Compacting it failed with an error that is not transient. Only an erasure or a reopened store retries.
     compaction_failed: bool,
+    /// Its compaction skips the unreadable frames, because the stream has dropped their messages (`salvage.rs`).
+    is_corrupt: bool,
     /// It accepts no more frames, even if it is not full.
     sealed: bool,
     /// The message in this block that was erased (securely deleted) last. A compaction that drops it also drops those
@@ -215,6 +220,7 @@ impl Block {
             may_have_index: false,
             indexer: None,
             compaction_failed: false,
+            is_corrupt: false,
             sealed: false,
             erased: None,
         }
@@ -249,6 +255,8 @@ pub struct StreamStore {
     blocks_dir: PathBuf,
     stream: StreamId,
     options: StoreOptions,
+    /// Opening skips corrupt frames that the checkpoint covers, because no peer has them.
+    accepts_holes: bool,
     blocks: VecDeque<Block>,
     /// Another checkpoint would free space or merge files.
     sparse: bool,
@@ -323,6 +331,7 @@ impl StreamStore {
             blocks_dir: dir.join("blocks"),
             stream,
             closed: ClosedBlocks::new(&reader, stream, &options),
+            accepts_holes: options.log == StoreLog::Own,
             options,
             blocks: VecDeque::new(),
             sparse: false,

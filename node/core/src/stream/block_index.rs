@@ -38,6 +38,11 @@ pub trait Rebuild {
     /// Reports a *hole*: unreadable frames in an R1 stream. Live messages that the rebuild does not receive are then
     /// treated as lost.
     fn hole(&mut self);
+    /// Whether holes are reported for a stream with a Raft group too, because that group has no other member.
+    #[doc(hidden)]
+    fn accepts_holes(&self) -> bool {
+        false
+    }
     /// Which messages are live, if the rebuild takes summaries.
     #[doc(hidden)]
     fn live(&self) -> Option<&dyn Live> {

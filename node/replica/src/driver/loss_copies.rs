@@ -54,6 +54,10 @@ impl Driver {
             copies.saved_by.clear();
         }
         let mut lacking = other_members(env, stream);
+        // A later group of an in-memory stream may have started empty, and the record would not apply to it.
+        if env.is_in_memory() && env.entry(stream).is_none_or(|entry| entry.group != self.spec.group) {
+            return;
+        }
         lacking.retain(|(_, member)| !copies.losses.is_empty() && !copies.saved_by.contains(member));
         let answers = join_all(lacking.iter().map(|to| send(env, stream, *to, &copies.losses))).await;
         for ((_, member), answer) in lacking.into_iter().zip(answers) {

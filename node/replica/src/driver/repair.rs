@@ -2,10 +2,15 @@
 //!
 //! A replica with a corrupt block can still vote and serve its other messages. It therefore keeps running until the
 //! group can spare it. Then it fails, and its supervisor has it discard its files and rejoin (see `set::rejoin`).
+//!
+//! A group of two can spare neither voter. Its corrupt replica moves to another node instead, and votes until its
+//! successor has copied the intact one.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_core::catalog::{CatalogCommand, StreamEntry};
+use headwater_core::ids::RaftNodeId;
 use headwater_core::rejoin::{Next, Standing, decide};
 use headwater_core::replica::lifecycle::Failure;
 
@@ -29,6 +34,10 @@ impl Driver {
                 // A rejoining member copies everything from the leader, so an intact replica must lead.
                 let _retried = env.transfer_leadership(Replica(Arc::clone(&self)), vec![node]).await;
             }
+            if intact.is_some() && is_settled_pair(&entry, own) && env.catalog.is_current() {
+                self.move_away(entry).await;
+                continue;
+            }
             let is_next =
                 !others.range(..own).any(|(_, other)| matches!(other, Some(Standing::Sound { repairing: true, .. })));
             // Only a healthy majority will do, so the replica asks as a voter (`true`). During a membership change,
@@ -38,4 +47,22 @@ impl Driver {
             }
         }
     }
+
+    /// Asks the catalog to replace this replica of a pair with one on the node that a third would get, if there is one.
+    async fn move_away(&self, mut entry: StreamEntry) {
+        let (catalog, stream) = (&self.env.catalog, &self.spec.name);
+        entry.config["num_replicas"] = 3.into();
+        let three = catalog.next_replicas(&entry).ok().flatten().filter(|replicas| replicas.len() == 3);
+        let Some(mut replicas) = three else { return };
+        replicas.retain(|replica| replica.raft_id != self.spec.raft_id);
+        tracing::warn!(stream, "this replica of an R2 stream is corrupt, so another node takes its place");
+        let _retried =
+            catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await;
+    }
+}
+
+/// Whether the stream has the two voters that it is meant to have, and `own` is one of them.
+fn is_settled_pair(entry: &StreamEntry, own: RaftNodeId) -> bool {
+    let is_voter = entry.replicas.iter().any(|replica| replica.raft_id == own) && entry.votes(own);
+    entry.wanted_replicas() == 2 && entry.replicas.len() == 2 && is_voter && !entry.members_change(own)
 }

@@ -12,7 +12,7 @@ use headwater_core::frame::Frame;
 use headwater_core::ids::{Generation, LogPosition, StreamSeq, Timestamp};
 use headwater_core::stream::{BlockIndex, BlockSummary, Live, Lost, Rebuild, Settings, StreamState};
 use headwater_raft::SnapshotHead;
-use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore, recall_beyond};
+use headwater_storage::blocks::{INDEX_EXTENSION, StoreLog, StoreOptions, StreamStore, recall_beyond};
 use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::{LastStop, Wal};
@@ -55,6 +55,8 @@ pub(crate) struct LoadOptions {
     pub(crate) store: StoreOptions,
     /// See [`Host::allows_cold_messages`](crate::ports::Host::allows_cold_messages).
     pub(crate) allows_cold: bool,
+    /// See [`Rebuild::accepts_holes`].
+    pub(crate) accepts_holes: bool,
     /// The WAL, if it may have written to these blocks.
     pub(crate) wal: Option<Wal>,
 }
@@ -63,6 +65,7 @@ pub(crate) struct LoadOptions {
 struct TimedRebuild<'a> {
     state: &'a mut StreamState,
     allows_cold: bool,
+    accepts_holes: bool,
     ended: Instant,
 }
 
@@ -80,6 +83,10 @@ impl Rebuild for TimedRebuild<'_> {
 
     fn hole(&mut self) {
         Rebuild::hole(&mut *self.state);
+    }
+
+    fn accepts_holes(&self) -> bool {
+        self.accepts_holes
     }
 
     fn live(&self) -> Option<&dyn Live> {
@@ -102,16 +109,22 @@ fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> LoadOptions {
     } else {
         StoreOptions { cache_bytes_max: CACHE_BYTES, ..store }
     };
-    LoadOptions { store: env.host.store_options(store), allows_cold: env.host.allows_cold_messages(), wal: None }
+    LoadOptions {
+        store: env.host.store_options(store),
+        allows_cold: env.host.allows_cold_messages(),
+        accepts_holes: false,
+        wal: None,
+    }
 }
 
 /// Completes or rolls back an interrupted snapshot install, and loads the files. `unsynced_lost` says that writes which
-/// were not fsynced may be gone, as after a power cut. Blocking.
+/// were not fsynced may be gone, as after a power cut. `is_last_member` says that no peer could repair them. Blocking.
 pub(crate) fn recover(
     env: &Env,
     spec: &ReplicaSpec,
     created: Timestamp,
     unsynced_lost: bool,
+    is_last_member: bool,
 ) -> Result<Loaded, OpenError> {
     let (disk, dir) = (&*env.disk, &env.dir_of(spec.stream));
     let cleanup_failed = |error| OpenError::InterruptedInstall(spec.name.clone(), error);
@@ -120,7 +133,11 @@ pub(crate) fn recover(
         disk.remove_dir_all(&folders::incoming(dir)).map_err(cleanup_failed)?;
     }
     let has_previous = folders::recover_install(disk, dir).map_err(cleanup_failed)?;
-    let options = || LoadOptions { wal: Some(env.wal.clone()), ..options(env, spec, unsynced_lost) };
+    let options = || LoadOptions {
+        accepts_holes: is_last_member && !has_previous,
+        wal: Some(env.wal.clone()),
+        ..options(env, spec, unsynced_lost)
+    };
     let load = || load(&env.disk, options(), spec, dir, created);
     let mut loaded = match load() {
         Err(error) if has_previous => {
@@ -174,9 +191,21 @@ fn fresh(spec: &ReplicaSpec, created: Timestamp) -> StreamState {
     )
 }
 
+/// Puts an empty file in place of each missing block that its index still describes. Both read as corrupt, but a Raft
+/// member opens all of its blocks when it starts. If a crash undoes this, the next open repeats it.
+fn create_missing_blocks(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<()> {
+    for path in checkpoint.blocks.iter().map(|extent| dir.join(extent.block.file_name())) {
+        let is_missing = disk.open_read(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if is_missing && disk.open_read(&path.with_extension(INDEX_EXTENSION)).is_ok() {
+            disk.create(&path)?;
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn load(
     disk: &Arc<dyn Disk>,
-    LoadOptions { store: options, allows_cold, wal }: LoadOptions,
+    LoadOptions { store: options, allows_cold, accepts_holes, wal }: LoadOptions,
     spec: &ReplicaSpec,
     dir: &Path,
     created: Timestamp,
@@ -190,7 +219,10 @@ pub(crate) fn load(
     if let Some((wal, checkpoint)) = wal.as_ref().zip(checkpoint.as_ref()) {
         recall_beyond(wal, dir, checkpoint)?;
     }
-    let mut rebuild = TimedRebuild { state: &mut state, allows_cold, ended: Instant::now() };
+    if let Some(checkpoint) = checkpoint.as_ref().filter(|_| accepts_holes && spec.is_replicated) {
+        create_missing_blocks(&**disk, dir, checkpoint).map_err(|error| OpenError::Directory(dir.to_owned(), error))?;
+    }
+    let mut rebuild = TimedRebuild { state: &mut state, allows_cold, accepts_holes, ended: Instant::now() };
     let (mut store, scan) =
         StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut rebuild)?;
     let read_time = rebuild.ended.elapsed();

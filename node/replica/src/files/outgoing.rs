@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use headwater_core::ids::StreamId;
 use headwater_storage::FileError;
-use headwater_storage::blocks::{block_identity, check_block};
+use headwater_storage::blocks::{block_identity, check_block, scrub_block};
 use headwater_storage::checkpoint::{BlockExtent, CHECKPOINT_FILE, Checkpoint};
 use headwater_storage::disk::{Disk, DiskFile, read_exact_at, read_file};
 use headwater_storage::resources::{FilePermit, Resources};
@@ -50,6 +50,10 @@ impl PinnedFiles {
         let (head, stream, files) = loop {
             match try_pin(disk, resources, dir) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound && tries < PIN_TRIES_MAX => tries += 1,
+                Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                    find_missing_block(&**disk, dir).iter().for_each(&on_corruption);
+                    return Err(e);
+                }
                 done => break done?,
             }
         };
@@ -82,6 +86,14 @@ fn try_pin(disk: &Arc<dyn Disk>, resources: &Resources, dir: &Path) -> io::Resul
     files.push((entry, Source::Memory(bytes)));
     let members = serde_json::from_slice(&checkpoint.state.membership)?;
     Ok((SnapshotHead { at: checkpoint.state.applied, members }, checkpoint.stream, files))
+}
+
+/// A block that is gone although the checkpoint still lists it afterwards, so that the stream has not removed it.
+fn find_missing_block(disk: &dyn Disk, dir: &Path) -> Option<FileError> {
+    let Checkpoint { stream, blocks, .. } = Checkpoint::load(disk, dir).ok()??;
+    let missing = blocks.into_iter().find(|extent| disk.open_read(&dir.join(extent.block.file_name())).is_err())?;
+    let scrubbed = scrub_block(disk, dir, stream, missing, &mut |_| false);
+    scrubbed.err().filter(|error| matches!(error, FileError::Damaged { .. }))
 }
 
 impl Outgoing for PinnedFiles {

@@ -163,8 +163,9 @@ impl Machine {
         let applied = contain(|| self.state.apply_slice(at, frame, &self.store, budget))
             .map_err(|panic| Failure::permanent(format!("entry {}: {panic}", at.index)))?;
         match (applied, self.take_read_error(now), &self.log) {
-            // An R1 stream has no peer to diverge from, and continues without the unreadable message.
             (Ok(applied), None, _) | (Ok(applied), Some(_), Log::Local(_)) => Ok(applied),
+            // Like an R1 stream, a sole voter has no peer to take over, and continues without the unreadable message.
+            (Ok(applied), Some(failure), _) if !failure.is_transient && self.is_sole_voter() => Ok(applied),
             // Without its block's index, a corrupt cold message cannot be removed. Reopening the stream drops it.
             (Err(unreadable), _, Log::Local(_)) if self.state.cold_end().is_some_and(|end| unreadable.seq < end) => {
                 Err(Failure::transient(unreadable.to_string()))

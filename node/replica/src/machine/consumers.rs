@@ -199,6 +199,8 @@ impl Machine {
         let acks_all = self.consumer(id).is_some_and(|(_, consumer)| consumer.config().ack_policy == AckPolicy::All);
         let verb = match (self.take_read_error(now).filter(|failure| !failure.is_transient), &self.log) {
             (None, _) => AckVerb::Nak { delay_ns: Some(READ_AGAIN_NS) },
+            // It is about to become an R1 stream, or to transfer leadership to a learner that has the message.
+            (Some(_), Log::Raft(_)) if self.is_sole_voter() => AckVerb::Nak { delay_ns: Some(READ_AGAIN_NS) },
             (Some(failure), Log::Raft(_)) => return self.fail(failure, fx),
             // An ack from here would cover earlier messages too. The client's next ack covers this one.
             (Some(_), Log::Local(_)) if acks_all => return,

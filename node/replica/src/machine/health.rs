@@ -10,6 +10,7 @@ use headwater_core::replica::lifecycle::{Failure, Integrity};
 use headwater_core::stream::{Live as _, Lost, StreamState};
 use headwater_storage::FileError;
 use headwater_storage::blocks::passes;
+use headwater_storage::checkpoint::BlockNumber;
 
 use super::{FileUse, Log, Machine};
 
@@ -27,11 +28,13 @@ pub(crate) struct Health {
     /// Lost messages. They are reported until the stream has moved past them or an administrator accepts them.
     pub(crate) losses: Losses,
     pub(super) has_unsaved_losses: bool,
+    /// The store of an R1 stream is replacing its corrupt blocks.
+    pub(super) is_salvaging: bool,
 }
 
 impl Health {
     pub(crate) fn new(phase: PhaseLatch, losses: Losses) -> Self {
-        Self { phase, integrity: Integrity::Intact, losses, has_unsaved_losses: false }
+        Self { phase, integrity: Integrity::Intact, losses, has_unsaved_losses: false, is_salvaging: false }
     }
 
     /// Why messages of an R1 stream are unreadable, unless the stream has moved past them or the loss is accepted.
@@ -102,6 +105,26 @@ impl Machine {
         self.health.integrity.corruption().filter(|_| matters)
     }
 
+    /// Whether no other replica votes, as of the last applied entry. None is then known to have the stream's messages.
+    pub(super) fn is_sole_voter(&self) -> bool {
+        !self.log.has_peers() || self.members.voters().into_iter().eq([self.spec.raft_id])
+    }
+
+    /// Starts to replace the corrupt blocks of an R1 stream that has just been opened without their lost messages.
+    pub(crate) fn begin_salvage(&mut self, corrupt: &[BlockNumber]) {
+        self.store.salvage(corrupt);
+        self.health.is_salvaging = true;
+    }
+
+    pub(crate) fn is_salvaging(&self) -> bool {
+        self.health.is_salvaging
+    }
+
+    /// The corrupt blocks of an R1 stream are gone. Its losses are still reported.
+    pub(crate) fn forget_corruption(&mut self) {
+        self.health.integrity = Integrity::Intact;
+    }
+
     /// Records what loading the files found: messages `lost` to corruption, and whether the end may be missing.
     pub(crate) fn record_load(&mut self, lost: Option<Lost>, may_be_short: bool, now: Timestamp) {
         let why = self.take_read_error(now).map(|failure| failure.why).unwrap_or_default();
@@ -109,14 +132,25 @@ impl Machine {
         let is_live = |loss: &Loss| loss.kind == LossKind::Damaged && state.live_count(loss.first..=loss.last) > 0;
         match (lost, log) {
             (Some(lost), _) => {
-                let is_same = |known: &Loss| {
-                    known.kind == LossKind::Damaged && known.first == lost.first && lost.last <= known.last
+                // Reads may have reported the messages already, one corrupt frame at a time.
+                let known = || {
+                    let damaged = health.losses.iter().filter(|known| known.kind == LossKind::Damaged);
+                    let current = damaged.filter(|known| known.accepted || known.last >= state.first_seq());
+                    current.filter(|known| known.first <= lost.last && lost.first <= known.last)
                 };
-                if !health.losses.iter().any(|known| known.accepted && is_same(known)) {
+                let has = |seq| known().any(|known| (known.first..=known.last).contains(&seq));
+                let is_same = |known: &Loss| known.first == lost.first && lost.last <= known.last;
+                let count: u64 = known().map(|known| known.messages).sum();
+                let is_known = known().any(|known| known.accepted && is_same(known))
+                    || (has(lost.first) && has(lost.last) && count >= lost.messages);
+                if !is_known {
                     // A loss is reported until the stream's first sequence passes it. Losing the oldest messages
                     // advances that sequence, so the range is extended to reach it.
                     let last = lost.last.max(state.first_seq());
                     health.record(state, LossKind::Damaged, (lost.first, last), lost.messages, &why, now);
+                    // Drops the reports that this one covers, which would count their messages twice.
+                    let all = std::mem::take(&mut health.losses);
+                    health.losses.merge(&all);
                 }
             }
             // No live message is in the corrupt range.

@@ -46,9 +46,14 @@ impl Rig {
         };
         let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(SimDisk::new()), Path::new("/s"));
         disk.create_dir_all(dir).unwrap();
-        let loaded =
-            load(&disk, LoadOptions { store: StoreOptions::new(log), allows_cold: true, wal: None }, &spec, dir, NOW)
-                .unwrap();
+        let loaded = load(
+            &disk,
+            LoadOptions { store: StoreOptions::new(log), allows_cold: true, accepts_holes: false, wal: None },
+            &spec,
+            dir,
+            NOW,
+        )
+        .unwrap();
         let phase = PhaseLatch::new(&RecoveryPlan::Replay { from: LogIndex::new(0) }, LogIndex::new(0));
         let (health, charge) =
             (Health::new(phase, Losses::default()), MemoryBudget::unlimited().charge(Pool::Unflushed));

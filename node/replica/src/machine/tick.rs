@@ -5,7 +5,6 @@ use headwater_core::consumer::Listeners;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Timestamp;
 use headwater_core::recovery::Progress;
-use headwater_core::replica::lifecycle::Integrity;
 use headwater_core::stream::TimerRound;
 use headwater_raft::LogState;
 
@@ -99,9 +98,11 @@ impl Machine {
             }
             Log::Local(log) => {
                 log.unsettled.shrink_to(16);
-                // An empty R1 stream has no corrupt message left.
-                if self.state.messages() == 0 {
-                    self.health.integrity = Integrity::Intact;
+                let is_salvaged = self.health.is_salvaging && !self.store.is_salvaging();
+                self.health.is_salvaging &= !is_salvaged;
+                // An empty R1 stream has no corrupt message left either.
+                if is_salvaged || self.state.messages() == 0 {
+                    self.forget_corruption();
                 }
             }
         }

@@ -15,10 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::catalog::{CatalogResponse, StreamEntry};
-use headwater_core::ids::{LogPosition, RaftNodeId, Term};
+use headwater_core::ids::{LogPosition, RaftNodeId, StreamId, Term};
+use headwater_core::loss::Losses;
 use headwater_core::rejoin::{Next, Resumption, Standing, decide};
 use headwater_raft::in_memory_log;
 use headwater_storage::disk::memory::MEMORY_ROOT;
+use headwater_storage::loss_file;
 use headwater_storage::replica_file::ReplicaFile;
 
 use super::groups_of;
@@ -77,6 +79,14 @@ pub(super) fn purge_lost_log(env: &Env, entry: &StreamEntry) {
         {
             tracing::warn!(stream = entry.key.name, %error, "the log of a lost in-memory replica is not purged");
         }
+    }
+}
+
+/// Deletes the record of losses of a stream that has started empty. Its sequences now name other messages.
+pub(super) async fn forget_losses(env: &Arc<Env>, stream: StreamId) {
+    let saved = env.blocking(move |env| loss_file::save(&Losses::default(), &*env.disk, &env.node.store_dir, stream));
+    if let Err(error) = saved.await {
+        tracing::warn!(%stream, %error, "the record of an emptied stream's earlier losses is not deleted");
     }
 }
 

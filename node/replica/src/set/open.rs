@@ -22,6 +22,7 @@ use headwater_core::recovery::{
     self, CheckpointFound, LastRun, LogEnd, OpenFacts, PhaseLatch, RecoveryPlan, RejoinReason,
 };
 use headwater_core::replica::lifecycle::Failure;
+use headwater_storage::blocks::prepare_salvage;
 use headwater_storage::loss_file;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
@@ -61,13 +62,20 @@ pub(super) fn open(
     // An R1 stream in memory begins again with each process, so mirrors, sources and backups must see another stream.
     let is_renewed = env.is_in_memory() && !spec.is_replicated;
     let created = if is_renewed { entry.created.max(env.node.started.time()) } else { entry.created };
-    let mut loaded = load::recover(env, &spec, created, unclean_boots.since(judged, file.weakest).unsynced_lost)?;
+    let corrupt_blocks = Some(recovery.salvage.lock().take_due()).filter(|due| !due.is_empty() && !spec.is_replicated);
+    if let Some(blocks) = &corrupt_blocks {
+        prepare_salvage(disk, &dir, blocks)?;
+    }
+    let unsynced_lost = unclean_boots.since(judged, file.weakest).unsynced_lost;
+    let mut loaded = load::recover(env, &spec, created, unsynced_lost, is_last_member(env, &spec))?;
     stale_mode::correct(env, &spec, &loaded.state, &mut file)?;
     let last_run = unclean_boots.since(judged, file.weakest);
     if is_renewed && created > entry.created && loaded.state.created() == created && loaded.head.is_none() {
         tracing::info!(stream = spec.name, "this R1 stream was in memory, so it starts empty");
     }
-    let (mark, lost) = (SnapshotMark::read(disk, &dir), loaded.lost.take());
+    let lost = loaded.lost.take();
+    // The mark's digest includes the lost messages.
+    let mark = SnapshotMark::read(disk, &dir).filter(|_| lost.is_none());
     let checkpoint = loaded.head.as_ref().map(|head| head.at.index);
     let log_end = env.wal.group(spec.group).and_then(|log| log.last);
     let (persisted, log_last) = (checkpoint.unwrap_or_default(), log_end.unwrap_or_default().index);
@@ -105,6 +113,9 @@ pub(super) fn open(
     let mut machine = Machine::new(Arc::clone(&spec), loaded, mark, health, unflushed, Instant::now());
     machine.is_in_memory = env.is_in_memory();
     machine.record_load(lost, verdict.may_be_short, env.host.now());
+    if let Some(blocks) = &corrupt_blocks {
+        machine.begin_salvage(blocks);
+    }
     let driver = Driver::new(Arc::clone(env), spec, machine, file, recovery, ticks);
     if checkpoint.is_none() {
         driver.verification.lock().begin_empty(entry, driver.spec.raft_id);
@@ -117,6 +128,12 @@ pub(super) fn open(
         driver.fail(Failure::permanent(why));
     }
     Ok(Opened { replica: Replica(driver), needs_quarantine })
+}
+
+/// Whether the stream has no other member. An outdated catalog cannot tell.
+fn is_last_member(env: &Env, spec: &ReplicaSpec) -> bool {
+    let is_last = |entry: &StreamEntry| entry.members().all(|member| member.raft_id == spec.raft_id);
+    env.catalog.is_current() && env.read_catalog(|catalog| catalog.stream(spec.stream).is_some_and(is_last))
 }
 
 struct Verdict {

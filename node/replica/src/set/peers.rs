@@ -10,6 +10,7 @@ use headwater_core::read_lease;
 use headwater_core::rejoin::Standing;
 use headwater_raft::{GroupError, GroupState};
 
+use super::shrink::VERIFY;
 use crate::env::{decode_numbers, encode_numbers};
 use crate::forward::read_batch;
 use crate::ports::PeerRequest;
@@ -38,6 +39,12 @@ impl Replicas {
         let [stream] = decode_numbers(&body).ok_or_else(malformed)?.map(StreamId::new);
         let leader = || self.get(stream).filter(Replica::leads).ok_or(ServeError::NotLeader);
         match request {
+            PeerRequest::Standing if body.get(LOSSES_AT..) == Some(VERIFY) => {
+                let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
+                let asked =
+                    self.get(stream).filter(|replica| replica.spec().raft_id == member && !replica.is_stopped());
+                Ok(vec![u8::from(asked.is_some_and(|follower| self.poll_follower_verified(&follower)))].into())
+            }
             PeerRequest::Standing if body.len() > LOSSES_AT => {
                 let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
                 let theirs = serde_json::from_slice(&body[LOSSES_AT..]).map_err(|_| malformed())?;

@@ -5,7 +5,7 @@
 //!
 //! The *placement* is the catalog's list of replicas, and those that were dropped from it are *leaving* until the group
 //! has removed them. Each step is derived from the catalog and the group's membership, so any leader can continue.
-//! Before voters are removed, the leader verifies its own blocks (see `shrink`).
+//! Before voters are removed, those that stay verify their blocks (see `shrink`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,13 +13,11 @@ use std::time::Duration;
 
 use headwater_core::catalog::{self, CatalogCommand, CatalogRefusal, CatalogResponse, Rejoined, StreamEntry};
 use headwater_core::ids::{RaftNodeId, StreamId};
-use headwater_raft::force_recovery::last_members;
 use headwater_raft::{GroupState, RaftGroup};
-use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
-use super::shrink;
+use super::{salvage, shrink};
 use crate::machine::Machine;
 use crate::membership::{self, Change};
 use crate::ports::Env;
@@ -43,10 +41,16 @@ impl Replicas {
             Some((must_change.then(|| entry.clone()), ids(&entry.replicas), ids(&entry.leaving)))
         });
         let Some((misplaced, wanted, leaving)) = placed else { return };
-        if let Some(entry) = misplaced
-            && propose_placement(env, replica, &entry).await
-        {
+        let is_changing = match misplaced {
+            _ if salvage::is_corrupt_sole_voter(replica) => self.give_up_empty_learners(replica).await,
+            Some(entry) => propose_placement(env, replica, &entry).await,
+            None => false,
+        };
+        if is_changing {
             return;
+        }
+        if !spec.is_replicated {
+            return self.search_if_suspected(replica);
         }
         let Some(group) = replica.raft() else { return };
         let mut state = group.state();
@@ -65,9 +69,14 @@ impl Replicas {
         if !is_fewer(&wanted) && !state.members.is_joint() {
             replica.0.verification.lock().expire();
         }
-        match membership::next_change(&state, &wanted, &BTreeSet::new()) {
-            // Each of these two guards starts its check, and holds the change back until the check has passed.
-            Some(Change::SetVoters(voters)) if is_fewer(&voters) && !self.poll_verified(replica) => {}
+        let change = membership::next_change(&state, &wanted, &BTreeSet::new());
+        let is_unverified = match &change {
+            Some(Change::SetVoters(voters)) if is_fewer(voters) => !self.poll_all_verified(replica, &state).await,
+            _ => false,
+        };
+        match change {
+            _ if is_unverified => {}
+            // This guard starts its check, and holds the change back until the check has passed.
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
                 let staying = wanted.iter().map(|member| env.node_of(*member)).collect();
@@ -99,14 +108,13 @@ impl Replicas {
 /// Proposes the stream's next placement to the catalog. False if the placement stays as it is for now.
 async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) -> bool {
     let stream = &entry.key.name;
-    if replica.is_corrupt_r1() {
-        // New replicas cannot copy the messages that it has lost.
-        tracing::debug!(stream, "a corrupt R1 stream is not copied");
-        return false;
-    }
     let next =
         env.catalog.next_replicas(entry).inspect_err(|error| tracing::debug!(stream, %error, "no new placement"));
     let Ok(Some(replicas)) = next else { return false };
+    if !entry.is_replicated() && !salvage::prepare_copy(replica, entry) {
+        tracing::debug!(stream, "a corrupt R1 stream is not copied yet");
+        return false;
+    }
     if entry.replicas.len() == entry.wanted_replicas() && moving_streams(env) >= MOVES_MAX {
         return false;
     }
@@ -184,42 +192,8 @@ pub(super) async fn ask_to_leave(env: &Arc<Env>, entry: &StreamEntry, file: Repl
     }
 }
 
-/// The member file of `own`, if that is an R1 stream's replica whose new group has never run: beyond the checkpoint,
-/// its log holds only the bootstrap.
-pub(super) async fn unused_founder(env: &Arc<Env>, entry: &StreamEntry, own: RaftNodeId) -> Option<ReplicaFile> {
-    let was_r1 = entry.regrouped.is_some_and(|regrouped| regrouped.had_no_log && regrouped.founder == own);
-    if !was_r1 || entry.members().any(|member| member.raft_id != own && entry.votes(member.raft_id)) {
-        return None;
-    }
-    let (id, group) = (entry.id, entry.group);
-    env.blocking(move |env| {
-        let persisted = Checkpoint::load(&*env.disk, &env.dir_of(id)).ok()??.state.applied.index;
-        let is_unused = env.wal.group(group)?.last?.index == persisted.next()
-            && last_members(&env.wal, group, persisted)?.nodes == BTreeSet::from([own]);
-        ReplicaFile::load(&*env.disk, &env.node.store_dir, id).ok()?.filter(|file| is_unused && file.raft_id == own)
-    })
-    .await
-}
-
-/// Makes an [`unused_founder`] the last member of its group, which then leaves it. A member does not open corrupt files
-/// and this one has no peer to repair them, but an R1 stream serves what is intact. False if it must be repeated.
-pub(super) async fn undo_bootstrap(env: &Arc<Env>, entry: &StreamEntry, file: ReplicaFile) -> bool {
-    let (id, own) = (entry.id, file.raft_id);
-    tracing::warn!(stream = entry.key.name, "the R1 stream is corrupt, so it gets no other replicas");
-    let replicas = entry.members().filter(|member| member.raft_id == own).cloned().collect();
-    let raft_ids = entry.members().map(|member| member.raft_id).filter(|member| *member != own).collect();
-    let shrink = CatalogCommand::ResizeStream { id, from: entry.group, replicas };
-    for command in [shrink, CatalogCommand::MembersLeft { id, raft_ids }] {
-        if !matches!(env.catalog.propose(command).await, Ok(CatalogResponse::Done)) {
-            return false;
-        }
-    }
-    let file = ReplicaFile { leaves_group: true, ..file };
-    env.blocking(move |env| file.save(&*env.disk, &env.node.store_dir, id)).await.is_ok()
-}
-
-/// Stops a replica whose files now belong to another member, or to none. An R1 stream first persists what it has
-/// applied, because it has no log that holds it.
+/// Stops a replica whose files now belong to another member, or to none, or must be reopened. An R1 stream first
+/// persists what it has applied, because it has no log that holds it.
 pub(super) fn retire(replica: &Replica, why: String) {
     if replica.0.turn(|machine, fx| machine.retire(&why, fx)) {
         let retiring = replica.clone();

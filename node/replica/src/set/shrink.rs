@@ -1,27 +1,32 @@
 //! Keeps a stream from removing intact replicas while one that stays is corrupt.
 //!
-//! Corruption in an old block shows only when the block is read. So before a group shrinks, its leader, which by then
-//! is one of the replicas that stay, reads all of its own blocks. The other replicas that stay are only asked whether
-//! they know of corruption. The new replica of an R1 stream that moves need not read its blocks again.
+//! Corruption in an old block shows only when the block is read. So before a group shrinks, every replica that stays
+//! reads all of its blocks. Below format level 5 only the leader does, which by then is one of them, and the others are
+//! only asked whether they know of corruption. The new replica of an R1 stream that moves need not read its blocks
+//! again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use headwater_core::catalog::{self, CatalogCommand, StreamEntry};
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Generation, RaftNodeId};
 use headwater_core::rejoin::Standing;
 use headwater_raft::GroupState;
 use headwater_storage::FileError;
 use headwater_storage::blocks::scrub_block;
-use headwater_storage::checkpoint::Checkpoint;
+use headwater_storage::checkpoint::{BlockNumber, Checkpoint};
 use tokio::time::Instant;
 
+use crate::env::{PEER_TIMEOUT, encode_numbers};
 use crate::machine::Machine;
-use crate::ports::Env;
+use crate::ports::{Env, PeerRequest};
 use crate::{Replica, Replicas};
 
 /// Replicas of a node that are verified at a time.
 pub(super) const VERIFYING_MAX: usize = 2;
+/// Follows the ids in a [`PeerRequest::Standing`] that asks the member to verify its blocks.
+pub(super) const VERIFY: &[u8] = b"verify";
 const PERSIST_POLL: Duration = Duration::from_millis(20);
 /// How long a verification counts while something else holds up the change.
 const VALID_FOR: Duration = Duration::from_secs(60);
@@ -51,6 +56,13 @@ impl Verification {
         matches!(self, Self::Passed(at) if at.elapsed() < VALID_FOR)
     }
 
+    /// Keeps a verification valid while the change waits for that of another replica, which may take far longer.
+    fn extend(&mut self) {
+        if self.is_valid() {
+            *self = Self::Passed(Instant::now());
+        }
+    }
+
     /// The next change needs a verification of its own.
     pub(super) fn expire(&mut self) {
         if matches!(self, Self::Passed(_)) {
@@ -60,9 +72,34 @@ impl Verification {
 }
 
 impl Replicas {
+    /// Whether the group may shrink, because the replicas that stay have verified their blocks. Otherwise has them
+    /// start. `state` is that of the `leader`, this node's replica.
+    pub(super) async fn poll_all_verified(&self, leader: &Replica, state: &GroupState) -> bool {
+        let (env, is_verified) = (&self.env, self.poll_verified(leader));
+        // A joint membership must be able to end while a follower is down, and they were verified before it began.
+        if state.members.is_joint() || env.catalog.format_level() < FormatLevel::FIVE {
+            return is_verified;
+        }
+        let Some(entry) = env.entry(leader.spec().stream) else { return false };
+        let followers = entry.replicas.iter().filter(|replica| replica.raft_id != leader.spec().raft_id);
+        let answers = join_all(followers.map(|follower| ask_to_verify(env, &entry, follower))).await;
+        if answers.contains(&false) {
+            leader.0.verification.lock().extend();
+            return false;
+        }
+        is_verified && (answers.is_empty() || !revert_if_corrupt(env, leader, state).await)
+    }
+
+    /// Whether a follower has finished its verification, which it starts if need be. If it has found corruption, its
+    /// standing says so.
+    pub(super) fn poll_follower_verified(&self, follower: &Replica) -> bool {
+        follower.0.verification.lock().extend();
+        follower.corruption().is_some() || self.poll_verified(follower)
+    }
+
     /// Whether all of the replica's blocks were found intact within [`VALID_FOR`]. Otherwise starts to verify them in
     /// the background.
-    pub(super) fn poll_verified(&self, replica: &Replica) -> bool {
+    fn poll_verified(&self, replica: &Replica) -> bool {
         let generation = self.env.entry(replica.spec().stream).map(|entry| entry.generation);
         let mut verification = replica.0.verification.lock();
         if matches!(*verification, Verification::Copied(at) if Some(at) == generation) {
@@ -73,42 +110,61 @@ impl Replicas {
         }
         *verification = Verification::Running;
         drop(verification);
-        let (permits, verified) = (Arc::clone(&self.verifying), replica.clone());
+        let (set, verified) = (self.clone(), replica.clone());
         replica.0.spawn(async move {
-            // The blocks to verify come from a checkpoint, so wait for a current one. Later blocks are freshly written.
-            let applied = verified.0.read(Machine::applied);
-            while !verified.is_stopped() && !verified.0.turn_and_flush(|machine| machine.persist_through(applied)) {
-                tokio::time::sleep(PERSIST_POLL).await;
-            }
-            let _permit = permits.acquire().await;
-            let passed = verify(&verified).await.unwrap_or_else(|error| {
-                tracing::warn!(stream = verified.spec().name, %error, "the stream keeps its replicas for now");
-                verified.report_corruption(&error);
-                false
-            });
+            let passed = set.find_corrupt_blocks(&verified, 1).await.is_some_and(|corrupt| corrupt.is_empty());
             *verified.0.verification.lock() =
                 if passed { Verification::Passed(Instant::now()) } else { Verification::Due };
             verified.0.resume_ticks();
         });
         false
     }
+
+    /// Reads the replica's blocks until `count_max` are found to be corrupt, and reports those to it. `None` if the
+    /// replica stops first, or a file cannot be read.
+    pub(super) async fn find_corrupt_blocks(&self, replica: &Replica, count_max: usize) -> Option<Vec<BlockNumber>> {
+        // The blocks to verify come from a checkpoint, so wait for a current one. Later blocks are freshly written.
+        let applied = replica.0.read(Machine::applied);
+        while !replica.is_stopped() && !replica.0.turn_and_flush(|machine| machine.persist_through(applied)) {
+            tokio::time::sleep(PERSIST_POLL).await;
+        }
+        let _permit = self.verifying.acquire().await;
+        verify(replica, count_max).await.unwrap_or_else(|error| {
+            tracing::warn!(stream = replica.spec().name, %error, "the stream keeps its replicas for now");
+            replica.report_corruption(&error);
+            None
+        })
+    }
 }
 
-/// Reads and checks every block. False if the replica stops first.
-async fn verify(replica: &Replica) -> Result<bool, FileError> {
+async fn verify(replica: &Replica, count_max: usize) -> Result<Option<Vec<BlockNumber>>, FileError> {
     let (env, stream, dir) = (&replica.0.env, replica.spec().stream, replica.dir().to_owned());
     let checkpoint = env.blocking(move |env| Checkpoint::load(&*env.disk, &dir)).await?;
     let blocks = checkpoint.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
-    tracing::info!(stream = replica.spec().name, blocks = blocks.len(), "verifying the replica before others leave");
-    let has_ended = || replica.is_stopped() || env.stopping.is_cancelled();
+    tracing::info!(stream = replica.spec().name, blocks = blocks.len(), "verifying the replica");
+    let (has_ended, mut corrupt) = (|| replica.is_stopped() || env.stopping.is_cancelled(), Vec::new());
     for extent in blocks {
-        if has_ended() {
+        if has_ended() || corrupt.len() == count_max {
             break;
         }
         let dir = replica.dir().to_owned();
-        env.blocking(move |env| scrub_block(&*env.disk, &dir, stream, extent, &mut |_| true)).await?;
+        match env.blocking(move |env| scrub_block(&*env.disk, &dir, stream, extent, &mut |_| true)).await {
+            Err(error @ FileError::Damaged { .. }) => {
+                replica.report_corruption(&error);
+                corrupt.push(extent.block);
+            }
+            Err(error) => return Err(error),
+            Ok(_) => {}
+        }
     }
-    Ok(!has_ended())
+    Ok((!has_ended()).then_some(corrupt))
+}
+
+/// Whether the follower answers that it has verified its blocks.
+async fn ask_to_verify(env: &Env, entry: &StreamEntry, follower: &catalog::Replica) -> bool {
+    let body = [&encode_numbers([entry.id.get(), follower.raft_id.get()])[..], VERIFY].concat();
+    let answer = env.request(entry.node_of(follower), PeerRequest::Standing, body.into(), PEER_TIMEOUT).await;
+    answer.is_ok_and(|answer| answer[..] == [1])
 }
 
 /// For each replica that is `staying`, whether it is known to be corrupt. `None` if it does not answer, which includes

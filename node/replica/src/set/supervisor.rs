@@ -3,9 +3,10 @@
 //! Each attempt compares the catalog with the *member file*, which names the Raft id that the files on disk belong to.
 //! It then opens the replica and runs it until it stops. After a transient failure, the supervisor reopens the files.
 //! After corruption or another permanent failure, it *repairs* a replica that has peers: the replica is quarantined,
-//! and rejoins as a new member with their data (see `rejoin`). Without peers, it is left to an administrator. A replica
-//! that may have lost acknowledged entries is quarantined before it runs. When the stream has moved to other nodes, the
-//! supervisor passes on its record of losses, deletes its files and ends.
+//! and rejoins as a new member with their data (see `rejoin`). The only voter of a group gives up its learners instead
+//! (see `salvage`). Any other replica without peers is left to an administrator. A replica that may have lost
+//! acknowledged entries is quarantined before it runs. When the stream has moved to other nodes, the supervisor passes
+//! on its record of losses, deletes its files and ends.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use headwater_admin::RecoveryCause;
 use headwater_core::catalog::{PlacedHere, Regrouped, StreamEntry};
-use headwater_core::ids::{LogPosition, RaftNodeId, StreamId};
+use headwater_core::ids::{LogPosition, RaftNodeId, StreamId, Timestamp};
 use headwater_core::rejoin::Standing;
 use headwater_core::replica::lifecycle::{Failure, Lifecycle};
 use headwater_storage::replica_file::ReplicaFile;
@@ -45,11 +46,13 @@ pub(super) struct Supervisor {
     is_first_attempt: bool,
     /// No attempt has found a member to run yet, so whatever the WAL has of the stream is from an earlier process.
     has_run_no_member: bool,
+    /// The stream's creation time at the last attempt. It changes when an in-memory stream starts empty.
+    created: Option<Timestamp>,
 }
 
 impl Supervisor {
     pub(super) fn new(set: Replicas, stream: StreamId, recovery: Arc<Recovery>) -> Self {
-        Self { set, stream, recovery, repairs: 0, is_first_attempt: true, has_run_no_member: true }
+        Self { set, stream, recovery, repairs: 0, is_first_attempt: true, has_run_no_member: true, created: None }
     }
 
     pub(super) async fn run(mut self) {
@@ -69,6 +72,9 @@ impl Supervisor {
     async fn attempt(&mut self) -> Next {
         let (env, stream) = (Arc::clone(&self.set.env), self.stream);
         let Some(entry) = env.entry(stream) else { return Continue(CATALOG_POLL) };
+        if self.created.replace(entry.created).is_some_and(|before| before != entry.created) {
+            in_memory::forget_losses(&env, stream).await;
+        }
         let name = env.node.name.as_str();
         let (file, on_disk) =
             match env.blocking(move |env| ReplicaFile::load(&*env.disk, &env.node.store_dir, stream)).await {
@@ -190,10 +196,14 @@ impl Supervisor {
             );
             self.set.report_lost(self.stream, why);
         }
-        while !env.catalog.is_current() && !self.is_node_stopped() {
-            env.pause(CATALOG_POLL).await;
-        }
+        self.until_catalog_is_current().await;
         Continue(CATALOG_POLL)
+    }
+
+    async fn until_catalog_is_current(&self) {
+        while !self.set.env.catalog.is_current() && !self.is_node_stopped() {
+            self.set.env.pause(CATALOG_POLL).await;
+        }
     }
 
     /// Opens a former R1 stream once more without a group, to checkpoint all of it. Its new group starts from that
@@ -232,9 +242,8 @@ impl Supervisor {
         }
         tracing::error!(stream = entry.key.name, %error, "replica not opened; its files stay as they are");
         if error.is_corruption() {
-            if let Some(file) = resize::unused_founder(&self.set.env, entry, own).await {
-                let is_undone = Box::pin(resize::undo_bootstrap(&self.set.env, entry, file)).await;
-                return if is_undone { AT_ONCE } else { Continue(RETRY) };
+            if let Some(next) = Box::pin(self.continue_alone(entry, own)).await {
+                return next;
             }
             self.recovery.recorder.lock().begin(RecoveryCause::Repair, Start::new(self.set.env.host.now()));
             if self.may_repair(entry) {
@@ -294,13 +303,24 @@ impl Supervisor {
         if is_closed() {
             return Break(());
         }
+        if self.recovery.salvage.lock().is_due() {
+            return AT_ONCE;
+        }
+        if let Some(now) = env.entry(spec.stream).filter(|now| is_same_member(now) && replica.corruption().is_some())
+            && let Some(next) = Box::pin(self.continue_alone(&now, spec.raft_id)).await
+        {
+            env.pause(next.continue_value().unwrap_or_default()).await;
+            return AT_ONCE;
+        }
         while env.read_catalog(|catalog| catalog.stream(spec.stream).is_none_or(is_same_member)) {
             let is_transient = driver.failure().is_some_and(|failure| failure.is_transient);
             env.pause(RETRY).await;
             if self.is_node_stopped() || is_closed() {
                 return Break(());
             }
-            if is_transient {
+            // The last member of a group drops its corrupt messages when it opens, as an R1 stream does.
+            let is_last = |now: StreamEntry| now.is_replicated() && now.members().count() == 1;
+            if is_transient || (replica.corruption().is_some() && env.entry(spec.stream).is_some_and(is_last)) {
                 break;
             }
             // An R1 stream may have gained replicas since it was opened.
@@ -309,6 +329,22 @@ impl Supervisor {
             }
         }
         AT_ONCE
+    }
+
+    /// Gives up the learners of a corrupt member that is its group's only voter, because they cannot repair it. `None`
+    /// for any other member.
+    async fn continue_alone(&self, entry: &StreamEntry, own: RaftNodeId) -> Option<Next> {
+        if entry.members().count() == 1 || !self.set.is_sole_voter(entry, own).await {
+            return None;
+        }
+        if !self.set.env.catalog.is_current() {
+            // The stream's members may be others by then.
+            self.until_catalog_is_current().await;
+            return Some(AT_ONCE);
+        }
+        let is_alone = self.set.give_up_all_learners(entry, own).await;
+        // The pause lets this node's catalog apply the change.
+        Some(Continue(if is_alone { CATALOG_POLL } else { RETRY }))
     }
 
     fn may_repair(&self, entry: &StreamEntry) -> bool {

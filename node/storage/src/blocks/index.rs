@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use headwater_core::frame::Frame;
 use headwater_core::ids::StreamId;
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
 
@@ -70,18 +71,34 @@ pub(super) fn read_block(
 
 /// The index of the frames of a corrupt block that are still valid. `None` if the disk fails.
 pub(super) fn salvage(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
-    let mut bytes = match read_file(disk, &path(blocks_dir, extent.block)) {
+    let bytes = match read_file(disk, &path(blocks_dir, extent.block)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         read => read.ok()?,
     };
-    bytes.truncate(extent.valid_bytes as usize);
-    let (bytes, mut index) = (Bytes::from(bytes), BlockIndexBuilder::new(stream, extent.block.get()));
-    let mut next = Some(HEADER_PAGE);
-    while let Some(at) = next.filter(|at| *at < bytes.len() as u64) {
-        let frame = frame_at(&bytes, at as usize, stream).ok().inspect(|frame| index.add(at as u32, frame));
-        next = frame.map(|frame| at + frame.bytes().len() as u64).or_else(|| next_frame_after(&bytes, at, stream));
-    }
+    let mut index = BlockIndexBuilder::new(stream, extent.block.get());
+    valid_frames(bytes, stream, extent).for_each(|(at, frame)| index.add(at, &frame));
     index.finish(extent.valid_bytes)
+}
+
+/// The frames that are still valid in a corrupt block whose file has these `bytes`, each after its offset.
+pub(super) fn valid_frames(
+    mut bytes: Vec<u8>,
+    stream: StreamId,
+    extent: BlockExtent,
+) -> impl Iterator<Item = (u32, Frame)> {
+    bytes.truncate(extent.valid_bytes as usize);
+    let (bytes, mut at) = (Bytes::from(bytes), HEADER_PAGE);
+    std::iter::from_fn(move || {
+        while at < bytes.len() as u64 {
+            if let Ok(frame) = frame_at(&bytes, at as usize, stream) {
+                let offset = at as u32;
+                at += frame.bytes().len() as u64;
+                return Some((offset, frame));
+            }
+            at = next_frame_after(&bytes, at, stream)?;
+        }
+        None
+    })
 }
 
 /// Verifies the closed block file `path`, which came from another replica, and writes its index.

@@ -95,6 +95,7 @@ impl StreamStore {
         rebuild: &mut dyn Rebuild,
     ) -> Result<(Self, BlockScan), FileError> {
         let mut store = Self::empty(disk, dir, stream, options);
+        store.accepts_holes |= rebuild.accepts_holes();
         let blocks_dir = store.blocks_dir.clone();
         store.disk.create_dir_all(&blocks_dir).map_err(|error| FileError::io("create", &blocks_dir, error))?;
         if let Some(other) = checkpoint.filter(|checkpoint| checkpoint.stream != stream) {
@@ -205,7 +206,7 @@ impl StreamStore {
     /// `false` tells `rebuild` that the block itself is unreadable.
     fn index_of_damaged(&mut self, extent: BlockExtent, rebuild: &mut dyn Rebuild) -> Option<BlockIndex> {
         let BlockExtent { block, valid_bytes } = extent;
-        if self.options.log == StoreLog::Wal {
+        if !self.accepts_holes {
             return None;
         }
         let index = super::index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block);
@@ -230,7 +231,7 @@ impl StreamStore {
             return Ok(beyond);
         }
         // Only a corrupt block is read into memory as a whole, to search for the frames after the corruption.
-        let salvages = self.options.log == StoreLog::Own;
+        let salvages = self.accepts_holes;
         let mut bytes = match read_file(self.disk.as_ref(), &path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

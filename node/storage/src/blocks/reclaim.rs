@@ -92,7 +92,7 @@ impl StreamStore {
         let gain_min = self.options.block_bytes_max / IDLE_GAIN_PART;
         for (age, block) in self.blocks.iter_mut().rev().enumerate() {
             block.measure(live);
-            block.compaction_due = block.is_being_erased() || block.is_sparse(gain_min);
+            block.compaction_due = block.is_being_erased() || block.is_being_salvaged() || block.is_sparse(gain_min);
             block.sealed |= block.compaction_due;
             self.sparse |= block.compaction_due || (age > 0 && block.usage.messages == 0);
         }
@@ -125,7 +125,11 @@ impl StreamStore {
                 block.compaction_due = true;
             }
         }
-        let source = |block: &Block| Source { extent: block.extent(), live: self.live_in(block, live) };
+        let source = |block: &Block| Source {
+            extent: block.extent(),
+            live: self.live_in(block, live),
+            is_corrupt: block.is_corrupt,
+        };
         let sources: Vec<Source> = self.next_rewrite().into_iter().map(source).collect();
         self.sparse = !sources.is_empty();
         self.sparse.then_some(Rewrite { sources, block_bytes_max })

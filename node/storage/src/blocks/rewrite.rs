@@ -16,11 +16,12 @@ use headwater_core::seq_set::SeqSet;
 use headwater_core::stream::{BlockIndexBuilder, FrameEntry, FrameMessages};
 
 use super::format::{header, index_path, path};
+use super::index::valid_frames;
 use super::scrub::read_frames;
 use super::summaries::{self, Group};
 use super::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, read_file};
 use crate::envelope::FileError;
 
 /// Bytes written at once. The unit tests' blocks are small, so they use less in order to crash between writes too.
@@ -31,6 +32,8 @@ pub(super) struct Source {
     pub(super) extent: BlockExtent,
     /// Its messages that are live in the state of the checkpoint.
     pub(super) live: SeqSet,
+    /// Its unreadable frames are skipped.
+    pub(super) is_corrupt: bool,
 }
 
 /// A compaction to carry out.
@@ -140,9 +143,12 @@ struct NewBlock {
 }
 
 impl NewBlock {
-    /// Appends a block's live messages. Corruption anywhere in the block is an error.
+    /// Appends a block's live messages. Corruption anywhere in the block is an error, unless it is being salvaged.
     fn copy(&mut self, disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, source: &Source) -> io::Result<()> {
         let path = path(blocks_dir, source.extent.block);
+        if source.is_corrupt {
+            return self.copy_readable(read_file(disk, &path)?, stream, source);
+        }
         let file = disk.open_read(&path)?;
         let mut copied = Ok(());
         let read = read_frames(file.as_ref(), &path, stream, source.extent, &mut |_, frame| {
@@ -156,6 +162,21 @@ impl NewBlock {
             damage => io::Error::other(damage),
         })
         .and(copied)
+    }
+
+    /// Appends the live messages of a corrupt block, whose file has these `bytes`. All of them must be readable.
+    fn copy_readable(&mut self, bytes: Vec<u8>, stream: StreamId, source: &Source) -> io::Result<()> {
+        let before = self.summary.held();
+        for (_, frame) in valid_frames(bytes, stream, source.extent) {
+            if frame.header().kind == FrameKind::Messages {
+                frame.parts(|seq| source.live.contains(seq)).into_iter().try_for_each(|part| self.push(part))?;
+            }
+        }
+        if self.summary.held() - before == source.live.len() {
+            Ok(())
+        } else {
+            Err(io::Error::other("more of its messages have become unreadable"))
+        }
     }
 
     fn push(&mut self, frame: Bytes) -> io::Result<()> {

@@ -8,15 +8,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::catalog::{self, CatalogCommand, NodeName, StreamEntry};
+use headwater_core::catalog::{self, NodeName, StreamEntry};
 use headwater_core::ids::StreamId;
-use headwater_raft::{GroupState, LogPos, QUORUM_SILENT_MS, RaftGroup};
+use headwater_raft::{GroupState, LogPos, QUORUM_SILENT_MS};
 use headwater_replica::Replica;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::MemberKeeper;
-use crate::meta::moves::{r1_move, relocation};
+use crate::meta::moves::r1_move;
 use crate::runtime::{Shutdown, spawn};
 
 const RETRY_MIN: Duration = Duration::from_millis(10);
@@ -81,9 +81,7 @@ impl MemberKeeper {
         if !has_catalog || self.has_just_lost_learner(&raft.state()) {
             return;
         }
-        if !self.abandon_if_corrupt(&replica, &raft).await {
-            self.streams.replicas().keep_members(&replica).await;
-        }
+        self.streams.replicas().keep_members(&replica).await;
     }
 
     /// Whether a learner's node has stopped answering so recently that the learner could still be promoted.
@@ -91,22 +89,6 @@ impl MemberKeeper {
         let voters = state.members.voters();
         let mut heard = state.heard_ms.iter().filter(|(_, ms)| *ms < QUORUM_SILENT_MS);
         heard.any(|(id, _)| !voters.contains(id) && !self.nodes.answers(self.nodes.node_of(*id)))
-    }
-
-    /// Ends a relocation whose copy fails on a corrupt block. Only without its group does the stream skip the corrupt
-    /// messages. A replica that must move is left alone, because it would only start again.
-    async fn abandon_if_corrupt(&self, leader: &Replica, raft: &RaftGroup) -> bool {
-        let Some(corruption) = leader.corruption() else { return false };
-        let Some(Stage { entry, .. }) = self.stage(leader.spec().stream) else { return false };
-        let Some((old, new)) = relocation(&entry) else { return false };
-        let has_copy = raft.state().in_term.contains(&new.raft_id);
-        if old.raft_id != raft.raft_id() || has_copy || raft.transfer_failure(|id| self.nodes.label(id)).is_none() {
-            return false;
-        }
-        tracing::warn!(stream = entry.key.name, corruption, "a corrupt R1 stream cannot be copied");
-        let command = CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas: vec![old.clone()] };
-        let _retried = self.meta.write(None, command).await;
-        true
     }
 
     /// The node that the stream is moving to from this one. Reports it if the move to the `known` one was given up.

@@ -61,6 +61,8 @@ pub(crate) struct History {
     lost: BTreeMap<(u64, u64), Fingerprint>,
     /// The strictest mode in which the faults since the stream was last healthy can lose something.
     pub(crate) exposed: Option<SyncMode>,
+    /// A scenario has corrupted the only copy, so a replica may drop messages without an entry.
+    pub(crate) has_corrupt_only_copy: bool,
     /// How far each voter has both applied and synced.
     pub(crate) synced: BTreeMap<RaftNodeId, u64>,
     /// The number of suffixes that were lost.
@@ -91,7 +93,8 @@ impl History {
         }
         let Some(known) = self.entries.get(&index) else { return Ok(false) };
         let is_repeat = is_replicated && known.is_replicated && known.fingerprint.term == new.term;
-        ensure!(!is_repeat || known.fingerprint == new, "entry {index} is {new:x?}, and was {:x?}", known.fingerprint);
+        let is_equal = known.fingerprint == new || self.has_corrupt_only_copy;
+        ensure!(!is_repeat || is_equal, "entry {index} is {new:x?}, and was {:x?}", known.fingerprint);
         Ok(is_repeat)
     }
 
@@ -151,7 +154,10 @@ impl History {
         let (index, found) = (state.applied().index.get(), Fingerprint::of(&[], state));
         let known = self.entries.get(&index).map(|entry| entry.fingerprint);
         let is_equal = known.is_some_and(|known| (known.digest, known.consumers) == (found.digest, found.consumers));
-        ensure!(index == 0 || is_equal, "the state at {index} is {found:x?}, and was {known:x?}");
+        ensure!(
+            index == 0 || is_equal || self.has_corrupt_only_copy,
+            "the state at {index} is {found:x?}, and was {known:x?}"
+        );
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use super::*;
 use crate::disk::store_path;
 use crate::faults::partition;
 use crate::stream::ALWAYS;
+use crate::world::host_of;
 
 #[derive(Clone, Copy, Debug)]
 enum Damage {
@@ -65,6 +66,43 @@ fn a_stream_does_not_shrink_to_a_corrupt_replica() {
         world.until_healthy(2 * REJOINED_MS).await?;
         check_first_blocks(&stream)
     });
+}
+
+/// Nobody has read the corrupt block, which is on the follower that would stay.
+#[test]
+fn a_shrink_keeps_no_corrupt_follower() {
+    each(5, [(3, 2), (5, 3)], async |world, (from, to)| {
+        let stream = filled(world, from).await?;
+        let (leader, entry) = (stream.leader()?, stream.entry());
+        let follower = entry.replicas.iter().map(|replica| host_of(&replica.node)).find(|host| *host != leader);
+        corrupt_first_block(&stream, follower.context("no follower")?);
+        stream.resize(to).await?;
+        world.until_healthy(2 * REJOINED_MS).await?;
+        check_first_blocks(&stream)
+    });
+}
+
+/// The group cannot spare either replica, so it must keep two voters throughout.
+#[test]
+fn a_corrupt_replica_of_a_pair_is_replaced_on_another_node() {
+    each_with(
+        || Settings { scrub_every_s: 5, ..Settings::quiet(3) },
+        [0, 1],
+        async |world, offset| {
+            let stream = filled(world, 2).await?;
+            let host = (stream.leader()? + offset) % 2;
+            corrupt_first_block(&stream, host);
+            let mut voters_min = 2;
+            let is_replaced = || {
+                let entry = stream.entry();
+                voters_min = entry.members().filter(|member| entry.votes(member.raft_id)).count().min(voters_min);
+                entry.replica_on(name_of(host).as_str()).is_none() && stream.is_healthy()
+            };
+            world.until(REJOINED_MS, "the corrupt replica is replaced", is_replaced).await?;
+            ensure!(voters_min == 2, "it had one voter meanwhile");
+            check_first_blocks(&stream)
+        },
+    );
 }
 
 #[test]

@@ -1,0 +1,234 @@
+//! Corruption in a stream's only full copy: an R1 stream, or the only voter of a group (ADR 79).
+//!
+//! No peer can repair such a replica, and no learner can copy its corrupt block. So the voter gives up the learners
+//! that lack a copy, and becomes an R1 stream again, which serves around the corruption. That stream reads all of its
+//! blocks to report what is lost. If it has to move, it reopens without the unreadable messages, and *salvages* the
+//! corrupt blocks: it replaces them with files that have the rest. Then the move starts over.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry};
+use headwater_core::ids::RaftNodeId;
+use headwater_raft::force_recovery::last_members;
+use headwater_storage::checkpoint::{BlockNumber, Checkpoint};
+use tokio::time::Instant;
+
+use super::resize;
+use crate::{Replica, Replicas};
+
+/// The least time between two searches, because a disk may keep failing.
+const SEARCH_PAUSE: Duration = Duration::from_secs(60);
+
+/// How far the work on a corrupt R1 stream has come. It outlives a reopening of the replica.
+#[derive(Debug, Default)]
+pub(crate) struct Salvage {
+    stage: Stage,
+    searched_at: Option<Instant>,
+}
+
+#[derive(Debug, Default, PartialEq)]
+enum Stage {
+    #[default]
+    Idle,
+    /// Corruption was found, but not all blocks have been read since.
+    Suspected,
+    Searching,
+    Found(Vec<BlockNumber>),
+    /// The replica stops, and the next one salvages these blocks.
+    Due(Vec<BlockNumber>),
+}
+
+/// What is known about an R1 stream that has a new placement to go to.
+#[derive(Clone, Copy, Default)]
+struct Facts {
+    /// Its node is leaving, or no longer matches its tags.
+    must_move: bool,
+    /// It reports lost messages, and no administrator has accepted that.
+    reports_loss: bool,
+    has_corrupt_block: bool,
+    is_salvaging: bool,
+}
+
+#[derive(Debug, PartialEq)]
+enum Step {
+    Copy,
+    Wait,
+    Reopen,
+}
+
+impl Salvage {
+    /// The next step towards the new placement. Salvaging cannot be undone, and until a loss is accepted an
+    /// administrator may still restore the block's file. So only a replica that must move does not wait for that.
+    fn step(&mut self, facts: Facts) -> Step {
+        if facts.is_salvaging || (facts.reports_loss && !facts.must_move) {
+            return Step::Wait;
+        }
+        match &mut self.stage {
+            Stage::Idle if !facts.has_corrupt_block => return Step::Copy,
+            Stage::Idle => self.stage = Stage::Suspected,
+            Stage::Found(blocks) => {
+                self.stage = Stage::Due(std::mem::take(blocks));
+                return Step::Reopen;
+            }
+            Stage::Suspected | Stage::Searching | Stage::Due(_) => {}
+        }
+        Step::Wait
+    }
+
+    /// True for the one caller that must search the blocks.
+    fn begin_search(&mut self, now: Instant) -> bool {
+        let is_due = self.stage == Stage::Suspected && self.searched_at.is_none_or(|at| now - at >= SEARCH_PAUSE);
+        if is_due {
+            self.stage = Stage::Searching;
+        }
+        is_due
+    }
+
+    /// `corrupt` is `None` if not all blocks could be read.
+    fn end_search(&mut self, corrupt: Option<Vec<BlockNumber>>, now: Instant) {
+        self.searched_at = Some(now);
+        self.stage = match corrupt {
+            None => Stage::Suspected,
+            Some(blocks) if blocks.is_empty() => Stage::Idle,
+            Some(blocks) => Stage::Found(blocks),
+        };
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        matches!(self.stage, Stage::Due(_))
+    }
+
+    /// The blocks that a replica which is about to open must salvage.
+    pub(super) fn take_due(&mut self) -> Vec<BlockNumber> {
+        let Stage::Due(blocks) = &mut self.stage else { return Vec::new() };
+        let blocks = std::mem::take(blocks);
+        self.stage = Stage::Idle;
+        blocks
+    }
+}
+
+/// Whether a peer could copy this R1 stream now. Otherwise takes a step towards that.
+pub(super) fn prepare_copy(replica: &Replica, entry: &StreamEntry) -> bool {
+    let driver = &replica.0;
+    let must_move = driver.env.read_catalog(|catalog| entry.replicas.iter().any(|own| catalog.must_move(entry, own)));
+    let facts = driver.read(|machine| Facts {
+        must_move,
+        reports_loss: machine.health().corruption_loss(machine.state()).is_some(),
+        has_corrupt_block: machine.health().integrity.corruption().is_some(),
+        is_salvaging: machine.is_salvaging(),
+    });
+    let step = driver.recovery.salvage.lock().step(facts);
+    if step == Step::Reopen {
+        tracing::warn!(stream = entry.key.name, "the R1 stream drops its corrupt messages, so that it can be copied");
+        resize::retire(replica, "its corrupt blocks are replaced".to_owned());
+    }
+    step == Step::Copy
+}
+
+/// Whether the replica is corrupt, and its group has no other voter.
+pub(super) fn is_corrupt_sole_voter(replica: &Replica) -> bool {
+    let is_sole_voter = |voters: BTreeSet<RaftNodeId>| voters == BTreeSet::from([replica.spec().raft_id]);
+    replica.corruption().is_some() && replica.raft_state().is_some_and(|state| is_sole_voter(state.members.voters()))
+}
+
+impl Replicas {
+    /// Reads all blocks of an R1 stream in the background, if that is due. This reports what is lost.
+    pub(super) fn search_if_suspected(&self, replica: &Replica) {
+        if !replica.0.recovery.salvage.lock().begin_search(Instant::now()) {
+            return;
+        }
+        let (set, searched) = (self.clone(), replica.clone());
+        replica.0.spawn(async move {
+            let corrupt = set.find_corrupt_blocks(&searched, usize::MAX).await;
+            if corrupt.as_ref().is_some_and(Vec::is_empty) {
+                searched.0.turn(|machine, _| machine.forget_corruption());
+            }
+            searched.0.recovery.salvage.lock().end_search(corrupt, Instant::now());
+        });
+    }
+
+    /// Makes a [corrupt sole voter](is_corrupt_sole_voter) give up the learners that lack a copy. One that has a copy
+    /// is promoted, and takes over. True if the placement is about to change.
+    pub(super) async fn give_up_empty_learners(&self, leader: &Replica) -> bool {
+        let (spec, Some(state)) = (leader.spec(), leader.raft_state()) else { return false };
+        let Some(entry) = self.env.entry(spec.stream).filter(|entry| entry.group == spec.group) else { return false };
+        leader.0.recovery.salvage.lock().stage = Stage::Suspected;
+        let has_copy =
+            |member: &&catalog::Replica| member.raft_id == spec.raft_id || state.in_term.contains(&member.raft_id);
+        let replicas: Vec<_> = entry.replicas.iter().filter(has_copy).cloned().collect();
+        if replicas == entry.replicas {
+            return false;
+        }
+        tracing::warn!(stream = spec.name, corruption = leader.corruption(), "a corrupt R1 stream cannot be copied");
+        let command = CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas };
+        matches!(self.env.catalog.propose(command).await, Ok(CatalogResponse::Done))
+    }
+
+    /// Whether the log of the member `own`, which is not running, makes it its group's only voter. No other member can
+    /// then have changed that.
+    pub(super) async fn is_sole_voter(&self, entry: &StreamEntry, own: RaftNodeId) -> bool {
+        let has_other_voter = entry.members().any(|other| other.raft_id != own && entry.votes(other.raft_id));
+        // A log that is in doubt may have lost a promotion.
+        if !entry.is_replicated() || has_other_voter || self.env.wal.doubt(entry.group).is_some() {
+            return false;
+        }
+        let (id, group) = (entry.id, entry.group);
+        let members = self.env.blocking(move |env| {
+            let checkpoint = Checkpoint::load(&*env.disk, &env.dir_of(id)).ok()??.state;
+            let logged = last_members(&env.wal, group, checkpoint.applied.index);
+            logged.or_else(|| serde_json::from_slice(&checkpoint.membership).ok()).filter(|_| checkpoint.group == group)
+        });
+        members.await.is_some_and(|members| members.voters() == BTreeSet::from([own]))
+    }
+
+    /// Makes a [sole voter](Self::is_sole_voter) that corruption has stopped the last member of its group. Such a
+    /// member opens corrupt files as an R1 stream does. False if it must be repeated.
+    pub(super) async fn give_up_all_learners(&self, entry: &StreamEntry, own: RaftNodeId) -> bool {
+        tracing::warn!(stream = entry.key.name, "the only voter is corrupt, so it continues without its learners");
+        let (id, catalog) = (entry.id, &self.env.catalog);
+        let replicas = entry.members().filter(|member| member.raft_id == own).cloned().collect();
+        let raft_ids = entry.members().map(|member| member.raft_id).filter(|member| *member != own).collect();
+        let shrink = CatalogCommand::ResizeStream { id, from: entry.group, replicas };
+        for command in [shrink, CatalogCommand::MembersLeft { id, raft_ids }] {
+            if !matches!(catalog.propose(command).await, Ok(CatalogResponse::Done)) {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reported_loss_is_salvaged_only_if_the_replica_must_move() {
+        let (blocks, now) = (vec![BlockNumber::FIRST], Instant::now());
+        for (must_move, reports_loss) in [(false, true), (true, true), (false, false)] {
+            let facts = Facts { must_move, reports_loss, has_corrupt_block: true, is_salvaging: false };
+            let mut salvage = Salvage::default();
+            assert_eq!(salvage.step(facts), Step::Wait);
+            let salvages = must_move || !reports_loss;
+            assert_eq!([salvage.begin_search(now), salvage.begin_search(now)], [salvages, false]);
+            salvage.end_search(Some(blocks.clone()), now);
+            assert_eq!(salvage.step(facts), if salvages { Step::Reopen } else { Step::Wait });
+            assert_eq!(salvage.step(facts), Step::Wait);
+            assert_eq!(salvage.take_due().is_empty(), !salvages);
+        }
+    }
+
+    #[test]
+    fn a_stream_is_copied_only_when_no_search_or_salvage_is_left() {
+        let (moves, now) = (Facts { must_move: true, reports_loss: true, ..Facts::default() }, Instant::now());
+        let mut salvage = Salvage { stage: Stage::Suspected, searched_at: None };
+        assert!(salvage.step(moves) == Step::Wait && salvage.begin_search(now));
+        salvage.end_search(None, now);
+        assert!(salvage.step(moves) == Step::Wait && !salvage.begin_search(now));
+        assert!(salvage.begin_search(now + SEARCH_PAUSE));
+        salvage.end_search(Some(Vec::new()), now);
+        assert_eq!(salvage.step(Facts { is_salvaging: true, ..moves }), Step::Wait);
+        assert_eq!(salvage.step(moves), Step::Copy);
+    }
+}

@@ -1,0 +1,229 @@
+//! An R1 stream that has to move meets a corrupt block.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, ensure};
+use headwater_admin::ReplicaPhase;
+use headwater_admin::wire::LossKind;
+use headwater_core::catalog::{CatalogCommand, NodeState};
+use headwater_protocol::api::stream_config::StreamConfig;
+use headwater_storage::checkpoint::{BlockExtent, Checkpoint};
+use headwater_storage::disk::Disk as _;
+use serde_json::Value;
+
+use super::*;
+use crate::disk::store_path;
+use crate::stream::ALWAYS;
+
+/// Four full blocks and a part of the fifth. A copy takes several seconds.
+const MESSAGES: u64 = 23;
+const MOVED_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Damage {
+    Closed,
+    TwoBlocks,
+    Truncated,
+    Missing,
+    /// That block has no index.
+    Newest,
+}
+
+/// What comes upon the corruption first. All but the first two do so while the stream is being copied.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Finder {
+    EarlierRead,
+    Copy,
+    Consumer,
+    Limit,
+    Restart,
+}
+
+fn throttled() -> Settings {
+    Settings { flags: &["--snapshot-rate=8192"], ..Settings::quiet(3) }
+}
+
+/// An R1 stream on the first host, whose messages are all in checkpointed blocks.
+async fn filled(world: &Arc<World>) -> Result<Arc<Stream>> {
+    // A replica that opens reads the blocks within the duplicate window.
+    let stream = Stream::create(world, StreamConfig { duplicate_window: 100_000_000, ..config(ALWAYS) }, [0]).await?;
+    for _ in 0..MESSAGES {
+        stream.publish_now("a.0", 2000).await?;
+    }
+    world.run_for(1000).await?;
+    stream.replica(0).context("it runs")?.persist_all().await;
+    world.run_for(1000).await?;
+    let mut audit = stream.audit.lock();
+    (audit.has_ledger, audit.history.has_corrupt_only_copy) = (false, true);
+    drop(audit);
+    Ok(stream)
+}
+
+/// Returns the number of messages that it destroys, if that is known.
+fn corrupt(stream: &Stream, damage: Damage) -> Result<Option<usize>> {
+    let (disk, dir) = (stream.world.host(0).disk.clone(), store_path(&format!("streams/{}", stream.id)));
+    let blocks = Checkpoint::load(&disk, &dir)?.context("no checkpoint")?.blocks;
+    let [.., earlier, closed, newest] = blocks[..] else { anyhow::bail!("too few blocks: {blocks:?}") };
+    let flip = |extent: BlockExtent| disk.flip_bit(&dir.join(extent.block.file_name()), 4096 + 1000, 0);
+    match damage {
+        Damage::Closed => flip(closed),
+        Damage::TwoBlocks => [earlier, closed].into_iter().for_each(flip),
+        Damage::Truncated => disk.open(&dir.join(closed.block.file_name()))?.set_len(closed.valid_bytes - 1000)?,
+        Damage::Missing => disk.remove(&dir.join(closed.block.file_name()))?,
+        Damage::Newest => flip(newest),
+    }
+    stream.world.witness.on_corrupted(0, stream.id);
+    Ok((damage != Damage::Missing).then_some(1 + usize::from(damage == Damage::TwoBlocks)))
+}
+
+/// The messages that a client can get, by sequence.
+async fn readable(stream: &Stream) -> Result<BTreeMap<u64, Value>> {
+    let (mut found, subject) = (BTreeMap::new(), format!("STREAM.MSG.GET.{}", stream.name));
+    for seq in 1..=MESSAGES {
+        let answer = stream.connection().await.api(&subject, &json!({"seq": seq})).await.context("no answer")?;
+        found.extend(answer.get("message").map(|message| (seq, message.clone())));
+    }
+    Ok(found)
+}
+
+async fn set_state(world: &World, state: NodeState) -> Result<()> {
+    world.commit(CatalogCommand::SetNodeState { name: name_of(0), state }).await.map(drop)
+}
+
+async fn until_copying(stream: &Stream) -> Result<()> {
+    let state = || stream.replica(0).and_then(|replica| replica.raft_state());
+    stream.world.until(REJOINED_MS, "it has a learner", || state().is_some_and(|it| it.members.nodes.len() == 2)).await
+}
+
+fn is_r1_on(stream: &Stream, is_wanted: impl Fn(usize) -> bool) -> bool {
+    let mut replicas = stream.replicas().filter(|(_, replica)| !replica.is_replicated() && replica.leads());
+    !stream.entry().is_replicated() && replicas.any(|(host, _)| is_wanted(host))
+}
+
+async fn add_consumer(stream: &Stream) -> Result<()> {
+    stream.put_consumer(&json!({"durable_name": "c", "ack_policy": "none"})).await
+}
+
+async fn drain(world: &Arc<World>, damage: Damage, finder: Finder) -> Result<()> {
+    let stream = filled(world).await?;
+    let before = readable(&stream).await?;
+    let is_early = matches!(finder, Finder::EarlierRead | Finder::Copy);
+    if !is_early {
+        set_state(world, NodeState::Draining).await?;
+        until_copying(&stream).await?;
+    }
+    let destroyed = corrupt(&stream, damage)?;
+    let mut delivered = Vec::new();
+    match finder {
+        Finder::EarlierRead => {
+            // A file that is open stays readable after it is deleted.
+            crash_and_restart(world, 0, Crash::Kill).await?;
+            world.until(RECOVERED_MS, "it runs again", || world.is_member(0) && stream.leader().is_ok()).await?;
+            ensure!(readable(&stream).await?.len() < before.len(), "no read has failed");
+        }
+        Finder::Copy => {}
+        Finder::Consumer => {
+            add_consumer(&stream).await?;
+            delivered = stream.fetch("c", MESSAGES as usize).await?;
+        }
+        Finder::Limit => stream.update(|config| config.max_msgs = 1).await?,
+        Finder::Restart => crash_and_restart(world, 0, Crash::Kill).await?,
+    }
+    if is_early {
+        set_state(world, NodeState::Draining).await?;
+    }
+    let mut has_failed = false;
+    let has_moved = || {
+        has_failed |= stream.replica(0).is_some_and(|replica| replica.report().phase == ReplicaPhase::Failed);
+        is_r1_on(&stream, |host| host != 0)
+    };
+    world.until(MOVED_MS, "the stream has left the draining node", has_moved).await?;
+    // An R1 stream stops too if a limit reaches a corrupt message that no index describes. Raft needs every file.
+    let may_stop = (damage, finder) == (Damage::Newest, Finder::Limit) || damage == Damage::Missing;
+    ensure!(!has_failed || may_stop, "the replica has failed meanwhile");
+
+    let after = readable(&stream).await?;
+    ensure!(after.iter().all(|(seq, message)| before.get(seq) == Some(message)), "a message has changed");
+    if finder == Finder::Limit {
+        ensure!(after.keys().eq(&[MESSAGES]), "{:?} remain", after.keys());
+    } else {
+        let lost = Vec::from_iter(before.keys().filter(|seq| !after.contains_key(seq)));
+        ensure!(destroyed.map_or((1..=6).contains(&lost.len()), |count| count == lost.len()), "{lost:?} are lost");
+        let losses = stream.replica(stream.leader()?).context("it runs")?.report().losses;
+        let damaged = || losses.iter().filter(|loss| loss.kind == LossKind::Damaged);
+        let is_reported = |seq: &&u64| damaged().any(|loss| (loss.first_seq..=loss.last_seq).contains(*seq));
+        let count: u64 = damaged().map(|loss| loss.messages).sum();
+        ensure!(lost.iter().all(is_reported) && count == lost.len() as u64, "{lost:?} are lost, not {losses:?}");
+        add_consumer(&stream).await?;
+        delivered.extend(stream.fetch("c", MESSAGES as usize).await?);
+        let delivered = Vec::from_iter(delivered.iter().map(|delivery| delivery.seq));
+        ensure!(after.keys().all(|seq| delivered.contains(seq)), "the consumer got only {delivered:?}");
+    }
+    let seq = stream.store_now(&format!("{}.a.0", stream.name), "next").await?;
+    ensure!(seq == MESSAGES + 1, "the next message is number {seq}");
+    Ok(())
+}
+
+#[test]
+fn a_drain_loses_only_the_corrupt_messages_and_finishes() {
+    use {Damage::*, Finder::*};
+    let cases = [(TwoBlocks, Copy), (Missing, Copy), (Closed, Consumer), (Closed, Limit), (Newest, Restart)];
+    let others = pairs([Closed, TwoBlocks, Truncated, Missing, Newest], [EarlierRead, Copy, Consumer, Limit, Restart]);
+    let others = sample(10, others.filter(|case| !cases.contains(case)));
+    each_with(throttled, cases.into_iter().chain(others), async |world, (damage, finder)| {
+        drain(world, damage, finder).await
+    });
+}
+
+/// The power cuts fall between the failed copy and the start of the next one.
+#[test]
+fn a_salvage_survives_a_power_loss() {
+    each(3, sample(4, (0..3600).step_by(150)), async |world, after_ms| {
+        let stream = filled(world).await?;
+        corrupt(&stream, Damage::Closed)?;
+        let before = readable(&stream).await?;
+        set_state(world, NodeState::Draining).await?;
+        world.run_for(after_ms).await?;
+        crash_and_restart(world, 0, Crash::Power).await?;
+        world.until(MOVED_MS, "the stream has moved", || is_r1_on(&stream, |host| host != 0)).await?;
+        ensure!(readable(&stream).await? == before && before.len() as u64 == MESSAGES - 1);
+        ensure!(reports_loss(&stream), "the loss is not reported");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_move_that_has_met_corruption_ends_when_the_node_stays() {
+    each_with(throttled, [()], async |world, ()| {
+        let stream = filled(world).await?;
+        corrupt(&stream, Damage::Closed)?;
+        set_state(world, NodeState::Draining).await?;
+        let is_found = || stream.replica(0).is_some_and(|replica| replica.corruption().is_some());
+        world.until(MOVED_MS, "the copy finds the corruption", is_found).await?;
+        set_state(world, NodeState::Active).await?;
+        let stays = || is_r1_on(&stream, |host| host == 0) && reports_loss(&stream);
+        world.until(REJOINED_MS, "it is an R1 stream that reports its loss", stays).await?;
+        ensure!(readable(&stream).await?.len() as u64 == MESSAGES - 1);
+        // The audit would read the corrupt message.
+        stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
+    });
+}
+
+#[test]
+fn a_corrupt_stream_gets_more_replicas_once_its_loss_is_accepted() {
+    each(3, [()], async |world, ()| {
+        let stream = filled(world).await?;
+        corrupt(&stream, Damage::Closed)?;
+        stream.resize(3).await?;
+        let waits = || is_r1_on(&stream, |host| host == 0) && reports_loss(&stream);
+        world.until(REJOINED_MS, "it is an R1 stream that reports its loss", waits).await?;
+        world.run_for(5000).await?;
+        ensure!(waits(), "it has not waited for an administrator");
+        let path = format!("/v1/streams/$G/{}/losses", stream.name);
+        let answer = crate::client::http::request(0, "DELETE", &path, &Value::Null).await;
+        ensure!(answer.as_ref().is_some_and(|answer| answer.status == 200), "{answer:?}");
+        world.until_healthy(REJOINED_MS).await?;
+        ensure!(readable(&stream).await?.len() as u64 == MESSAGES - 1 && !reports_loss(&stream));
+        Ok(())
+    });
+}
