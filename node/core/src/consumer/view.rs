@@ -51,6 +51,13 @@ pub trait MessageView: LiveMessages {
         std::iter::successors(first, |seq| self.next_matching(filters, seq.next())).take(max).collect()
     }
 
+    /// The last stored message at or below `up_to` of every subject that matches; any order. The default leaves out the
+    /// subjects that have a later one.
+    #[doc(hidden)]
+    fn last_per_subject_up_to(&self, filters: &Filters, up_to: StreamSeq) -> Vec<StreamSeq> {
+        self.last_per_subject(filters).into_iter().filter(|seq| *seq <= up_to).collect()
+    }
+
     /// Matching messages that are stored and not yet durable enough to be seen.
     fn count_withheld(&self, _filters: &Filters) -> u64 {
         0

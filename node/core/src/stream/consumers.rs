@@ -151,6 +151,10 @@ impl MessageView for StreamView<'_> {
         self.state.subjects.last_per_subject(filters.as_slice(), self.last_seq())
     }
 
+    fn last_per_subject_up_to(&self, filters: &Filters, up_to: StreamSeq) -> Vec<StreamSeq> {
+        self.state.subjects.last_per_subject(filters.as_slice(), up_to)
+    }
+
     fn first_at_or_after(&self, at: Timestamp) -> StreamSeq {
         self.state.first_at_or_after(at, self.records).unwrap_or_else(|| self.next_seq())
     }

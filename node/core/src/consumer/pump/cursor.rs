@@ -139,7 +139,8 @@ impl Cursor {
     ) -> Option<(Selection, StreamSeq)> {
         let (filters, last) = (state.config().filters.as_slice(), before(visible_end));
         if let Some(through) = self.initial_through.filter(|_| self.initial.is_none()) {
-            let lasts = || Selection::new(filters, self.next..=through, PerSubject::LastUpTo(last));
+            // Later messages do not count, so that the list is the same whenever, and on whichever replica, it is built.
+            let lasts = || Selection::new(filters, self.next..=through, PerSubject::LastUpTo(through));
             return (through <= last).then(|| (lasts(), through));
         }
         let from = self.tail_start();
@@ -307,9 +308,8 @@ impl Cursor {
         else {
             return;
         };
-        let lasts = view.last_per_subject(&state.config().filters).into_iter();
-        let seqs: RoaringTreemap =
-            lasts.filter(|seq| (self.next..=through).contains(seq)).map(StreamSeq::get).collect();
+        let lasts = view.last_per_subject_up_to(&state.config().filters, through).into_iter();
+        let seqs: RoaringTreemap = lasts.filter(|seq| self.next <= *seq).map(StreamSeq::get).collect();
         self.initial = Some(Initial { left: seqs.len(), seqs });
     }
 

@@ -52,6 +52,20 @@ fn last_per_subject_starts_with_the_current_values() {
 }
 
 #[test]
+fn last_per_subject_keeps_its_initial_values_through_a_failover() {
+    let mut messages = Messages::default();
+    for subject in ["k1", "k2", "k1", "k2"] {
+        messages.publish(subject, 0);
+    }
+    let config = ConsumerConfig { deliver_policy: DeliverPolicy::LastPerSubject, ..explicit() };
+    let mut world = World::over(messages, config, Tracking::LoggedFirst);
+    world.messages.publish("k1", 0);
+    world.fail_over();
+    world.pull(request("a", 9));
+    assert_eq!(delivered(&world.settle()), [(3, 1), (4, 1), (5, 1)]);
+}
+
+#[test]
 fn deliver_policies_start_where_they_say() {
     let mut messages = Messages::default();
     for (at, subject) in ["a", "b", "a", "b"].into_iter().enumerate() {

@@ -61,7 +61,12 @@ impl MessageView for Messages {
     }
 
     fn last_per_subject(&self, filters: &Filters) -> Vec<StreamSeq> {
-        let last: BTreeMap<&str, u64> = self.matching(filters).map(|seq| (self.stored[&seq].0.as_str(), seq)).collect();
+        self.last_per_subject_up_to(filters, StreamSeq::new(self.last))
+    }
+
+    fn last_per_subject_up_to(&self, filters: &Filters, up_to: StreamSeq) -> Vec<StreamSeq> {
+        let seqs = self.matching(filters).filter(|seq| *seq <= up_to.get());
+        let last: BTreeMap<&str, u64> = seqs.map(|seq| (self.stored[&seq].0.as_str(), seq)).collect();
         last.into_values().map(StreamSeq::new).collect()
     }
 
