@@ -284,6 +284,31 @@ class FromHeadwater(Case):
         self.assertEqual(store(self.client, "S.id", {"Nats-Msg-Id": "removed"})["seq"], 23)
         self.assertEqual(store(self.client, "S.id", {"Nats-Expected-Last-Msg-Id": "removed"})["seq"], 24)
 
+    def test_a_last_per_subject_consumer_starts_at_the_same_message_in_both_servers(self):
+        create(self.client, "S", subjects=["S.>"])
+        for key in "abc" * 4:
+            store(self.client, f"S.{key}")
+        add_consumer(self.client, "S", "lasts", deliver_policy="last_per_subject", filter_subject="S.>")
+        for key in "aaa":
+            store(self.client, f"S.{key}")
+        # The stream then starts after the consumer's position.
+        for seq in (1, 4):
+            self.client.api("STREAM.MSG.DELETE.S", {"seq": seq})
+        self.restore(self.theirs, self.back_up(self.ours, "S"))
+        self.replace_by_backup("S")
+        for client in (self.nats, self.client):
+            self.assertEqual([fetch(client, "S", "lasts", "+ACK")[0] for _ in range(5)], [*range(10, 15)])
+
+    def test_nats_server_does_not_get_waiting_messages_that_it_would_never_deliver(self):
+        create(self.client, "S", subjects=["S.>"])
+        add_consumer(self.client, "S", "c", max_deliver=1, metadata={"headwater.order_key": "2"})
+        for key in "aab":
+            store(self.client, f"S.{key}")
+        self.assertEqual([fetch(self.client, "S", "c", "+WPI")[0] for _ in range(2)], [1, 3])
+        self.restore(self.theirs, self.back_up(self.ours, "S"), code=1)
+        self.replace_by_backup("S")
+        self.assertEqual(self.client.api("CONSUMER.INFO.S.c")["num_pending"], 1)
+
     def test_a_widened_filter_gets_its_older_messages_in_both_servers(self):
         create(self.client, "Q", 3, retention="workqueue")
         add_consumer(self.client, "Q", "c", filter_subjects=["Q.2"])

@@ -22,6 +22,7 @@ mod image;
 pub(crate) mod letters;
 mod lookup;
 mod nats;
+mod nats_starts;
 mod op;
 mod options;
 mod position;
@@ -40,6 +41,8 @@ pub use from_api::Unsupported;
 pub use headwater_protocol::api::consumer_settings::KeyOrder;
 #[doc(hidden)]
 pub use letters::{HeldLetters, LetterQueue};
+#[doc(hidden)]
+pub use nats_starts::NatsStarts;
 #[doc(hidden)]
 pub use op::encode_forwarded;
 #[cfg(test)]

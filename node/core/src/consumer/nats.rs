@@ -18,7 +18,32 @@ impl ConsumerState {
         self.exhausted.len().max(self.backfill.len()) <= archive::LISTED_MAX as u64
     }
 
-    pub(crate) fn to_nats(&self) -> archive::Consumer {
+    /// Whether nats-server would drop the backfill. It takes that for delivered once, which is all that is allowed.
+    pub(crate) fn loses_backfill_in_nats(&self) -> bool {
+        !self.backfill.is_empty() && self.config.max_deliver == Some(1)
+    }
+
+    /// The end of the "last per subject" part, unless the consumer has passed it.
+    pub(super) fn unfinished_initial_set(&self) -> Option<StreamSeq> {
+        self.last_per_subject_through.filter(|through| self.delivered.stream < *through)
+    }
+
+    /// What the consumer would do differently in nats-server.
+    pub(crate) fn nats_caveats(&self) -> impl Iterator<Item = String> {
+        let caveats = [
+            (self.config.order.is_some(), "ignores its order key"),
+            (self.config.dead_letter_stream.is_some(), "makes no dead letters"),
+            (!self.backfill.is_empty(), "counts its waiting messages as delivered once"),
+            (self.unfinished_initial_set().is_some(), "also delivers superseded messages after its first current one"),
+        ];
+        let applying = caveats.into_iter().filter(|(applies, _)| *applies);
+        applying.map(|(_, caveat)| format!("consumer {} {caveat}", self.config.name))
+    }
+
+    /// Nothing up to `passed` is left to deliver for the first time. If that is beyond the consumer's position and
+    /// nothing is pending, the entry has it as the last delivery, and the position as the ack floor. `first` is the
+    /// stream's first sequence.
+    pub(crate) fn to_nats(&self, passed: StreamSeq, first: StreamSeq) -> archive::Consumer {
         // Without `..`, so that a new field does not compile until it is carried.
         let Self {
             config,
@@ -49,11 +74,17 @@ impl ConsumerState {
             }
             pending.push(archive::Pending { seq, consumer_seq: entry.cseq.get(), waits_since, deliveries });
         }
+        let (mut delivered, mut ack_floor) = (*delivered, self.ack_floor());
+        if pending.is_empty() && passed > delivered.stream {
+            delivered.stream = passed;
+            // nats-server ignores a state whose floor is before the start of the stream.
+            ack_floor.stream = ack_floor.stream.max(before(first)).min(passed);
+        }
         archive::Consumer {
             name: config.name.clone(),
             config: config_json.to_string(),
-            delivered: position(*delivered),
-            ack_floor: position(self.ack_floor()),
+            delivered: position(delivered),
+            ack_floor: position(ack_floor),
             pending,
             exhausted: runs::of(exhausted).collect(),
             details: Some(details),
@@ -75,6 +106,9 @@ impl ConsumerState {
             state.last_per_subject_through = details.last_per_subject_through.map(StreamSeq::new);
             state.backfill = live_part(&details.backfill, stream);
             state.backfill -= &state.exhausted;
+            if details.last_per_subject_through.is_some() && entry.pending.is_empty() && details.backfill.is_empty() {
+                state.delivered.stream = StreamSeq::new(entry.ack_floor.stream_seq);
+            }
         } else if let DeliverPolicy::ByStartSequence(start) = create.config.deliver_policy {
             // nats-server writes a start beyond the last message as that message, and sometimes as 0.
             state.delivered.stream = state.delivered.stream.max(before(start));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_core::consumer::NatsStarts;
 use headwater_core::ids::StreamSeq;
 use headwater_core::memory::Growth;
 use headwater_core::stream::{NatsExport, NatsOutput};
@@ -21,12 +22,15 @@ use crate::runtime::spawn;
 
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_READ_BYTES: usize = 1 << 20;
+/// The caveats that one warning names.
+const CAVEATS_MAX: usize = 20;
 
 /// A pinned stream.
 pub(super) struct Backup {
     export: Export,
     /// The state that the caller was told.
     shown: StreamState,
+    starts: NatsStarts,
     /// Set once the stream is read as nats-server's archive.
     nats: Option<NatsExport>,
     /// The next piece of that archive, if it was made ahead.
@@ -39,11 +43,14 @@ impl Backup {
         if let Some(piece) = self.prefetched.take() {
             return piece;
         }
-        let Self { export, shown, nats, .. } = self;
+        let Self { export, shown, starts, nats, .. } = self;
         if nats.is_none() && !NatsExport::can_hold(export.state()) {
             return Ok(Bytes::new());
         }
-        let nats = nats.get_or_insert_with(|| NatsExport::new(export.state(), shown, headwater_host::clock::now()));
+        let nats = nats.get_or_insert_with(|| {
+            warn_of_caveats(export);
+            NatsExport::new(export.state(), shown, headwater_host::clock::now()).with_starts(std::mem::take(starts))
+        });
         let last = export.state().last_seq();
         loop {
             match nats.advance(export.state()).map_err(failed)? {
@@ -76,19 +83,26 @@ impl Backups {
             return Err(unavailable("the stream's leader is near its memory limit"));
         }
         let id = self.transfers.open(self.nodes.own_id(), caller)?;
-        let export = self.streams.at_home(&replica, |replica| async move {
+        // Only a client can ask for nats-server's archive.
+        let finds_starts = with_consumers && !caller.is_admin;
+        let export = self.streams.at_home(&replica, move |replica| async move {
+            let mut starts = NatsStarts::default();
+            if finds_starts {
+                let search = replica.read_in_slices(|view, budget| starts.advance(view.state, budget).then_some(()));
+                search.await.ok_or(CLUSTER_NOT_AVAILABLE)?;
+            }
             if !replica.leads() || !replica.has_leader_lease() {
                 return Err(CLUSTER_NOT_AVAILABLE);
             }
             let pinned = tokio::time::timeout(CHECKPOINT_TIMEOUT, replica.export(with_consumers)).await;
-            pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)
+            Ok((pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)?, starts))
         });
         let (export, transfer) = (export.await, Transfer { id: id.clone(), url: None });
         let start = move |work: &mut Work| {
-            let export = export?;
+            let (export, starts) = export?;
             let pinned = PinnedStream { transfer, stream: describe(&export, live)?, image_bytes: export.image().len() };
             let shown = pinned.stream.state.clone();
-            *work = Work::Backup(Box::new(Backup { export, shown, nats: None, prefetched: None }));
+            *work = Work::Backup(Box::new(Backup { export, shown, starts, nats: None, prefetched: None }));
             Ok(pinned)
         };
         self.transfers.with(&id, start).await
@@ -121,6 +135,16 @@ impl Backups {
         let (this, id) = (Arc::clone(self), id.to_owned());
         spawn(async move { this.transfers.with(&id, |work| backup_of(work).map(Backup::prefetch_piece)).await });
         Ok(piece)
+    }
+}
+
+/// The protocol has no place for a warning, and the node cannot know where the archive will be restored.
+fn warn_of_caveats(export: &Export) {
+    let mut caveats = NatsExport::caveats(export.state());
+    let named: Vec<_> = caveats.by_ref().take(CAVEATS_MAX).collect();
+    if !named.is_empty() {
+        let (stream, more) = (&export.state().settings().name, caveats.count());
+        tracing::warn!(%stream, more, "if this backup is restored into nats-server, {}", named.join("; "));
     }
 }
 

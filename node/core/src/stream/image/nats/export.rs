@@ -9,7 +9,7 @@ use headwater_protocol::rfc3339::ApiTime;
 
 use super::{Carried, id_to_text};
 use crate::archive;
-use crate::consumer::{ConsumerId, ConsumerState};
+use crate::consumer::{ConsumerId, ConsumerState, NatsStarts};
 use crate::frame::{Frame, FrameError, OwnedRecord, RecordFlags};
 use crate::ids::{StreamSeq, Timestamp};
 use crate::stream::headers::{self, FeatureHeaders};
@@ -52,6 +52,7 @@ pub enum NatsOutput {
 pub struct NatsExport {
     writer: Writer,
     consumers: VecDeque<ConsumerId>,
+    starts: NatsStarts,
     frames: VecDeque<Frame>,
     /// The next record of the first frame.
     nth: u32,
@@ -62,12 +63,26 @@ pub struct NatsExport {
 }
 
 impl NatsExport {
-    /// Whether the format can list every message that the stream keeps for its consumers. It has no place for dead
-    /// letters.
+    /// Whether the format can list every message that the stream keeps for its consumers, so that nats-server delivers
+    /// it. It has no place for dead letters.
     pub fn can_hold(state: &StreamState) -> bool {
         let fits = |(_, consumer): (_, &ConsumerState)| consumer.fits_nats();
         state.consumers.letters().is_empty()
+            && !state.consumers.iter().any(|(_, consumer)| consumer.loses_backfill_in_nats())
             && (state.settings.retention == Retention::Limits || state.consumers.iter().all(fits))
+    }
+
+    /// What the stream's consumers would do differently in nats-server.
+    #[doc(hidden)]
+    pub fn caveats(state: &StreamState) -> impl Iterator<Item = String> {
+        state.consumers.iter().flat_map(|(_, consumer)| consumer.nats_caveats())
+    }
+
+    /// Makes `last_per_subject` consumers start at their first message in nats-server too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_starts(self, starts: NatsStarts) -> Self {
+        Self { starts, ..self }
     }
 
     /// `state` must be [read from an image](StreamState::from_image) and not rebuilt. `shown` provides what an image
@@ -143,6 +158,7 @@ impl NatsExport {
         Self {
             writer: Writer::new(&head, now.get()),
             consumers: consumers.iter().map(|(id, _)| id).collect(),
+            starts: NatsStarts::default(),
             frames: VecDeque::new(),
             nth: 0,
             next: StreamSeq::FIRST,
@@ -160,8 +176,9 @@ impl NatsExport {
     /// Writes until a piece is complete or frames are needed. `state` is the one that the export began with.
     pub fn advance(&mut self, state: &StreamState) -> Result<NatsOutput, NatsExportError> {
         while self.ready.is_empty() && !self.has_ended {
-            if let Some(consumer) = self.consumers.pop_front().and_then(|id| state.consumers.get(id)) {
-                self.write_consumer(consumer, state.settings.retention)?;
+            if let Some((id, consumer)) = self.consumers.pop_front().and_then(|id| Some((id, state.consumers.get(id)?)))
+            {
+                self.write_consumer(id, consumer, state)?;
             } else if let Some(frame) = self.frames.front() {
                 let record = frame.owned_record(self.nth).ok_or(NatsExportError::Message(self.next))?;
                 self.nth += 1;
@@ -184,8 +201,14 @@ impl NatsExport {
         Ok(NatsOutput::Piece(self.ready.split_to(len)))
     }
 
-    fn write_consumer(&mut self, consumer: &ConsumerState, retention: Retention) -> Result<(), NatsExportError> {
-        let (entry, keeps_messages) = (consumer.to_nats(), retention != Retention::Limits);
+    fn write_consumer(
+        &mut self,
+        id: ConsumerId,
+        consumer: &ConsumerState,
+        state: &StreamState,
+    ) -> Result<(), NatsExportError> {
+        let entry = consumer.to_nats(self.starts.position(id, consumer), state.first_seq());
+        let keeps_messages = state.settings.retention != Retention::Limits;
         if keeps_messages && !consumer.fits_nats() {
             return Err(NatsExportError::TooManyKept(entry.name));
         }

@@ -103,7 +103,8 @@ impl Sender {
                 %account,
                 %stream,
                 "the backup has Headwater's own format, which nats-server cannot restore: a consumer has too many \
-                 exhausted or backfill messages for nats-server's, or the stream holds dead letters"
+                 exhausted or backfill messages for nats-server's, or waiting messages and a max_deliver of 1, or the \
+                 stream holds dead letters"
             );
         }
         self.send_own_format(pinned).await
