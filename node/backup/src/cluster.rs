@@ -8,7 +8,9 @@ use bytes::Bytes;
 use futures::future::join_all;
 use headwater_admin_client::AdminClient;
 use headwater_core::ids::StreamSeq;
-use headwater_protocol::api::backup::{Inventory, PinnedStream, RestoreOptions, RestoreStatus, Transfer};
+use headwater_protocol::api::backup::{
+    Inventory, LinkedInventory, PinnedStream, RestoreOptions, RestoreStatus, Transfer,
+};
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
@@ -50,6 +52,10 @@ impl Cluster {
     }
 
     pub(crate) async fn inventory(&self) -> Result<Inventory> {
+        Ok(self.linked_inventory().await?.inventory)
+    }
+
+    pub(crate) async fn linked_inventory(&self) -> Result<LinkedInventory> {
         self.json(Method::GET, &["v1", "inventory"], Vec::new()).await
     }
 

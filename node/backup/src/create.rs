@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Span, StreamState};
-use headwater_protocol::api::backup::{Inventory, InventoryEntry, PinnedStream};
+use headwater_protocol::api::backup::{DeadLetterRoute, Inventory, InventoryEntry, LinkedInventory, PinnedStream};
 use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::rfc3339::ApiTime;
 use tokio::sync::Semaphore;
@@ -103,8 +103,13 @@ async fn check_stored(repository: &Repository, manifest: &Manifest) -> Result<()
 }
 
 /// A mirror or source is captured before its origin, so that it is not ahead after a restore. But an origin that removes
-/// what was copied comes first, or a message could be in neither.
-fn capture_order(all: &[InventoryEntry]) -> Vec<(StreamName, StreamName)> {
+/// what was copied comes first, or a message could be in neither. For the same reason, a stream comes before the target
+/// of its dead letters.
+fn capture_order(all: &[InventoryEntry], routes: &[DeadLetterRoute]) -> Vec<(StreamName, StreamName)> {
+    let letters: BTreeSet<_> = routes
+        .iter()
+        .map(|route| (StreamName::new(&route.account, &route.source), StreamName::new(&route.account, &route.target)))
+        .collect();
     let consumed = all.iter().filter(|entry| entry.retention != Retention::Limits);
     let consumed: BTreeSet<_> = consumed.map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
     let mut pairs = Vec::new();
@@ -114,6 +119,9 @@ fn capture_order(all: &[InventoryEntry]) -> Vec<(StreamName, StreamName)> {
             pairs.push(if consumed.contains(&origin) { (origin, copier) } else { (copier, origin) });
         }
     }
+    // A target may also copy from the source of its letters.
+    pairs.retain(|(first, second)| !letters.contains(&(second.clone(), first.clone())));
+    pairs.extend(letters);
     pairs
 }
 
@@ -168,11 +176,13 @@ impl<'a> Uploader<'a> {
     async fn back_up_all(&self, cluster: &Cluster, selection: &Selection) -> Result<Manifest> {
         let now = || ApiTime::from_ns(headwater_host::clock::now().get());
         let started = now();
-        let Inventory { cluster: cluster_id, streams: all, .. } = cluster.inventory().await?;
+        let LinkedInventory { inventory, dead_letter_routes } = cluster.linked_inventory().await?;
+        let Inventory { cluster: cluster_id, streams: all, .. } = inventory;
+        let order = capture_order(&all, &dead_letter_routes);
         let names: Vec<_> = all.iter().map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
         selection.warn_of_unknown_exclusions(|name| names.contains(name));
         let mut streams = Vec::new();
-        for wave in waves(selection.pick(names, |name| name, "the cluster")?, |name| name, &capture_order(&all)) {
+        for wave in waves(selection.pick(names, |name| name, "the cluster")?, |name| name, &order) {
             let copies = stream::iter(&wave)
                 .map(|name| self.back_up(cluster, name, selection.streams.contains(name)))
                 .buffer_unordered(IN_PROGRESS_MAX);

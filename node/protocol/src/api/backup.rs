@@ -84,6 +84,30 @@ pub struct Inventory {
     pub streams: Vec<InventoryEntry>,
 }
 
+/// The response to `GET /v1/inventory`.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LinkedInventory {
+    /// The streams.
+    #[serde(flatten)]
+    pub inventory: Inventory,
+    /// Releases up to 0.2.0 do not list these.
+    #[serde(default)]
+    pub dead_letter_routes: Vec<DeadLetterRoute>,
+}
+
+/// A stream that takes dead letters from another.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DeadLetterRoute {
+    /// The account of both.
+    pub account: String,
+    /// The stream whose consumers make the letters.
+    pub source: String,
+    /// The stream that stores them.
+    pub target: String,
+}
+
 /// One stream of an [`Inventory`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct InventoryEntry {

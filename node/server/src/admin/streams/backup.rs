@@ -7,7 +7,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use headwater_core::ids::StreamSeq;
-use headwater_protocol::api::backup::{Inventory, PinnedStream, RestoreOptions, RestoreStatus, Transfer};
+use headwater_protocol::api::backup::{LinkedInventory, PinnedStream, RestoreOptions, RestoreStatus, Transfer};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_rules::check_subject_name;
 
@@ -32,7 +32,10 @@ fn with_url(backups: &Backups, config: &NodeConfig, Transfer { id, .. }: Transfe
     Transfer { id, url }
 }
 
-pub(crate) async fn inventory(State(backups): State<Arc<Backups>>, _call: Call) -> Result<Json<Inventory>, Refusal> {
+pub(crate) async fn inventory(
+    State(backups): State<Arc<Backups>>,
+    _call: Call,
+) -> Result<Json<LinkedInventory>, Refusal> {
     backups.ask(Operation::List).await.map(Json).map_err(refusal)
 }
 

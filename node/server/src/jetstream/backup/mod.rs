@@ -17,7 +17,8 @@ use bytes::Bytes;
 use headwater_core::catalog::UnreadableConfig;
 use headwater_core::ids::{Account, NodeId, StreamSeq};
 use headwater_core::memory::MemoryBudget;
-use headwater_protocol::api::backup::{Inventory, InventoryEntry, RestoreOptions};
+use headwater_protocol::api::backup::{DeadLetterRoute, Inventory, InventoryEntry, LinkedInventory, RestoreOptions};
+use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::error::ApiError;
 use headwater_transport::NodeTransport;
 use serde::{Deserialize, Serialize};
@@ -72,7 +73,7 @@ impl Caller {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Operation {
-    /// Returns an [`Inventory`].
+    /// Returns a [`LinkedInventory`].
     List,
     /// Starts a backup. Returns a `PinnedStream`.
     Pin { caller: Caller, stream: String, with_consumers: bool },
@@ -133,10 +134,15 @@ impl Backups {
         }
     }
 
-    async fn inventory(&self) -> Result<Inventory, UnreadableConfig> {
+    async fn inventory(&self) -> Result<LinkedInventory, UnreadableConfig> {
         let streams = self.meta.scan_streams(|catalog, entry| {
             Some(catalog.config_in(entry).map(|config| {
-                InventoryEntry {
+                let routes = dead_letters::sources(&config.api).map(|source| DeadLetterRoute {
+                    account: entry.key.account.clone(),
+                    source: source.to_owned(),
+                    target: entry.key.name.clone(),
+                });
+                let stream = InventoryEntry {
                     account: entry.key.account.clone(),
                     name: entry.key.name.clone(),
                     origins: config
@@ -147,14 +153,17 @@ impl Backups {
                         .collect(),
                     retention: config.api.retention,
                     restore_id: config.api.metadata.get(META_RESTORE).cloned(),
-                }
+                };
+                (stream, routes.collect::<Vec<_>>())
             }))
         });
         // The nodes of a new cluster may not all have registered yet.
         let nodes =
             self.meta.read(|c| c.active_nodes().count() + self.nodes.seed_count().saturating_sub(c.nodes().count()));
         let cluster = self.meta.read(|c| c.cluster_id().unwrap_or_default().to_owned());
-        Ok(Inventory { cluster, nodes, streams: streams.await.into_iter().collect::<Result<_, _>>()? })
+        let (streams, routes): (Vec<_>, Vec<_>) = streams.await.into_iter().collect::<Result<_, _>>()?;
+        let dead_letter_routes = routes.into_iter().flatten().collect();
+        Ok(LinkedInventory { inventory: Inventory { cluster, nodes, streams }, dead_letter_routes })
     }
 }
 

@@ -1,0 +1,63 @@
+"""Dead letters that move from one stream to another while a backup runs."""
+
+import http.server
+import threading
+import unittest
+import urllib.request
+
+from fixtures import Storage, cluster, create, names
+from lib.files import scratch
+from lib.waiting import eventually
+
+
+class DeadLetters(unittest.TestCase):
+    def admin_proxy(self, port, before):
+        """The URL of a proxy for the admin API, which first calls `before` with each path."""
+
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def forward(self):
+                before(self.path)
+                body = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
+                request = urllib.request.Request(f"http://127.0.0.1:{port}{self.path}", body, method=self.command)
+                with urllib.request.urlopen(request, timeout=60) as answer:
+                    content = answer.read()
+                self.send_response(answer.status)
+                self.send_header("Content-Length", str(len(content)))
+                self.end_headers()
+                self.wfile.write(content)
+
+            def log_message(self, *_):
+                pass
+
+        Handler.do_GET = Handler.do_POST = Handler.do_DELETE = Handler.forward
+        server = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        return f"--url=http://127.0.0.1:{server.server_port}"
+
+    def test_a_message_that_becomes_a_letter_during_a_backup_is_in_it(self):
+        site = self.enterContext(cluster(1))
+        client, backup = self.enterContext(site.client(0)), Storage(self.enterContext(scratch()))
+        # By their names, the target would be captured long before the queue.
+        create(client, "DEAD", metadata={"headwater.dead_letters_from": "QUEUE"})
+        for number in range(8):
+            create(client, f"OTHER{number}")
+        create(client, "QUEUE", 1, retention="workqueue")
+        config = {"durable_name": "c", "ack_policy": "explicit", "metadata": {"headwater.dead_letter_stream": "DEAD"}}
+        client.api("CONSUMER.CREATE.QUEUE.c", {"stream_name": "QUEUE", "config": config})
+
+        def messages():
+            return [client.api(f"STREAM.INFO.{name}")["state"]["messages"] for name in ("QUEUE", "DEAD")]
+
+        def terminate(path):
+            if path.endswith("/QUEUE/backup"):
+                sid = client.subscribe("_INBOX.job")
+                client.publish("$JS.API.CONSUMER.MSG.NEXT.QUEUE.c", "1", "_INBOX.job")
+                client.request(client.next(sid).reply, "+TERM")
+                eventually(lambda: messages() == [0, 1])
+
+        backup("create", self.admin_proxy(site.ports[0][1], terminate))
+        for name in names(client):
+            client.api(f"STREAM.DELETE.{name}")
+        backup("restore", site.admin())
+        self.assertEqual(messages(), [0, 1])
