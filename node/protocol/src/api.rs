@@ -16,6 +16,8 @@ pub mod dead_letters;
 pub mod envelope;
 pub mod error;
 #[doc(hidden)]
+pub mod held_letters;
+#[doc(hidden)]
 pub mod in_memory;
 pub mod level;
 #[doc(hidden)]

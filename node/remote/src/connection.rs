@@ -134,7 +134,7 @@ impl Connection {
     }
 
     /// Boxed, so that the client library's connection code is compiled here and not in each crate that calls this.
-    fn client(&self) -> BoxFuture<'_, Result<Client, Error>> {
+    pub(crate) fn client(&self) -> BoxFuture<'_, Result<Client, Error>> {
         Box::pin(self.connected_client())
     }
 

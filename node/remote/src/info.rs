@@ -75,6 +75,12 @@ impl StreamInfo {
         self.created.ns().unwrap_or(0)
     }
 
+    /// When the last message was stored, in ns since the epoch.
+    #[doc(hidden)]
+    pub fn last_stored_at(&self) -> Option<u64> {
+        self.last_ts.ns()
+    }
+
     pub(crate) fn leader(&self) -> Option<&str> {
         self.cluster.as_ref().map(|cluster| cluster.leader.as_str())
     }

@@ -10,6 +10,7 @@ mod info;
 mod login;
 mod publisher;
 mod reader;
+mod snapshot;
 mod socket;
 
 pub use connection::Connection;

@@ -5,12 +5,14 @@
 mod args;
 mod blocker;
 mod compare;
+mod consumer_notes;
 mod consumers;
 mod copy;
 mod cut_over;
 mod hazards;
 mod identity;
 mod interest;
+mod letters;
 mod plan;
 mod progress;
 mod report;
@@ -23,7 +25,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt};
 use headwater_protocol::count::counted;
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
 
 pub(crate) use self::args::MigrateArgs;
 use self::plan::Plan;
@@ -41,6 +43,8 @@ struct Migration {
     progress: Progress,
     /// Whether the source's JetStream is clustered, once that was needed.
     is_source_clustered: OnceCell<bool>,
+    /// Held while a snapshot of the source is read, because an account may take only a few at a time.
+    snapshot: Mutex<()>,
 }
 
 pub(crate) async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
@@ -54,7 +58,8 @@ pub(crate) async fn run(args: MigrateArgs) -> anyhow::Result<ExitCode> {
     let progress = Progress::default();
     let side = |label, endpoint| Side::new(label, endpoint, args.retry_for, &progress);
     let (source, target) = (side("source", from), side("target", to));
-    let migration = Migration { source, target, progress, is_source_clustered: OnceCell::new() };
+    let migration =
+        Migration { source, target, progress, is_source_clustered: OnceCell::new(), snapshot: Mutex::new(()) };
     let mut plans = Vec::new();
     let outcome = Box::pin(migration.run(&args, &mut plans)).await;
     let reports: Vec<_> = plans.into_iter().map(|plan| plan.report).collect();

@@ -19,7 +19,7 @@ use headwater_protocol::api::page::{
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream::{ClusterInfo, StreamInfo, StreamInfoRequest, StreamInfoResponse, StreamState};
 use headwater_protocol::api::stream_config::StreamConfig;
-use headwater_protocol::api::{envelope, error, parse_optional_body};
+use headwater_protocol::api::{envelope, error, held_letters, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use headwater_replica::{Replica, View};
@@ -176,7 +176,10 @@ impl StreamInfos {
     }
 
     pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
-        let request = StreamInfoRequest::parse(payload)?;
+        let request = match StreamInfoRequest::parse(payload) {
+            Err(_) if held_letters::is_requested(payload) => return self.held_letters(account, route, stream).await,
+            parsed => parsed?,
+        };
         let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         // A description would show the applied configuration as if it were the desired one.
         self.meta.config_named(account, stream)?;
@@ -187,6 +190,14 @@ impl StreamInfos {
         info.cluster = self.with_leader(info.cluster);
         let info = StreamInfoResponse { page: Page::new(0, 0, 0), info: without_internals(info) };
         ok(route, &WithOrigins { info, origins: self.origins_and_alternates(&replica) })
+    }
+
+    async fn held_letters(&self, account: &Account, route: &ApiRoute<'_>, stream: &str) -> Answer {
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+        replica.between_entries().await;
+        let targets = replica.dead_letter_status().targets.into_iter().filter(|target| target.messages > 0);
+        let dead_letters_held = targets.map(|target| (target.stream, target.messages)).collect();
+        ok(route, &held_letters::Response { dead_letters_held })
     }
 
     /// As in nats-server, `STREAM.INFO` is the only response in which a standalone node names itself as the leader.

@@ -3,6 +3,7 @@
 use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt};
 use headwater_protocol::api::consumer_position::Position;
+use headwater_protocol::api::consumer_settings::DEAD_LETTER_STREAM;
 use headwater_protocol::api::error::CONSUMER_NOT_FOUND;
 use headwater_remote::{CONSUMER_PREFIX, Error};
 use serde::Deserialize;
@@ -26,10 +27,15 @@ pub(super) struct Consumer {
     pub(super) delivered: Sequences,
     ack_floor: Sequences,
     pub(super) num_ack_pending: u64,
+    /// Includes the messages that reached `max_deliver`.
+    #[serde(default)]
+    pub(super) num_redelivered: u64,
     num_waiting: u64,
     #[serde(default)]
     push_bound: bool,
     cluster: Option<Value>,
+    #[serde(skip)]
+    is_from_headwater: bool,
 }
 
 impl Consumer {
@@ -49,7 +55,10 @@ impl Consumer {
 
     /// The API does not say which messages above the ack floor are acknowledged, so delivery continues at the floor.
     pub(super) fn position(&self) -> Position {
-        let settled = if self.num_ack_pending == 0 { self.delivered } else { self.ack_floor };
+        // Headwater's floor also stays below the messages that were passed and not delivered, which are not pending.
+        // That of nats-server can stay behind although everything is settled.
+        let settled =
+            if self.num_ack_pending == 0 && !self.is_from_headwater { self.delivered } else { self.ack_floor };
         // nats-server can report a floor of zero until the first acknowledgement.
         let before_start = self.config["opt_start_seq"].as_u64().unwrap_or(0).saturating_sub(1);
         let stream_seq = settled.stream_seq.max(before_start.min(self.delivered.stream_seq));
@@ -58,9 +67,19 @@ impl Consumer {
 
     /// A replicated consumer of nats-server has a floor of zero until its first message is acknowledged.
     pub(super) fn has_unknown_start(&self) -> bool {
-        self.position().stream_seq == 0
+        !self.is_from_headwater
+            && self.position().stream_seq == 0
             && self.delivered.stream_seq > self.delivered.consumer_seq
             && !matches!(self.config["deliver_policy"].as_str(), Some("all" | "by_start_sequence"))
+    }
+
+    /// Whether any message may have reached `max_deliver`, which can have been raised or removed since.
+    pub(super) fn may_have_exhausted(&self) -> bool {
+        self.num_redelivered > 0 || (!self.is_from_headwater && self.config["max_deliver"].as_i64() > Some(0))
+    }
+
+    pub(super) fn dead_letter_stream(&self) -> Option<&str> {
+        self.config["metadata"][DEAD_LETTER_STREAM].as_str()
     }
 
     /// The source's mirrors and sources read through such consumers.
@@ -97,10 +116,11 @@ impl Migration {
     async fn consumer(&self, stream: &str, name: &str) -> anyhow::Result<Option<Consumer>> {
         let api = format!("CONSUMER.INFO.{stream}.{name}");
         let attempt = async || {
-            let info = match self.source.connection.request::<Consumer>(&api, "").await {
+            let mut info = match self.source.connection.request::<Consumer>(&api, "").await {
                 Err(error) if error.is(&CONSUMER_NOT_FOUND) => return Ok(None),
                 outcome => outcome?,
             };
+            info.is_from_headwater = self.source.is_headwater().await?;
             // Without a leader, nats-server answers with a stale or an empty state.
             let is_usable = match &info.cluster {
                 _ if !info.is_durable() => true,
@@ -136,15 +156,20 @@ impl Migration {
     pub(super) async fn copy_consumers(&self, plan: &Plan) -> anyhow::Result<()> {
         let stream = plan.name();
         let old = self.target.names(&format!("CONSUMER.NAMES.{stream}"), "consumers").await?;
-        let deletes = futures::stream::iter(old).map(async |name| {
-            self.target.attempt(&format!("CONSUMER.DELETE.{stream}.{name}"), &[], &[CONSUMER_NOT_FOUND]).await.map(drop)
-        });
-        deletes.buffer_unordered(REQUESTS_AT_ONCE).try_collect::<()>().await?;
+        self.delete_consumers(stream, old.into_iter().collect()).await?;
         let creates = futures::stream::iter(&plan.consumers).map(async |request| {
             let name = &request.config.name;
             let created = self.target.call(&format!("CONSUMER.CREATE.{stream}.{name}"), request).await;
             created.map(drop).with_context(|| format!("consumer {name}"))
         });
         creates.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await
+    }
+
+    /// Deletes those of these consumers that the copy has.
+    pub(super) async fn delete_consumers(&self, stream: &str, names: Vec<String>) -> anyhow::Result<()> {
+        let deletes = futures::stream::iter(names).map(async |name| {
+            self.target.attempt(&format!("CONSUMER.DELETE.{stream}.{name}"), &[], &[CONSUMER_NOT_FOUND]).await.map(drop)
+        });
+        deletes.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await
     }
 }

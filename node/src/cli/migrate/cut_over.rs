@@ -30,6 +30,10 @@ impl Migration {
         self.each("compare", plans, async |plan| self.compare(plan).await).await?;
         self.each("copy consumers", plans, async |plan| self.copy_consumers(plan).await).await?;
         tokio::time::sleep_until(began + IDLE_MIN).await;
+        // A letter that leaves its stream after this check moves its target's last sequence before the next one.
+        if plans.iter().any(Plan::makes_letters) {
+            self.each("check dead letters", plans, async |plan| self.check_no_letters(plan).await).await?;
+        }
         self.each("check again", plans, async |plan| {
             self.check_caught_up(plan, began).await?;
             self.check_idle(args, plan).await?;
@@ -42,7 +46,7 @@ impl Migration {
             bail!("stream {name} was created at the source during the cut-over; run it again");
         }
         // A target that rejects these streams must do so before any other is promoted.
-        for plan in plans.iter_mut().filter(|plan| plan.sums_counters() && plan.report.stage != Stage::Promoted) {
+        for plan in plans.iter_mut().filter(|plan| plan.needs_level_4() && plan.report.stage != Stage::Promoted) {
             Box::pin(self.promote(plan, &ends)).await.with_context(|| format!("stream {}", plan.name()))?;
         }
         self.each("promote", plans, async |plan| self.promote(plan, &ends).await).await

@@ -13,7 +13,8 @@ use super::plan::Plan;
 pub(super) struct Unclaimed(u64);
 
 impl Unclaimed {
-    /// The source keeps a message that reached `max_deliver`, so a consumer with that limit holds it on the target.
+    /// The source keeps a message that reached `max_deliver`, so a consumer that can have caused that holds it on the
+    /// target.
     pub(super) fn observe(&mut self, plan: &mut Plan, message: &Message) {
         let matches = |consumer: &CreateAtRequest| {
             let filters = consumer.config.filters();
@@ -23,8 +24,9 @@ impl Unclaimed {
         if plan.config.retention != Retention::Interest || plan.consumers.iter().any(will_deliver) {
             return;
         }
+        let sources = &plan.source_consumers;
         let can_hold = |CreateAtRequest { config, position, .. }: &CreateAtRequest| {
-            config.max_deliver > 0
+            sources.binary_search_by(|own| own.name.cmp(&config.name)).is_ok_and(|at| sources[at].may_have_exhausted())
                 && (position.exhausted.len() as u64) < position.consumer_seq.min(EXHAUSTED_MAX as u64)
         };
         match plan.consumers.iter_mut().find(|consumer| can_hold(consumer) && matches(consumer)) {

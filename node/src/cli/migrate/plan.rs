@@ -9,7 +9,7 @@ use headwater_protocol::api::stream_config::{
     Compression, ExternalStream, Retention, Storage, StreamConfig, StreamSource,
 };
 use headwater_protocol::api::stream_rules::{Context, validate_stream_config, validate_stream_update};
-use headwater_protocol::api::{in_memory, limits};
+use headwater_protocol::api::{dead_letters, in_memory, limits, linearizable_reads, replay_limit};
 use headwater_protocol::copy::IMPORT_API;
 use headwater_protocol::count::counted;
 use headwater_remote::StreamInfo;
@@ -17,6 +17,7 @@ use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
 use super::blocker::Blocker;
+use super::consumer_notes;
 use super::consumers::Consumer;
 use super::report::{Report, Stage};
 
@@ -28,10 +29,15 @@ const META_THROUGH: &str = "_nats.headwater.migrated_through";
 const META_USAGE: &str = "_nats.headwater.migrated_usage";
 /// How far the clocks of two machines may differ.
 const SKEW_NS: u64 = 60_000_000_000;
+/// The settings that an update keeps if it omits them, each with the value that removes it.
+const REMOVALS: [(&str, &str); 3] =
+    [(dead_letters::MAX_HELD_KEY, ""), (linearizable_reads::KEY, ""), (replay_limit::KEY, replay_limit::NONE)];
 
 /// What the plans of all streams share.
 pub(super) struct Setting<'a> {
     pub(super) selected: &'a [String],
+    pub(super) now_ns: u64,
+    pub(super) is_from_headwater: bool,
     pub(super) replicas: Option<u8>,
     /// The target's nodes that are up.
     pub(super) nodes: usize,
@@ -78,6 +84,13 @@ impl Plan {
             Ok(()) => plan.plan_consumers(setting),
             Err(why) => plan.report.blockers.push(why.to_string()),
         }
+        if let Some((copy, true)) = existing.filter(|_| setting.is_from_headwater) {
+            // The source may have lost a setting since an earlier run copied it.
+            for (key, removal) in REMOVALS.into_iter().filter(|(key, _)| copy.config["metadata"][key].is_string()) {
+                plan.config.metadata.entry(key.to_owned()).or_insert_with(|| removal.to_owned());
+            }
+        }
+        plan.note_timers(setting.now_ns);
         plan
     }
 
@@ -86,8 +99,34 @@ impl Plan {
     }
 
     /// Whether a target below format level 4 rejects the promotion.
-    pub(super) fn sums_counters(&self) -> bool {
+    pub(super) fn needs_level_4(&self) -> bool {
+        self.sums_counters() || self.config.metadata.contains_key(dead_letters::FROM_KEY)
+    }
+
+    fn sums_counters(&self) -> bool {
         self.config.allow_msg_counter && !self.config.sources.is_empty()
+    }
+
+    /// Whether any consumer of the source has a dead-letter stream.
+    pub(super) fn makes_letters(&self) -> bool {
+        self.source_consumers.iter().any(|consumer| consumer.dead_letter_stream().is_some())
+    }
+
+    fn note_timers(&mut self, now_ns: u64) {
+        let (state, window) = (self.source.state, self.config.duplicate_window.unsigned_abs());
+        let is_in_window = self.source.last_stored_at().is_some_and(|at| at.saturating_add(window) > now_ns);
+        let ever_stored = state.last_seq.saturating_sub(self.config.first_seq.saturating_sub(1));
+        let notes = [
+            (
+                is_in_window && state.messages < ever_stored,
+                "the duplicate window loses the ids of messages that have left the stream",
+            ),
+            (
+                self.makes_letters() && state.messages > 0 && self.expires(now_ns),
+                "a message that expires into a dead letter fails the cut-over, and the target may get that letter twice",
+            ),
+        ];
+        self.report.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
     }
 
     /// Whether messages may have expired at the source between the start of the run and `now_ns`.
@@ -113,6 +152,8 @@ impl Plan {
         let mut metadata = config.metadata.clone();
         metadata.remove(META_THROUGH);
         metadata.remove(META_USAGE);
+        // A mirror takes no dead letters. Those of the other copies are held until this one is promoted.
+        metadata.remove(dead_letters::FROM_KEY);
         StreamConfig {
             name: config.name.clone(),
             mirror: Some(StreamSource { name: config.name.clone(), external, ..StreamSource::default() }),
@@ -195,14 +236,7 @@ impl Plan {
         }
         for consumer in durable {
             let (name, position) = (&consumer.name, consumer.position());
-            if position.stream_seq < consumer.delivered.stream_seq && self.config.retention != Retention::WorkQueue {
-                notes.push(format!(
-                    "consumer {name} has {}, so all of {} to {} are delivered again",
-                    counted(consumer.num_ack_pending, "unacknowledged message"),
-                    position.stream_seq + 1,
-                    consumer.delivered.stream_seq
-                ));
-            }
+            notes.extend(consumer_notes::notes(consumer, &self.config, self.source.state.last_seq, setting.selected));
             match consumer_config(consumer, &self.config, setting) {
                 Ok(config) => {
                     self.consumers.push(CreateAtRequest { stream_name: self.config.name.clone(), config, position })
@@ -250,6 +284,10 @@ fn notes(config: &StreamConfig, setting: &Setting<'_>) -> Vec<String> {
             "Headwater stores memory streams in files, unless the target's nodes have --memory-streams memory",
         ),
         (in_memory::is_on(config), "the copy lives in memory too, which needs format level 4"),
+        (
+            config.metadata.contains_key(dead_letters::FROM_KEY),
+            "it takes dead letters, which needs format level 4 at the cut-over",
+        ),
         (config.compression != Compression::None, "s2 compression has no effect, so the copy can need more disk space"),
         (config.allow_msg_schedules, "stored schedules are copied but do not run; publish them again"),
         (

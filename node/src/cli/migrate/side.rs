@@ -29,6 +29,10 @@ pub(super) struct Side {
     warned_at: Cell<Option<Instant>>,
 }
 
+pub(super) fn is_headwater(server: &ServerInfo) -> bool {
+    server.go == "rust"
+}
+
 impl Side {
     pub(super) fn new(label: &'static str, endpoint: Endpoint, retry_for: Duration, progress: &Progress) -> Self {
         let connection = Connection::new(endpoint, "headwater migrate".to_owned());
@@ -44,6 +48,10 @@ impl Side {
             };
             anyhow!("{}: {error}; {advice}", self.label)
         })
+    }
+
+    pub(super) async fn is_headwater(&self) -> Result<bool, Error> {
+        Ok(is_headwater(&self.connection.server().await?))
     }
 
     pub(super) async fn retry<T>(&self, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> anyhow::Result<T> {

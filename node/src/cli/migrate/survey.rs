@@ -4,16 +4,20 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt};
 
 use super::plan::{Plan, Setting};
+use super::report::Stage;
+use super::side::is_headwater;
 use super::{MigrateArgs, Migration, STREAMS_AT_ONCE};
 
 impl Migration {
     pub(super) async fn survey(&self, args: &MigrateArgs) -> anyhow::Result<Vec<Plan>> {
         let (source, target) = (self.source.connect("--from").await?, self.target.connect("--to").await?);
-        ensure!(target.go == "rust", "the target is not Headwater: are --from and --to swapped?");
+        ensure!(is_headwater(&target), "the target is not Headwater: are --from and --to swapped?");
         let selected = self.select(args).await?;
         let taken = self.target.names("STREAM.NAMES", "streams").await?;
         let setting = Setting {
             selected: &selected,
+            now_ns: headwater_host::clock::now().get(),
+            is_from_headwater: is_headwater(&source),
             replicas: args.replicas,
             nodes: target.connect_urls.len().max(1),
             is_clustered: target.cluster.is_some_and(|name| !name.is_empty()),
@@ -30,6 +34,9 @@ impl Migration {
             let mut plan = Plan::new(name, info, consumers, existing, &setting);
             if !taken.is_empty() {
                 self.check_subjects(&mut plan).await?;
+            }
+            if (args.cut_over || args.dry_run) && plan.report.stage != Stage::Promoted {
+                Box::pin(self.survey_letters(&mut plan, args.cut_over)).await?;
             }
             anyhow::Ok(plan)
         };

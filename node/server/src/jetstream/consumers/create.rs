@@ -34,7 +34,8 @@ pub(crate) const META_OWNER: &str = "_nats.headwater.owner";
 pub(crate) enum Author {
     /// The JetStream API, where an update changes neither the owner nor a pause.
     Client,
-    /// As `Client`, but the caller sets the position and then starts delivery.
+    /// As `Client`, but the caller sets the position and then starts delivery. The dead-letter stream is not checked,
+    /// because it may still be a copy, which lists no sources. It rejects the letters of a source that it does not list.
     Migration,
     Admin,
 }
@@ -89,6 +90,7 @@ impl ConsumerApi {
             self.formats.require(FormatLevel::FOUR, key).await.map_err(error::consumer_create)?;
         }
         if let Some(target) = consumer_settings::dead_letter_stream(&config)
+            && author != Author::Migration
             && stored.as_ref().and_then(consumer_settings::dead_letter_stream) != Some(target)
             && check_target(&self.meta, account, &stream.name, target).is_err()
         {
