@@ -107,10 +107,12 @@ class Trial:
         if journey == "nats-server":
             self.travel_to_nats_server(contents)
             return
-        # An expiry during a copy makes a letter at the origin, which only a backup of both streams sees.
-        expires = step["ttl"] and (journey not in ("migrate", "nats-backup") or not twin.makes_letters)
+        # A message that expires between the copies of its stream and of its target becomes a letter twice.
+        expires = step["ttl"] and not (twin.makes_letters and journey in ("migrate", "backup", "nats-backup"))
         if expires and self.ledger.state["config"].get("allow_msg_ttl"):
             self.take({"op": "publish", "subject": "s.a.a", "headers": {"Nats-TTL": "1s"}}, compares=False)
+            # A migration may or may not find this message, which replaces the stream's last id.
+            self.id_suffix += "t"
         self.outcome = "arrived"
         declared = self.migrate() if journey == "migrate" else []
         if journey != "migrate":

@@ -14,8 +14,6 @@ from session import CIRCUMSTANCES, Delivery, Message, Session, status
 FAMILY = ("S", "DEAD", "DEAD2")
 # Only a server that hangs takes this long.
 TIMEOUT = 60
-# The headers of a letter that depend on the clock.
-TIMED_HEADERS = re.compile(r"Headwater-Dead-Letter-(Time|Position): .*\r\n")
 
 
 class Twin(Session):
@@ -87,13 +85,16 @@ class Twin(Session):
         return reply | {"end": [end["status"] for end in reply["end"] if end["status"][:3] not in ("404", "408")]}
 
     def do_read_all(self, step: Json) -> list[Json]:
-        letters = [
-            {"stream": stream, "seq": letter["seq"], "subject": letter["subject"], "data": letter.get("data")}
-            | {"headers": TIMED_HEADERS.sub("", headers_of(letter))}
-            for stream in self.streams[1:]
-            for letter in self.messages(stream)
-        ]
-        return super().do_read_all(step) + letters
+        """Also reads the letters. Those of one message are in the order in which its consumers were created, which a
+        migration changes. So their headers are sorted, and in a chain the order decides which of them moves on."""
+        ignored = "Time|Position|Consumer|Deliveries" if "DEAD2" in self.streams else "Time|Position"
+        found = super().do_read_all(step)
+        for stream in self.streams[1:]:
+            letters = self.messages(stream)
+            headers = (re.sub(rf"Headwater-Dead-Letter-({ignored}): .*\r\n", "", headers_of(own)) for own in letters)
+            contents = [[letter["seq"], letter["subject"], letter.get("data")] for letter in letters]
+            found.append({stream: contents, "headers": sorted(headers)})
+        return found
 
     def do_target(self, step: Json) -> None:
         if step["chain"] and "DEAD" not in self.streams:
