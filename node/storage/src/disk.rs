@@ -8,6 +8,7 @@
 //! * Bytes written with `write_at` survive a *process* crash once the call returned, and a *power* loss only
 //!   after [`DiskFile::sync_data`] returned.
 //! * A name (create, rename, remove) survives a power loss only after [`Disk::sync_dir`] of its directory.
+//! * A sync promises nothing for a change that was made after its start.
 //! * After a failed `sync_data` the content of the file on the device is unknown. Callers MUST NOT retry it:
 //!   the kernel may have dropped the dirty pages, and a second sync would then succeed without them.
 //! * `write_at` and `write_vectored_at` write everything or return an error.

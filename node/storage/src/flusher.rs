@@ -25,7 +25,7 @@ use std::thread::{self, JoinHandle};
 use headwater_core::ids::{GroupId, LogIndex};
 
 #[cfg(feature = "sim")]
-pub use self::manual::ManualLanes;
+pub use self::manual::{ManualLanes, Round};
 use crate::blocks::{FlushDone, FlushError, FlushJob};
 use crate::disk::Disk;
 use crate::wal::{Wal, WalFailure, wait_for};
@@ -146,15 +146,26 @@ fn run_commit(disk: &dyn Disk, queue: &Receiver<Work>, checkpoint: &Sender<Work>
 }
 
 fn commit_round(disk: &dyn Disk, first: Work, queue: &Receiver<Work>, checkpoint: &Sender<Work>) {
-    let mut to_sync = Vec::new();
     // Everything that is waiting shares this round.
-    for (mut job, mut done) in std::iter::once(first).chain(queue.try_iter()) {
+    let to_sync = write_jobs(disk, std::iter::once(first).chain(queue.try_iter()));
+    sync_jobs(disk, to_sync, |work| send(checkpoint, work));
+}
+
+/// Returns the jobs that have yet to sync.
+fn write_jobs(disk: &dyn Disk, jobs: impl IntoIterator<Item = Work>) -> Vec<Work> {
+    let mut to_sync = Vec::new();
+    for (mut job, mut done) in jobs {
         match job.write(disk) {
             Ok(()) if job.sync => to_sync.push((job, done)),
             Ok(()) => done(job.stored()),
             Err(error) => done(job.failed(error)),
         }
     }
+    to_sync
+}
+
+/// Passes each job that has a checkpoint on to `publish`.
+fn sync_jobs(disk: &dyn Disk, to_sync: Vec<Work>, mut publish: impl FnMut(Work)) {
     for (mut job, mut done) in to_sync {
         if let Err(error) = job.sync(disk) {
             done(job.failed(error));
@@ -162,7 +173,7 @@ fn commit_round(disk: &dyn Disk, first: Work, queue: &Receiver<Work>, checkpoint
         }
         done(job.stored());
         if job.checkpoint.is_some() {
-            send(checkpoint, (job, done));
+            publish((job, done));
         }
     }
 }
@@ -174,13 +185,19 @@ fn run_checkpoint(disk: &dyn Disk, wal: &Wal, queue: &Receiver<Work>) {
     }
 }
 
-fn checkpoint_job(disk: &dyn Disk, wal: &Wal, (mut job, mut done): Work) {
+fn checkpoint_job(disk: &dyn Disk, wal: &Wal, work: Work) {
+    if work.0.background {
+        sync_jobs(disk, write_jobs(disk, [work]), |work| publish_checkpoint(disk, wal, work));
+    } else {
+        publish_checkpoint(disk, wal, work);
+    }
+}
+
+fn publish_checkpoint(disk: &dyn Disk, wal: &Wal, (mut job, mut done): Work) {
     let barrier = |group: GroupId, index: LogIndex| -> Result<(), WalFailure> {
         wait_for(|done| wal.sync_barrier(group, index, done))
     };
-    if job.background {
-        job.run(disk, &barrier, &mut *done);
-    } else if let Some(second) = job.checkpoint(disk, &barrier) {
+    if let Some(second) = job.checkpoint(disk, &barrier) {
         done(second);
     }
 }

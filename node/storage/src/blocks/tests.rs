@@ -17,9 +17,12 @@ use crate::checkpoint::{Checkpoint, CheckpointImage};
 use crate::disk::{Fault, SimDisk};
 
 mod behaviour;
+mod bulk;
 mod cold;
 mod crash;
 mod damage;
+#[cfg(feature = "sim")]
+mod during_sync;
 mod erasure;
 mod in_memory;
 mod indexes;

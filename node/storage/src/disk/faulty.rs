@@ -13,6 +13,8 @@
 //! Operations are `write` (content and length of files), `sync` (of files), `name` (create, link, rename, remove),
 //! `syncdir`, `read` and `any`, which is all but `read`. A file under a `read` rule is never in the page cache. A write
 //! that may bypass the page cache also matches `direct`.
+//!
+//! A sync stalls after the real one, so it does not cover what is written meanwhile. Other operations stall first.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -110,8 +112,17 @@ impl Faults {
         rules
     }
 
-    /// Applies the matching rules before an operation.
-    fn before(&self, op: Op, path: &Path) -> io::Result<()> {
+    fn sync(&self, op: Op, path: &Path, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let stalls = |rule: &Rule| matches!(rule.act, Act::Delay(_) | Act::Hang);
+        if self.current().rules.iter().any(|rule| stalls(rule) && rule.applies_to(op, &path.to_string_lossy())) {
+            sync().and_then(|()| self.apply(op, path))
+        } else {
+            self.apply(op, path).and_then(|()| sync())
+        }
+    }
+
+    /// Applies the rules that match an operation.
+    fn apply(&self, op: Op, path: &Path) -> io::Result<()> {
         let path = path.to_string_lossy();
         let mut rules = self.current();
         while rules.rules.iter().any(|rule| rule.act == Act::Hang && rule.applies_to(op, &path)) {
@@ -166,12 +177,12 @@ impl FaultyDisk {
 
 impl Disk for FaultyDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.faults.before(Op::Name, path)?;
+        self.faults.apply(Op::Name, path)?;
         Ok(self.wrap(self.disk.create(path)?, path))
     }
 
     fn create_preallocated(&self, path: &Path, len: u64) -> io::Result<()> {
-        self.faults.before(Op::Name, path)?;
+        self.faults.apply(Op::Name, path)?;
         self.disk.create_preallocated(path, len)
     }
 
@@ -184,32 +195,32 @@ impl Disk for FaultyDisk {
     }
 
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        self.faults.before(Op::Read, path)?;
+        self.faults.apply(Op::Read, path)?;
         Ok(self.wrap(self.disk.open_read(path)?, path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.faults.before(Op::Name, to)?;
+        self.faults.apply(Op::Name, to)?;
         self.disk.rename(from, to)
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.faults.before(Op::Name, to)?;
+        self.faults.apply(Op::Name, to)?;
         self.disk.hard_link(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.faults.before(Op::Name, path)?;
+        self.faults.apply(Op::Name, path)?;
         self.disk.remove(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.faults.before(Op::Name, path)?;
+        self.faults.apply(Op::Name, path)?;
         self.disk.remove_dir_all(path)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.faults.before(Op::Name, path)?;
+        self.faults.apply(Op::Name, path)?;
         self.disk.create_dir_all(path)
     }
 
@@ -218,8 +229,7 @@ impl Disk for FaultyDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.faults.before(Op::SyncDir, dir)?;
-        self.disk.sync_dir(dir)
+        self.faults.sync(Op::SyncDir, dir, || self.disk.sync_dir(dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn LockGuard>> {
@@ -237,23 +247,23 @@ impl Disk for FaultyDisk {
 
 impl DiskFile for FaultyFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.faults.before(Op::Write, &self.path)?;
+        self.faults.apply(Op::Write, &self.path)?;
         self.file.write_at(offset, bytes)
     }
 
     fn write_vectored_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
-        self.faults.before(Op::Write, &self.path)?;
+        self.faults.apply(Op::Write, &self.path)?;
         self.file.write_vectored_at(offset, slices)
     }
 
     fn write_uncached_at(&self, offset: u64, slices: &[IoSlice<'_>]) -> io::Result<bool> {
-        self.faults.before(Op::Write, &self.path)?;
-        self.faults.before(Op::Direct, &self.path)?;
+        self.faults.apply(Op::Write, &self.path)?;
+        self.faults.apply(Op::Direct, &self.path)?;
         self.file.write_uncached_at(offset, slices)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        self.faults.before(Op::Read, &self.path)?;
+        self.faults.apply(Op::Read, &self.path)?;
         self.file.read_at(offset, buf)
     }
 
@@ -264,8 +274,7 @@ impl DiskFile for FaultyFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.faults.before(Op::Sync, &self.path)?;
-        self.file.sync_data()
+        self.faults.sync(Op::Sync, &self.path, || self.file.sync_data())
     }
 
     fn begin_writeback(&self, offset: u64, len: u64) {
@@ -281,12 +290,12 @@ impl DiskFile for FaultyFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.faults.before(Op::Write, &self.path)?;
+        self.faults.apply(Op::Write, &self.path)?;
         self.file.set_len(len)
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
-        self.faults.before(Op::Write, &self.path)?;
+        self.faults.apply(Op::Write, &self.path)?;
         self.file.reserve(len)
     }
 }
@@ -294,7 +303,7 @@ impl DiskFile for FaultyFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::{RealDisk, SimDisk};
+    use crate::disk::{RealDisk, SimDisk, publish, read_file};
 
     #[test]
     fn rules_apply_only_while_their_file_exists() {
@@ -315,6 +324,31 @@ mod tests {
         disk.remove(&blocks.join("1.blk")).unwrap();
         RealDisk.remove(&rules).unwrap();
         file.sync_data().unwrap();
+    }
+
+    #[test]
+    fn a_stalled_sync_does_not_cover_what_is_written_meanwhile() {
+        let temp = tempfile::tempdir().unwrap();
+        let (sim, rules) = (SimDisk::new(), temp.path().join("faults"));
+        let (dir, path, late) = (Path::new("/d"), Path::new("/d/f"), Path::new("/d/late"));
+        let disk = FaultyDisk::new(Arc::new(sim.clone()), rules.clone());
+        disk.create_dir_all(dir).unwrap();
+        let file = disk.create(path).unwrap();
+        file.write_at(0, b"early").unwrap();
+        publish(&RealDisk, &rules, b"sync /d hang\nsyncdir /d hang").unwrap();
+        let (before, deadline) = (sim.ops(), std::time::Instant::now() + Duration::from_secs(60));
+        std::thread::scope(|scope| {
+            scope.spawn(|| file.sync_data().unwrap());
+            scope.spawn(|| disk.sync_dir(dir).unwrap());
+            while sim.ops() < before + 2 && std::time::Instant::now() < deadline {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+            file.write_at(5, b" late").unwrap();
+            disk.create(late).unwrap();
+            RealDisk.remove(&rules).unwrap();
+        });
+        sim.crash(0);
+        assert_eq!((read_file(&sim, path).unwrap(), sim.open(late).is_ok()), (b"early".to_vec(), false));
     }
 
     #[test]

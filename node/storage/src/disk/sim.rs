@@ -3,9 +3,12 @@
 //! A simulated power loss may do whatever POSIX allows, not only what one file system happens to do: unsynced writes
 //! are kept or lost per 512-byte sector, in any combination, and so are unsynced names. A failed sync drops the dirty
 //! bytes permanently, as Linux does, which catches code that retries it. Each handle that was open then reports it once.
+//!
+//! A sync takes no time, unless its caller gives it an earlier start with [`SimDisk::syncing_since`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,11 +53,15 @@ struct Inner {
     links: BTreeMap<u64, u64>,
     names: BTreeMap<PathBuf, u64>,
     durable_names: BTreeMap<PathBuf, u64>,
-    pending_names: Vec<NameOp>,
+    pending_names: Vec<Pending<NameOp>>,
+    /// Renames of directories that are not durable, oldest first. A power loss may undo the newest ones.
+    pending_dir_renames: Vec<(PathBuf, PathBuf)>,
     dirs: BTreeSet<PathBuf>,
     locks: BTreeSet<PathBuf>,
     /// Mutating operations so far.
     ops: u64,
+    /// The operations that came after the start of the syncs that are ending now.
+    during_sync: Range<u64>,
     bytes_read: u64,
     bytes_written: u64,
     writebacks: u64,
@@ -69,9 +76,21 @@ struct Inner {
 struct Inode {
     content: Vec<u8>,
     durable: Vec<u8>,
-    pending: Vec<ByteOp>,
+    pending: Vec<Pending<ByteOp>>,
     failed_syncs: u64,
     preallocated: u64,
+}
+
+/// An unsynced change, and the number of the operation that made it.
+type Pending<Op> = (u64, Op);
+
+/// How many of the `pending` changes a sync makes durable. One that the syncing thread has made itself needs a sync that
+/// starts after it, and so after all earlier ones.
+fn covered<Op>(pending: &[Pending<Op>], during_sync: &Range<u64>, is_concerned: impl Fn(&Op) -> bool) -> usize {
+    pending
+        .iter()
+        .rposition(|(number, op)| is_concerned(op) && !during_sync.contains(number))
+        .map_or(0, |last| last + 1)
 }
 
 #[derive(Clone)]
@@ -193,6 +212,23 @@ impl SimDisk {
         self.inner.lock().ops
     }
 
+    /// Runs `syncs` as if its syncs had started when [`ops`](Self::ops) was `start`. They leave out what other threads
+    /// have written and named since. Until this call they have no effect, so a crash meanwhile can lose everything.
+    #[doc(hidden)]
+    pub fn syncing_since<T>(&self, start: u64, syncs: impl FnOnce() -> T) -> T {
+        struct End<'a>(&'a SimDisk);
+        impl Drop for End<'_> {
+            fn drop(&mut self) {
+                self.0.inner.lock().during_sync = 0..0;
+            }
+        }
+        let end = self.ops();
+        self.inner.lock().during_sync = start..end;
+        // A simulated process exits by unwinding.
+        let _end = End(self);
+        syncs()
+    }
+
     /// Bytes read from files so far.
     #[must_use]
     pub fn bytes_read(&self) -> u64 {
@@ -211,6 +247,19 @@ impl SimDisk {
     #[must_use]
     pub fn writebacks(&self) -> u64 {
         self.inner.lock().writebacks
+    }
+
+    /// The files below `dir` in the order of their names, each with the bytes that a power loss can take from its end.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unsynced_tails(&self, dir: &Path) -> Vec<(PathBuf, usize)> {
+        let inner = self.inner.lock();
+        let tail = |number: &u64| {
+            let inode = inner.inodes.get(&inner.resolve(*number));
+            inode.map_or(0, |inode| inode.content.len().saturating_sub(inode.durable.len()))
+        };
+        let below = inner.names.range(dir.to_owned()..).take_while(|(path, _)| path.starts_with(dir));
+        below.map(|(path, number)| (path.clone(), tail(number))).collect()
     }
 
     /// The space that a file has beyond its end.
@@ -267,7 +316,7 @@ impl SimDisk {
             Keep::Prefix => (rng.next() % (ops.len() as u64 + 1)) as usize,
             _ => ops.len(),
         };
-        for op in &ops[..cut] {
+        for (_, op) in &ops[..cut] {
             let kept = match keep {
                 Keep::Nothing => false,
                 Keep::Everything | Keep::Prefix => true,
@@ -279,6 +328,17 @@ impl SimDisk {
         }
         inner.names.clone_from(&names);
         inner.durable_names = names;
+        let renames = inner.pending_dir_renames.len();
+        let undone = match keep {
+            Keep::Nothing => renames,
+            Keep::Everything => 0,
+            Keep::Prefix | Keep::Random => (rng.next() % (renames as u64 + 1)) as usize,
+        };
+        for _ in 0..undone {
+            let Some((from, to)) = inner.pending_dir_renames.pop() else { break };
+            inner.move_tree(&to, &from);
+        }
+        inner.pending_dir_renames.clear();
         inner.restart();
     }
 
@@ -316,7 +376,7 @@ impl Inode {
             Keep::Prefix => (rng.next() % (pending.len() as u64 + 1)) as usize,
             _ => pending.len(),
         };
-        for (nth, op) in pending.iter().enumerate() {
+        for (nth, (_, op)) in pending.iter().enumerate() {
             match (keep, op) {
                 (Keep::Nothing, _) => {}
                 (Keep::Everything, op) => op.apply(&mut self.durable),
@@ -369,7 +429,7 @@ impl Inner {
         let pending: BTreeSet<u64> = self
             .pending_names
             .iter()
-            .filter_map(|op| match op {
+            .filter_map(|(_, op)| match op {
                 NameOp::Create { inode, .. } | NameOp::Rename { inode, .. } => Some(*inode),
                 NameOp::Remove { .. } | NameOp::RemoveTree { .. } => None,
             })
@@ -390,8 +450,13 @@ impl Inner {
         let inode = self.next_inode;
         self.next_inode += 1;
         self.names.insert(path.to_owned(), inode);
-        self.pending_names.push(NameOp::Create { path: path.to_owned(), inode });
+        self.change_name(NameOp::Create { path: path.to_owned(), inode });
         Ok(inode)
+    }
+
+    /// Notes the effect of the operation that has begun last.
+    fn change_name(&mut self, op: NameOp) {
+        self.pending_names.push((self.ops - 1, op));
     }
 
     fn named(&mut self, path: &Path) -> io::Result<&mut Inode> {
@@ -403,20 +468,33 @@ impl Inner {
         self.links.get(&number).copied().unwrap_or(number)
     }
 
-    /// Directories are rarely renamed; here that is atomic and durable at once.
     fn rename_dir(&mut self, from: &Path, to: &Path) {
         // The name is free only after its previous directory is removed, so that removal becomes durable first.
-        let (before, pending): (Vec<NameOp>, Vec<NameOp>) = std::mem::take(&mut self.pending_names)
+        let (before, pending): (Vec<_>, Vec<_>) = std::mem::take(&mut self.pending_names)
             .into_iter()
-            .partition(|op| matches!(op, NameOp::RemoveTree { path, .. } if path == to));
+            .partition(|(_, op)| matches!(op, NameOp::RemoveTree { path, .. } if path == to));
         self.pending_names = pending;
-        before.iter().for_each(|op| op.apply(&mut self.durable_names));
+        before.iter().for_each(|(_, op)| op.apply(&mut self.durable_names));
+        self.move_tree(from, to);
+        self.pending_dir_renames.push((from.to_owned(), to.to_owned()));
+    }
+
+    fn keep_dir_renames(&mut self, parent: Option<&Path>) {
+        self.pending_dir_renames.retain(|(_, to)| to.parent() != parent);
+    }
+
+    fn move_tree(&mut self, from: &Path, to: &Path) {
         let moved = |path: &Path| path.strip_prefix(from).map_or_else(|_| path.to_owned(), |rest| to.join(rest));
         self.names = std::mem::take(&mut self.names).into_iter().map(|(path, inode)| (moved(&path), inode)).collect();
         self.durable_names =
             std::mem::take(&mut self.durable_names).into_iter().map(|(path, inode)| (moved(&path), inode)).collect();
         self.dirs = std::mem::take(&mut self.dirs).into_iter().map(|path| moved(&path)).collect();
-        for op in &mut self.pending_names {
+        for (old, new) in &mut self.pending_dir_renames {
+            if old.parent().is_some_and(|parent| parent.starts_with(from)) {
+                (*old, *new) = (moved(old), moved(new));
+            }
+        }
+        for (_, op) in &mut self.pending_names {
             match op {
                 NameOp::Create { path, .. } | NameOp::Remove { path } | NameOp::RemoveTree { path, .. } => {
                     *path = moved(path);
@@ -512,7 +590,7 @@ impl Disk for SimDisk {
         }
         let inode = inner.names.remove(from).ok_or_else(|| not_found(from))?;
         inner.names.insert(to.to_owned(), inode);
-        inner.pending_names.push(NameOp::Rename { from: from.to_owned(), to: to.to_owned(), inode });
+        inner.change_name(NameOp::Rename { from: from.to_owned(), to: to.to_owned(), inode });
         done(&pass)
     }
 
@@ -532,7 +610,7 @@ impl Disk for SimDisk {
         }
         let pass = inner.begin()?;
         inner.names.remove(path);
-        inner.pending_names.push(NameOp::Remove { path: path.to_owned() });
+        inner.change_name(NameOp::Remove { path: path.to_owned() });
         done(&pass)
     }
 
@@ -541,14 +619,14 @@ impl Disk for SimDisk {
         let pass = inner.begin()?;
         let now = inner.names.iter().chain(&inner.durable_names);
         let mut gone: BTreeSet<u64> = now.filter(|(name, _)| name.starts_with(path)).map(|(_, inode)| *inode).collect();
-        gone.extend(inner.pending_names.iter().filter_map(|op| match op {
+        gone.extend(inner.pending_names.iter().filter_map(|(_, op)| match op {
             NameOp::Create { path: name, inode } | NameOp::Rename { to: name, inode, .. } if name.starts_with(path) => {
                 Some(*inode)
             }
             _ => None,
         }));
         inner.names.retain(|name, _| !name.starts_with(path));
-        inner.pending_names.push(NameOp::RemoveTree { path: path.to_owned(), gone });
+        inner.change_name(NameOp::RemoveTree { path: path.to_owned(), gone });
         inner.dirs.retain(|dir| !dir.starts_with(path));
         done(&pass)
     }
@@ -560,7 +638,9 @@ impl Disk for SimDisk {
         }
         let pass = inner.begin()?;
         for dir in path.ancestors() {
-            inner.dirs.insert(dir.to_owned());
+            if inner.dirs.insert(dir.to_owned()) {
+                inner.keep_dir_renames(dir.parent());
+            }
         }
         done(&pass)
     }
@@ -588,13 +668,11 @@ impl Disk for SimDisk {
         let pass = inner.begin()?;
         // An interrupted sync guarantees nothing, so it has no effect here.
         done(&pass)?;
-        let (now, later) = std::mem::take(&mut inner.pending_names)
-            .into_iter()
-            .partition::<Vec<NameOp>, _>(|op| op.dir() == Some(dir));
-        inner.pending_names = later;
-        for op in now {
-            op.apply(&mut inner.durable_names);
-        }
+        let Inner { pending_names, durable_names, during_sync, .. } = &mut *inner;
+        let is_concerned = |op: &NameOp| op.dir() == Some(dir);
+        let count = covered(pending_names, during_sync, is_concerned);
+        pending_names.extract_if(..count, |(_, op)| is_concerned(op)).for_each(|(_, op)| op.apply(durable_names));
+        inner.keep_dir_renames(Some(dir));
         Ok(())
     }
 
@@ -640,7 +718,7 @@ impl SimFile {
     fn change(&self, op: ByteOp) -> io::Result<()> {
         let mut inner = self.disk.inner.lock();
         let pass = inner.begin()?;
-        let full = inner.full;
+        let (full, number) = (inner.full, inner.ops - 1);
         let inode = inner.inode(self.inode, self.epoch)?;
         let end = match &op {
             ByteOp::Write { offset, bytes } => offset + bytes.len(),
@@ -651,7 +729,7 @@ impl SimFile {
         }
         let written = if let ByteOp::Write { bytes, .. } = &op { bytes.len() as u64 } else { 0 };
         op.apply(&mut inode.content);
-        inode.pending.push(op);
+        inode.pending.push((number, op));
         inner.bytes_written += written;
         done(&pass)
     }
@@ -681,11 +759,12 @@ impl DiskFile for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut inner = self.disk.inner.lock();
-        let pass = inner.begin();
+        let (pass, during_sync) = (inner.begin(), inner.during_sync.clone());
         let inode = inner.inode(self.inode, self.epoch)?;
         match pass {
             Ok(Pass::Go) => {
-                for op in std::mem::take(&mut inode.pending) {
+                let count = covered(&inode.pending, &during_sync, |_| true);
+                for (_, op) in inode.pending.drain(..count) {
                     op.apply(&mut inode.durable);
                 }
                 let known = self.failed_syncs.swap(inode.failed_syncs, Ordering::Relaxed);

@@ -19,7 +19,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use super::direct::{self, Written};
 use super::doubts::Doubts;
 use super::failure::WalFailure;
-use super::index::Place;
+use super::index::{Lsn, Place};
+use super::links::Unsynced;
 use super::options::WalOptions;
 use super::record::HEADER_LEN;
 use super::scan::LogEnd;
@@ -65,6 +66,8 @@ pub(crate) struct Shared {
     pub(crate) options: WalOptions,
     /// No threads are running, so the writer itself performs the steps that it waits for.
     pub(crate) inline: AtomicBool,
+    /// The sync that a test has begun in an inline WAL, and has yet to end.
+    pub(super) begun_sync: Mutex<Option<BegunSync>>,
     pub(crate) salts: Salts,
     pub(crate) doubts: Doubts,
 }
@@ -102,6 +105,18 @@ pub(super) struct Active {
     may_bypass_cache: bool,
 }
 
+/// What a sync covers, which is fixed at its start.
+pub(super) struct BegunSync {
+    seq: SegmentSeq,
+    file: Arc<dyn DiskFile>,
+    /// The last record, and the offset after it.
+    target: Lsn,
+    end: u64,
+    is_sealed: bool,
+    links: Unsynced,
+    begun: Instant,
+}
+
 impl Shared {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, options: WalOptions, inline: bool, seed: u64) -> Self {
         Self {
@@ -116,6 +131,7 @@ impl Shared {
             held_dir: None,
             options,
             inline: AtomicBool::new(inline),
+            begun_sync: Mutex::default(),
             salts: Salts::new(seed),
             doubts: Doubts::default(),
         }
@@ -361,32 +377,39 @@ impl Shared {
 
     /// Syncs the oldest segment that has unsynced records, if a sync is due or `force` is set. Returns whether it did.
     pub(crate) fn sync_step(&self, force: bool) -> bool {
+        // Syncs end in the order in which they began.
+        let earlier = self.begun_sync.lock().take();
+        earlier.or_else(|| self.begin_sync(force)).map(|sync| self.end_sync(sync)).is_some()
+    }
+
+    pub(super) fn begin_sync(&self, force: bool) -> Option<BegunSync> {
         let (seq, file, target, end, is_sealed, links) = {
             let mut state = self.state.lock();
             let forced = force && state.failure.is_none() && state.written > state.synced;
             if !forced && !state.wants_sync() {
-                return false;
+                return None;
             }
             let sealed = state.unsynced_seal;
             if sealed.is_none() {
                 state.syncing_deadline = state.interval_deadline.take();
             }
-            let Some(segment) = state.segments.iter().nth_back(usize::from(sealed.is_some())) else {
-                return false;
-            };
+            let segment = state.segments.iter().nth_back(usize::from(sealed.is_some()))?;
             // The sync is certain to cover only what is written before it starts, so note that now.
             let (target, end) = sealed.unwrap_or((state.written, state.active_end));
             (segment.header.seq, Arc::clone(&segment.file), target, end, sealed.is_some(), state.links.begin_sync())
         };
-        let begun = Instant::now();
+        Some(BegunSync { seq, file, target, end, is_sealed, links, begun: Instant::now() })
+    }
+
+    /// Makes the fsync calls, and reports what they cover.
+    pub(super) fn end_sync(&self, BegunSync { seq, file, target, end, is_sealed, links, begun }: BegunSync) {
         let sync_segment = |()| file.sync_data().map_err(|error| WalFailure::io("sync", &self.path(seq), &error));
         if let Err(failure) = self.sync_links(links).and_then(sync_segment) {
-            self.fail(failure);
-            return true;
+            return self.fail(failure);
         }
         let mut state = self.state.lock();
         if state.failure.is_some() {
-            return true;
+            return;
         }
         (state.syncing_deadline, state.links.syncing_bytes) = (None, 0);
         state.counters.syncs += 1;
@@ -412,6 +435,5 @@ impl Shared {
         drop(state);
         self.progress.notify_all();
         ready.run();
-        true
     }
 }

@@ -15,6 +15,8 @@ use crate::disk::{Fault, SimDisk};
 mod behaviour;
 mod crash;
 mod damage;
+#[cfg(feature = "sim")]
+mod during_sync;
 mod erasure;
 mod model;
 mod non_blocking;

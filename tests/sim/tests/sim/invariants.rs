@@ -6,6 +6,7 @@ mod history;
 mod ledger;
 mod memory;
 mod retention;
+mod synced;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,11 @@ use self::effects::Effects;
 use self::history::{Fingerprint, History, weakest_mode};
 use self::ledger::Ledger;
 use self::memory::MemoryAudit;
+pub(crate) use self::synced::{check_synced_blocks, check_synced_logs};
 use crate::journal::Journal;
+
+/// The history of a stream with this name may begin with the state of a backup.
+pub(crate) const RESTORED: &str = "RESTORED";
 
 pub(crate) struct Audit {
     journal: Arc<Journal>,
@@ -73,6 +78,9 @@ impl Audit {
     /// A replica's files hold a state of the history. An R1 stream continues from there.
     pub(crate) fn opened(&mut self, spec: &ReplicaSpec, state: &StreamState) -> Result<()> {
         self.effects.opened(spec, state);
+        if spec.name == RESTORED && self.history.last_index() == 0 && state.applied().index.get() > 0 {
+            self.history.push(Fingerprint::of(&[], state), state, false, self.journal.now_ms());
+        }
         if !(spec.is_replicated && self.history.is_lost(state)) {
             self.history.check_state(state)?;
         }

@@ -26,6 +26,7 @@ const EFFECTS: &[&str] = &[
     "seen-between-slices",
     "write-lost",
     "write-duplicated",
+    "written-during-fsync",
     "log-purged",
     "snapshot",
     "rejoined",

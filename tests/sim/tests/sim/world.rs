@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::disk::{Rule, store_path};
+use crate::invariants::check_synced_logs;
 use crate::journal::Journal;
 use crate::machine::Node;
 use crate::status::Witness;
@@ -98,6 +99,12 @@ pub(crate) struct Host {
     /// Whether its store was damaged on purpose, so that the node may refuse to open it.
     pub(crate) is_damaged: bool,
     node: Option<Arc<Node>>,
+}
+
+impl Host {
+    pub(crate) fn has_intact_disk(&self) -> bool {
+        !self.is_faulty && !self.is_damaged
+    }
 }
 
 pub(crate) fn name_of(host: usize) -> NodeName {
@@ -271,12 +278,22 @@ impl World {
             Crash::Power => state.disk.crash(random::next()),
         }
         state.reboots += u64::from(how == Crash::Power);
+        let (disk, is_intact) = (state.disk.clone(), !was_faulty && !state.is_damaged);
         drop(state);
+        if let Some(node) = node.as_ref().filter(|_| how == Crash::Power && is_intact) {
+            self.journal.check(check_synced_logs(node, &disk));
+        }
         if !self.has_stopped_cleanly(host) {
             self.expose(host, if how == Crash::Kill { SyncMode::NoWait } else { SyncMode::Interval });
         }
         self.streams().iter().for_each(|stream| stream.audit.lock().memory.on_down(host));
         self.witness.on_down(self, host, node.as_deref(), how, was_faulty);
+    }
+
+    /// The power cut that keeps the least.
+    pub(crate) fn crash_losing_all_unsynced(&self, host: usize) {
+        self.host(host).disk.crash(0);
+        self.crash(host, Crash::Power);
     }
 
     pub(crate) fn crash_all(&self, how: Crash) {

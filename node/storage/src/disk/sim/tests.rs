@@ -109,3 +109,43 @@ fn removing_a_directory_does_not_affect_a_later_one_with_the_same_name() {
     disk.crash(0);
     assert_eq!(read_file(&disk, Path::new("/d/t/f")).unwrap(), b"new");
 }
+
+#[test]
+fn a_sync_covers_only_the_bytes_and_names_from_before_its_start() {
+    let (dir, path, early, late) = (Path::new("/d"), Path::new("/d/f"), Path::new("/d/early"), Path::new("/d/late"));
+    let disk = disk_with(path, b"");
+    let file = disk.open(path).unwrap();
+    let sync = || file.sync_data().and_then(|()| disk.sync_dir(dir)).unwrap();
+    let durable = || {
+        let crashed = disk.fork();
+        crashed.crash(0);
+        (read_file(&crashed, path).unwrap(), [early, late].map(|path| crashed.open(path).is_ok()))
+    };
+    file.write_at(0, b"early").unwrap();
+    disk.create(early).unwrap();
+    let start = disk.ops();
+    file.write_at(5, b" late").unwrap();
+    disk.create(late).unwrap();
+    assert_eq!(durable(), (Vec::new(), [false, false]));
+    disk.syncing_since(start, sync);
+    assert_eq!(durable(), (b"early".to_vec(), [true, false]));
+    sync();
+    assert_eq!(durable(), (b"early late".to_vec(), [true, true]));
+}
+
+#[test]
+fn the_rename_of_a_directory_is_durable_only_after_a_sync_of_its_parent() {
+    let (old, new) = (Path::new("/d/old"), Path::new("/d/new"));
+    for (is_synced, seed, name) in [(false, 0, old), (false, 1, new), (true, 0, new)] {
+        let disk = SimDisk::new();
+        disk.create_dir_all(old).unwrap();
+        disk.rename(old, new).unwrap();
+        publish(&disk, &new.join("f"), b"kept").unwrap();
+        if is_synced {
+            disk.sync_dir(Path::new("/d")).unwrap();
+        }
+        disk.crash(seed);
+        assert_eq!(disk.list(Path::new("/d")).unwrap().len(), 1);
+        assert_eq!(read_file(&disk, &name.join("f")).unwrap(), b"kept");
+    }
+}

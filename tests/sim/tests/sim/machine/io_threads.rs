@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_sim::{Process, random, sleep_ms};
-use headwater_storage::blocks::FlushJob;
-use headwater_storage::flusher::ManualLanes;
+use headwater_storage::flusher::{ManualLanes, Round};
 use headwater_storage::resources::ReadPool;
 use headwater_storage::wal::{Wal, drive_during};
 use parking_lot::Mutex;
@@ -13,10 +12,13 @@ use tokio::sim::OnThread;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::invariants::check_synced_logs;
 use crate::world::World;
 
 /// The `syncInterval` of every stream, and the period of the simulated WAL's timer.
 pub(crate) const SYNC_INTERVAL_MS: u64 = 1000;
+/// Copying a disk is too slow to do after every fsync.
+const CHECKED_FSYNC_EVERY: usize = 32;
 
 pub(super) struct IoThreads {
     world: Arc<World>,
@@ -28,8 +30,6 @@ pub(super) struct IoThreads {
     lanes: Mutex<Vec<ManualLanes>>,
     write_queued: Notify,
     commit_queued: Notify,
-    /// Whether the next round of the commit lanes includes an fsync.
-    commit_syncs: Mutex<bool>,
     checkpoint_queued: Notify,
 }
 
@@ -44,7 +44,6 @@ impl IoThreads {
             lanes: Mutex::default(),
             write_queued: Notify::new(),
             commit_queued: Notify::new(),
-            commit_syncs: Mutex::new(false),
             checkpoint_queued: Notify::new(),
         });
         process.spawn(Arc::clone(&this).write_wal());
@@ -81,8 +80,7 @@ impl IoThreads {
         }
     }
 
-    pub(super) fn on_flush(&self, job: &FlushJob) {
-        *self.commit_syncs.lock() |= ManualLanes::syncs_on_commit_lane(job);
+    pub(super) fn on_flush(&self) {
         self.write_queued.notify_one();
         self.commit_queued.notify_one();
     }
@@ -100,6 +98,14 @@ impl IoThreads {
         self.world.host(self.process.host()).sync_ms + random::below(6)
     }
 
+    /// An fsync that starts now and takes `ms`. `end` makes its calls, which cover only what the disk has now.
+    async fn fsync(&self, ms: u64, end: impl FnOnce()) {
+        let disk = self.world.host(self.process.host()).disk.clone();
+        let start = disk.ops();
+        self.wait_for_disk(ms).await;
+        disk.syncing_since(start, end);
+    }
+
     async fn write_wal(self: Arc<Self>) {
         loop {
             self.wal_queued.notified().await;
@@ -111,27 +117,41 @@ impl IoThreads {
         }
     }
 
-    /// Fsyncs after a delay: as soon as an append needs it, and otherwise once per interval.
+    /// Fsyncs as soon as an append needs it, and otherwise once per interval. Does the housekeeping in between.
     async fn sync_wal(self: Arc<Self>) {
         let mut interval_end = self.world.now_ms() + SYNC_INTERVAL_MS;
         loop {
             let _written_or_idle = timeout(Duration::from_millis(200), self.wal_written.notified()).await;
-            let is_awaited = || self.wal().is_some_and(|wal| matches!(wal.outstanding(), [_, Some(_)]));
-            let until_awaited = async {
-                while !is_awaited() {
-                    self.wal_written.notified().await;
-                }
-            };
-            // A caller gains nothing from the time that passed before it began to wait.
-            let sync_ms = self.sync_ms();
-            let has_caller = timeout(Duration::from_millis(sync_ms), until_awaited).await.is_ok();
-            self.wait_for_disk(if has_caller { sync_ms } else { 0 }).await;
+            self.process.until_disk_responds().await;
             let Some(wal) = self.wal() else { continue };
-            wal.drive();
-            if self.world.now_ms() >= interval_end {
-                interval_end = self.world.now_ms() + SYNC_INTERVAL_MS;
-                wal.drive_sync();
+            let mut is_interval_over = || {
+                let is_over = self.world.now_ms() >= interval_end;
+                if is_over {
+                    interval_end = self.world.now_ms() + SYNC_INTERVAL_MS;
+                }
+                is_over
+            };
+            wal.drive_keeper();
+            while wal.begin_sync(false) || (is_interval_over() && wal.begin_sync(true)) {
+                let writes = wal.stats().write_count;
+                self.fsync(self.sync_ms(), || wal.end_sync()).await;
+                if wal.stats().write_count > writes {
+                    self.after_overlapped_wal_fsync();
+                }
+                wal.drive_keeper();
             }
+        }
+    }
+
+    /// Sometimes checks what a power cut would leave now, on a copy of the disk.
+    fn after_overlapped_wal_fsync(&self) {
+        let (journal, host) = (&self.world.journal, self.process.host());
+        journal.count("written-during-fsync", 1);
+        let is_due = journal.count_of("written-during-fsync") % CHECKED_FSYNC_EVERY == 1;
+        if let Some(node) = self.world.node(host).filter(|_| is_due && self.world.host(host).has_intact_disk()) {
+            let copy = self.world.host(host).disk.fork();
+            copy.crash(0);
+            journal.check(check_synced_logs(&node, &copy));
         }
     }
 
@@ -152,23 +172,28 @@ impl IoThreads {
         loop {
             self.commit_queued.notified().await;
             self.wait_for_disk(random::below(3)).await;
-            if *self.commit_syncs.lock() {
-                self.wait_for_disk(self.sync_ms()).await;
+            let rounds = Vec::from_iter(self.lanes.lock().iter().filter_map(ManualLanes::begin_commit));
+            if !rounds.is_empty() {
+                self.finish(rounds, self.sync_ms()).await;
+                self.checkpoint_queued.notify_one();
             }
-            *self.commit_syncs.lock() = false;
-            for lanes in self.lanes.lock().iter() {
-                lanes.step_commit();
-            }
-            self.checkpoint_queued.notify_one();
         }
     }
 
     async fn run_checkpoint_lanes(self: Arc<Self>) {
         loop {
-            self.wait_for_disk(self.sync_ms() + random::below(100)).await;
-            if self.lanes.lock().iter().filter(|lanes| lanes.step_checkpoint()).count() == 0 {
+            self.process.until_disk_responds().await;
+            let rounds = Vec::from_iter(self.lanes.lock().iter().filter_map(ManualLanes::begin_checkpoint));
+            if rounds.is_empty() {
                 self.checkpoint_queued.notified().await;
+            } else {
+                self.finish(rounds, self.sync_ms() + random::below(100)).await;
             }
         }
+    }
+
+    async fn finish(&self, mut rounds: Vec<Round>, sync_ms: u64) {
+        self.fsync(sync_ms, || rounds.iter_mut().for_each(Round::sync)).await;
+        rounds.into_iter().for_each(Round::finish);
     }
 }

@@ -72,7 +72,7 @@ impl Node {
 #[expect(clippy::disallowed_methods, reason = "passes each call on as it is")]
 impl Host for Tap<dyn Host> {
     fn flush(&self, job: FlushJob, done: FlushCallback) {
-        self.node.io.on_flush(&job);
+        self.node.io.on_flush();
         self.port.flush(job, done);
     }
 

@@ -7,6 +7,7 @@ use headwater_raft::Role;
 use headwater_replica::{Replica, ReplicaSpec};
 
 use super::Stream;
+use crate::invariants::check_synced_blocks;
 use crate::world::{host_of, name_of};
 
 impl Stream {
@@ -100,6 +101,7 @@ impl Stream {
         } else if !spec.is_replicated {
             audit.history.promise_as(marks.stored.get(), SyncMode::Interval);
             audit.history.promise_as(marks.synced.get(), SyncMode::Always);
+            check_synced_blocks(replica, &self.world.host(host))?;
         }
         Ok(())
     }

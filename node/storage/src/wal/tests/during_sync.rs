@@ -1,0 +1,55 @@
+//! Records that are written while an fsync is under way.
+
+use super::*;
+
+fn after_power_loss(disk: &SimDisk) -> usize {
+    let crashed = disk.fork();
+    crashed.crash(0);
+    read_all(&open(&crashed).0, 1).len()
+}
+
+/// The longer entries make the writer roll during the fsync.
+#[test]
+fn an_fsync_acknowledges_only_what_was_written_before_its_start() {
+    for (len, segment) in [(100, SegmentSeq::FIRST), (7000, SegmentSeq::FIRST.next())] {
+        let disk = SimDisk::new();
+        let (wal, _) = open(&disk);
+        wal.drive();
+        let early = append(&wal, 1, vec![entry(1, 1, 1, len)], Need::Synced);
+        wal.drive_write();
+        assert!(wal.begin_sync(false));
+        let start = disk.ops();
+        let late = append(&wal, 1, vec![entry(1, 2, 1, len)], Need::Synced);
+        wal.drive_write();
+        assert_eq!((early.lock().clone(), after_power_loss(&disk), wal.newest_segment()), (None, 0, segment));
+
+        disk.syncing_since(start, || wal.end_sync());
+        assert_eq!((early.lock().clone(), late.lock().clone()), (Some(Ok(())), None));
+        assert_eq!((wal.watermarks(group(1)).synced, after_power_loss(&disk)), (Some(index(1)), 1));
+
+        wal.drive();
+        assert_eq!((late.lock().clone(), after_power_loss(&disk)), (Some(Ok(())), 2));
+    }
+}
+
+/// Otherwise the next record would state that the late one is synced, and its loss would look like corruption.
+#[test]
+fn a_record_that_was_written_during_an_fsync_may_be_torn() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    let write = |raw| {
+        append(&wal, 1, vec![entry(1, raw, 1, 1500)], Need::Written);
+        wal.drive_write();
+    };
+    write(1);
+    assert!(wal.begin_sync(true));
+    let start = disk.ops();
+    write(2);
+    disk.syncing_since(start, || wal.end_sync());
+    write(3);
+    for seed in 0..256 {
+        let crashed = disk.fork();
+        crashed.crash(seed);
+        assert!(!read_all(&open(&crashed).0, 1).is_empty(), "seed {seed}");
+    }
+}
