@@ -141,6 +141,7 @@ async fn delete(repository: &Repository, lock: &Lock<'_>, dir: &str, names: &[&S
 fn clean_up_directory(dir: &Path) -> io::Result<()> {
     let (manifests, objects) = (dir.join(MANIFESTS), dir.join(OBJECTS));
     if manifests.try_exists()? {
+        // Otherwise a power loss could revive a manifest whose objects are gone.
         std::fs::File::open(manifests)?.sync_all()?;
     }
     if objects.try_exists()? {

@@ -166,6 +166,17 @@ mod tests {
 
     use super::*;
 
+    /// The kernel rejects an fsync of a pipe, which shows that it was asked for one.
+    #[test]
+    fn every_sync_reaches_the_kernel() {
+        let pipe = File::from(std::os::fd::OwnedFd::from(io::pipe().unwrap().1));
+        for platform in [&Linux as &dyn Platform, &Portable] {
+            for result in [platform.sync_data(&pipe), platform.sync_dir(&pipe)] {
+                assert_eq!(result.unwrap_err().kind(), io::ErrorKind::InvalidInput);
+            }
+        }
+    }
+
     #[test]
     fn a_probe_sees_its_thread_sleep() {
         let ((send, probes), (stop, stopped)) = (channel(), channel::<()>());

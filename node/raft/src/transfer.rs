@@ -412,6 +412,20 @@ mod tests {
         assert_eq!(found, whole());
     }
 
+    #[tokio::test]
+    async fn received_files_survive_a_power_loss() {
+        let (disk, entries, dir) = (SimDisk::new(), entries(), Path::new("/7.incoming"));
+        let (sender, mut connection) = start_sender(entries.clone(), None, true);
+        let staging = Staging { disk: Arc::new(disk.clone()), dir: dir.to_owned() };
+        let (mut reuse, superseded) = (Reuse::checking(|_, _| Ok(())), CancellationToken::new());
+        receive(&mut connection, &entries, staging, None, &mut reuse, &superseded, |_, _| {}).await.unwrap();
+        sender.await.unwrap().unwrap();
+        disk.crash(0);
+        for (fill, file) in (0..).zip(entries) {
+            assert_eq!(read_file(&disk, &dir.join(file.name)).unwrap(), vec![fill; file.bytes as usize]);
+        }
+    }
+
     /// A disk with block 1 and its index below `dir`.
     fn with_a_block(dir: &Path) -> (Arc<SimDisk>, Staging) {
         let disk = Arc::new(SimDisk::new());

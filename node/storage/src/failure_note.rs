@@ -103,4 +103,17 @@ mod tests {
         assert!(note.set("sync failed").is_err());
         assert_eq!(FailureNote::open(&disk, store).unwrap().1.as_deref(), Some("sync failed"));
     }
+
+    #[test]
+    fn setting_and_clearing_a_note_survive_a_power_loss() {
+        let (disk, store) = (SimDisk::new(), Path::new("/d"));
+        disk.create_dir_all(store).unwrap();
+        let open = || FailureNote::open(&disk, store).unwrap();
+        open().0.set("sync failed").unwrap();
+        disk.crash(0);
+        assert_eq!(open().1.as_deref(), Some("sync failed"));
+        open().0.clear().unwrap();
+        disk.crash(0);
+        assert_eq!(open().1, None);
+    }
 }

@@ -257,13 +257,16 @@ pub(crate) mod tests {
                 disk.create_dir_all(&store.join(dir)).unwrap();
                 publish(&disk, &store.join(dir).join("file"), b"x").unwrap();
             }
+            publish(&disk, &store.join(FAILURE_NOTE_FILE), b"sync failed").unwrap();
             disk.stop_after(stop);
             emptied = empty_store(&disk, store).is_ok();
-            for seed in 0..8 {
+            for seed in 0..32 {
                 let crashed = disk.fork();
                 crashed.crash(seed);
                 let is_there = |dir: &&str| read_file(&crashed, &store.join(dir).join("file")).is_ok();
                 let is_left = DATA_FOLDERS.iter().any(is_there);
+                let has_note = read_file(&crashed, &store.join(FAILURE_NOTE_FILE)).is_ok();
+                assert!(has_note || !is_left, "stop {stop} seed {seed}: a WAL outlives the note of its failure");
                 match HardState::load(&crashed, store).unwrap() {
                     Some(found) => assert!(found == refused && !emptied, "stop {stop} seed {seed}"),
                     None => assert!(!is_left, "stop {stop} seed {seed}"),

@@ -127,3 +127,23 @@ impl Identity {
         Ok(result)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::disk::SimDisk;
+    use crate::hard_state::lock_store;
+    use crate::hard_state::tests::sample;
+
+    #[test]
+    fn a_weak_promise_survives_a_power_loss() {
+        let (disk, store, now) = (SimDisk::new(), Path::new("/d"), Timestamp::new(5));
+        let (lock, state) = (lock_store(&disk, store).unwrap(), HardState { weak_since: None, ..sample() });
+        state.save(&disk, store).unwrap();
+        Identity::new(Arc::new(disk.clone()), store.to_owned(), state, lock).record_weak_promise(now).unwrap();
+        disk.crash(0);
+        assert_eq!(HardState::load(&disk, store).unwrap().unwrap().weak_since, Some(now));
+    }
+}

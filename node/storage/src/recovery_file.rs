@@ -54,6 +54,7 @@ pub fn save<T: Serialize>(histories: &BTreeMap<u64, T>, disk: &dyn Disk, store: 
     let path = dir.join(FILE);
     let bytes =
         signed_json::sign(PREFIX, &serde_json::to_vec(histories).expect("plain fields always have a JSON form"));
+    // An earlier call may have created the directory, and then failed or been killed before it synced the name.
     let created = disk.create_dir_all(&dir).and_then(|()| disk.sync_dir(store));
     created.map_err(|error| FileError::io("create", &dir, error))?;
     publish(disk, &path, &bytes).map_err(|error| FileError::io("publish", &path, error))

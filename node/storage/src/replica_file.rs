@@ -96,6 +96,7 @@ impl ReplicaFile {
     /// Whatever the disk reports.
     pub fn save(&self, disk: &dyn Disk, store: &Path, stream: StreamId) -> Result<(), FileError> {
         let (dir, path) = (store.join(REPLICAS_DIR), path(store, stream));
+        // An earlier call may have created the directory, and then failed or been killed before it synced the name.
         let created = disk.create_dir_all(&dir).and_then(|()| disk.sync_dir(store));
         created.map_err(|error| FileError::io("create", &dir, error))?;
         publish(disk, &path, &self.encode()).map_err(|error| FileError::io("publish", &path, error))

@@ -137,6 +137,22 @@ mod tests {
         }
     }
 
+    /// Nothing repeats the deletion once the hard state is gone, and the new store needs the space.
+    #[test]
+    fn parts_that_do_not_fit_are_durably_deleted_before_the_hard_state_is_set_aside() {
+        let store = Path::new("/d");
+        for (step, seed) in (0..24).flat_map(|step| (0..16).map(move |seed| (step, 3 + 4 * seed))) {
+            let disk = filled(store);
+            disk.set_full(true);
+            disk.stop_after(step);
+            assert!(set_aside(&disk, store, 9, 1).is_ok() || step < 23, "the steps do not cover the whole operation");
+            disk.crash(seed);
+            let exists = |path: PathBuf| disk.open_read(&path).is_ok();
+            let is_left = exists(path(store, "wal", 9).join("1.wal"));
+            assert!(exists(store.join(HARD_STATE_FILE)) || !is_left, "step {step}, seed {seed}");
+        }
+    }
+
     #[test]
     fn deleting_what_was_set_aside_leaves_the_new_store() {
         let store = Path::new("/d");
@@ -144,6 +160,8 @@ mod tests {
         set_aside(&disk, store, 9, 0).unwrap();
         publish(&disk, &store.join(HARD_STATE_FILE), b"new").unwrap();
         delete(&disk, store).unwrap();
+        disk.crash(0);
+        assert!(disk.open_read(&path(store, "wal", 9).join("1.wal")).is_err());
         assert_eq!((in_place(&disk, store), bytes(&disk, store).unwrap()), (1, 0));
     }
 }

@@ -232,4 +232,20 @@ mod tests {
             assert!(reserve > 0 || set_aside::bytes(&disk, volume).unwrap() == 10, "step {step}");
         }
     }
+
+    #[test]
+    fn a_removed_wal_does_not_return_after_a_power_loss() {
+        let disk = with_files(&["/v/wal-9/0000000001.wal"]);
+        remove(&disk, Path::new("/v"), 9).unwrap();
+        disk.crash(0);
+        assert!(disk.open_read(Path::new("/v/wal-9/0000000001.wal")).is_err());
+    }
+
+    #[test]
+    fn a_raised_mark_survives_a_power_loss() {
+        let (disk, store) = (with_files(&["/v/wal-9/0000000001.wal"]), Path::new("/s"));
+        (0..2).for_each(|_| advance_mark(&disk, store, Path::new("/v"), 9).unwrap());
+        disk.crash(0);
+        assert_eq!([store, Path::new("/v/wal-9")].map(|dir| read_mark(&disk, dir).unwrap()), [Some(2); 2]);
+    }
 }

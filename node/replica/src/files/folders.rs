@@ -156,9 +156,9 @@ mod tests {
             let whole = fresh();
             let before = whole.ops();
             install(&whole, readable).unwrap();
-            let ops = whole.ops();
+            let ops = whole.ops() - before;
             assert_eq!(content(&whole, Path::new(DIR)).as_deref(), Some(if readable { "new" } else { "old" }));
-            for stop in before..=ops {
+            for stop in 0..=ops {
                 let disk = fresh();
                 disk.stop_after(stop);
                 let done = install(&disk, readable).is_ok();
@@ -170,7 +170,7 @@ mod tests {
                         crashed.crash(seed)
                     }
                     // The recovery may crash too, at any operation, and then runs again.
-                    let mut after = crashed.ops();
+                    let mut after = 0;
                     loop {
                         let again = crashed.fork();
                         again.stop_after(after);
@@ -201,5 +201,31 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn an_exchange_and_its_rollback_are_durable_on_return() {
+        let dir = Path::new(DIR);
+        for (readable, expected) in [(true, "new"), (false, "old")] {
+            let disk = SimDisk::new();
+            write(&disk, dir, "old").unwrap();
+            install(&disk, readable).unwrap();
+            disk.crash(0);
+            assert_eq!(content(&disk, dir).as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn an_exchange_that_a_restart_has_found_survives_a_power_loss() {
+        let (disk, dir) = (SimDisk::new(), Path::new(DIR));
+        write(&disk, dir, "old").unwrap();
+        write(&disk, &incoming(dir), "new").unwrap();
+        // The fourth operation is the sync.
+        disk.stop_after(3);
+        exchange(&disk, dir, &incoming(dir)).unwrap_err();
+        disk.kill();
+        start(&disk, true).unwrap();
+        disk.crash(0);
+        assert_eq!(content(&disk, dir).as_deref(), Some("new"));
     }
 }

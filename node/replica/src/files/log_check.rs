@@ -182,4 +182,16 @@ mod tests {
         checkpoint.publish(&disk, meta).unwrap();
         assert_eq!((check_at(5), check_at(4).is_err()), (Ok(()), true));
     }
+
+    #[test]
+    fn setting_and_clearing_the_marker_survive_a_power_loss() {
+        let disk = SimDisk::new();
+        let dir = stream(&disk, 9, 40, true);
+        mark_installed(&disk, &dir).unwrap();
+        disk.crash(0);
+        assert!(is_installed(&disk, &dir));
+        clear_installed(&disk, &dir).unwrap();
+        disk.crash(0);
+        assert!(!is_installed(&disk, &dir));
+    }
 }

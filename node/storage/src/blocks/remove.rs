@@ -48,4 +48,15 @@ mod tests {
             assert!(!has_removed_rest || disk.open(&checkpoint).is_err(), "stopped after {stop} operations");
         }
     }
+
+    #[test]
+    fn no_file_of_a_removed_stream_returns_after_a_power_loss() {
+        let (disk, dir) = (SimDisk::new(), Path::new("/d/streams/5"));
+        let block = dir.join("blocks/0000000001.blk");
+        disk.create_dir_all(&dir.join("blocks")).unwrap();
+        publish(&disk, &block, b"block").unwrap();
+        remove_stream(&disk, dir).unwrap();
+        disk.crash(0);
+        assert!(disk.open(&block).is_err());
+    }
 }

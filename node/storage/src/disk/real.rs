@@ -388,4 +388,24 @@ mod tests {
         assert!(bytes[100..].iter().all(|byte| *byte == 0));
         assert!(RealDisk.available_bytes(dir.path()).unwrap() > 0);
     }
+
+    /// The kernel rejects an fsync of `/dev/null`, which shows that it was asked for one.
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn every_sync_reaches_the_kernel() {
+        let null = Path::new("/dev/null");
+        let held = RealDisk.hold_dir(null).unwrap().unwrap();
+        for result in [RealDisk.open_read(null).unwrap().sync_data(), RealDisk.sync_dir(null), held()] {
+            assert_eq!(result.unwrap_err().raw_os_error(), Some(Errno::INVAL.raw_os_error()));
+        }
+    }
+
+    #[test]
+    #[cfg(debug_assertions)]
+    #[should_panic(expected = "fsync while other threads wait")]
+    fn creating_a_directory_syncs_its_parent() {
+        let dir = tempfile::tempdir().unwrap();
+        let _no_syncs = NoSyncs::begin();
+        RealDisk.create_dir_all(&dir.path().join("new")).unwrap();
+    }
 }

@@ -242,6 +242,7 @@ enum Payload {
 
 fn enlarge(small: Prepared, capacity: u64) -> io::Result<Prepared> {
     small.file.reserve(capacity)?;
+    // Otherwise the next fsync of a record has to commit this allocation, while acknowledgements wait for it.
     small.file.sync_data()?;
     Ok(Prepared { capacity, ..small })
 }

@@ -197,6 +197,8 @@ impl Staging {
         };
         let checkpoint = Checkpoint { stream, state, blocks: blocks.finish().map_err(not_written)? };
         checkpoint.publish(&*dir.disk, &dir.path).map_err(not_written)?;
+        // The catalog is about to rely on the directory's name. Its creation has synced that, unless an earlier attempt
+        // created the directory and failed before the fsync.
         dir.path.parent().map_or(Ok(()), |parent| dir.disk.sync_dir(parent)).map_err(not_written)?;
         dir.is_sealed = true;
         Ok(StagedStream { size, config: rules.options.config, created })

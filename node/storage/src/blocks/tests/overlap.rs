@@ -205,3 +205,44 @@ fn inspect_shows_a_temporary_block_and_takes_no_torn_one_for_corruption() {
         assert!(dump.text.contains(line), "{}", dump.text);
     }
 }
+
+#[test]
+fn what_an_open_has_found_survives_a_power_loss() {
+    let (without_rolls, ..) = syncing(StoreLog::Own, FormatLevel::FOUR);
+    without_rolls.kill();
+    for (disk, last) in [(without_rolls, 1), (killed_with_two_rolls(), 5)] {
+        assert_eq!(open(&disk, after(LastStop::PageCacheKept)).unwrap().0.synced(), Some(index(last)));
+        disk.crash(0);
+        assert_eq!(contents(&open(&disk, after(LastStop::PowerLost)).unwrap().0), expected(1..=last, LEN));
+    }
+}
+
+/// A block with its final name vouches for all earlier ones.
+#[test]
+fn a_power_loss_during_an_open_leaves_no_gap_in_the_final_names() {
+    let killed = killed_with_two_rolls();
+    for (stop, seed) in (0..24).flat_map(|stop| (0..16).map(move |seed| (stop, 3 + 4 * seed))) {
+        let disk = killed.fork();
+        disk.stop_after(stop);
+        let is_open = open(&disk, after(LastStop::PageCacheKept)).is_ok();
+        assert!(is_open || stop < 23, "the steps do not cover the whole operation");
+        disk.crash(seed);
+        let opened = open(&disk, after(LastStop::PowerLost));
+        assert!(opened.is_ok(), "stop {stop}, seed {seed}: {:?}", opened.err());
+    }
+}
+
+#[test]
+fn a_store_without_a_file_permit_syncs_what_it_reports_as_synced() {
+    let disk = SimDisk::new();
+    let (mut store, ..) = open(&disk, options(StoreLog::Own)).unwrap();
+    allow(&mut store, FormatLevel::FOUR);
+    let _taken = Vec::from_iter(std::iter::from_fn(|| store.reader.resources.files.permit()));
+    store.push(index(1), messages(1, 1, 1, LEN));
+    let job = store.take_job(FlushWant::Sync, None).unwrap();
+    assert!(!job.keeps_file);
+    finish(&mut store, &disk, job);
+    assert_eq!(store.synced(), Some(index(1)));
+    disk.crash(0);
+    assert_eq!(contents(&open(&disk, options(StoreLog::Own)).unwrap().0), expected(1..=1, LEN));
+}

@@ -181,3 +181,12 @@ fn at_critical_pressure_only_the_staging_of_a_snapshot_in_memory_fails_and_may_b
     budget.observe(500);
     publish(&*disk, &staging.join("2.blk"), b"x").unwrap();
 }
+
+#[test]
+fn a_file_that_is_published_outside_memory_survives_a_power_loss() {
+    let (real, path) = (SimDisk::new(), Path::new("/d/f"));
+    real.create_dir_all(Path::new("/d")).unwrap();
+    publish(&*over(&real), path, b"kept").unwrap();
+    real.crash(0);
+    assert_eq!(read_file(&real, path).unwrap(), b"kept");
+}

@@ -256,3 +256,52 @@ fn a_power_loss_during_open_is_not_corruption() {
         }
     }
 }
+
+/// The process was killed between renaming the next segment and syncing its name.
+#[test]
+fn a_segment_that_an_open_has_found_survives_a_power_loss() {
+    let disk = SimDisk::new();
+    let (killed, _) = open(&disk);
+    append(&killed, 2, vec![entry(2, 1, 1, 40)], Need::Synced);
+    killed.drive();
+    disk.kill();
+    let next = SegmentSeq::FIRST.next();
+    let (path, spare) = (segment::path(&dir(), next), segment::spare_path(&dir(), next));
+    disk.rename(&path, &spare).and_then(|()| disk.sync_dir(&dir())).unwrap();
+    disk.rename(&spare, &path).unwrap();
+    let (wal, _) = open(&disk);
+    let acked = append(&wal, 1, vec![entry(1, 1, 1, 700)], Need::Synced);
+    wal.drive_write();
+    wal.drive_sync();
+    assert_eq!((acked.lock().clone(), wal.newest_segment()), (Some(Ok(())), next));
+    disk.crash(0);
+    assert_eq!(read_all(&open(&disk).0, 1), [entry(1, 1, 1, 700)]);
+}
+
+/// Retired segments that returned in any other order would leave a gap, or revive what a later one has removed.
+#[test]
+fn segments_that_are_retired_together_leave_no_gap_after_a_power_loss() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    for raw in 1..=12 {
+        append(&wal, 1, vec![entry(1, raw, 1, 5000)], Need::Synced);
+        wal.drive();
+    }
+    wal.purge(group(1), at(12, 1)).unwrap();
+    append(&wal, 1, vec![entry(1, 13, 1, 100)], Need::Synced);
+    let before = wal.stats().segment_count;
+    wal.drive();
+    assert!(wal.stats().segment_count + 3 <= before);
+    for seed in 0..32 {
+        let crashed = disk.fork();
+        crashed.crash(3 + 4 * seed);
+        assert_eq!(read_all(&open(&crashed).0, 1), [entry(1, 13, 1, 100)], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_directory_that_is_held_open_is_synced_through_its_descriptor() {
+    let mut shared = Shared::new(Arc::new(SimDisk::new()), &dir(), small(), true, 0);
+    shared.held_dir = Some(Box::new(|| Err(std::io::Error::other("held"))));
+    assert_eq!(shared.sync_dir().unwrap_err().to_string(), "held");
+}

@@ -210,19 +210,23 @@ fn quarantined_replicas_stop_waiting_for_a_wiped_peer() {
 /// The node was killed between renaming a file and syncing its directory.
 #[test]
 fn a_file_that_a_restart_has_read_survives_a_power_cut() {
-    each(1, pairs([false, true], 0..6), async |world, (is_checkpoint, _luck)| {
+    each(1, ["streams/ID/checkpoint", "replicas/ID.replica", "meta/checkpoint"], async |world, name| {
         let stream = loaded(world, ALWAYS, 1).await?;
         stream.stop_load();
         ensure!(world.stop(0).await?, "it did not stop with a checkpoint");
-        let id = stream.id;
-        let name = if is_checkpoint { format!("streams/{id}/checkpoint") } else { format!("replicas/{id}.replica") };
+        let name = name.replace("ID", &stream.id.to_string());
         let (disk, path, aside) = (world.host(0).disk.clone(), store_path(&name), store_path(&format!("{name}.tmp")));
         disk.rename(&path, &aside)?;
         disk.sync_dir(path.parent().expect("it is in the store"))?;
         disk.rename(&aside, &path)?;
         world.start(0);
-        world.until(RECOVERED_MS, "it opens", || stream.replica(0).is_some()).await?;
-        world.crash(0, Crash::Power);
+        // Saving any file would sync its directory too.
+        let is_catalog = name.starts_with("meta");
+        let dir = if is_catalog { "meta" } else { "replicas" };
+        world.set_rule(0, Some(Rule(Op::Write, dir, Effect::Fail(Fault::Enospc))));
+        let has_catalog = || world.node(0).is_some_and(|node| node.parts().is_some());
+        world.until(RECOVERED_MS, "it opens", || stream.replica(0).is_some() || (is_catalog && has_catalog())).await?;
+        world.crash_losing_all_unsynced(0);
         ensure!(read_file(&disk, &path).is_ok(), "{name} is gone");
         world.start(0);
         Ok(())

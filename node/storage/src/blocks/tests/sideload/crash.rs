@@ -168,3 +168,48 @@ fn a_truncated_payload_is_not_mistaken_for_a_torn_one() {
     let node = node.restart(|disk| disk.crash(0), LastStop::PowerLost).unwrap();
     assert_eq!((node.last(GROUP), node.last(OTHER)), (1, 1));
 }
+
+/// Recovery recognizes a torn payload by its zeros, so the next payloads must not be written over recalled ones.
+#[test]
+fn recalled_payloads_do_not_return_after_a_power_loss() {
+    let mut node = Node::new();
+    node.publish(4);
+    let link_len = |node: &Node| node.files(&wal_dir(), ".link")["0000000001.link"].len();
+    let before = link_len(&node);
+    node.store.stop_sideloading();
+    node.store.take_recall().unwrap().run().unwrap();
+    let after = link_len(&node);
+    assert!(after < before);
+    node.disk.crash(0);
+    assert_eq!(link_len(&node), after);
+}
+
+/// An invalid header under that name would count as corruption.
+#[test]
+fn a_file_of_the_wal_has_a_durable_header_before_it_gets_the_name_of_a_block() {
+    let mut node = Node::new();
+    node.sync_on_interval();
+    for step in 0..30 {
+        node.append_to(GROUP, 1, wal::Need::Written);
+        node.wal.drive_write();
+        node.apply((node.last(GROUP) - node.applied()).saturating_sub(3));
+        node.flush(FlushWant::Write);
+        let crashed = node.disk.fork();
+        crashed.crash(0);
+        for name in node.files(&dir().join("blocks"), ".blk").keys() {
+            let bytes = read_file(&crashed, &dir().join("blocks").join(name)).unwrap();
+            assert!(bytes.len() as u64 >= HEADER_PAGE, "{name} at step {step}");
+        }
+    }
+    assert!(node.sideloaded() > 0 && node.store.blocks.len() > 2);
+}
+
+#[test]
+fn a_checkpoint_is_not_ahead_of_its_log_after_a_power_loss() {
+    let mut node = Node::new();
+    node.append_to(GROUP, 3, wal::Need::Written);
+    node.wal.drive_write();
+    node.persist();
+    let node = node.restart(|disk| disk.crash(0), LastStop::PowerLost).unwrap();
+    assert_eq!((node.applied(), node.last(GROUP)), (3, 3));
+}
