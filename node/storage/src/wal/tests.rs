@@ -16,6 +16,8 @@ use crate::disk::{Fault, SimDisk};
 mod behaviour;
 mod crash;
 mod damage;
+#[cfg(feature = "sim")]
+mod during_sync;
 mod erasure;
 mod interval;
 mod model;
