@@ -62,6 +62,8 @@ pub(crate) fn image_seeds() -> Vec<Vec<u8>> {
     }
     // No consumers, and one dead letter with a copy of its message.
     seeds.push(b"\x03\x00\x00\x05\x05\x00\x01\x05\x01D\x01c\x00\x03\x00\x01\x05\x03s.a\x01\x01\x00\x01x".to_vec());
+    // The same letter, whose message is retained.
+    seeds.push(b"\x04\x00\x00\x05\x05\x00\x01\x05\x01D\x01c\x00\x03\x00\x01\x05\x03s.a\x01\x03\x07".to_vec());
     seeds
 }
 

@@ -276,7 +276,7 @@ impl<'a> Uploader<'a> {
 
     /// The reused blocks, and new ones for the messages around them.
     async fn fill_gaps(&self, session: &Session<'_>, state: &StreamState, reused: Vec<&Block>) -> Result<Vec<Block>> {
-        let (mut blocks, mut from) = (Vec::new(), state.first_seq());
+        let (mut blocks, mut from) = (Vec::new(), StreamSeq::FIRST);
         for next in reused.into_iter().map(Some).chain([None]) {
             let through = next.map_or(state.last_seq(), |next| StreamSeq::new(next.span.first.get() - 1));
             let reads = stream::try_unfold(from, |from| async move {
@@ -321,7 +321,7 @@ async fn read_block(
 ) -> Result<(Vec<Bytes>, Span)> {
     let (mut parts, mut block) = (Vec::new(), Span::default());
     while parts.iter().map(Bytes::len).sum::<usize>() < BLOCK_BYTES
-        && let Some(next) = state.next_live(from).filter(|next| *next <= through)
+        && let Some(next) = state.next_kept(from).filter(|next| *next <= through)
     {
         let frames = session.messages(next, through).await?;
         let span = span_of(frames.clone()).map_err(bad_data)?;

@@ -46,12 +46,12 @@ impl Writer {
         put_bytes(&mut self.0, value);
     }
 
-    /// As [`bytes`](Self::bytes), for a value that is too large to hold twice.
-    pub(crate) fn bytes_in_place(&mut self, append: impl FnOnce(&mut Vec<u8>)) {
+    /// As [`bytes`](Self::bytes), for a value that is too large to hold twice. The caller writes its last `rest` bytes.
+    pub(crate) fn bytes_in_place(&mut self, rest: usize, append: impl FnOnce(&mut Vec<u8>)) {
         let start = self.0.len();
         append(&mut self.0);
         let mut length = Vec::new();
-        put_varint(&mut length, (self.0.len() - start) as u64);
+        put_varint(&mut length, (self.0.len() - start + rest) as u64);
         self.0.splice(start..start, length);
     }
 

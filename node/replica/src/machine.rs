@@ -12,6 +12,7 @@ mod durability;
 mod effect;
 mod flush;
 mod health;
+mod held_letters;
 mod leader;
 mod lifecycle;
 mod log;
@@ -30,6 +31,7 @@ mod tick;
 use std::sync::Arc;
 
 use headwater_core::durability::SyncMode;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
 use headwater_core::memory::{Charge, GroupBudget};
 use headwater_core::read_batch::ReadBatches;
@@ -83,6 +85,10 @@ pub(crate) struct Machine {
     allows_direct: bool,
     /// The last tick has not finished moving messages out of the in-memory indexes, or back in.
     is_reindexing: bool,
+    /// The formats that a checkpoint may use.
+    format_level: FormatLevel,
+    /// A checkpoint is due, but the node lacks the memory to copy the dead letters into it.
+    is_checkpoint_held: bool,
     pub(crate) slices: Slices,
     pub(crate) reads: Reads,
 }
@@ -166,6 +172,8 @@ impl Machine {
             is_in_memory: false,
             allows_direct: false,
             is_reindexing: false,
+            format_level: FormatLevel::ONE,
+            is_checkpoint_held: false,
             slices: Slices::default(),
             reads: Reads::default(),
         }

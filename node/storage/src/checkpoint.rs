@@ -24,6 +24,8 @@
 //! Body of the catalog's checkpoint (magic `HWMETCKP`, version 1): `applied` (index, term), `membership`,
 //! `snapshot`, `image`, each as above.
 
+mod without_image;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -89,11 +91,12 @@ impl Checkpoint {
     /// The file's content.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        self.with_parts(|parts| parts.concat())
+        self.with_parts(&[], |parts| parts.concat())
     }
 
     /// Passes the file's bytes to `consume` without copying the image, which can be a large part of the node's memory.
-    fn with_parts<T>(&self, consume: impl FnOnce([&[u8]; 4]) -> T) -> T {
+    /// The image continues in `rest`.
+    fn with_parts<T>(&self, rest: &[Bytes], consume: impl FnOnce(&[&[u8]]) -> T) -> T {
         let Self { stream, state, blocks } = self;
         let CheckpointImage { group, applied, membership, snapshot, image, digest } = state;
         let mut before = Vec::with_capacity(128 + membership.len());
@@ -103,14 +106,18 @@ impl Checkpoint {
         for bytes in [membership, snapshot] {
             put_bytes(&mut before, bytes);
         }
-        before.extend_from_slice(&(image.len() as u64).to_le_bytes());
+        let image_len = image.len() + rest.iter().map(Bytes::len).sum::<usize>();
+        before.extend_from_slice(&(image_len as u64).to_le_bytes());
         let mut after = Vec::with_capacity(4 + 16 * blocks.len());
         after.extend_from_slice(&(blocks.len() as u32).to_le_bytes());
         for BlockExtent { block, valid_bytes } in blocks {
             after.extend_from_slice(&block.get().to_le_bytes());
             after.extend_from_slice(&valid_bytes.to_le_bytes());
         }
-        consume([&header(STREAM_MAGIC, VERSION, &[&before, image, &after]), &before, image, &after])
+        let mut body = vec![&before[..], &image[..]];
+        body.extend(rest.iter().map(|part| &part[..]).chain([&after[..]]));
+        let header = header(STREAM_MAGIC, VERSION, &body);
+        consume(&[&[&header[..]], &body[..]].concat())
     }
 
     /// Reads what [`encode`](Self::encode) wrote; `path` is for error messages.
@@ -160,8 +167,14 @@ impl Checkpoint {
     /// # Errors
     /// Whatever the disk reports.
     pub fn publish(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        self.with_parts(|parts| {
-            publish_with(disk, &Self::path(dir), |file| file.write_vectored_at(0, &parts.map(io::IoSlice::new)))
+        self.publish_in_parts(&[], disk, dir)
+    }
+
+    /// As [`publish`](Self::publish), for an image that continues in `rest`.
+    pub(crate) fn publish_in_parts(&self, rest: &[Bytes], disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        self.with_parts(rest, |parts| {
+            let slices: Vec<_> = parts.iter().copied().map(io::IoSlice::new).collect();
+            publish_with(disk, &Self::path(dir), |file| file.write_vectored_at(0, &slices))
         })
     }
 }

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use headwater_core::codec::{SharedReader, u32_at, u64_at};
 use headwater_core::crc::{crc32c, crc32c_append};
 
-const CRC_AT: usize = 12;
-const BODY_AT: usize = 24;
+pub(crate) const CRC_AT: usize = 12;
+pub(crate) const BODY_AT: usize = 24;
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +96,7 @@ pub(crate) fn header(magic: &[u8; 8], version: u32, parts: &[&[u8]]) -> Vec<u8> 
     header
 }
 
-fn crc(bytes: &[u8]) -> u32 {
+pub(crate) fn crc(bytes: &[u8]) -> u32 {
     crc32c_append(crc32c(&bytes[..CRC_AT]), &bytes[CRC_AT + 4..])
 }
 

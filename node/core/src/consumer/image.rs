@@ -1,13 +1,14 @@
 //! The checkpoint image of a stream's consumers: version byte, then varints (see `codec`).
 //!
 //! ```text
-//! version u8 = 1, 2 or 3 | ids given | count | count × consumer | in version 3: held dead letters
+//! version u8 = 1 to 4 | ids given | count | count × consumer | from version 3: held dead letters
 //! consumer: id | create JSON | created | delivered consumer, stream | last delivered (0 none) |
 //!           last-per-subject through + 1 (0 none) | exhausted runs | pending count | pending |
 //!           from version 2: backfill runs
 //! pending:  seq − previous seq | cseq | delivered at | due − delivered at (zigzag) | deliveries
 //! ```
 
+use bytes::Bytes;
 use roaring::RoaringTreemap;
 
 use super::codec::{Malformed, Reader, put_bytes, put_u64};
@@ -24,6 +25,8 @@ const VERSION: u8 = 1;
 const VERSION_WITH_BACKFILL: u8 = 2;
 /// Written once the stream has had a dead letter, which also takes format level 4.
 const VERSION_WITH_LETTERS: u8 = 3;
+/// Written while a removed message is retained for its letters, which takes format level 5.
+const VERSION_WITH_RETAINED: u8 = 4;
 /// The most exhausted messages of one consumer that an image may list. This bounds the memory that a corrupt image can
 /// allocate, which is a few dozen bytes for every 65 536 messages of a run.
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
@@ -48,14 +51,17 @@ impl ConsumerSet {
     /// Encodes the whole set for [`Self::from_image`]. Equal sets have equal images.
     pub fn image(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        self.append_image(&mut out);
+        self.append_image_start(&mut out);
+        self.letters.image_parts().iter().for_each(|part| out.extend_from_slice(part));
         out
     }
 
-    pub(crate) fn append_image(&self, out: &mut Vec<u8>) {
+    /// Appends what precedes the [letters](HeldLetters::image_parts).
+    pub(crate) fn append_image_start(&self, out: &mut Vec<u8>) {
         // A buffer that grows is held twice for a moment, while capacity that stays unused takes no memory.
         out.reserve(self.consumers.values().map(|state| 512 + 2 * state.config_json.len()).sum());
         let version = match (self.letters.was_used(), self.has_backfill()) {
+            (true, _) if self.letters.has_retained() => VERSION_WITH_RETAINED,
             (true, _) => VERSION_WITH_LETTERS,
             (false, true) => VERSION_WITH_BACKFILL,
             (false, false) => VERSION,
@@ -70,21 +76,23 @@ impl ConsumerSet {
                 put_set(out, &state.backfill);
             }
         }
-        if version == VERSION_WITH_LETTERS {
-            self.letters.append_image(out);
-        }
     }
 
     /// Reads an image.
     pub fn from_image(image: &[u8]) -> Result<Self, Malformed> {
-        Self::from_image_within(image, u64::MAX)
+        Self::from_image_within(image, u64::MAX, None)
     }
 
-    /// Reads an image whose consumers together have at most so many exhausted messages.
-    pub(crate) fn from_image_within(image: &[u8], mut exhausted_max: u64) -> Result<Self, Malformed> {
+    /// Reads an image whose consumers together have at most so many exhausted messages. Dead letters may share
+    /// the memory of `owner`, of which `image` must be a part.
+    pub(crate) fn from_image_within(
+        image: &[u8],
+        mut exhausted_max: u64,
+        owner: Option<&Bytes>,
+    ) -> Result<Self, Malformed> {
         let mut from = Reader::new(image);
         let version = from.u8("image version")?;
-        if !matches!(version, VERSION..=VERSION_WITH_LETTERS) {
+        if !matches!(version, VERSION..=VERSION_WITH_RETAINED) {
             return Err(from.fail("image version"));
         }
         let mut set = Self { ids_given: from.u64("ids given")?, ..Self::default() };
@@ -106,8 +114,11 @@ impl ConsumerSet {
                 return Err(from.fail("consumer identity"));
             }
         }
-        if version == VERSION_WITH_LETTERS {
-            set.letters = HeldLetters::read(&mut from)?;
+        if version >= VERSION_WITH_LETTERS {
+            set.letters = HeldLetters::read(&mut from, owner)?;
+        }
+        if set.letters.has_retained() != (version == VERSION_WITH_RETAINED) {
+            return Err(from.fail("letter body"));
         }
         if !from.is_empty() {
             return Err(from.fail("image end"));

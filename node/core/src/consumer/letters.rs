@@ -1,11 +1,13 @@
 //! The *dead letters* that a stream holds until their target streams have stored them (ADR 75). They are replicated
 //! state, and outlive the consumer that they came from.
 //!
-//! A letter refers to its message while that is in the stream, and gets a copy when the message is removed.
+//! A letter refers to its stored message. If the stream removes that message, it is *retained*: no reader sees it any
+//! more, but the store keeps it until its last letter has arrived (ADR 77).
 
 mod image;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -70,10 +72,23 @@ pub(crate) struct Original {
     pub(crate) body: Body,
 }
 
-/// Where a message's headers and payload are.
+impl Original {
+    /// The bytes of its subject, headers and payload.
+    fn bytes(&self) -> u64 {
+        self.subject.len() as u64 + u64::from(self.len)
+    }
+}
+
+/// Where a message's headers and payload are. Replicas may differ in whether they retain or copy a message, so no
+/// result of an entry depends on that.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Body {
     InStream,
+    /// In the store, although the stream has removed the message.
+    Retained {
+        crc: u32,
+    },
+    /// In memory, as checkpoints have them below format level 5.
     Copied {
         headers: Bytes,
         payload: Bytes,
@@ -90,8 +105,18 @@ pub(crate) struct Letter {
 
 impl Letter {
     fn bytes(&self) -> u64 {
-        LETTER_OVERHEAD + u64::from(self.original.len) + (self.original.subject.len() + self.cause.detail.len()) as u64
+        LETTER_OVERHEAD + self.original.bytes() + self.cause.detail.len() as u64
     }
+}
+
+/// A removed message that the store keeps.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Retained {
+    /// The checksum of its record.
+    pub(crate) crc: u32,
+    /// The bytes of its subject, headers and payload.
+    pub(crate) bytes: u64,
+    letters: u64,
 }
 
 /// The letters for one target. It is never empty.
@@ -127,9 +152,12 @@ pub struct HeldLetters {
     epoch: u64,
     last_number: u64,
     queues: BTreeMap<Arc<str>, LetterQueue>,
-    /// The target of each letter that refers to a message in the stream, by sequence and number.
+    /// The target of each letter that refers to a live or retained message, by sequence and number.
     references: BTreeMap<(StreamSeq, u64), Arc<str>>,
+    retained: BTreeMap<StreamSeq, Retained>,
     bytes: u64,
+    retained_bytes: u64,
+    retained_letter_bytes: u64,
     /// The limit on messages per subject has stopped short, because too many bytes were held.
     pub(crate) has_paused_limit: bool,
 }
@@ -143,6 +171,21 @@ impl HeldLetters {
     /// The size of all letters.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The size of the retained messages. Each counts once.
+    pub fn retained_bytes(&self) -> u64 {
+        self.retained_bytes
+    }
+
+    /// The size of the letters whose messages are retained, which is what a checkpoint with copies would grow by.
+    pub fn retained_letter_bytes(&self) -> u64 {
+        self.retained_letter_bytes
+    }
+
+    /// Whether any message is retained. The stream's image then needs format level 5.
+    pub fn has_retained(&self) -> bool {
+        !self.retained.is_empty()
     }
 
     /// Each target that has letters waiting.
@@ -186,8 +229,17 @@ impl HeldLetters {
 
     fn insert(&mut self, number: u64, letter: Letter) {
         let Cause { target, consumer, .. } = &letter.cause;
-        if letter.original.body == Body::InStream {
-            self.references.insert((letter.original.seq, number), Arc::clone(target));
+        let original = &letter.original;
+        if matches!(original.body, Body::InStream | Body::Retained { .. }) {
+            self.references.insert((original.seq, number), Arc::clone(target));
+        }
+        if let Body::Retained { crc } = original.body {
+            let message = self.retained.entry(original.seq).or_insert_with(|| {
+                self.retained_bytes += original.bytes();
+                Retained { crc, bytes: original.bytes(), letters: 0 }
+            });
+            message.letters += 1;
+            self.retained_letter_bytes += letter.bytes();
         }
         let queue = self.queues.entry(Arc::clone(target)).or_default();
         *queue.by_consumer.entry(Arc::clone(consumer)).or_default() += 1;
@@ -200,6 +252,15 @@ impl HeldLetters {
         let queue = self.queues.get_mut(target)?;
         let letter = queue.letters.remove(&number)?;
         self.references.remove(&(letter.original.seq, number));
+        if let Body::Retained { .. } = letter.original.body {
+            let message = self.retained.get_mut(&letter.original.seq).expect("every retained message is listed");
+            message.letters -= 1;
+            if message.letters == 0 {
+                self.retained_bytes -= message.bytes;
+                self.retained.remove(&letter.original.seq);
+            }
+            self.retained_letter_bytes -= letter.bytes();
+        }
         queue.bytes -= letter.bytes();
         self.bytes -= letter.bytes();
         match queue.by_consumer.get_mut(&letter.cause.consumer) {
@@ -218,26 +279,40 @@ impl HeldLetters {
         self.remove(target, number)
     }
 
-    /// Whether a letter still reads this message from the stream.
+    /// Whether a letter still reads this message from the store.
     #[inline]
     pub(crate) fn refers_to(&self, seq: StreamSeq) -> bool {
-        !self.references.is_empty() && self.reference_to(seq).is_some()
+        !self.references.is_empty() && self.next_reference(seq) == Some(seq)
     }
 
-    fn reference_to(&self, seq: StreamSeq) -> Option<(u64, Arc<str>)> {
-        let ((_, number), target) = self.references.range((seq, 0)..=(seq, u64::MAX)).next()?;
-        Some((*number, Arc::clone(target)))
+    /// The lowest message from `from` on that a letter refers to.
+    pub(crate) fn next_reference(&self, from: StreamSeq) -> Option<StreamSeq> {
+        self.references.range((from, 0)..).next().map(|((seq, _), _)| *seq)
     }
 
-    /// The lowest message that a letter refers to.
-    pub(crate) fn first_reference(&self) -> Option<StreamSeq> {
-        self.references.keys().next().map(|(seq, _)| *seq)
+    /// The messages of all letters.
+    pub(crate) fn originals(&self) -> impl Iterator<Item = &Original> {
+        self.queues.values().flat_map(|queue| queue.letters.values()).map(|letter| &letter.original)
     }
 
-    /// Gives a message's letters their own copy, or drops them if there is none.
-    pub(crate) fn detach(&mut self, seq: StreamSeq, body: Option<&Body>) {
-        debug_assert!(body != Some(&Body::InStream), "a detached letter needs nothing from the stream");
-        while let Some((number, target)) = self.reference_to(seq) {
+    pub(crate) fn retained(&self, seq: StreamSeq) -> Option<&Retained> {
+        self.retained.get(&seq)
+    }
+
+    /// The retained messages from `from` on, ascending.
+    pub(crate) fn retained_from(&self, from: StreamSeq) -> impl Iterator<Item = (StreamSeq, &Retained)> {
+        self.retained.range(from..).map(|(seq, message)| (*seq, message))
+    }
+
+    pub(crate) fn retained_in(&self, seqs: &RangeInclusive<StreamSeq>) -> Vec<StreamSeq> {
+        self.retained_from(*seqs.start()).map(|(seq, _)| seq).take_while(|seq| seq <= seqs.end()).collect()
+    }
+
+    /// Gives the letters that refer to a message another body, or drops them if there is none.
+    pub(crate) fn set_body(&mut self, seq: StreamSeq, body: Option<&Body>) {
+        let letters = self.references.range((seq, 0)..=(seq, u64::MAX));
+        let letters: Vec<_> = letters.map(|((_, number), target)| (*number, Arc::clone(target))).collect();
+        for (number, target) in letters {
             let mut letter = self.remove(&target, number).expect("every reference has its letter");
             if let Some(body) = body {
                 letter.original.body = body.clone();

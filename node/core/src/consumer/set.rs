@@ -130,6 +130,11 @@ impl ConsumerSet {
         !self.lookup.with_letters.is_empty() || !self.letters.is_empty()
     }
 
+    /// The most dead letters that one message can become.
+    pub(crate) fn letters_per_message(&self) -> usize {
+        self.lookup.with_letters.len()
+    }
+
     /// Drops the consumers. Their dead letters stay, because they may be the only copies of their messages.
     #[doc(hidden)]
     pub fn drop_consumers(&mut self) {

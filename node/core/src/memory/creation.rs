@@ -41,11 +41,14 @@ impl MemoryBudget {
 
     /// Admits one more stream to a catalog of `count`. Placement finds the nodes that have memory for it.
     pub fn admit_stream(&self, count: usize) -> Result<(), ApiError> {
-        if self.admit_count(Limit::Streams, count) {
-            self.admit_to_catalog()
-        } else {
-            Err(error::MAXIMUM_STREAMS_LIMIT)
-        }
+        self.admit_stream_count(count)?;
+        self.admit_to_catalog()
+    }
+
+    /// As [`admit_stream`](Self::admit_stream), at any memory pressure.
+    #[doc(hidden)]
+    pub fn admit_stream_count(&self, count: usize) -> Result<(), ApiError> {
+        if self.admit_count(Limit::Streams, count) { Ok(()) } else { Err(error::MAXIMUM_STREAMS_LIMIT) }
     }
 
     /// Admits one more replicated stream, judged by a node that is in `groups` Raft groups.
@@ -64,9 +67,15 @@ impl MemoryBudget {
         if is_growth(old_bytes, new_bytes) { self.admit_to_catalog() } else { Ok(()) }
     }
 
-    /// Whether `growth` would be admitted with `bytes` more in use. Counts a rejection if not.
+    /// Whether `growth` would be admitted with `bytes` more in use.
+    #[doc(hidden)]
+    pub fn has_headroom(&self, growth: Growth, bytes: u64) -> bool {
+        Pressure::Normal.next(self.used().saturating_add(bytes), self.limit()).admits(growth)
+    }
+
+    /// As [`has_headroom`](Self::has_headroom), and counts a rejection.
     fn admit_headroom(&self, growth: Growth, bytes: u64) -> bool {
-        let admitted = Pressure::Normal.next(self.used().saturating_add(bytes), self.limit()).admits(growth);
+        let admitted = self.has_headroom(growth, bytes);
         if !admitted {
             self.count_rejection(growth);
         }

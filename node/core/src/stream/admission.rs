@@ -8,6 +8,7 @@ mod copies;
 mod counter;
 mod dead_letters;
 mod growth;
+mod held_letters;
 mod interest;
 mod outlook;
 mod reads;
@@ -141,6 +142,7 @@ pub struct Admission {
     compressor: Option<Compressor>,
     timers: timers::Timers,
     copies: copies::Copies,
+    pacing: held_letters::Pacing,
     republished: VecDeque<(Ordinal, Republished)>,
     /// The counter value that the newest message stored.
     last_total: Option<IBig>,
@@ -170,7 +172,8 @@ impl Admission {
         // The new `Begin` needs an ordinal above every one used in this term.
         let unused = if term == self.term { self.next_ordinal } else { Ordinal::new(1) };
         let (compressor, budget, format_level) = (self.compressor.take(), self.budget.take(), self.format_level);
-        *self = Self { compressor, budget, format_level, ..Self::start(state, term, unused) };
+        let pacing = std::mem::take(&mut self.pacing);
+        *self = Self { compressor, pacing, budget, format_level, ..Self::start(state, term, unused) };
     }
 
     fn start(state: &StreamState, term: Term, unused: Ordinal) -> Self {
@@ -194,6 +197,7 @@ impl Admission {
             recent_lens: [0; 2],
             timers: timers::Timers::default(),
             copies: copies::Copies::new(state),
+            pacing: held_letters::Pacing::default(),
             republished: VecDeque::new(),
             last_total: None,
             budget: None,
@@ -487,6 +491,7 @@ impl Admission {
             open.builder.mark_level_4_rules();
         }
         self.note_len(state, &stored, seq);
+        self.spend_credit(state, &stored);
         if let Some(copy) = copy {
             self.republished.push_back((ordinal, copy));
         }

@@ -1,24 +1,28 @@
 //! Turns messages into *dead letters* when a consumer gives them up, or a limit removes them first (ADR 75).
 //!
-//! Once the held letters reach their limit, the stream is *full of letters*. It then rejects publishes, and its limits
-//! pause at a message that would become another letter. They continue when a target has stored some.
+//! Once the held letters reach their limit, the stream is *full of letters*. Its publishers then wait or are rejected
+//! (`admission/held_letters.rs`), and its limits pause at a message that would become another letter. They continue when
+//! a target has stored some.
 
 mod batch;
+mod copies;
 mod received;
+mod retained;
 
 use bytes::Bytes;
 use headwater_protocol::api::dead_letters::HELD_BYTES_DEFAULT;
 
 pub(super) use self::received::{Position, Received};
+pub use self::retained::Kept;
 use super::apply::steps::Steps;
 use super::remove::Removals;
 use super::slice::{Source, Stop};
 use super::{Outline, Records, StreamState};
 use crate::consumer::letters::{Body, Cause, LETTER_OVERHEAD, Letter, Original, Reason};
 use crate::consumer::{ConsumerEntry, ConsumerOp, ConsumerSet};
-use crate::ids::{StreamSeq, Timestamp};
+use crate::ids::StreamSeq;
 
-/// Budget units for adding or dropping a letter, without copying its message.
+/// Budget units for adding or dropping a letter.
 pub(super) const LETTER_COST: u64 = 16;
 
 /// The letters that a term or an exhaustion makes.
@@ -36,36 +40,28 @@ pub(super) fn given_up(op: &ConsumerOp, entry: &ConsumerEntry, consumers: &Consu
     runs.iter().flat_map(|run| state.pending_in(*run)).map_while(letter).collect()
 }
 
-/// Reads what a letter says about a message, with its headers and payload if `copies`.
-fn read_original(seq: StreamSeq, copies: bool, source: &Source<'_>) -> Result<Original, Stop> {
-    let read = source.with(seq, |record| Original {
-        seq,
-        stored_at: record.ts,
-        subject: Bytes::copy_from_slice(record.subject()),
-        len: (record.headers().len() + record.payload_len()) as u32,
-        body: Body::InStream,
-    });
-    match read {
-        Ok(original) if copies => {
-            source.spend(u64::from(original.len) / 256);
-            // A slice of the record would keep its whole frame in memory.
-            let body = source.published(seq).map_or(Body::Damaged, |record| Body::Copied {
-                headers: Bytes::copy_from_slice(record.headers()),
-                payload: Bytes::copy_from_slice(record.payload()),
-            });
-            Ok(Original { body, ..original })
-        }
-        // An R1 stream continues without an unreadable message.
-        Err(stop @ Stop::Damaged(_)) if source.records.is_damaged(seq) => {
-            let Outline { subject, .. } = source.records.outline(seq).ok_or(stop)?;
-            Ok(Original { seq, stored_at: Timestamp::ZERO, subject: subject.into(), len: 0, body: Body::Damaged })
-        }
-        read => read,
-    }
-}
-
 impl StreamState {
-    /// The bytes of held dead letters at which the stream rejects publishes.
+    /// Reads what a letter says about a live message. The body is the one that it has once the message is removed.
+    fn read_original(&self, seq: StreamSeq, source: &Source<'_>) -> Result<Original, Stop> {
+        let read = source.with(seq, |record| Original {
+            seq,
+            stored_at: record.ts,
+            subject: Bytes::copy_from_slice(record.subject()),
+            len: (record.headers().len() + record.payload_len()) as u32,
+            body: Body::Retained { crc: record.crc },
+        });
+        match read {
+            // An R1 stream continues without an unreadable message.
+            Err(stop @ Stop::Damaged(_)) if source.records.is_damaged(seq) => {
+                let Outline { subject, .. } = source.records.outline(seq).ok_or(stop)?;
+                let stored_at = self.time_of_unreadable(seq, source)?;
+                Ok(Original { seq, stored_at, subject: subject.into(), len: 0, body: Body::Damaged })
+            }
+            read => read,
+        }
+    }
+
+    /// The bytes of held dead letters at which the stream holds back its publishers.
     #[doc(hidden)]
     pub fn max_held_bytes(&self) -> u64 {
         self.settings.max_held_bytes.unwrap_or(HELD_BYTES_DEFAULT)
@@ -89,22 +85,34 @@ impl StreamState {
     /// Makes a letter of a message that stays in the stream.
     pub(super) fn hold_letter(&mut self, seq: StreamSeq, cause: &Cause, source: &Source<'_>) -> Result<(), Stop> {
         source.check()?;
-        let original = read_original(seq, false, source)?;
+        let mut original = self.read_original(seq, source)?;
+        if original.body != Body::Damaged {
+            original.body = Body::InStream;
+        }
         self.consumers.letters.push(Letter { cause: cause.clone(), original }, source.now);
         source.spend(LETTER_COST);
         Ok(())
     }
 
-    /// Copies a message that is about to be removed into the letters that refer to it.
-    pub(super) fn copy_into_letters(&mut self, seq: StreamSeq, source: &Source<'_>) -> Result<(), Stop> {
-        let body = if self.is_live(seq) { read_original(seq, true, source)?.body } else { Body::Damaged };
-        self.consumers.letters.detach(seq, Some(&body));
-        source.spend(LETTER_COST);
+    /// Retains the messages from `next` on that letters refer to, because all messages are about to be removed.
+    pub(super) fn retain_all(&mut self, next: &mut StreamSeq, source: &Source<'_>) -> Result<(), Stop> {
+        while let Some(seq) = self.consumers.letters.next_reference(*next) {
+            source.check()?;
+            if self.is_live(seq) {
+                let body = match source.records.resident_outline(seq) {
+                    Some(outline) => Body::Retained { crc: outline.crc },
+                    None => self.read_original(seq, source)?.body,
+                };
+                self.consumers.letters.set_body(seq, Some(&body));
+            }
+            source.spend(LETTER_COST);
+            *next = seq.next();
+        }
         Ok(())
     }
 
-    /// Removes a live message because of a limit, and makes its letters. If it would be copied and the stream `is_full`
-    /// of them, it leaves the message and returns false.
+    /// Removes a live message because of a limit, and makes its letters. If it would be retained and the stream
+    /// `is_full` of them, it leaves the message and returns false.
     pub(super) fn evict(
         &mut self,
         seq: StreamSeq,
@@ -116,14 +124,14 @@ impl StreamState {
         source.check()?;
         let causes = match source.records.resident_outline(seq) {
             Some(outline) => self.consumers.letters_for(seq, &outline.subject, reason),
-            None => self.consumers.letters_for(seq, &read_original(seq, false, source)?.subject, reason),
+            None => self.consumers.letters_for(seq, &self.read_original(seq, source)?.subject, reason),
         };
         if is_full && (!causes.is_empty() || self.consumers.letters.refers_to(seq)) {
             // The other limits find their next message without a search.
             self.consumers.letters.has_paused_limit |= reason == Reason::MaxMessagesPerSubject;
             return Ok(false);
         }
-        let original = if causes.is_empty() { None } else { Some(read_original(seq, true, source)?) };
+        let original = if causes.is_empty() { None } else { Some(self.read_original(seq, source)?) };
         // Nothing may stop after this, because the step would be run again.
         self.remove_one(seq, source, removals)?;
         source.spend(self.consumers.needs_cost() + LETTER_COST * causes.len() as u64);

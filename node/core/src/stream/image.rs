@@ -26,6 +26,7 @@ mod restore;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +46,8 @@ use super::origin::{Cursor, OriginId};
 use super::schedule::Schedules;
 use super::state::StreamState;
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::crc::crc32c;
+use crate::consumer::letters::Body;
+use crate::crc::{crc32c, crc32c_append};
 use crate::durability::DurabilityState;
 use crate::frame::{Frame, FrameKind, RecordFlags};
 use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
@@ -176,6 +178,14 @@ pub struct ImageCapture {
 impl ImageCapture {
     /// The image of the state as it was captured.
     pub fn encode(self) -> Vec<u8> {
+        let (mut image, rest) = self.encode_in_parts();
+        rest.iter().for_each(|part| image.extend_from_slice(part));
+        image
+    }
+
+    /// The start of the image, and the parts that follow it. They share the memory of the dead letters' messages.
+    #[doc(hidden)]
+    pub fn encode_in_parts(self) -> (Vec<u8>, Vec<Bytes>) {
         let mut out = Writer::new();
         out.raw(MAGIC);
         let has_timers = self.age_from > StreamSeq::ZERO || !self.schedules.is_empty();
@@ -199,7 +209,9 @@ impl ImageCapture {
             out.varint(entry.seq.get());
             out.varint(entry.ts.get());
         }
-        out.bytes_in_place(|out| self.consumers.append_image(out));
+        let mut rest = self.consumers.letters.image_parts();
+        out.bytes_in_place(rest.iter().map(Bytes::len).sum(), |out| self.consumers.append_image_start(out));
+        let (start, mut out) = (out.finish(), Writer::new());
         if has_timers {
             out.varint(self.age_from.get());
             out.varint(self.schedules.len() as u64);
@@ -208,9 +220,11 @@ impl ImageCapture {
                 out.varint(due.get());
             }
         }
-        let crc = crc32c(out.written());
+        let crc = rest.iter().fold(crc32c(&start), |crc, part| crc32c_append(crc, part));
+        let crc = crc32c_append(crc, out.written());
         out.raw(&crc.to_le_bytes());
-        out.finish()
+        rest.push(out.finish().into());
+        (start, rest)
     }
 }
 
@@ -263,12 +277,18 @@ impl StreamState {
     /// Decodes an image. Pass every message frame of the blocks to [`StreamState::rebuild`], oldest first, and then
     /// call [`StreamState::finish_rebuild`].
     pub fn from_image(image: &[u8]) -> Result<Self, DecodeError> {
-        Self::from_image_within(image, u64::MAX)
+        Self::from_image_within(image, u64::MAX, None)
+    }
+
+    /// As [`from_image`](Self::from_image). If the image holds many copies of dead letters, the state shares its memory.
+    #[doc(hidden)]
+    pub fn from_shared_image(image: &Bytes) -> Result<Self, DecodeError> {
+        Self::from_image_within(image, u64::MAX, Some(image))
     }
 
     /// `exhausted_max` bounds the sequences in the consumers' exhausted and backfill sets, which a forged image could
     /// otherwise expand to any size.
-    fn from_image_within(image: &[u8], exhausted_max: u64) -> Result<Self, DecodeError> {
+    fn from_image_within(image: &[u8], exhausted_max: u64, owner: Option<&Bytes>) -> Result<Self, DecodeError> {
         let (content, crc) = image.split_last_chunk::<4>().ok_or(DecodeError::Truncated(image.len()))?;
         if crc32c(content) != u32::from_le_bytes(*crc) {
             return Err(DecodeError::Unknown("state image: crc mismatch"));
@@ -297,7 +317,7 @@ impl StreamState {
         }
         ids.sort_by_key(|entry| entry.seq);
         ids.dedup_by_key(|entry| entry.seq);
-        let consumers = ConsumerSet::from_image_within(read.bytes()?, exhausted_max)
+        let consumers = ConsumerSet::from_image_within(read.bytes()?, exhausted_max, owner)
             .map_err(|_| DecodeError::Unknown("state image: consumers"))?;
         let (age_from, schedules) = match version {
             VERSION_WITH_TIMERS => (StreamSeq::new(read.varint()?), Schedules::read(&mut read)?),
@@ -349,9 +369,11 @@ impl StreamState {
     fn check_counters(&self) -> Result<(), DecodeError> {
         let span = self.last_seq.get().checked_add(1).and_then(|end| end.checked_sub(self.first_seq.get()));
         let inside = |seq: u64| seq > self.first_seq.get() && seq <= self.last_seq.get();
+        let was_removed = |seq| (StreamSeq::FIRST..=self.last_seq).contains(&seq) && !self.is_live(seq);
         let fits = span.and_then(|span| span.checked_sub(self.deleted.len())) == Some(self.messages)
             && self.deleted.min().is_none_or(inside)
             && self.deleted.max().is_none_or(inside)
+            && self.consumers.letters.retained_from(StreamSeq::ZERO).all(|(seq, _)| was_removed(seq))
             && self.last_seq.is_countable()
             && self.ordinal.is_countable()
             && self.applied.is_countable();
@@ -439,6 +461,9 @@ impl StreamState {
         });
         (self.messages, self.bytes, self.digest) = (counts.messages, counts.bytes, counts.digest);
         for SeqRange { first, last } in &counts.missing {
+            for seq in self.consumers.letters.retained_in(&(*first..=*last)) {
+                self.consumers.letters.set_body(seq, Some(&Body::Damaged));
+            }
             let first = (*first).max(self.first_seq);
             if first <= *last {
                 self.deleted.insert_range(first.get()..=last.get());

@@ -59,6 +59,8 @@ pub use command::{
     BeginBody, Command, ConfigChange, DeleteMessage, Expire, ExpireListed, Purge, Remove, decode_command,
 };
 pub use consumers::StreamView;
+#[doc(hidden)]
+pub use dead_letters::Kept;
 pub use dedup::DedupWindow;
 #[doc(hidden)]
 pub use history::{ClosedBlock, History, Load, Unavailable};
@@ -165,6 +167,12 @@ pub trait Live {
     /// Whether this message is live.
     fn includes(&self, seq: StreamSeq) -> bool {
         self.live_count(seq..=seq) > 0
+    }
+    /// The removed messages in `seqs` that the store must still keep for dead letters, ascending.
+    #[doc(hidden)]
+    fn retained(&self, seqs: RangeInclusive<StreamSeq>) -> Vec<StreamSeq> {
+        let _ = seqs;
+        Vec::new()
     }
 }
 

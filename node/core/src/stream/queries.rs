@@ -39,6 +39,10 @@ impl Live for StreamState {
         }
         SeqSet::Many(Box::new(live))
     }
+
+    fn retained(&self, seqs: RangeInclusive<StreamSeq>) -> Vec<StreamSeq> {
+        self.consumers.letters.retained_in(&seqs)
+    }
 }
 
 /// Counters as stream info shows them.

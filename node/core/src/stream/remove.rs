@@ -10,7 +10,7 @@ use super::slice::{Source, Stop};
 use super::state::StreamState;
 use super::{Outline, headers};
 use crate::consumer::ConsumerId;
-use crate::consumer::letters::Reason;
+use crate::consumer::letters::{Body, Reason};
 use crate::frame::Record;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::subject_index::SubjectIndex;
@@ -80,9 +80,6 @@ impl StreamState {
             removals.ranges.extend(highest);
             (removals.notified, removals.is_unlisted) = (Default::default(), true);
         }
-        if self.consumers.letters.refers_to(seq) {
-            self.copy_into_letters(seq, source)?;
-        }
         if self.cold_end().is_some_and(|end| seq < end) && seq > self.first_seq {
             self.list_predecessor(seq, source)?;
         }
@@ -97,7 +94,10 @@ impl StreamState {
             });
             match read {
                 // An unreadable message can still be removed, so that an R1 stream continues.
-                Err(stop @ Stop::Damaged(_)) => outline = Some(source.records.outline(seq).ok_or(stop)?),
+                Err(stop @ Stop::Damaged(_)) => {
+                    outline = Some(source.records.outline(seq).ok_or(stop)?);
+                    self.consumers.letters.set_body(seq, Some(&Body::Damaged));
+                }
                 read => read?,
             }
         }
@@ -133,6 +133,9 @@ impl StreamState {
         if !removals.is_unlisted {
             removals.is_unlisted = !self.consumers.list_matches(seq, subject, &mut removals.matches);
         }
+        if self.consumers.letters.refers_to(seq) {
+            self.consumers.letters.set_body(seq, Some(&Body::Retained { crc }));
+        }
         self.subjects.remove(subject, seq);
         self.schedules.remove(seq);
         self.messages -= 1;
@@ -162,7 +165,7 @@ impl StreamState {
         }
     }
 
-    /// Removes every live message without reading one. No dead letter may refer to any.
+    /// Removes every live message without reading one. Those that dead letters refer to must be retained first.
     pub(super) fn remove_all(&mut self, removals: &mut Removals) {
         if self.messages == 0 {
             return;

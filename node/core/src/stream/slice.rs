@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use super::{Damaged, Records};
 use crate::budget::Budget;
-use crate::frame::{Frame, OwnedRecord, Record, StoredRecord};
+use crate::frame::{Frame, Record, StoredRecord};
 use crate::ids::{StreamSeq, Timestamp};
 
 /// Why a step did not finish.
@@ -43,14 +43,6 @@ impl Source<'_> {
         match stored.as_ref().map(StoredRecord::as_record) {
             Some(record) if record.seq == seq => Ok(read(&record)),
             _ => Err(Stop::Damaged(Damaged { seq })),
-        }
-    }
-
-    /// A message that [`Self::with`] has just read, with its payload decompressed. `None` if that fails.
-    pub(super) fn published(&self, seq: StreamSeq) -> Option<OwnedRecord> {
-        match self.frame.filter(|frame| frame.by_seq(seq).is_some()) {
-            Some(frame) => frame.owned_record((seq.get() - frame.header().base_seq.get()) as u32),
-            None => self.records.stored_record(seq).ok()??.published(),
         }
     }
 

@@ -37,6 +37,10 @@ impl Driver {
             machine.resume_after_read(facts, now, fx);
             // Otherwise expiry would advance by one read per tick.
             machine.tick_leader(&*self, facts.is_low_on_space, now, fx);
+            // A checkpoint may have waited for the message of a dead letter.
+            if machine.state().consumers().letters().has_retained() {
+                self.poll_flush(machine, fx);
+            }
         });
     }
 }

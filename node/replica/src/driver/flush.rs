@@ -19,6 +19,7 @@ const PERSIST_POLL: Duration = Duration::from_millis(5);
 
 impl Driver {
     pub(super) fn poll_flush(&self, machine: &mut Machine, fx: &mut Effects) {
+        machine.set_format_level(self.env.catalog.format_level());
         machine.poll_flush(FlushFacts { now: Instant::now(), is_stopping: &|| self.env.stopping.is_cancelled() }, fx);
     }
 

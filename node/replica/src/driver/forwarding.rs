@@ -39,7 +39,9 @@ impl Driver {
         let has_letters = |machine: &Machine| machine.state().consumers().letters().queue(&target).is_some();
         let mut pause = RETRY_MIN;
         while tokio::time::timeout(LINGER, self.until(has_letters)).await.is_ok() && self.status.leads() {
-            let why = self.forward_batch(&target).await.err().map(|why| why.description.into_owned());
+            let stored = self.forward_batch(&target).await;
+            self.turn(|machine, fx| machine.letters_forwarded(&target, stored.as_ref().ok().copied(), fx));
+            let why = stored.err().map(|why| why.description.into_owned());
             let previous = self.forwarding.lock().insert(target.clone(), why.clone()).flatten();
             match &why {
                 Some(why) if previous.as_ref() != Some(why) && self.status.leads() => {
@@ -55,23 +57,29 @@ impl Driver {
             }
             pause = if why.is_some() { (pause * 2).min(RETRY_MAX) } else { RETRY_MIN };
         }
+        // An erasure may have dropped the letters that the target failed to store.
+        self.turn(|machine, fx| machine.letters_forwarded(&target, Some(0), fx));
         self.forwarding.lock().remove(&target);
     }
 
-    /// Has the target store some letters, and logs that.
-    async fn forward_batch(self: &Arc<Self>, target: &str) -> Result<(), ApiError> {
+    /// Has the target store some letters, and logs that. Returns their size.
+    async fn forward_batch(self: &Arc<Self>, target: &str) -> Result<u64, ApiError> {
         let replica = Replica(Arc::clone(self));
         let batch = replica.read_in_slices(|view, _| view.stream_view().dead_letter_batch(target)).await;
-        let batch = batch.ok_or(error::CLUSTER_NOT_AVAILABLE)?.map_err(|damaged| {
+        let mut batch = batch.ok_or(error::CLUSTER_NOT_AVAILABLE)?.map_err(|damaged| {
             error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()))
         })?;
         // An R1 stream must not send a letter that a crash could take back, because it would be made again (I-5).
         if !replica.consumers_settled().await {
             return Err(error::CLUSTER_NOT_AVAILABLE);
         }
+        batch.pending =
+            replica.read(|view| view.state.consumers().letters().retained_bytes() * view.voters().len() as u64);
+        let sizes: Vec<_> = batch.messages.iter().map(|letter| (letter.seq, letter.encoded_len() as u64)).collect();
         let (sent, mut body) = (batch.through, Vec::new());
         let stored = self.env.routing.store_dead_letters(&self.spec, target, batch).await?;
         encode_forwarded(target, stored.min(sent), &mut body);
-        self.command(Command::Consumers(body.into()), None).await.map(drop).map_err(|_| error::CLUSTER_NOT_AVAILABLE)
+        self.command(Command::Consumers(body.into()), None).await.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?;
+        Ok(sizes.iter().filter(|(number, _)| *number <= stored).map(|(_, bytes)| bytes).sum())
     }
 }

@@ -66,9 +66,9 @@ impl Driver {
                 && machine.observe_recovery(group.as_ref())
                 && *machine.health().phase.phase() == Phase::Recovered;
             self.record_phase(machine, now);
+            machine.set_format_level(env.catalog.format_level());
             if machine.leader().is_some() {
                 machine.set_capacity(self.capacity(group.as_ref()));
-                machine.set_format_level(env.catalog.format_level());
                 machine.tick_leader(&**self, self.is_low_on_space(), now, fx);
                 self.start_forwarding(machine);
                 // At a low format level, followers serve reads without asking their leader, so it must keep telling

@@ -1,4 +1,4 @@
-//! Reads the live messages of pinned files, oldest first.
+//! Reads the live messages of pinned files, oldest first. Those that are retained for dead letters count as live.
 
 use std::io;
 use std::path::PathBuf;
@@ -53,7 +53,7 @@ impl Export {
             true => state.image,
             false => StreamState::image_without_consumers(&state.image).map_err(io::Error::other)?.into(),
         };
-        let state = StreamState::from_image(&image).map_err(io::Error::other)?;
+        let state = StreamState::from_shared_image(&image).map_err(io::Error::other)?;
         let (offset, buffer, passed) = (FIRST_FRAME_AT, Bytes::new(), StreamSeq::FIRST);
         Ok(Self {
             disk,
@@ -99,7 +99,7 @@ impl Export {
     }
 
     fn live_range(&self, from: StreamSeq, through: StreamSeq) -> Option<(StreamSeq, StreamSeq)> {
-        self.state.next_live(from).filter(|next| *next <= through).map(|next| (next, through))
+        self.state.next_kept(from).filter(|next| *next <= through).map(|next| (next, through))
     }
 
     fn read_range(&mut self, mut from: StreamSeq, through: StreamSeq) -> io::Result<Bytes> {
@@ -108,7 +108,7 @@ impl Export {
             && let Some((next, _)) = self.live_range(from, through)
         {
             let frame = self.find(next)?;
-            for part in frame.parts(|seq| (next..=through).contains(&seq) && self.state.is_live(seq)) {
+            for part in frame.parts(|seq| (next..=through).contains(&seq) && self.state.is_kept(seq)) {
                 out.extend_from_slice(&part);
             }
             from = end_of(&frame);

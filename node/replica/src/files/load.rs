@@ -139,7 +139,7 @@ pub(crate) fn recover(
 pub(crate) fn staged_first_seq(disk: &dyn Disk, staged: &Path) -> io::Result<StreamSeq> {
     let checkpoint = Checkpoint::load(disk, staged).map_err(io::Error::other)?;
     let checkpoint = checkpoint.ok_or_else(|| io::Error::other("the snapshot has no checkpoint"))?;
-    let state = StreamState::from_image(&checkpoint.state.image).map_err(|e| io::Error::other(e.to_string()))?;
+    let state = StreamState::from_shared_image(&checkpoint.state.image).map_err(|e| io::Error::other(e.to_string()))?;
     Ok(state.first_seq())
 }
 
@@ -184,7 +184,9 @@ pub(crate) fn load(
     let checkpoint = Checkpoint::load(&**disk, dir)?;
     let name = || spec.name.clone();
     let mut state = match &checkpoint {
-        Some(c) => StreamState::from_image(&c.state.image).map_err(|e| OpenError::Image(name(), e.to_string()))?,
+        Some(c) => {
+            StreamState::from_shared_image(&c.state.image).map_err(|e| OpenError::Image(name(), e.to_string()))?
+        }
         None => fresh(spec, created),
     };
     if let Some((wal, checkpoint)) = wal.as_ref().zip(checkpoint.as_ref()) {

@@ -64,7 +64,7 @@ pub fn check(disk: &dyn Disk, store: &Path, streams: bool, last: impl LogEnds) -
 
 /// As [`check`], for the stream in `dir`.
 pub fn check_stream(disk: &dyn Disk, dir: &Path, last: impl LogEnds) -> Result<(), Lost> {
-    let Ok(Some(found)) = Checkpoint::load(disk, dir) else { return Ok(()) };
+    let Ok(Some(found)) = Checkpoint::load_without_image(disk, dir) else { return Ok(()) };
     let members: Members = serde_json::from_slice(&found.state.membership).unwrap_or_default();
     // A stream with one replica has no log.
     if members.configs.is_empty() {

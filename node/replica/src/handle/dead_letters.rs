@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use headwater_core::format_level::FormatLevel;
+use headwater_core::stream::Command;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::Batch;
 
@@ -14,7 +16,7 @@ use crate::machine::Machine;
 pub struct DeadLetterStatus {
     pub held_bytes: u64,
     pub max_held_bytes: u64,
-    /// Whether publishes are rejected.
+    /// Whether the limit is reached, so that publishers wait for the targets, or are rejected if those fail.
     pub is_full: bool,
     /// The targets that have letters waiting.
     pub targets: Vec<DeadLetterTargetStatus>,
@@ -53,6 +55,20 @@ impl Replica {
                 targets: targets.collect(),
             }
         })
+    }
+
+    /// Rejects a purge or a delete that would make the replicas copy too many dead letters into memory.
+    #[doc(hidden)]
+    pub fn check_removal(&self, command: &Command) -> Result<(), ApiError> {
+        if self.0.env.catalog.format_level() < FormatLevel::FIVE
+            && self.0.read(|machine| machine.state().would_copy_too_much(command))
+        {
+            return Err(error::stream_general(
+                "too many held dead letters need these messages: let their target store them first, or raise the \
+                 cluster to format level 5",
+            ));
+        }
+        Ok(())
     }
 
     /// Stores dead letters from the stream `source`. Returns the number up to which they are as durable as this stream

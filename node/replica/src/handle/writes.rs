@@ -15,7 +15,7 @@ impl Replica {
         let message = Publish { subject, headers, payload, now: self.0.now() };
         self.0.admit(|machine, facts, fx| {
             if machine.must_defer(&message) {
-                machine.defer(message, Publisher::Plain(to), fx);
+                machine.defer(message, Publisher::Plain(to), facts, fx);
                 return true;
             }
             machine.publish(message, to.map(Recipient::Publisher), facts, fx)
@@ -27,7 +27,7 @@ impl Replica {
         let message = Publish { subject, headers, payload, now: self.0.now() };
         self.0.admit(|machine, facts, fx| {
             if machine.must_defer(&message) {
-                machine.defer(message, Publisher::Fast(reply.into()), fx);
+                machine.defer(message, Publisher::Fast(reply.into()), facts, fx);
                 return true;
             }
             machine.publish_fast(message, reply, facts, fx)

@@ -84,7 +84,7 @@ impl Machine {
         if !matches!(header.kind, FrameKind::Messages | FrameKind::Consumers) {
             fx.push(Effect::RequestTick);
         }
-        let bytes_before = self.state.bytes();
+        let bytes_before = self.state.kept_bytes();
         let Progress::Done(applied) = self.apply_to_state(at, &frame, budget, now)? else {
             self.slices.unfinished = Some((at, bytes.clone()));
             self.slices.pauses += 1;
@@ -115,7 +115,8 @@ impl Machine {
             }
         };
         let added = if header.kind == FrameKind::Messages { u64::from(header.len) } else { 0 };
-        self.flush.removed((bytes_before + added).saturating_sub(self.state.bytes()));
+        self.flush.removed((bytes_before + added).saturating_sub(self.state.kept_bytes()));
+        self.retry_deferred(fx);
         if self.state.messages() == 0 {
             self.store.emptied();
         }

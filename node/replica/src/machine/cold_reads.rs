@@ -1,5 +1,7 @@
 //! Work of the leader that waits for a *cold read*: a stored message that the read pool must first load from disk.
 //! Publishes, timers and deliveries can all need one, and the data thread must not block on it.
+//!
+//! Publishes that wait for dead letters to arrive use the same queue.
 
 use std::collections::VecDeque;
 
@@ -43,8 +45,8 @@ fn message([subject, headers, payload]: &[Box<[u8]>; 3], now: Timestamp) -> Publ
 
 #[derive(Default)]
 pub(super) struct ColdReads {
-    /// The first of these publishes needs a stored message for its admission. The others wait behind it to keep their
-    /// order.
+    /// The first of these publishes needs a stored message for its admission, or waits for dead letters. The others wait
+    /// behind it to keep their order.
     deferred: VecDeque<Deferred>,
     pub(super) deferred_bytes: usize,
     /// Whether a task will call [`Machine::resume_after_read`].
@@ -58,17 +60,26 @@ impl ColdReads {
 }
 
 impl Machine {
-    /// Whether a publish has to go to [`defer`](Self::defer): it needs a cold read, or an earlier one does.
+    /// Whether a publish has to go to [`defer`](Self::defer): it has to wait, or an earlier one does.
     pub(crate) fn must_defer(&mut self, message: &Publish<'_>) -> bool {
         let Self { state, store, cold_reads, leader: Some(leader), .. } = self else { return false };
-        !cold_reads.deferred.is_empty() || !leader.admission.is_ready(state, store, message)
+        !cold_reads.deferred.is_empty()
+            || leader.admission.waits_for_letters(state)
+            || !leader.admission.is_ready(state, store, message)
     }
 
     pub(crate) fn has_deferred(&self) -> bool {
         !self.cold_reads.deferred.is_empty()
     }
 
-    pub(crate) fn defer(&mut self, message: Publish<'_>, publisher: Publisher, fx: &mut Effects) {
+    pub(crate) fn defer(
+        &mut self,
+        message: Publish<'_>,
+        publisher: Publisher,
+        facts: PublishFacts<'_>,
+        fx: &mut Effects,
+    ) {
+        while self.cold_reads.deferred_bytes >= DEFERRED_BYTES_MAX && self.admit_deferred(facts, message.now, fx) {}
         if self.cold_reads.deferred_bytes >= DEFERRED_BYTES_MAX {
             return self.reject_deferred(publisher, fx);
         }
@@ -86,8 +97,15 @@ impl Machine {
         }
     }
 
+    /// Call when publishes that wait for dead letters may be able to continue.
+    pub(super) fn retry_deferred(&mut self, fx: &mut Effects) {
+        if self.has_deferred() {
+            self.resume_after(None, fx);
+        }
+    }
+
     /// Any finished read ends a wait, so one waiting task serves all misses.
-    fn resume_after(&mut self, read: Option<PendingRead>, fx: &mut Effects) {
+    pub(super) fn resume_after(&mut self, read: Option<PendingRead>, fx: &mut Effects) {
         if !std::mem::replace(&mut self.cold_reads.is_awaited, true) {
             fx.push(Effect::ResumeAfter(read));
         }
@@ -109,7 +127,17 @@ impl Machine {
 
     /// Admits or rejects the first deferred publish. False if there is none, or it still has to wait.
     fn admit_deferred(&mut self, facts: PublishFacts<'_>, now: Timestamp, fx: &mut Effects) -> bool {
+        // A full queue overdraws the credit, so that a target that stores its letters gets no publish rejected.
+        if self.waits_for_letters() && self.cold_reads.deferred_bytes < DEFERRED_BYTES_MAX {
+            return false;
+        }
         let Self { state, store, cold_reads, leader, .. } = self;
+        // The queue may hold more than can be in flight. The next applied entry continues it.
+        if leader.as_ref().is_some_and(|leader| !leader.admission.has_room())
+            && cold_reads.deferred_bytes < DEFERRED_BYTES_MAX
+        {
+            return false;
+        }
         let is_ready = |next: &mut Deferred| {
             leader.as_mut().is_none_or(|leader| leader.admission.is_ready(state, store, &message(&next.parts, now)))
         };

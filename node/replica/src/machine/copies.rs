@@ -1,7 +1,8 @@
 //! Admits messages from other streams, at the leader: those that a mirror or source has copied, and dead letters.
 
 use headwater_core::ids::Timestamp;
-use headwater_core::stream::{Copied, CopyError, Origin, OriginId, PubRefusal, StreamState};
+use headwater_core::memory::Pressure;
+use headwater_core::stream::{Copied, CopyError, FeatureError, Origin, OriginId, PubRefusal, StorageKind, StreamState};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::copy::Batch;
 use headwater_storage::blocks::StreamStore;
@@ -59,7 +60,16 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> Result<(), ApiError> {
-        let (leader, state, store) = self.prepare_copy(facts)?;
+        // Letters pass at any pressure, unless they would stay in memory.
+        if self.is_in_memory && self.budget.pressure() == Pressure::Critical {
+            return Err(CopyError::Stream(FeatureError::MemoryLimit.into()).into());
+        }
+        // What the source retains must not keep out the letters that release it.
+        let account_space = |storage: StorageKind| {
+            let retained = if storage == StorageKind::File { batch.pending } else { 0 };
+            (facts.account_space)(storage).map(|space| space.saturating_add(retained))
+        };
+        let (leader, state, store) = self.prepare_copy(PublishFacts { account_space: &account_space, ..facts })?;
         let admitted = leader.admission.admit_dead_letters(state, store, source, batch, now);
         leader.queue_republished();
         fx.push(Effect::WakeLog);

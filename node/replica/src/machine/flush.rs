@@ -251,7 +251,11 @@ impl Machine {
             fx.push(Effect::WriteMark);
         }
         if self.can_start_job() {
-            self.start_job(self.wanted_job(facts), facts.now, fx);
+            let mut want = self.wanted_job(facts, true);
+            if want == FlushWant::Checkpoint && !self.prepare_letters(fx) {
+                want = self.wanted_job(facts, false);
+            }
+            self.start_job(want, facts.now, fx);
         }
     }
 
@@ -320,7 +324,7 @@ impl Machine {
         !self.store.is_writing() && !backlog.is_suspended && !self.lifecycle.has_ended() && jobs.users() < JOBS_MAX
     }
 
-    fn wanted_job(&self, FlushFacts { now, is_stopping }: FlushFacts<'_>) -> FlushWant {
+    fn wanted_job(&self, FlushFacts { now, is_stopping }: FlushFacts<'_>, may_checkpoint: bool) -> FlushWant {
         let (flush, backlog) = (&self.flush, &self.flush.backlog);
         let (mode, progress, applied) = (self.acting_mode(), self.store_progress(), self.applied());
         let waiting = |need| self.gate.last_waiting(need).filter(|index| !progress.meets(*index, need));
@@ -350,7 +354,8 @@ impl Machine {
             busy: false,
         };
         let mut want = flush_policy::decide(&facts);
-        if want == FlushWant::Checkpoint && (backlog.is_checkpointing || is_syncing || self.state.is_applying()) {
+        let is_busy = backlog.is_checkpointing || is_syncing || self.state.is_applying();
+        if want == FlushWant::Checkpoint && (is_busy || !may_checkpoint) {
             // Checkpoints run one at a time, between entries and between syncs. Other jobs continue meanwhile.
             want = flush_policy::decide(&flush_policy::FlushFacts {
                 since_checkpoint_bytes: 0,

@@ -195,6 +195,7 @@ impl Machine {
     pub(crate) fn is_full(&self) -> bool {
         self.leader.as_ref().is_some_and(|Leader { admission, .. }| {
             self.cold_reads.is_full()
+                || self.waits_for_letters()
                 || self.flush.is_over_budget()
                 || overload::needs_backpressure(!admission.has_room(), admission.is_halted(), self.store.dirty_bytes())
         })

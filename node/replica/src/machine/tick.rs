@@ -42,8 +42,9 @@ impl Machine {
         }
     }
 
-    /// Tells a leader which formats it may write: those that every node of the cluster can read.
+    /// Tells the replica which formats it may write: those that every node of the cluster can read.
     pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
+        self.format_level = level;
         if let Some(leader) = &mut self.leader {
             leader.admission.set_format_level(level);
         }

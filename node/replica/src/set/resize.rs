@@ -193,7 +193,7 @@ pub(super) async fn unused_founder(env: &Arc<Env>, entry: &StreamEntry, own: Raf
     }
     let (id, group) = (entry.id, entry.group);
     env.blocking(move |env| {
-        let persisted = Checkpoint::load(&*env.disk, &env.dir_of(id)).ok()??.state.applied.index;
+        let persisted = Checkpoint::load_without_image(&*env.disk, &env.dir_of(id)).ok()??.state.applied.index;
         let is_unused = env.wal.group(group)?.last?.index == persisted.next()
             && last_members(&env.wal, group, persisted)?.nodes == BTreeSet::from([own]);
         ReplicaFile::load(&*env.disk, &env.node.store_dir, id).ok()?.filter(|file| is_unused && file.raft_id == own)

@@ -97,7 +97,7 @@ impl Replicas {
 /// Reads and checks every block. False if the replica stops first.
 async fn verify(replica: &Replica) -> Result<bool, FileError> {
     let (env, stream, dir) = (&replica.0.env, replica.spec().stream, replica.dir().to_owned());
-    let checkpoint = env.blocking(move |env| Checkpoint::load(&*env.disk, &dir)).await?;
+    let checkpoint = env.blocking(move |env| Checkpoint::load_without_image(&*env.disk, &dir)).await?;
     let blocks = checkpoint.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
     tracing::info!(stream = replica.spec().name, blocks = blocks.len(), "verifying the replica before others leave");
     let has_ended = || replica.is_stopped() || env.stopping.is_cancelled();

@@ -171,6 +171,6 @@ fn size_of(replica: &Replica) -> StreamSize {
         stream: replica.spec().stream,
         account: replica.spec().account.clone(),
         in_memory: view.state.settings().storage == StorageKind::Memory,
-        bytes: view.state.bytes().saturating_mul(view.voters().len() as u64),
+        bytes: view.state.kept_bytes().saturating_mul(view.voters().len() as u64),
     })
 }

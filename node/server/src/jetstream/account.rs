@@ -98,7 +98,7 @@ impl AccountApi {
                 replica.read(|view @ View { state, .. }| {
                     usage.add(
                         state.settings().storage == StorageKind::Memory,
-                        state.bytes() * view.voters().len() as u64,
+                        state.kept_bytes() * view.voters().len() as u64,
                         state.consumers().len() as u64,
                     )
                 });

@@ -8,6 +8,21 @@ use headwater_protocol::api::{dead_letters, stream_rules};
 
 use crate::meta::Meta;
 
+/// A node that is short of memory still takes this many targets for each other stream of their account.
+const RESERVED_TARGETS: usize = 16;
+
+/// Whether a new stream may be the missing target of held letters, and so must not be rejected for lack of memory.
+/// Only a source's replicas know its letters, so this goes by the configurations.
+pub(super) fn is_reserved_target(meta: &Meta, account: &Account, config: &StreamConfig) -> bool {
+    dead_letters::sources(config).any(|source| meta.stream_id(account, source).is_some())
+        && meta.read(|c| {
+            let configs = c.streams_of(account.as_str()).flat_map(|entry| c.config_in(entry));
+            let (targets, others): (Vec<_>, Vec<_>) =
+                configs.partition(|other| other.api.metadata.contains_key(dead_letters::FROM_KEY));
+            targets.len() < RESERVED_TARGETS * others.len().max(1)
+        })
+}
+
 /// Whether a configuration makes messages pass between this stream and others.
 pub(super) fn is_linked(config: &StreamConfig) -> bool {
     config.has_origins() || config.republish.is_some() || dead_letters::sources(config).next().is_some()

@@ -24,7 +24,7 @@ use headwater_raft::Receiver;
 
 use super::account_limits;
 use super::copy::remotes::Remotes;
-use super::dead_letters::{is_linked, letter_cycle};
+use super::dead_letters::{is_linked, is_reserved_target, letter_cycle};
 use super::placement::{check_update, required_tags};
 use crate::config::NodeConfig;
 use crate::meta::accounts::Accounts;
@@ -190,8 +190,13 @@ impl StreamCatalog {
         if is_linked(&config) {
             self.check_letter_cycle(account, &config)?;
         }
-        self.budget.admit_stream(count())?;
-        self.admit_replication(&config)?;
+        let is_reserved = is_reserved_target(&self.meta, account, &config);
+        if is_reserved {
+            self.budget.admit_stream_count(count())?;
+        } else {
+            self.budget.admit_stream(count())?;
+            self.admit_replication(&config)?;
+        }
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         if owner.is_none() {
             self.apply_sync_interval(&mut config);
@@ -205,7 +210,7 @@ impl StreamCatalog {
         super::literal_subjects::check_stream(account, &config);
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
-        let replicas = self.placer.new_stream(&key, wanted, &tags, Need::of(&config))?;
+        let replicas = self.placer.new_stream(&key, wanted, &tags, Need::of(&config), is_reserved)?;
         let config = serde_json::to_value(&stored).expect("a configuration is plain data");
         let command = CatalogCommand::CreateStream {
             key: key.clone(),

@@ -46,14 +46,16 @@ impl Placer {
         })
     }
 
+    /// A stream that `is_reserved` goes to nodes that are short of memory if there are too few others.
     pub(crate) fn new_stream(
         &self,
         key: &StreamKey,
         replicas: usize,
         tags: &BTreeSet<String>,
         need: Need,
+        is_reserved: bool,
     ) -> Result<Vec<Replica>, ApiError> {
-        self.choose(replicas, need, |catalog, avoid| {
+        self.choose_nodes(replicas, need, is_reserved, |catalog, avoid| {
             place(catalog, key, &PlacementRequest { replicas, avoid, tags: tags.clone(), ..Default::default() })
         })
     }
@@ -139,6 +141,16 @@ impl Placer {
         need: Need,
         choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
     ) -> Result<T, ApiError> {
+        self.choose_nodes(replicas, need, false, choose)
+    }
+
+    fn choose_nodes<T>(
+        &self,
+        replicas: usize,
+        need: Need,
+        is_reserved: bool,
+        choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
+    ) -> Result<T, ApiError> {
         let unreachable = self.nodes.unreachable();
         self.meta.read(|catalog| {
             let low = catalog.nodes().filter(|node| self.space.is_low_at(node.id()));
@@ -154,7 +166,10 @@ impl Placer {
             without(&(&full | &small)).or_else(|_| {
                 // The cause is the first condition that makes placement fail.
                 without(&BTreeSet::new())?;
-                without(&small).map_err(|_| self.too_small(need))?;
+                let chosen = without(&small).map_err(|_| self.too_small(need))?;
+                if is_reserved {
+                    return Ok(chosen);
+                }
                 self.memory.budget().count_rejection(Growth::Stream);
                 Err(NO_MEMORY_FOR_STREAM)
             })

@@ -79,7 +79,8 @@ impl Scrubber {
         let (dir, stream) = (replica.dir().to_owned(), replica.spec().stream);
         // A corrupt checkpoint is ignored here. Either the next checkpoint replaces it, or it is detected when the
         // stream is opened.
-        let loaded = self.store.with_files(move |disk, _| Checkpoint::load(disk, &dir)).await.ok().flatten();
+        let loaded =
+            self.store.with_files(move |disk, _| Checkpoint::load_without_image(disk, &dir)).await.ok().flatten();
         let blocks = loaded.filter(|checkpoint| checkpoint.stream == stream).map(|checkpoint| checkpoint.blocks);
         for extent in blocks.unwrap_or_default() {
             if self.must_end(replica) {

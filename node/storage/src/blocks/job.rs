@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use headwater_core::frame::Frame;
 use headwater_core::ids::{GroupId, LogIndex, StreamId};
 use headwater_core::stream::ImageCapture;
@@ -359,12 +360,14 @@ impl FlushJob {
     /// Stage 2; `None` if the job has none.
     pub(crate) fn checkpoint(&mut self, disk: &dyn Disk, barrier: &LogBarrier<'_>) -> Option<FlushDone> {
         let mut checkpoint = self.checkpoint.take()?;
+        let mut image_rest = Vec::new();
         if let Some((capture, image_bytes)) = self.capture.take() {
-            checkpoint.state.image = capture.encode().into();
-            image_bytes.store(checkpoint.state.image.len() as u64, Ordering::Relaxed);
+            let (start, rest) = capture.encode_in_parts();
+            image_bytes.store((start.len() + rest.iter().map(Bytes::len).sum::<usize>()) as u64, Ordering::Relaxed);
+            (checkpoint.state.image, image_rest) = (start.into(), rest);
         }
         let persisted = checkpoint.state.applied.index;
-        let stage = match self.publish(disk, barrier, &mut checkpoint) {
+        let stage = match self.publish(disk, barrier, &mut checkpoint, &image_rest) {
             Ok(rewritten) => FlushStage::Persisted { persisted, removed: std::mem::take(&mut self.dead), rewritten },
             Err(error) => FlushStage::Failed(error),
         };
@@ -376,6 +379,7 @@ impl FlushJob {
         disk: &dyn Disk,
         barrier: &LogBarrier<'_>,
         checkpoint: &mut Checkpoint,
+        image_rest: &[Bytes],
     ) -> Result<Option<Rewritten>, FlushError> {
         if let Some(group) = self.log {
             barrier(group, checkpoint.state.applied.index).map_err(FlushError::Log)?;
@@ -386,7 +390,9 @@ impl FlushJob {
             rewritten.update(&mut checkpoint.blocks);
         }
         let file = Checkpoint::path(&self.stream_dir);
-        checkpoint.publish(disk, &self.stream_dir).map_err(|error| FlushError::io("publish", &file, &error))?;
+        checkpoint
+            .publish_in_parts(image_rest, disk, &self.stream_dir)
+            .map_err(|error| FlushError::io("publish", &file, &error))?;
         for blocks in self.dead.chunk_by(|a, b| Group::of(*a) == Group::of(*b)) {
             // The next open removes a summary whose blocks have changed.
             let _best_effort = summaries::remove(disk, &self.blocks_dir, Group::of(blocks[0]));

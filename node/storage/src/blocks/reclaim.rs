@@ -1,13 +1,14 @@
 //! Which blocks a checkpoint deletes, compacts or merges, and how the store adopts the result.
 //!
-//! A message is *live* until it is removed. A closed block without live messages is *dead*: the next checkpoint leaves
-//! it out and then deletes it. A block is *sparse* if compaction, which copies its live messages to a new file
-//! (`rewrite.rs`), would free enough. Liveness is judged in the state that the checkpoint saves, and files are deleted
-//! only after that checkpoint is durable, so recovery never needs a deleted message.
+//! A message is *live* until it is removed. Here that includes a removed message that is retained for a dead letter.
+//! A closed block without live messages is *dead*: the next checkpoint leaves it out and then deletes it. A block is
+//! *sparse* if compaction, which copies its live messages to a new file (`rewrite.rs`), would free enough. Liveness is
+//! judged in the state that the checkpoint saves, and files are deleted only after that checkpoint is durable, so
+//! recovery never needs a deleted message.
 
 use headwater_core::ids::StreamSeq;
 use headwater_core::seq_set::SeqSet;
-use headwater_core::stream::Live;
+use headwater_core::stream::{Kept, Live};
 
 use super::format::HEADER_PAGE;
 use super::rewrite::{Compacted, Replaced, Rewrite, Rewritten, Source};
@@ -89,7 +90,7 @@ impl StreamStore {
         if self.checkpointing {
             return;
         }
-        let gain_min = self.options.block_bytes_max / IDLE_GAIN_PART;
+        let (live, gain_min) = (&Kept(live), self.options.block_bytes_max / IDLE_GAIN_PART);
         for (age, block) in self.blocks.iter_mut().rev().enumerate() {
             block.measure(live);
             block.compaction_due = block.is_being_erased() || block.is_sparse(gain_min);
@@ -101,6 +102,7 @@ impl StreamStore {
 
     /// Prepares a checkpoint: marks the blocks that it leaves out, and returns the compaction that it runs first.
     pub(super) fn sweep(&mut self, live: &dyn Live) -> Option<Rewrite> {
+        let live = &Kept(live);
         self.begin_due_erasure();
         // An R1 stream's log continues in the last block of the checkpoint, so that block is never left out. A sealed
         // block accepts no more frames, and gets an empty successor so that it can be deleted or compacted.

@@ -50,7 +50,8 @@ pub fn scrub_block(
         return Ok(Scrubbed::Stopped);
     }
     // A corrupt checkpoint is not this block's error. It is reported when the stream is opened.
-    let listed = Checkpoint::load(disk, dir).ok().flatten().filter(|checkpoint| checkpoint.stream == stream);
+    let listed =
+        Checkpoint::load_without_image(disk, dir).ok().flatten().filter(|checkpoint| checkpoint.stream == stream);
     let Some(now) = listed.and_then(|now| now.blocks.into_iter().find(|now| now.block == extent.block)) else {
         return Ok(Scrubbed::Gone);
     };

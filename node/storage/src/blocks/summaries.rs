@@ -122,7 +122,9 @@ impl StreamStore {
             if group == newest || !blocks.iter().all(stays) {
                 continue;
             }
-            let count: u64 = blocks.iter().map(|block| block.usage.messages).sum();
+            // A summary leaves out the messages that are only retained.
+            let retained = |block: &Block| block.messages.map_or(0, |(first, last)| live.retained(first..=last).len());
+            let count: u64 = blocks.iter().map(|block| block.usage.messages - retained(block) as u64).sum();
             let unseen = || Seen { live: count, since: now, is_done: false };
             let seen = self.groups.0.entry(group).or_insert_with(unseen);
             if seen.live != count {

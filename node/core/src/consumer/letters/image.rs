@@ -3,8 +3,11 @@
 //! ```text
 //! epoch | last number | paused limit u8 | count | count × letter
 //! letter: number | target | consumer | deliveries | reason u8 | detail | seq | stored at | subject | length |
-//!         0 in the stream, 1 and headers and payload, or 2 damaged
+//!         0 in the stream, 1 and headers and payload, 2 damaged, or 3 and the CRC of the retained record
 //! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
 use bytes::Bytes;
 
@@ -12,8 +15,18 @@ use super::super::codec::{Malformed, Reader, put_bytes, put_u64};
 use super::{Body, Cause, HeldLetters, Letter, LetterQueue, Original, Reason};
 use crate::ids::{StreamSeq, Timestamp};
 
+/// Headers or a payload of this size are a part of their own in an encoded image.
+const PART_BYTES_MIN: usize = 256;
+/// Decoding copies this many bytes of messages, so that the image can be freed. Further messages share its memory.
+const COPIED_BYTES_MAX: usize = 16 << 20;
+
 impl HeldLetters {
-    pub(in crate::consumer) fn append_image(&self, out: &mut Vec<u8>) {
+    /// The encoding, in parts that share the memory of copied messages. Empty if there has never been a letter.
+    pub(crate) fn image_parts(&self) -> Vec<Bytes> {
+        let (mut parts, out) = (Vec::new(), &mut Vec::new());
+        if !self.was_used() {
+            return parts;
+        }
         put_u64(out, self.epoch);
         put_u64(out, self.last_number);
         out.push(u8::from(self.has_paused_limit));
@@ -33,34 +46,68 @@ impl HeldLetters {
                 Body::InStream => out.push(0),
                 Body::Copied { headers, payload } => {
                     out.push(1);
-                    put_bytes(out, headers);
-                    put_bytes(out, payload);
+                    for bytes in [headers, payload] {
+                        if bytes.len() < PART_BYTES_MIN {
+                            put_bytes(out, bytes);
+                        } else {
+                            put_u64(out, bytes.len() as u64);
+                            parts.extend([Bytes::from(take(out)), bytes.clone()]);
+                        }
+                    }
                 }
                 Body::Damaged => out.push(2),
+                Body::Retained { crc } => {
+                    out.push(3);
+                    put_u64(out, u64::from(*crc));
+                }
             }
         }
+        parts.push(take(out).into());
+        parts
     }
 
-    pub(in crate::consumer) fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+    /// `owner` holds the bytes that `from` reads, if the letters may keep them.
+    pub(in crate::consumer) fn read(from: &mut Reader<'_>, owner: Option<&Bytes>) -> Result<Self, Malformed> {
         let (epoch, last_number) = (from.u64("letter epoch")?, from.u64("last letter")?);
         // The counter will be incremented, so it must be far from overflowing.
         if !(1..=last_number).contains(&epoch) || last_number > u64::MAX / 4 * 3 {
             return Err(from.fail("last letter"));
         }
         let mut held = Self { epoch, last_number, has_paused_limit: from.u8("paused limit")? != 0, ..Self::default() };
-        let mut numbers = std::collections::BTreeSet::new();
+        let (mut numbers, mut copies) = (BTreeSet::new(), Copies { owner, bodies: BTreeMap::new(), bytes: 0 });
         for _ in 0..from.count("letter count", 11)? {
             let number = from.u64("letter number")?;
             if !(epoch..=last_number).contains(&number) || !numbers.insert(number) {
                 return Err(from.fail("letter number"));
             }
-            held.insert(number, read_letter(from)?);
+            held.insert(number, read_letter(from, number, &mut copies)?);
         }
         Ok(held)
     }
 }
 
-fn read_letter(from: &mut Reader<'_>) -> Result<Letter, Malformed> {
+/// The messages that an image holds copies of. It has one for each letter, and memory has one for all.
+struct Copies<'a> {
+    owner: Option<&'a Bytes>,
+    bodies: BTreeMap<StreamSeq, [Bytes; 2]>,
+    bytes: usize,
+}
+
+impl Copies<'_> {
+    fn body(&mut self, seq: StreamSeq, read: [&[u8]; 2]) -> Body {
+        let known = self.bodies.get(&seq).filter(|known| [&known[0][..], &known[1][..]] == read).cloned();
+        let [headers, payload] = known.unwrap_or_else(|| {
+            let owner = self.owner.filter(|_| self.bytes >= COPIED_BYTES_MAX);
+            let body = read.map(|part| owner.map_or_else(|| Bytes::copy_from_slice(part), |all| all.slice_ref(part)));
+            self.bytes += read[0].len() + read[1].len();
+            self.bodies.insert(seq, body.clone());
+            body
+        });
+        Body::Copied { headers, payload }
+    }
+}
+
+fn read_letter(from: &mut Reader<'_>, number: u64, copies: &mut Copies<'_>) -> Result<Letter, Malformed> {
     let cause = Cause {
         target: from.text("letter target")?.into(),
         consumer: from.text("letter consumer")?.into(),
@@ -68,18 +115,18 @@ fn read_letter(from: &mut Reader<'_>) -> Result<Letter, Malformed> {
         reason: *Reason::ALL.get(usize::from(from.u8("letter reason")?)).ok_or_else(|| from.fail("letter reason"))?,
         detail: from.text("letter detail")?.to_owned(),
     };
+    let seq = StreamSeq::new(from.u64("letter seq")?);
     let original = Original {
-        seq: StreamSeq::new(from.u64("letter seq")?),
-        stored_at: Timestamp::new(from.u64("letter time")?),
+        seq,
+        // Release 0.2.0 gave an unreadable message no time. A letter's number is about the time at which it was made.
+        stored_at: Timestamp::new(Some(from.u64("letter time")?).filter(|time| *time > 0).unwrap_or(number)),
         subject: Bytes::copy_from_slice(from.bytes("letter subject")?),
         len: from.u32("letter length")?,
         body: match from.u8("letter body")? {
             0 => Body::InStream,
-            1 => Body::Copied {
-                headers: Bytes::copy_from_slice(from.bytes("letter headers")?),
-                payload: Bytes::copy_from_slice(from.bytes("letter payload")?),
-            },
+            1 => copies.body(seq, [from.bytes("letter headers")?, from.bytes("letter payload")?]),
             2 => Body::Damaged,
+            3 => Body::Retained { crc: from.u32("letter crc")? },
             _ => return Err(from.fail("letter body")),
         },
     };

@@ -93,9 +93,7 @@ impl Admission {
         publish: &Publish<'_>,
         flags: RecordFlags,
     ) -> Result<Net, PubRefusal> {
-        if state.is_full_of_letters() {
-            return Err(FeatureError::HeldLetters.into());
-        }
+        self.check_held_letters(state)?;
         if self.bypasses_limits(state, publish.subject) {
             // The message will be dropped, but its id stays in the duplicate window.
             if flags.has(RecordFlags::HAS_MSG_ID) {
@@ -193,7 +191,7 @@ impl Admission {
     }
 
     /// Checks the stream's limits, and returns the message's net effect on the stream's totals.
-    fn check_limits(
+    pub(super) fn check_limits(
         &mut self,
         state: &StreamState,
         records: &dyn Records,

@@ -88,7 +88,10 @@ impl Admission {
         headers.add(header::POSITION, position.to_header());
         // Without flags, the message's own id, TTL and rollup have no effect here.
         let publish = Publish { subject, headers: &headers.finish(), payload, now };
-        let net = self.check_capacity(state, records, &publish, RecordFlags::NONE).map_err(rejected)?;
+        self.check_held_letters(state).map_err(rejected)?;
+        let net = self.check_limits(state, records, &publish, RecordFlags::NONE).map_err(rejected)?;
+        // Memory pressure does not reject a letter, because only storing it frees its source's memory.
+        self.check_account(state, &publish, RecordFlags::NONE, net).map_err(rejected)?;
         self.store(state, records, &publish, None, Plan { net, ..Plan::default() }).map_err(rejected)?;
         self.copies.letters.record(position);
         Ok(true)

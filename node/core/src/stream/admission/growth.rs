@@ -43,6 +43,7 @@ impl Admission {
         net: Net,
     ) -> Result<(), PubRefusal> {
         let Some(capacity) = self.account_capacity else { return Ok(()) };
+        let capacity = capacity.saturating_sub(state.consumers().letters().retained_bytes());
         let after = state.totals_for_admission().1.saturating_add_signed(self.in_flight.net.bytes + net.bytes);
         let is_marker =
             publish.headers.len() + publish.payload.len() <= MARKER_BYTES_MAX && self.deletes(state, publish, flags);

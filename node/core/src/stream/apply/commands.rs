@@ -43,7 +43,7 @@ impl StreamState {
             Command::DeleteMessage(delete) if !self.is_live(delete.seq) => return Err(Rejection::NotFound),
             Command::DeleteMessage(delete) => {
                 if delete.erase {
-                    self.consumers.letters.detach(delete.seq, None);
+                    self.consumers.letters.set_body(delete.seq, None);
                     done.events.push(StreamEvent::Erase(delete.seq));
                 }
                 smallvec![Step::remove([delete.seq.get()].into(), Which::All)]
@@ -86,7 +86,7 @@ impl StreamState {
             return smallvec![Step::select(selection, Which::All, keep)];
         }
         if bound == self.last_seq && keep == 0 {
-            return smallvec![Step::Clear];
+            return smallvec![Step::Clear { next: self.first_seq }];
         }
         smallvec![Step::TrimTo { remaining: self.messages - self.live_count_up_to(bound).saturating_sub(keep) }]
     }

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::{Done, StreamEvent};
 use crate::consumer::letters::{Cause, Reason};
-use crate::ids::{Generation, StreamSeq};
+use crate::ids::{Generation, StreamSeq, Timestamp};
 use crate::stream::consumers::{Backfill, Operations};
 use crate::stream::remove::Removals;
 use crate::stream::slice::{Source, Stop};
@@ -35,8 +35,8 @@ pub(in crate::stream) enum Step {
     ExpireByAge { next: StreamSeq, most: u64 },
     /// Removes the oldest messages until `remaining` are left.
     TrimTo { remaining: u64 },
-    /// Removes all messages.
-    Clear,
+    /// Removes all messages, after it has retained those from `next` on that dead letters refer to.
+    Clear { next: StreamSeq },
     /// Makes dead letters of the messages that consumers have given up.
     HoldLetters(VecDeque<(StreamSeq, Cause)>),
     /// Enforces `max_msgs` and `max_bytes`.
@@ -94,11 +94,8 @@ impl StreamState {
                 Step::TrimTo { remaining } => {
                     self.remove_front(self.last_seq, None, source, removals, |state| state.messages > *remaining)?;
                 }
-                Step::Clear => {
-                    while let Some(seq) = self.consumers.letters.first_reference() {
-                        source.check()?;
-                        self.copy_into_letters(seq, source)?;
-                    }
+                Step::Clear { next } => {
+                    self.retain_all(next, source)?;
                     self.remove_all(removals);
                 }
                 Step::HoldLetters(letters) => {
@@ -191,6 +188,18 @@ impl StreamState {
         Ok(())
     }
 
+    /// An unreadable message takes the timestamp of the next readable one, which is loaded first.
+    pub(in crate::stream) fn time_of_unreadable(&self, seq: StreamSeq, source: &Source<'_>) -> Result<Timestamp, Stop> {
+        for near in self.live_from(seq).take(FRAME_COUNT_MAX as usize) {
+            match source.with(near, |_| ()) {
+                Ok(()) => break,
+                Err(Stop::Damaged(_)) => {}
+                Err(stop) => return Err(stop),
+            }
+        }
+        Ok(self.time_of(seq, source.records))
+    }
+
     fn expire_by_age(
         &mut self,
         next: &mut StreamSeq,
@@ -204,16 +213,8 @@ impl StreamState {
         {
             source.check()?;
             let (ts, is_exempt) = match source.with(seq, |record| (record.ts, headers::never_expires(record))) {
-                // An unreadable message takes the timestamp of the next readable one, which is loaded first.
                 Err(Stop::Damaged(_)) if source.records.outline(seq).is_some() => {
-                    for near in self.live_from(seq).take(FRAME_COUNT_MAX as usize) {
-                        match source.with(near, |_| ()) {
-                            Ok(()) => break,
-                            Err(Stop::Damaged(_)) => {}
-                            Err(stop) => return Err(stop),
-                        }
-                    }
-                    (self.time_of(seq, source.records), false)
+                    (self.time_of_unreadable(seq, source)?, false)
                 }
                 read => read?,
             };

@@ -40,22 +40,21 @@ impl StreamView<'_> {
         Some(Ok(batch))
     }
 
-    /// The letter's body, which is read if it is still in the stream.
+    /// The letter's body, which is read if it is in the store.
     fn body_of(&self, letter: &Letter) -> Option<Result<Body, Damaged>> {
         let seq = letter.original.seq;
-        if letter.original.body != Body::InStream {
-            return Some(Ok(letter.original.body.clone()));
-        }
-        // Opening an R1 stream drops its corrupt messages.
-        if !self.state.is_live(seq) {
-            return Some(Ok(Body::Damaged));
+        match &letter.original.body {
+            // Opening an R1 stream drops its corrupt messages.
+            Body::InStream if !self.state.is_live(seq) => return Some(Ok(Body::Damaged)),
+            Body::InStream | Body::Retained { .. } => {}
+            body => return Some(Ok(body.clone())),
         }
         self.records.is_ready(seq).then(|| match self.records.record(seq) {
             Ok(Some(record)) => {
                 let Message { headers, payload, .. } = record.to_message();
                 Ok(Body::Copied { headers, payload })
             }
-            _ if !self.has_peers && self.records.is_damaged(seq) => Ok(Body::Damaged),
+            read if !self.has_peers && (read.is_ok() || self.records.is_damaged(seq)) => Ok(Body::Damaged),
             _ => Err(Damaged { seq }),
         })
     }
@@ -63,7 +62,7 @@ impl StreamView<'_> {
     fn message_of(&self, number: u64, Letter { cause, original }: &Letter, body: Body) -> Message {
         let (mut headers, payload) = match &body {
             Body::Copied { headers, payload } => (own_headers(headers), payload.clone()),
-            Body::InStream | Body::Damaged => (HeaderBuilder::new(), Bytes::new()),
+            Body::InStream | Body::Retained { .. } | Body::Damaged => (HeaderBuilder::new(), Bytes::new()),
         };
         headers
             .add(header::STREAM, &self.state.settings().name)

@@ -8,9 +8,10 @@ use crate::archive::ArchiveError;
 use crate::codec::DecodeError;
 use crate::frame::{Frame, FrameKind};
 use crate::ids::StreamSeq;
+use crate::stream::{Kept, Live as _};
 
-/// Consecutive live messages. A *digest* is a sum of hashes of sequences and record CRCs, so the digests of a stream's
-/// spans add up to that of its image.
+/// Consecutive messages that are live, or retained for dead letters. A *digest* is a sum of hashes of sequences and
+/// record CRCs, so the digests of a stream's spans add up to that of its image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     /// The first message.
@@ -48,20 +49,25 @@ impl Span {
 
 /// These methods work on a state that was [read from an image](Self::from_image), whether or not it is rebuilt.
 impl StreamState {
-    /// Whether all of the span's messages are still live. Sequences are never reused, so comparing the ends and the
-    /// count is enough.
+    /// Whether all of the span's messages are still live or retained. Sequences are never reused, so comparing the ends
+    /// and the count is enough.
     pub fn holds(&self, span: &Span) -> bool {
         span.first <= span.last
-            && self.is_live(span.first)
-            && self.is_live(span.last)
-            && self.live_count_up_to(span.last) - self.live_count_up_to(span.first) + 1 == span.messages
+            && self.is_kept(span.first)
+            && self.is_kept(span.last)
+            && Kept(self).live_count(span.first..=span.last) == span.messages
     }
 
-    /// Checks that `all` is exactly the live messages.
+    /// Checks that `all` is exactly the live and retained messages.
     pub fn check_complete(&self, all: &Span) -> Result<(), ArchiveError> {
-        match self.next_live(all.last.next()) {
+        let (mut messages, mut digest) = (self.messages, self.digest);
+        for (seq, retained) in self.consumers.letters.retained_from(StreamSeq::FIRST) {
+            messages += 1;
+            digest.add(seq, retained.crc);
+        }
+        match self.next_kept(all.last.next()) {
             Some(missing) => Err(ArchiveError::Missing(missing)),
-            None if (all.messages, all.digest) == (self.messages, self.digest.raw()) => Ok(()),
+            None if (all.messages, all.digest) == (messages, digest.raw()) => Ok(()),
             None => Err(ArchiveError::Digest),
         }
     }

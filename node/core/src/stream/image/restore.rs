@@ -1,8 +1,8 @@
 //! Builds a new stream's state from an archive, which may be forged.
 //!
-//! An archive holds an *image* (a stream's serialized state) and the frames of its live messages. Their *digest*, a
-//! checksum over sequences and record CRCs, must match the image's. That detects corruption but not forgery, so sizes,
-//! counters and subjects are checked as well.
+//! An archive holds an *image* (a stream's serialized state) and the frames of its live messages and of those that it
+//! retains for dead letters. Their *digest*, a checksum over sequences and record CRCs, must match the image's. That
+//! detects corruption but not forgery, so sizes, counters and subjects are checked as well.
 
 use super::{ConsumerSet, Cursor, Head, Settings, Span, StreamState};
 use crate::archive::ArchiveError;
@@ -50,11 +50,12 @@ impl Restoration {
         if head.removed || head.first_seq == StreamSeq::ZERO || head.last_ts.max(head.log_time) > TIME_MAX {
             return Err(DecodeError::Unknown("state image: head").into());
         }
-        let state = StreamState::from_image_within(image, memory_max.saturating_mul(DELETED_PER_BYTE))?;
+        let state = StreamState::from_image_within(image, memory_max.saturating_mul(DELETED_PER_BYTE), None)?;
         if state.consumers.iter().any(|(_, consumer)| !consumer.delivered().consumer.is_countable()) {
             return Err(DecodeError::Unknown("state image: consumers").into());
         }
-        let last_kept = (StreamSeq::new(state.first_seq.get() - 1), Timestamp::ZERO);
+        let first = state.next_kept(StreamSeq::FIRST).unwrap_or(state.first_seq);
+        let last_kept = (StreamSeq::new(first.get() - 1), Timestamp::ZERO);
         Ok(Self { state, point, received: Span::default(), last_kept })
     }
 
@@ -74,22 +75,25 @@ impl Restoration {
         &mut self.state.consumers
     }
 
-    /// Bytes of the messages kept so far, as limits count them.
+    /// Bytes of the messages kept so far, as limits count them, and of those that are retained for dead letters.
     pub fn bytes(&self) -> u64 {
-        self.state.rebuild.as_ref().map_or(0, |counts| counts.bytes)
+        self.state.rebuild.as_ref().map_or(0, |counts| counts.bytes) + self.state.consumers.letters.retained_bytes()
     }
 
     /// Verifies the next frame, and returns the part of it to store.
     pub fn add(&mut self, frame: Frame) -> Result<Option<Frame>, ArchiveError> {
         let span = Span::of(&frame)?;
-        match self.state.next_live(self.received.last.next()) {
+        match self.state.next_kept(self.received.last.next()) {
             Some(next) if next < span.first => return Err(ArchiveError::Missing(next)),
             Some(next) if next == span.first && frame.header().stream == self.state.id => {}
             _ => return Err(ArchiveError::Message(span.first)),
         }
         self.received.extend(span);
         for record in frame.records() {
-            if !self.state.is_live(record.seq) || !is_deliverable(&record) {
+            // The account is charged for the size that the image states.
+            let bytes = (record.subject().len() + record.headers().len() + record.payload_len()) as u64;
+            let is_retained = || self.state.consumers.letters.retained(record.seq).is_some_and(|it| it.bytes == bytes);
+            if !(self.state.is_live(record.seq) || is_retained()) || !is_deliverable(&record) {
                 return Err(ArchiveError::Message(record.seq));
             }
             match self.point {
@@ -135,8 +139,12 @@ impl Restoration {
             durability: DurabilityState::new(Durability::default(), Generation::default()),
             // A stream's creation time tells it apart from others of the same name.
             restored_from: Some(Cursor { incarnation: state.created.get(), seq: state.last_seq }),
-            // A backup holds no removed records.
-            rewound_at: StreamSeq::ZERO,
+            // A backup holds no other removed records.
+            rewound_at: if state.consumers.letters.has_retained() {
+                state.rewound_at.min(state.last_seq)
+            } else {
+                StreamSeq::ZERO
+            },
             age_from: state.age_from.min(state.last_seq.next()),
             term: Term::default(),
             ordinal: Ordinal::default(),

@@ -1,10 +1,14 @@
 //! Dead letters, from the stream that makes them to the one that stores them.
 
+mod pacing;
+mod retained;
+
 use headwater_protocol::copy::Batch;
 use headwater_protocol::headers::HeaderBlock;
 
 use super::slices::{self, create, deliver, operate};
 use super::world::{Store, World};
+use crate::budget::Budget;
 use crate::consumer::{
     AckPolicy, ConsumerConfig, ConsumerId, ConsumerOp, ConsumerSet, SeqRun, StartAt, encode_forwarded, encode_ops,
     encode_reason,
@@ -181,7 +185,6 @@ fn a_purge_makes_no_letter_and_only_an_erasure_drops_one() {
         fill(&mut w, &["s.a", "s.b"]);
         operate(&mut w, &[deliver(id(), 1, 2), ConsumerOp::Term { id: id(), runs: runs(1, 1) }]);
         w.propose(command);
-        w.leader.store.lose(1);
         assert_eq!(forward(&mut w, &mut target).len(), letters);
         assert!(target.live().into_iter().all(|seq| target.leader.record(seq).payload() == b"x"));
     }
@@ -203,6 +206,7 @@ fn held_bytes_are_bounded_and_limits_continue_as_the_target_takes_letters() {
         w.tick(2 * SECOND);
         w.drain();
         assert_eq!(w.live().len(), 36, "four letters fill 1 KiB");
+        w.admission.target_failed("D");
         assert_eq!(w.publish("s.a", &[], b"x"), Err(PubRefusal::Feature(FeatureError::HeldLetters)));
         assert!(!w.tick(SECOND).0, "a paused expiry logs nothing");
         w.leader.restart();
@@ -287,9 +291,13 @@ fn dead_letters_match_the_documented_examples() {
     let page = include_str!("../../../../../docs/formats/consumers.md");
     let mut w = source(&limited(Limits { max_msgs: Some(1), ..Limits::default() }));
     fill(&mut w, &["s.a"; 2]);
-    let image = w.leader.state.consumers().image();
-    assert!(image[0] == 3 && image.ends_with(&example(page, "Example of dead letters")), "{image:02x?}");
-    assert!((0..image.len()).all(|len| ConsumerSet::from_image(&image[..len]).is_err()));
+    for (version, heading) in [(4, "Example of a retained message"), (3, "Example of dead letters")] {
+        let image = w.leader.state.consumers().image();
+        assert!(image[0] == version && image.ends_with(&example(page, heading)), "{image:02x?}");
+        assert!((0..image.len()).all(|len| ConsumerSet::from_image(&image[..len]).is_err()));
+        assert!(ConsumerSet::from_image(&[&[7 - version], &image[1..]].concat()).is_err());
+        assert!(w.leader.state.copy_retained(&w.leader.store, true, &mut Budget::unlimited()));
+    }
     let mut body = Vec::new();
     encode_reason(id(), StreamSeq::new(5), "bad", &mut body);
     encode_forwarded("D", 1000, &mut body);

@@ -167,6 +167,9 @@ impl Staging {
             consumers.drop_consumers();
         }
         rules.check_consumers(consumers.len(), consumers.has_backfill() || consumers.letters().was_used())?;
+        if consumers.letters().has_retained() && rules.limits.format_level < FormatLevel::FIVE {
+            return Err(rejected("held dead letters whose messages were removed need format level 5"));
+        }
         consumers.reconfigure(|consumer| {
             let name = &consumer.config().name;
             rules.adapt(name, consumer_config(name, consumer.config_json())?)

@@ -36,7 +36,8 @@ impl StreamCatalog {
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
         // A backup's messages must fit the node, but its `max_bytes` need not.
         let need = Need::of(&config).at_most(1);
-        let replicas = self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags, need)?;
+        let replicas =
+            self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags, need, false)?;
         let node =
             replicas.iter().map(|replica| self.nodes.node_of(replica.raft_id)).find(|node| self.nodes.is_up(*node));
         Ok((config, node.ok_or(error::CLUSTER_NO_PEERS)?))

@@ -20,6 +20,7 @@ use crate::resources::{ReadJob, ReadPool};
 mod costs;
 mod faults;
 mod model;
+mod retained;
 
 const NOW: Timestamp = Timestamp::new(1_000);
 

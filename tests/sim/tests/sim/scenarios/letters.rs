@@ -1,6 +1,7 @@
 //! Dead letters on their way from a work queue to a target whose duplicate window is shorter than any outage.
 
 use anyhow::{Context as _, ensure};
+use headwater_core::format_level::FormatLevel;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
 use serde_json::Value;
 
@@ -170,8 +171,17 @@ fn a_letter_arrives_once_if_a_leader_crashes_at_any_moment_of_its_hand_off() {
 /// After the purge, only the held letters have the jobs.
 #[test]
 fn held_letters_survive_a_snapshot_transfer() {
-    let settings = || Settings { log_entries_to_keep: 8, ..Settings::quiet(3) };
-    each_with(settings, [false, true], async |world, is_purged| {
+    transfer_held_letters(FormatLevel::NEWEST, &[false, true]);
+}
+
+#[test]
+fn at_level_4_a_snapshot_has_copies_of_purged_letters() {
+    transfer_held_letters(FormatLevel::FOUR, &[true]);
+}
+
+fn transfer_held_letters(format_level: FormatLevel, purges: &[bool]) {
+    let settings = || Settings { log_entries_to_keep: 8, format_level, ..Settings::quiet(3) };
+    each_with(settings, purges.iter().copied(), async |world, is_purged| {
         let mut queue = Queue::new(world, 3, 1 << 20).await?;
         let stream = Arc::clone(&queue.stream);
         let host = stream.leader()?;
@@ -192,6 +202,9 @@ fn held_letters_survive_a_snapshot_transfer() {
         world.until(REJOINED_MS, "a snapshot is installed", || world.journal.count_of("snapshot") > 0).await?;
         world.until_healthy(REJOINED_MS).await?;
         queue.until_all_held().await?;
+        let installed = stream.replica(away).context("it runs")?;
+        let retains = installed.read(|view| view.state.consumers().letters().has_retained());
+        ensure!(retains == (is_purged && format_level >= FormatLevel::FIVE), "retained messages: {retains}");
         transfer(&stream, away).await?;
         let target = queue.create_target(3).await?;
         queue.check_arrived(&target).await

@@ -1,0 +1,69 @@
+//! Paces the publishers of a stream that is full of dead letters (ADR 77).
+//!
+//! They are rejected only if the letters for failing targets alone fill the stream. Otherwise they wait, and each batch
+//! that a target stores gives them *credit* for fewer bytes than it has freed. So they continue while a backlog drains,
+//! and cannot outrun the target.
+
+use std::collections::BTreeSet;
+
+use super::{Admission, Publish};
+use crate::consumer::letters::{LETTER_OVERHEAD, LetterQueue};
+use crate::format_level::FormatLevel;
+use crate::stream::{FeatureError, PubRefusal, StreamState};
+
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// The targets that did not store their last batch.
+    failing: BTreeSet<String>,
+    /// The bytes that may still be admitted while the stream is full. The last message can overdraw it.
+    credit: i64,
+}
+
+impl Admission {
+    /// Records that `target` has not stored its next letter.
+    #[doc(hidden)]
+    pub fn target_failed(&mut self, target: &str) {
+        self.pacing.failing.insert(target.to_owned());
+    }
+
+    /// Records that `target` has stored letters of this size, which `state` no longer holds.
+    #[doc(hidden)]
+    pub fn target_stored(&mut self, state: &StreamState, target: &str, bytes: u64) {
+        self.pacing.failing.remove(target);
+        // Below level 5, one rollup could make a replica copy the whole backlog.
+        let is_safe = self.format_level >= FormatLevel::FIVE || !self.settings(state).allow_rollup;
+        let earned = bytes / (2 * state.consumers().letters_per_message().max(1) as u64);
+        self.pacing.credit = if is_safe && state.is_full_of_letters() {
+            self.pacing.credit.min(0).saturating_add_unsigned(earned)
+        } else {
+            0
+        };
+    }
+
+    /// Whether the caller must hold messages back until a target has stored letters, or has failed to.
+    #[doc(hidden)]
+    #[inline]
+    pub fn waits_for_letters(&self, state: &StreamState) -> bool {
+        state.is_full_of_letters() && self.pacing.credit <= 0 && !self.is_stalled(state)
+    }
+
+    fn is_stalled(&self, state: &StreamState) -> bool {
+        let queues = self.pacing.failing.iter().filter_map(|target| state.consumers().letters().queue(target));
+        queues.map(LetterQueue::bytes).sum::<u64>() >= state.max_held_bytes()
+    }
+
+    pub(super) fn check_held_letters(&self, state: &StreamState) -> Result<(), PubRefusal> {
+        if state.is_full_of_letters() && self.is_stalled(state) {
+            Err(FeatureError::HeldLetters.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn spend_credit(&mut self, state: &StreamState, stored: &Publish<'_>) {
+        if state.is_full_of_letters() {
+            let bytes = (stored.subject.len() + stored.headers.len() + stored.payload.len()) as u64;
+            self.pacing.credit = self.pacing.credit.saturating_sub_unsigned(LETTER_OVERHEAD + bytes);
+        }
+    }
+}

@@ -1,0 +1,121 @@
+"""Large backlogs of held dead letters: they stay on disk, drain without memory, and reject no publisher needlessly."""
+
+import base64
+import contextlib
+import json
+import random
+import signal
+import unittest
+
+from fixtures import AUTH, FROM, MAX_HELD, TARGET, Site, accepted, publish, pull, put_consumer, put_stream
+from lib.files import scratch
+from lib.processes import run
+from lib.programs import find_headwater
+from lib.waiting import eventually
+
+JOB_BYTES = 500_000
+
+
+@contextlib.contextmanager
+def nodes(count, *flags, level=None):
+    with scratch() as directory, Site(directory, count, AUTH, *flags) as site:
+        site.until_healthy()
+        if level:
+            eventually(lambda: all(site.page(node, "/v1/nodes")["format_level"] >= level for node in range(count)))
+        yield site
+        site.check_alive()
+
+
+def job(number):
+    return f"{number:04}" * (JOB_BYTES // 4)
+
+
+def deliver(app, jobs, metadata=None, replicas=1):
+    """Creates a work queue whose target is DEAD, and returns the ack subjects of its jobs."""
+    accepted(put_stream(app, "CREATE", "JOBS", metadata or {}, retention="workqueue", num_replicas=replicas))
+    accepted(put_consumer(app, "JOBS", "c", {TARGET: "DEAD"}, ack_wait=600 * 10**9))
+    for number in range(jobs):
+        publish(app, "JOBS.job", job(number))
+    return [pull(app, "JOBS", "c") for _ in range(jobs)]
+
+
+def hold(app, jobs):
+    for ack in deliver(app, jobs):
+        assert app.request(ack, "+TERM") == ""
+
+
+def restart(site):
+    """Returns the size of the largest checkpoint that the stop has left."""
+    site.kill(0, signal.SIGTERM)
+    size = max(path.stat().st_size for path in site.directory.glob("n1/store/streams/*/checkpoint"))
+    site.start(0)
+    site.until_healthy()
+    return size
+
+
+class Held(unittest.TestCase):
+    def assert_arrive(self, site, jobs):
+        eventually(lambda: site.api("STREAM.INFO.DEAD")["state"]["messages"] == jobs)
+        with site.client(0) as app:
+            for number in range(jobs):
+                letter = app.api("STREAM.MSG.GET.DEAD", {"seq": number + 1})["message"]
+                self.assertTrue(base64.b64decode(letter["data"]).decode() == job(number), number)
+
+    def assert_drains(self, site, jobs):
+        site.api("STREAM.CREATE.DEAD", {"name": "DEAD", "metadata": {FROM: "JOBS"}})
+        self.assert_arrive(site, jobs)
+
+    def test_purged_letters_stay_out_of_the_checkpoint_and_survive_a_restart_and_a_restore(self):
+        with nodes(1, level=5) as site:
+            with site.client(0) as app:
+                hold(app, 20)
+                self.assertEqual(app.api("STREAM.PURGE.JOBS")["purged"], 20)
+                self.assertGreater(app.api("INFO")["storage"], 20 * JOB_BYTES)
+            self.assertLess(restart(site), JOB_BYTES // 10)
+            flags = [f"--url=http://127.0.0.1:{site.ports[0][1]}", f"--storage={site.directory / 'backups'}"]
+            site.leader("JOBS")
+            run([find_headwater(), "backup", "create", *flags])
+            site.api("STREAM.DELETE.JOBS")
+            run([find_headwater(), "backup", "restore", *flags])
+            self.assertEqual(site.api("STREAM.INFO.JOBS")["state"]["messages"], 0)
+            self.assert_drains(site, 20)
+
+    def test_level_4_copies_a_few_letters_and_refuses_to_purge_many(self):
+        with nodes(1, "--format-level", "4", level=4) as site:
+            with site.client(0) as app:
+                acks = deliver(app, 20)
+                for ack in acks[:2]:
+                    app.request(ack, "+TERM")
+                self.assertEqual(app.api("STREAM.PURGE.JOBS", {"seq": 3})["purged"], 2)
+                for ack in acks[2:]:
+                    app.request(ack, "+TERM")
+                for verb, body in ("PURGE", {}), ("MSG.DELETE", {"seq": 3, "no_erase": True}):
+                    reply = app.request(f"$JS.API.STREAM.{verb}.JOBS", body)
+                    self.assertIn("held dead letters", reply.get("error", {}).get("description", ""), reply)
+            self.assertEqual(restart(site) // JOB_BYTES, 2)
+            self.assert_drains(site, 20)
+
+    def test_a_node_that_is_short_of_memory_creates_the_target_and_stores_the_letters(self):
+        with nodes(1, "--memory-limit", "192MiB", level=4) as site, site.client(0) as app:
+            hold(app, 2)
+            in_memory = {"headwater.in_memory": "true"}
+            accepted(put_stream(app, "CREATE", "BALLAST", in_memory, storage="memory", num_replicas=1))
+            noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
+            replies = (app.request("BALLAST.x", noise) for _ in range(1000))
+            self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10023)
+            accepted(put_stream(app, "CREATE", "DEAD", {FROM: "JOBS"}, num_replicas=1))
+            self.assert_arrive(site, 2)
+
+    def test_a_target_that_stores_letters_gets_no_publish_rejected(self):
+        with nodes(3, level=4) as site, site.client(0) as app:
+            accepted(put_stream(app, "CREATE", "DEAD", {FROM: "JOBS"}))
+            site.leader("DEAD")
+            acks = deliver(app, 12, {MAX_HELD: "1024"}, replicas=3)
+            for ack in acks[:-1]:
+                app.publish(ack, "+TERM")
+            self.assertEqual(app.request(acks[-1], "+TERM"), "")
+            sid = app.subscribe("_INBOX.acks")
+            for _ in range(50):
+                app.publish("JOBS.other", "x", "_INBOX.acks")
+            self.assertEqual([json.loads(app.next(sid).payload).get("error") for _ in range(50)], [None] * 50)
+            self.assert_arrive(site, 12)
