@@ -175,7 +175,7 @@ impl Replicas {
         }
         let (id, group) = (entry.id, entry.group);
         let members = self.env.blocking(move |env| {
-            let checkpoint = Checkpoint::load(&*env.disk, &env.dir_of(id)).ok()??.state;
+            let checkpoint = Checkpoint::load_without_image(&*env.disk, &env.dir_of(id)).ok()??.state;
             let logged = last_members(&env.wal, group, checkpoint.applied.index);
             logged.or_else(|| serde_json::from_slice(&checkpoint.membership).ok()).filter(|_| checkpoint.group == group)
         });

@@ -139,7 +139,7 @@ impl Replicas {
 
 async fn verify(replica: &Replica, count_max: usize) -> Result<Option<Vec<BlockNumber>>, FileError> {
     let (env, stream, dir) = (&replica.0.env, replica.spec().stream, replica.dir().to_owned());
-    let checkpoint = env.blocking(move |env| Checkpoint::load(&*env.disk, &dir)).await?;
+    let checkpoint = env.blocking(move |env| Checkpoint::load_without_image(&*env.disk, &dir)).await?;
     let blocks = checkpoint.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
     tracing::info!(stream = replica.spec().name, blocks = blocks.len(), "verifying the replica");
     let (has_ended, mut corrupt) = (|| replica.is_stopped() || env.stopping.is_cancelled(), Vec::new());
