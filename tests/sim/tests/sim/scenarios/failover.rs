@@ -1,6 +1,7 @@
 //! How long clients of the other nodes wait when a leader's node fails, and that a slow network is no failure.
 
 use anyhow::{Context as _, ensure};
+use headwater_core::cluster::liveness::CONTACT_PROMISE_MS;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::Term;
 
@@ -213,14 +214,18 @@ fn a_follower_that_falls_asleep_during_its_pre_vote_wakes_before_it_campaigns() 
         [(leader, voter), (candidate, voter), (voter, candidate)].into_iter().for_each(|(a, b)| world.net.cut(a, b));
         until_before_sleep(100).await?;
         world.net.uncut(candidate, voter);
-        world.until(200, "the candidate falls asleep", || member.is_asleep()).await?;
+        while !member.is_asleep() {
+            ensure!(world.now_ms() < sleeps_at + 100, "the candidate does not fall asleep");
+            world.run_for(1).await?;
+        }
+        let asleep_since = world.now_ms();
         world.net.cut(leader, candidate);
         // The granted pre-vote arrives once the candidate has abandoned the leader again.
-        world.run_for(280).await?;
+        world.run_for(CONTACT_PROMISE_MS + 5).await?;
         ensure!(member.is_asleep());
         world.net.uncut(voter, candidate);
         while !member.has_given_up_lease(term) {
-            ensure!(world.now_ms() < sleeps_at + 550, "the delayed pre-vote has started no election");
+            ensure!(world.now_ms() < asleep_since + 550, "the delayed pre-vote has started no election");
             world.run_for(1).await?;
         }
         ensure!(!member.is_asleep(), "it campaigns in its sleep");
