@@ -80,7 +80,8 @@ fn a_learner_that_holds_lost_entries_rejoins() {
         let reason = stream.replica(1).and_then(|learner| learner.report().phase_why);
         diverged.fetch_or(reason.is_some_and(|why| why.contains("its group lost")), Ordering::Relaxed);
         world.until_healthy(REJOINED_MS).await?;
-        stream.until_progress(RESUMED_MS).await
+        // The publisher's connection to the host that lost power takes up to 8 s to be reset.
+        stream.until_progress(RECOVERED_MS).await
     });
     assert!(diverged.into_inner(), "no case lost an entry that a learner had applied");
 }
