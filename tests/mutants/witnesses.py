@@ -92,6 +92,7 @@ WITNESSES: dict[str, list[str]] = {
         "storage::blocks::rewrite::finish:sync_dir",
     ],
     "storage/blocks::remove::tests::no_file_of_a_removed_stream": ["storage::blocks::remove::remove_stream:sync_dir"],
+    "storage/blocks::tests::salvage::a_power_loss_keeps": ["storage::blocks::salvage::prepare_salvage:sync_dir"],
     # Snapshots
     "raft/transfer::tests::received_files_survive": [
         "raft::transfer::receive:sync_data",

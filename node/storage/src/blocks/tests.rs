@@ -31,6 +31,7 @@ mod overlap;
 mod reads;
 mod reclaim;
 mod rewrite;
+mod salvage;
 mod scrub;
 mod shared;
 mod sideload;
