@@ -156,6 +156,7 @@ fn restore(w: &World, point: RestorePoint, is_sent: impl Fn(StreamSeq) -> bool) 
 fn an_archive_has_exactly_the_live_and_the_retained_messages() {
     let mut w = source(&limited(Limits::default()));
     terminate(&mut w, &["s.a", "s.a", "s.b", "s.a"], b"x");
+    w.now += 1;
     fill(&mut w, &["t.a", "t.b"]);
     w.propose(purge("*.a"));
     assert_eq!(w.live(), [3, 6]);
