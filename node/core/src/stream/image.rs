@@ -146,6 +146,12 @@ pub struct Lost {
     pub last: StreamSeq,
 }
 
+impl Lost {
+    fn followed_by(self, later: Self) -> Self {
+        Self { messages: self.messages + later.messages, first: self.first, last: later.last }
+    }
+}
+
 impl RebuildCounts {
     /// Moves the ids from the image that precede `end` into the window.
     fn restore_ids(&mut self, end: StreamSeq, window: &mut DedupWindow) {
@@ -425,10 +431,20 @@ impl StreamState {
     /// [`Mismatch`] if there was no hole, and the live messages found differ from the image's. The state must then not
     /// be used.
     pub fn finish_rebuild(&mut self) -> Result<Option<Lost>, Mismatch> {
+        Ok(self.finish_rebuild_by_range()?.into_iter().reduce(Lost::followed_by))
+    }
+
+    /// As [`finish_rebuild`](Self::finish_rebuild), with each missing range by itself, oldest first. A report that
+    /// spanned the intact messages in between would, once accepted, hide a later loss of them.
+    ///
+    /// # Errors
+    /// As `finish_rebuild`.
+    #[doc(hidden)]
+    pub fn finish_rebuild_by_range(&mut self) -> Result<Vec<Lost>, Mismatch> {
         let Some(mut counts) = self.rebuild.take() else {
-            return Ok(None);
+            return Ok(Vec::new());
         };
-        let lost = if counts.has_holes { self.remove_lost(&mut counts) } else { None };
+        let lost = if counts.has_holes { self.remove_lost(&mut counts) } else { Vec::new() };
         for (what, expected, found) in [
             ("messages", self.messages, counts.messages),
             ("bytes", self.bytes, counts.bytes),
@@ -446,19 +462,16 @@ impl StreamState {
     }
 
     /// Removes the live messages that the rebuild did not find, and replaces the image's totals with those found.
-    fn remove_lost(&mut self, counts: &mut RebuildCounts) -> Option<Lost> {
+    fn remove_lost(&mut self, counts: &mut RebuildCounts) -> Vec<Lost> {
         counts.skip_to(self.last_seq.next());
-        let messages = self.messages.saturating_sub(counts.messages);
-        let has_live = |range: &&SeqRange| {
+        let lost_in = |range: &SeqRange| {
             let (first, last) = (range.first.max(self.first_seq).get(), range.last.get());
-            first <= last && self.deleted.rank(last) - self.deleted.rank(first - 1) <= last - first
+            let len = last.checked_sub(first)? + 1;
+            let messages = len - (self.deleted.rank(last) - self.deleted.rank(first - 1));
+            let first = self.live_from(range.first).next().unwrap_or(range.first);
+            (messages > 0).then_some(Lost { messages, first, last: range.last })
         };
-        let mut with_live = counts.missing.iter().filter(has_live);
-        let lost = with_live.next().filter(|_| messages > 0).map(|range| Lost {
-            messages,
-            first: self.live_from(range.first).next().unwrap_or(range.first),
-            last: with_live.next_back().unwrap_or(range).last,
-        });
+        let mut lost: Vec<Lost> = counts.missing.iter().filter_map(lost_in).collect();
         (self.messages, self.bytes, self.digest) = (counts.messages, counts.bytes, counts.digest);
         for SeqRange { first, last } in &counts.missing {
             for seq in self.consumers.letters.retained_in(&(*first..=*last)) {
@@ -476,7 +489,10 @@ impl StreamState {
         } else if self.deleted.remove(self.first_seq.get()) {
             self.advance_first();
         }
-        lost
+        // No live message separates the ranges before the first sequence.
+        let passed = lost.partition_point(|range| range.last < self.first_seq);
+        let oldest = lost.drain(..passed).reduce(Lost::followed_by);
+        oldest.into_iter().chain(lost).collect()
     }
 }
 

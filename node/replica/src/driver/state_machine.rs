@@ -146,7 +146,7 @@ impl headwater_raft::Replica for StateMachine {
             let loaded = installing.await.inspect_err(|error| {
                 driver.fail(Failure::transient(format!("a snapshot could not be installed: {error}")));
             })?;
-            driver.recovery.recorder.lock().installed(head.at.index, loaded.lost.is_none());
+            driver.recovery.recorder.lock().installed(head.at.index, loaded.lost.is_empty());
             driver.recovery.meter.lock().installed(head.at.index, Instant::now());
             driver.turn(|machine, fx| machine.finish_install(head, loaded, fx));
             Ok(())

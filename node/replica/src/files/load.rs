@@ -36,7 +36,7 @@ pub(crate) struct Loaded {
     /// Whether the checkpoint came from a peer, so that the local log may end before it.
     pub(crate) is_installed: bool,
     /// Messages of an R1 stream that corruption has destroyed.
-    pub(crate) lost: Option<Lost>,
+    pub(crate) lost: Vec<Lost>,
     /// What an R1 stream has replayed from its blocks.
     pub(crate) replayed: Replayed,
 }
@@ -231,16 +231,16 @@ pub(crate) fn load(
     if allows_cold {
         state.set_history(store.history());
     }
-    let lost = state.finish_rebuild().map_err(|m| OpenError::Blocks {
+    let lost = state.finish_rebuild_by_range().map_err(|m| OpenError::Blocks {
         stream: name(),
         what: m.what,
         expected: m.expected,
         found: m.found,
     })?;
-    if let Some(lost) = &lost {
+    if !lost.is_empty() {
         tracing::error!(
             stream = spec.name,
-            ?lost,
+            messages = lost.iter().map(|range| range.messages).sum::<u64>(),
             "an R1 stream lost the messages in its corrupt blocks; restore them from a backup if you need them"
         );
     }

@@ -52,6 +52,30 @@ impl Health {
         self.record(state, LossKind::Unsynced, (first, first), 0, why, now);
     }
 
+    /// Records messages that a load has dropped, unless reads have reported them already, one corrupt frame at a time.
+    fn record_dropped(&mut self, state: &StreamState, lost: &Lost, why: &str, now: Timestamp) {
+        let known = || {
+            let damaged = self.losses.iter().filter(|known| known.kind == LossKind::Damaged);
+            let current = damaged.filter(|known| known.accepted || known.last >= state.first_seq());
+            current.filter(|known| known.first <= lost.last && lost.first <= known.last)
+        };
+        let has = |seq| known().any(|known| (known.first..=known.last).contains(&seq));
+        let is_same = |known: &Loss| known.first == lost.first && lost.last <= known.last;
+        let count: u64 = known().map(|known| known.messages).sum();
+        let is_known = known().any(|known| known.accepted && is_same(known))
+            || (has(lost.first) && has(lost.last) && count >= lost.messages);
+        if is_known {
+            return;
+        }
+        // A loss is reported until the stream's first sequence passes it. Losing the oldest messages advances that
+        // sequence, so the range is extended to reach it.
+        let last = lost.last.max(state.first_seq());
+        self.record(state, LossKind::Damaged, (lost.first, last), lost.messages, why, now);
+        // Drops the reports that this one covers, which would count their messages twice.
+        let all = std::mem::take(&mut self.losses);
+        self.losses.merge(&all);
+    }
+
     fn record(
         &mut self,
         state: &StreamState,
@@ -126,36 +150,16 @@ impl Machine {
     }
 
     /// Records what loading the files found: messages `lost` to corruption, and whether the end may be missing.
-    pub(crate) fn record_load(&mut self, lost: Option<Lost>, may_be_short: bool, now: Timestamp) {
+    pub(crate) fn record_load(&mut self, lost: &[Lost], may_be_short: bool, now: Timestamp) {
         let why = self.take_read_error(now).map(|failure| failure.why).unwrap_or_default();
         let Self { state, health, log, .. } = self;
         let is_live = |loss: &Loss| loss.kind == LossKind::Damaged && state.live_count(loss.first..=loss.last) > 0;
-        match (lost, log) {
-            (Some(lost), _) => {
-                // Reads may have reported the messages already, one corrupt frame at a time.
-                let known = || {
-                    let damaged = health.losses.iter().filter(|known| known.kind == LossKind::Damaged);
-                    let current = damaged.filter(|known| known.accepted || known.last >= state.first_seq());
-                    current.filter(|known| known.first <= lost.last && lost.first <= known.last)
-                };
-                let has = |seq| known().any(|known| (known.first..=known.last).contains(&seq));
-                let is_same = |known: &Loss| known.first == lost.first && lost.last <= known.last;
-                let count: u64 = known().map(|known| known.messages).sum();
-                let is_known = known().any(|known| known.accepted && is_same(known))
-                    || (has(lost.first) && has(lost.last) && count >= lost.messages);
-                if !is_known {
-                    // A loss is reported until the stream's first sequence passes it. Losing the oldest messages
-                    // advances that sequence, so the range is extended to reach it.
-                    let last = lost.last.max(state.first_seq());
-                    health.record(state, LossKind::Damaged, (lost.first, last), lost.messages, &why, now);
-                    // Drops the reports that this one covers, which would count their messages twice.
-                    let all = std::mem::take(&mut health.losses);
-                    health.losses.merge(&all);
-                }
-            }
-            // No live message is in the corrupt range.
-            (None, Log::Local(_)) if !health.losses.iter().any(is_live) => health.integrity = Integrity::Intact,
-            (None, _) => {}
+        // No live message is in the corrupt range.
+        if lost.is_empty() && !log.has_peers() && !health.losses.iter().any(is_live) {
+            health.integrity = Integrity::Intact;
+        }
+        for range in lost {
+            health.record_dropped(state, range, &why, now);
         }
         if may_be_short {
             health.record_unsynced(state, "the node of this R1 stream stopped before fsync", now);

@@ -73,9 +73,9 @@ pub(super) fn open(
     if is_renewed && created > entry.created && loaded.state.created() == created && loaded.head.is_none() {
         tracing::info!(stream = spec.name, "this R1 stream was in memory, so it starts empty");
     }
-    let lost = loaded.lost.take();
+    let lost = std::mem::take(&mut loaded.lost);
     // The mark's digest includes the lost messages.
-    let mark = SnapshotMark::read(disk, &dir).filter(|_| lost.is_none());
+    let mark = SnapshotMark::read(disk, &dir).filter(|_| lost.is_empty());
     let checkpoint = loaded.head.as_ref().map(|head| head.at.index);
     let log_end = env.wal.group(spec.group).and_then(|log| log.last);
     let (persisted, log_last) = (checkpoint.unwrap_or_default(), log_end.unwrap_or_default().index);
@@ -84,7 +84,7 @@ pub(super) fn open(
     tracing::info!(stream = spec.name, plan = ?verdict.plan, %persisted, %log_last, snapshot = snapshot.map(LogIndex::get), "replica opened");
     recovery.recorder.lock().opened(Found {
         persisted,
-        is_verified: checkpoint.is_some() && lost.is_none(),
+        is_verified: checkpoint.is_some() && lost.is_empty(),
         mark: snapshot,
         replayed: loaded.state.applied().index.get().saturating_sub(persisted.get()),
         log_end,
@@ -112,7 +112,7 @@ pub(super) fn open(
     let (health, unflushed) = (Health::new(phase, losses), env.budget.charge(Pool::Unflushed));
     let mut machine = Machine::new(Arc::clone(&spec), loaded, mark, health, unflushed, Instant::now());
     machine.is_in_memory = env.is_in_memory();
-    machine.record_load(lost, verdict.may_be_short, env.host.now());
+    machine.record_load(&lost, verdict.may_be_short, env.host.now());
     if let Some(blocks) = &corrupt_blocks {
         machine.begin_salvage(blocks);
     }

@@ -331,6 +331,28 @@ fn a_rebuild_with_holes_drops_the_lost_messages() {
 }
 
 #[test]
+fn a_range_of_lost_messages_includes_no_intact_one() {
+    let mut world = World::new(Settings::default());
+    for _ in 1..=9 {
+        world.seq("a", &[]);
+        world.drain();
+    }
+    for seq in [2, 6].map(StreamSeq::new) {
+        world.propose(Command::DeleteMessage(DeleteMessage { seq, erase: false }));
+    }
+    let mut rebuilt = StreamState::from_image(&world.leader.state.image()).unwrap();
+    for frame in world.leader.frames() {
+        match frame.header().base_seq.get() {
+            2 | 4 | 8 => rebuilt.rebuild(frame),
+            _ => rebuilt.hole(),
+        }
+    }
+    let lost = rebuilt.finish_rebuild_by_range().unwrap();
+    let ranges = Vec::from_iter(lost.iter().map(|range| (range.first.get(), range.last.get(), range.messages)));
+    assert_eq!(ranges, [(1, 3, 2), (5, 7, 2), (9, 9, 1)]);
+}
+
+#[test]
 fn a_rebuild_that_finds_other_messages_is_a_mismatch() {
     let mut world = filled(Settings::default(), &["a", "b"]);
     let image = world.leader.state.image();
