@@ -154,8 +154,16 @@ impl Replicas {
         let (spec, Some(state)) = (leader.spec(), leader.raft_state()) else { return false };
         let Some(entry) = self.env.entry(spec.stream).filter(|entry| entry.group == spec.group) else { return false };
         leader.0.recovery.salvage.lock().stage = Stage::Suspected;
-        let has_copy =
-            |member: &&catalog::Replica| member.raft_id == spec.raft_id || state.in_term.contains(&member.raft_id);
+        // A learner whose node is down and will not keep it is never promoted. One that only restarts may be.
+        let is_gone = |member: &catalog::Replica| {
+            !self.env.is_up(entry.node_of(member))
+                && self.env.read_catalog(|catalog| {
+                    catalog.must_move(&entry, member) || catalog.node(&member.node).is_none_or(|node| node.is_lost())
+                })
+        };
+        let has_copy = |member: &&catalog::Replica| {
+            member.raft_id == spec.raft_id || (state.in_term.contains(&member.raft_id) && !is_gone(member))
+        };
         let replicas: Vec<_> = entry.replicas.iter().filter(has_copy).cloned().collect();
         if replicas == entry.replicas {
             return false;

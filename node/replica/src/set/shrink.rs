@@ -87,7 +87,13 @@ impl Replicas {
             leader.0.verification.lock().extend();
             return false;
         }
-        is_verified && (answers.is_empty() || !revert_if_corrupt(env, leader, state).await)
+        if !is_verified || answers.is_empty() {
+            return is_verified;
+        }
+        // A follower that does not answer may have stopped at the corruption that it found. If one reports corruption,
+        // the next poll reverts the change, provided that there is a voter to keep.
+        let corrupt = corruption(leader, &entry, &entry.replicas).await;
+        !corrupt.contains(&None) && (!corrupt.contains(&Some(true)) || leaving_voters(&entry, state).is_empty())
     }
 
     /// Whether a follower has finished its verification, which it starts if need be. If it has found corruption, its
@@ -186,8 +192,7 @@ pub(super) async fn corruption(
 /// repaired while the membership changes. True if the group must not shrink.
 pub(super) async fn revert_if_corrupt(env: &Env, leader: &Replica, state: &GroupState) -> bool {
     let Some(entry) = env.entry(leader.spec().stream) else { return true };
-    let voters = state.members.voters();
-    let back: Vec<_> = entry.leaving.iter().filter(|replica| voters.contains(&replica.raft_id)).cloned().collect();
+    let back = leaving_voters(&entry, state);
     if back.is_empty() || !corruption(leader, &entry, &entry.replicas).await.contains(&Some(true)) {
         return false;
     }
@@ -196,4 +201,9 @@ pub(super) async fn revert_if_corrupt(env: &Env, leader: &Replica, state: &Group
     let _retried =
         env.catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await;
     true
+}
+
+fn leaving_voters(entry: &StreamEntry, state: &GroupState) -> Vec<catalog::Replica> {
+    let voters = state.members.voters();
+    entry.leaving.iter().filter(|replica| voters.contains(&replica.raft_id)).cloned().collect()
 }

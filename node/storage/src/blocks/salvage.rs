@@ -35,7 +35,7 @@ pub fn prepare_salvage(disk: &dyn Disk, dir: &Path, corrupt: &[BlockNumber]) -> 
         summaries::remove(disk, &blocks_dir, Group::of(block))?;
         index::remove(disk, &index_path(&blocks_dir, block))
     };
-    let listed = Checkpoint::load(disk, dir)?.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
+    let listed = Checkpoint::load_without_image(disk, dir)?.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
     for block in listed.iter().map(|extent| extent.block).filter(|block| corrupt.contains(block)) {
         prepare(block).map_err(|error| FileError::io("salvage", &path(&blocks_dir, block), error))?;
     }
