@@ -24,7 +24,7 @@ pub use self::carried_pulls::CarriedPulls;
 pub use self::dead_letters::{DeadLetterStatus, DeadLetterTargetStatus};
 pub use self::transfer::Parked;
 use crate::driver::Driver;
-use crate::machine::{Log, failure_of};
+use crate::machine::{Log, Machine, failure_of};
 use crate::{AckWriter, ReplicaSpec};
 
 /// One replica of one stream. Calls run directly on the caller's thread. Clones refer to the same replica.
@@ -171,6 +171,12 @@ impl Replica {
     /// Returns when everything applied is in a checkpoint, or the replica has stopped.
     pub async fn persist_all(&self) {
         self.0.persist_all().await;
+    }
+
+    /// Whether its checkpoints wait for the memory to copy held dead letters, which happens only below format level 5.
+    #[doc(hidden)]
+    pub fn is_checkpoint_held(&self) -> bool {
+        self.0.read(Machine::is_checkpoint_held)
     }
 
     /// Stops the replica and reports it as quarantined, because the cluster has rejected this node's store, for example

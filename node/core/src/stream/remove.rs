@@ -96,7 +96,10 @@ impl StreamState {
                 // An unreadable message can still be removed, so that an R1 stream continues.
                 Err(stop @ Stop::Damaged(_)) => {
                     outline = Some(source.records.outline(seq).ok_or(stop)?);
-                    self.consumers.letters.set_body(seq, Some(&Body::Damaged));
+                    // After a transient error, the message is retained for its letters like any other.
+                    if source.records.is_damaged(seq) {
+                        self.consumers.letters.set_body(seq, Some(&Body::Damaged));
+                    }
                 }
                 read => read?,
             }

@@ -23,6 +23,10 @@ impl Machine {
         self.leader.as_ref().is_some_and(|leader| leader.admission.waits_for_letters(&self.state))
     }
 
+    pub(crate) fn is_checkpoint_held(&self) -> bool {
+        self.is_checkpoint_held
+    }
+
     /// Gives the letters the form that a checkpoint needs at the cluster's format level. False if the checkpoint must
     /// wait.
     pub(super) fn prepare_letters(&mut self, fx: &mut Effects) -> bool {
@@ -43,8 +47,9 @@ impl Machine {
             self.is_checkpoint_held = true;
             return false;
         }
-        let mut budget = Budget::slice();
-        let is_done = self.state.copy_retained(&self.store, self.log.has_peers(), &mut budget);
+        // No peer can repair a sole voter, which could otherwise never checkpoint and leave its group.
+        let (mut budget, has_peers) = (Budget::slice(), !self.is_sole_voter());
+        let is_done = self.state.copy_retained(&self.store, has_peers, &mut budget);
         if !is_done && budget.is_spent() {
             self.resume_after(None, fx);
         }

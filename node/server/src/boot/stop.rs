@@ -123,7 +123,10 @@ impl Stopper {
             replica.persist_all().await;
             tokio::task::consume_budget().await;
         };
-        futures::stream::iter(self.streams.replicas().all()).for_each_concurrent(CHECKPOINTS_MAX, persist).await;
+        // A held checkpoint keeps its slot until the stop gives up.
+        let (held, others): (Vec<_>, Vec<_>) =
+            self.streams.replicas().all().into_iter().partition(Replica::is_checkpoint_held);
+        futures::stream::iter(others.into_iter().chain(held)).for_each_concurrent(CHECKPOINTS_MAX, persist).await;
         !self.streams.replicas().all().iter().any(Replica::is_stopped)
     }
 }

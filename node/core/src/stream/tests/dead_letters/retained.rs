@@ -119,6 +119,19 @@ fn a_replica_with_peers_makes_no_copy_of_an_unreadable_message() {
 }
 
 #[test]
+fn a_transient_read_error_during_a_removal_does_not_cost_a_letter_its_message() {
+    let (mut w, mut target) = (source(&limited(Limits::default())), World::new(target_settings()));
+    terminate(&mut w, &["s.a", "s.b"], PAYLOAD);
+    let intact = w.leader.store.clone();
+    w.leader.store.damage(2);
+    w.propose(delete(2, false));
+    assert_eq!(w.live(), [1]);
+    w.leader.store = intact;
+    forward(&mut w, &mut target);
+    assert_eq!(target.leader.record(2).payload(), PAYLOAD);
+}
+
+#[test]
 fn only_a_removal_that_touches_a_large_backlog_would_copy_too_much() {
     let mut w = source(&limited(Limits::default()));
     terminate(&mut w, &["s.a"], PAYLOAD);
