@@ -173,7 +173,7 @@ impl Rig {
             store,
             head: Some(head.clone()),
             is_installed: true,
-            lost: None,
+            lost: Vec::new(),
             replayed: Replayed::default(),
         };
         self.machine.begin_install(&mut self.fx);
