@@ -24,7 +24,7 @@ const INPUTS = /** @type {const} */ (["filter", "show", "sort", "consumer", "acc
 const expanded = new Map();
 /** @type {Set<string>} */
 const refreshing = new Set();
-/** @type {{stream?: Answer<Stream>, consumers?: Answer<Consumers>, connections?: Answer<Connections>}} */
+/** @type {{name?: string, stream?: Answer<Stream>, consumers?: Answer<Consumers>, connections?: Answer<Connections>}} */
 let extras = {};
 /** @type {View | null} */
 let view = null;
@@ -48,7 +48,9 @@ function render(view) {
     attrs(link("a.tab", { tab: "connections" }, "Connections"), { "aria-current": `${page === "connections"}` }),
   );
   show("summary", summary(view));
-  if (page === "stream") return showStream(stream, tab, extras.stream, extras.consumers);
+  // The address can change during a poll, and another stream's figures must not appear under this stream's name.
+  const own = extras.name === stream ? extras : {};
+  if (page === "stream") return showStream(stream, tab, own.stream, own.consumers);
   browse(null);
   if (page === "connections") return show("clients", connectionList(extras.connections));
   renderOverview(view);
@@ -110,7 +112,7 @@ async function fetchExtras() {
   if (tab === "connections") return { connections: await get("connections", { account, sort: order, page }) };
   if (stream) {
     const consumers = tab ? undefined : get("consumers", { stream, filter: consumer, page });
-    return { stream: await get("stream", { stream }), consumers: await consumers };
+    return { name: stream, stream: await get("stream", { stream }), consumers: await consumers };
   }
   for (const { name } of view?.streams ?? []) refreshExpanded(name);
   return {};
@@ -188,9 +190,8 @@ document.addEventListener("visibilitychange", () => {
   schedule();
 });
 addEventListener("hashchange", ({ oldURL }) => {
-  // Another stream's figures must not appear under this stream's name.
   const isSameStream = new URLSearchParams(new URL(oldURL).hash.slice(1)).get("stream") === selection().stream;
-  extras = isSameStream ? { stream: extras.stream } : {};
+  extras = { name: extras.name, stream: extras.stream };
   if (!isSameStream) scrollTo(0, 0);
   if (view) render(view);
   loadSelection();

@@ -151,6 +151,25 @@ class Applications(ConsoleCase):
         self.finds("a/report.pdf")
         self.sees("#found article", "2.0 KiB")
 
+    def test_an_answer_about_one_stream_is_not_shown_for_the_next(self):
+        scene = self.start_with_token(1, "--console-messages")
+        bucket(scene, "config")
+        scene.stream("OBJ_files", subjects=["$O.files.>"])
+        scene.put("$KV.config.colour", b"red")
+        scene.put("$O.files.C.1", b"chunk")
+        scene.publish(f"$O.files.M.{base64.urlsafe_b64encode(b'report').decode()}", 1, '{"name": "report", "size": 5}')
+        page = self.open(scene.url("/ui#stream=KV_config&tab=keys"))
+        self.unlock()
+        self.finds("colour")
+
+        def navigate_first(route):
+            # A browser fires `hashchange` some time after the address has changed. Here it never does.
+            page.evaluate("history.replaceState(null, '', '#stream=OBJ_files&tab=keys')")
+            route.continue_()
+
+        page.route("**/api/stream?*", navigate_first, times=1)
+        self.finds("report")
+
     def test_messages_are_bounded_text_and_each_read_is_audited_by_the_node_that_was_asked(self):
         scene = self.start_with_token(3, "--console-messages", "--max-payload=10000000")
         scene.stream("EVENTS", subjects=["events.>"])
