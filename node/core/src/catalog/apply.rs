@@ -435,8 +435,8 @@ impl Catalog {
         others.find(|other| other.subjects.iter().any(|theirs| ours.overlapping(theirs.as_bytes()).is_some()))
     }
 
-    /// Checks that no node has two replicas, and that each replica outside `kept` is on a known node that is not
-    /// removed, with that node's incarnation as its Raft id.
+    /// Checks that no node has two replicas, and that each replica outside `kept` is on a known node that has not
+    /// left, with that node's incarnation as its Raft id.
     pub(super) fn check_replicas(&self, replicas: &[Replica], kept: &[Replica]) -> Result<(), CatalogRefusal> {
         if replicas.is_empty() {
             return Err(CatalogRefusal::NoReplicas);
@@ -446,7 +446,7 @@ impl Catalog {
             let fits = self
                 .nodes
                 .get(&replica.node)
-                .is_some_and(|node| node.state != NodeState::Removed && node.id().member_id() == replica.raft_id);
+                .is_some_and(|node| self.takes_replicas(node) && node.id().member_id() == replica.raft_id);
             if twice || !(fits || kept.contains(replica)) {
                 return Err(CatalogRefusal::BadReplica { node: replica.node.clone() });
             }

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeSet;
 
-use super::node::{NodeName, NodeState};
+use super::node::{NodeEntry, NodeName, NodeState};
 use super::placement::{NoSuitableNodes, PlacementRequest, place, resized};
 use super::stream::{Replica, StreamEntry};
 use super::{Catalog, CatalogRefusal};
+use crate::cluster::membership::has_left;
+use crate::format_level::FormatLevel;
 
 /// The most streams that a refusal names.
 const NAMED_MAX: usize = 10;
@@ -91,6 +93,12 @@ pub fn next_move(
 }
 
 impl Catalog {
+    /// Whether a node may get a replica. Its placement may have been chosen before the node began to leave. Once the
+    /// node is empty it may be stopped for good at any moment, so from format level 5 on it stays empty.
+    pub(super) fn takes_replicas(&self, node: &NodeEntry) -> bool {
+        node.state != NodeState::Removed && (self.format_level < FormatLevel::FIVE || !has_left(self, &node.name))
+    }
+
     /// Whether a node may leave: enough matching nodes must remain for each stream that has to move.
     pub(super) fn may_leave(&self, name: &NodeName) -> Result<(), CatalogRefusal> {
         let remain = self.active_nodes().filter(|node| node.name != *name).count();
@@ -263,6 +271,32 @@ mod tests {
         assert!(last.to_string().starts_with("no other node would remain"), "{last}");
         assert_eq!(world.set(1, NodeState::Active), CatalogResponse::Done);
         assert_eq!(world.set(2, NodeState::Draining), CatalogResponse::Done);
+    }
+
+    #[test]
+    fn a_node_that_has_left_gets_no_replica_from_an_earlier_placement() {
+        for level in [FormatLevel::FOUR, FormatLevel::FIVE] {
+            for state in [NodeState::Active, NodeState::Draining] {
+                let mut world = World::new(2, 1);
+                world.run(CatalogCommand::RaiseFormatLevel { to: level, ready: [1, 2].map(RaftNodeId::new).into() });
+                let entry = world.stream();
+                let (old, n) = (entry.replicas[0].node.clone(), if entry.replicas[0].node == named(1) { 2 } else { 1 });
+                let on = |node, id| Replica { node, raft_id: RaftNodeId::new(id) };
+                assert_eq!(world.set(n, state), CatalogResponse::Done);
+                let create = CatalogCommand::CreateStream {
+                    key: StreamKey::new("$G", "T"),
+                    subjects: vec!["t".into()],
+                    config: json!({"name": "T"}),
+                    replicas: vec![on(named(n), n as u64)],
+                    owner: None,
+                };
+                let replicas = vec![on(old, 11), on(named(n), 12)];
+                for command in [create, CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }] {
+                    let is_refused = matches!(world.run(command), CatalogResponse::Refused(_));
+                    assert_eq!(is_refused, (level, state) == (FormatLevel::FIVE, NodeState::Draining));
+                }
+            }
+        }
     }
 
     #[test]

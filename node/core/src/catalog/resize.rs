@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 
 use super::Catalog;
 use super::command::{CatalogRefusal, CatalogResponse};
-use super::node::NodeState;
 use super::stream::{Regrouped, Rejoined, Replica, StreamEntry};
 use crate::ids::{GroupId, RaftNodeId, StreamId};
 
@@ -105,7 +104,7 @@ impl Catalog {
             // A node holds at most one replica of a stream. Only an R1 replica may stay on its node under a new Raft
             // id.
             let is_taken = stream.is_replicated() && stream.replica_on(replica.node.as_str()).is_some();
-            let node = self.nodes.get(&replica.node).filter(|node| node.state != NodeState::Removed && !node.is_lost());
+            let node = self.nodes.get(&replica.node).filter(|node| self.takes_replicas(node) && !node.is_lost());
             let node = node.filter(|_| !is_taken).ok_or_else(bad)?;
             if used.contains(&replica.raft_id) || added.iter().any(|(id, _)| *id == replica.raft_id) {
                 return Err(CatalogRefusal::IncarnationReused { incarnation: replica.raft_id });

@@ -222,6 +222,10 @@ impl StreamCatalog {
         let (id, is_new) = match self.meta.write_as_leader(fence, command).await? {
             CatalogResponse::Created { id, .. } => (id, true),
             CatalogResponse::Existing { id } => (id, false),
+            // A chosen node has left meanwhile. The relay retries this error.
+            CatalogResponse::Refused(CatalogRefusal::BadReplica { .. }) => {
+                return Err(error::CLUSTER_NOT_AVAILABLE.into());
+            }
             CatalogResponse::Refused(why) => return Err(why.into()),
             other => return Err(MetaError::Unknown(format!("{other:?}")).into()),
         };
