@@ -19,7 +19,7 @@ use headwater_admin::RecoveryCause;
 use headwater_admin::wire::RecoveryRecord;
 use headwater_core::catalog::Catalog;
 use headwater_core::cluster::membership::stays_learner;
-use headwater_core::ids::{LogIndex, NodeId, StreamId};
+use headwater_core::ids::{LogIndex, NodeId, RaftNodeId, StreamId};
 use headwater_core::recovery::{Phase, PhaseLatch, Progress, RecoveryPlan};
 use headwater_raft::{LogPos, Members, SnapshotHead};
 use headwater_replica::log_check;
@@ -235,6 +235,11 @@ impl MetaReplica {
 
     pub(crate) fn applied(&self) -> Option<LogPos> {
         self.inner.lock().applied
+    }
+
+    /// The voters of the last membership that was applied. Unlike Raft's newest one, it is known to be committed.
+    pub(crate) fn committed_voters(&self) -> BTreeSet<RaftNodeId> {
+        self.inner.lock().members.voters()
     }
 
     pub(crate) fn persisted(&self) -> LogIndex {

@@ -16,6 +16,7 @@ use headwater_core::catalog::{
     Catalog, CatalogCommand, CatalogResponse, FenceNumber, NodeEntry, NodeName, NodeState, Replica, StreamEntry,
 };
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::RaftNodeId;
 use headwater_transport::NodeTransport;
 use serde_json::json;
 
@@ -157,16 +158,19 @@ impl NodeAdmin {
     }
 
     fn report(&self, name: &NodeName) -> Result<NodeReport, Refusal> {
+        let committed_voters = self.meta.replica().committed_voters();
         let found = self.meta.read(|c| {
             let entry = c.node(name).filter(|node| node.state != NodeState::Removed)?;
-            Some(self.describe(c, entry))
+            Some(self.describe(c, entry, &committed_voters))
         });
         found.ok_or_else(|| Refusal::not_found(format!("there is no node {name}")))
     }
 
-    fn describe(&self, catalog: &Catalog, node: &NodeEntry) -> NodeReport {
+    fn describe(&self, catalog: &Catalog, node: &NodeEntry, committed_voters: &BTreeSet<RaftNodeId>) -> NodeReport {
         let id = node.id();
         let role = match self.meta.state() {
+            // A crash can undo its removal until that is committed, and the catalog would then need its vote again.
+            _ if committed_voters.contains(&id.member_id()) => CatalogueRole::Voter,
             Some(state) if state.members.voters().contains(&id.member_id()) => CatalogueRole::Voter,
             Some(state) if state.members.nodes.contains(&id.member_id()) => CatalogueRole::Learner,
             _ => CatalogueRole::None,
