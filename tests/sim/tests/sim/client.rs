@@ -39,16 +39,21 @@ impl fmt::Display for Refused {
 impl std::error::Error for Refused {}
 
 /// An application with at most one connection to each node, which it opens again when needed.
-pub(crate) struct Client(Vec<Mutex<Option<Arc<Connection>>>>);
+pub(crate) struct Client {
+    /// By host.
+    connections: Vec<Mutex<Option<Arc<Connection>>>>,
+    hosts: Arc<parking_lot::Mutex<Vec<usize>>>,
+}
 
 impl Client {
     pub(crate) fn new(world: &World) -> Arc<Self> {
-        Arc::new(Self(world.hosts().map(|_| Mutex::default()).collect()))
+        let connections = (0..world.hosts_max()).map(|_| Mutex::default()).collect();
+        Arc::new(Self { connections, hosts: Arc::clone(&world.occupied) })
     }
 
     /// `None` if that node accepts no connection now.
     pub(crate) async fn to(&self, host: usize) -> Option<Arc<Connection>> {
-        let mut slot = self.0[host].lock().await;
+        let mut slot = self.connections[host].lock().await;
         if slot.as_ref().is_none_or(|connection| connection.is_closed()) {
             *slot = Connection::open(host).await;
         }
@@ -58,7 +63,8 @@ impl Client {
     /// A connection to a random node. Waits until there is one.
     pub(crate) async fn any(&self) -> Arc<Connection> {
         loop {
-            if let Some(connection) = self.to(random::index(self.0.len())).await {
+            let host = random::pick(&self.hosts.lock());
+            if let Some(connection) = self.to(host).await {
                 return connection;
             }
             sleep_ms(50).await;

@@ -4,6 +4,7 @@
 mod damage;
 mod kinds;
 mod leaders;
+mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use anyhow::Result;
 use headwater_core::ids::{StreamId, Term};
 use headwater_sim::random;
 use headwater_transport::Kind;
+use tokio::task::JoinHandle;
 
 use self::damage::Damage;
 pub(crate) use self::kinds::FAULTS;
@@ -64,6 +66,8 @@ pub(crate) struct Nemesis {
     restart_at_ms: BTreeMap<usize, u64>,
     terms: BTreeMap<(usize, StreamId), Term>,
     damage: Damage,
+    /// The administrator who removes a node, or was the last to.
+    drain: Option<JoinHandle<()>>,
     /// The host whose clock is wrong. The nodes can outvote only a minority.
     wrong_clock: Option<usize>,
 }
@@ -89,6 +93,7 @@ impl Nemesis {
             restart_at_ms: BTreeMap::new(),
             terms: BTreeMap::new(),
             damage: Damage::new(world),
+            drain: None,
             wrong_clock: None,
         }
     }
@@ -119,9 +124,10 @@ impl Nemesis {
         let streams = self.world.streams();
         let Some(stream) = streams.get(random::index(streams.len())).cloned() else { return };
         let leader = stream.leader().ok().filter(|_| random::one_in(3));
-        let host = leader.unwrap_or_else(|| random::index(self.world.hosts().len()));
+        let host = leader.unwrap_or_else(|| self.world.random_host());
         // Faults combine when they hit the same place.
-        let again = self.last_target.take().filter(|last| !last.stream.is_deleted() && random::one_in(2));
+        let exists = |last: &Target| !last.stream.is_deleted() && self.world.hosts().any(|host| host == last.host);
+        let again = self.last_target.take().filter(|last| exists(last) && random::one_in(2));
         let at = self.last_target.insert(again.unwrap_or(Target { stream, host })).clone();
         self.stall_leader(fault, &at.stream);
         if self.inject_at(fault, at.clone()) {
@@ -233,7 +239,7 @@ impl Nemesis {
         let healthy_from_ms = world.now_ms() + self.damage.time_to_find_ms();
         let replace_at_ms = world.now_ms() + REPLACE_AFTER_MS;
         let mut start_at_ms = 0;
-        let is_healed = || {
+        let mut is_healed = || {
             if world.now_ms() >= replace_at_ms {
                 self.damage.replace_refused_store();
             }
@@ -249,7 +255,9 @@ impl Nemesis {
                 && world.hosts().all(|host| world.is_member(host) && world.node(host).is_some_and(|n| !n.is_stopping()))
                 && world.streams().iter().all(|stream| stream.is_healthy())
         };
-        world.until(HEAL_MS, "the cluster heals", is_healed).await
+        world.until(HEAL_MS, "the cluster heals", &mut is_healed).await?;
+        let is_drained = || is_healed() && self.drain.as_ref().is_none_or(JoinHandle::is_finished);
+        world.until(HEAL_MS, "the node leaves, and the cluster is healthy", is_drained).await
     }
 }
 
@@ -257,7 +265,7 @@ impl Nemesis {
 pub(crate) async fn disturb_bootstrap(world: &Arc<World>) -> Result<()> {
     for _ in 0..=random::below(4) {
         world.start_all();
-        let host = random::index(world.hosts().len());
+        let host = world.random_host();
         if random::one_in(2) {
             world.kill_after(host, random::below(60));
         }

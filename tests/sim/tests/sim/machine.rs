@@ -104,7 +104,8 @@ impl Node {
 
     fn config(&self) -> NodeConfig {
         let (addr, settings) = (|port| Net::addr(self.host, port), &self.world.settings);
-        let peers = self.world.hosts().map(|host| format!("{}={}", name_of(host), Net::addr(host, CLUSTER_PORT)));
+        let peers = self.world.host(self.host).peers.clone();
+        let peers = peers.into_iter().map(|host| format!("{}={}", name_of(host), Net::addr(host, CLUSTER_PORT)));
         let format_level =
             if self.host < settings.unpinned_hosts { FormatLevel::NEWEST } else { settings.format_level };
         let flags = [

@@ -9,6 +9,7 @@ mod crashes;
 mod creation;
 mod damage;
 mod deletions;
+mod drains;
 mod durability;
 mod evacuation;
 mod failover;

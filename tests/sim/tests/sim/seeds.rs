@@ -35,13 +35,25 @@ const EFFECTS: &[&str] = &[
     "suffix-lost",
     "replicas-changed",
     "became-r1",
+    "node-added",
+    "node-left",
+    "node-left-under-faults",
+    "r1-drained",
+    "in-memory-drained",
+    "drain-cancelled",
     "disk-failed",
     "rival-struck",
     "outage-swapped",
 ];
 /// What only a long run is sure to exercise. `tests/sim/run` checks that it has.
-const RARE: &[&str] =
-    &["batch-incomplete", "kv-deposed-leader-asked", "loss-reported", "outage-swapped", "stale-step-refused"];
+const RARE: &[&str] = &[
+    "batch-incomplete",
+    "in-memory-drained",
+    "kv-deposed-leader-asked",
+    "loss-reported",
+    "outage-swapped",
+    "stale-step-refused",
+];
 
 fn settings() -> Settings {
     let hosts = random::pick(&[1, 3, 3, 3, 3, 3, 5, 5]);
@@ -88,7 +100,7 @@ fn cluster(seed: u64, names: Option<&str>) -> Result<Report> {
         nemesis.run_for(random::pick(&FAULTS_MS)).await?;
         nemesis.heal().await?;
         // Recovery must also have left the nodes able to survive an ordinary fault.
-        partition(world, &[random::index(world.hosts().len())], false);
+        partition(world, &[world.random_host()], false);
         world.run_for(1500 + random::below(1000)).await?;
         world.heal();
         world.until_healthy(HEAL_MS).await?;

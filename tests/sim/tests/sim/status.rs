@@ -84,7 +84,7 @@ impl Poller {
     async fn run(self: Arc<Self>) {
         loop {
             sleep_ms(random::below(2000)).await;
-            let (this, host) = (Arc::clone(&self), random::index(self.world.hosts().len()));
+            let (this, host) = (Arc::clone(&self), self.world.random_host());
             tokio::spawn(async move {
                 this.world.journal.check(this.check_recovery(host).await.map(drop));
                 this.world.journal.check(this.check_stream_route(host).await);

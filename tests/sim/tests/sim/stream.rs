@@ -81,7 +81,7 @@ impl Stream {
             is_deleted: AtomicBool::new(false),
             seeks_leader: AtomicBool::new(false),
             changes: Mutex::default(),
-            acknowledged: Mutex::new(vec![0; world.hosts().len()]),
+            acknowledged: Mutex::new(vec![0; world.hosts_max()]),
             next_message: AtomicU64::new(0),
             load: Mutex::default(),
             exposed: Mutex::default(),

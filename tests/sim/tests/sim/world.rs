@@ -1,7 +1,6 @@
 //! The simulated hosts, and the loop that watches them.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -25,6 +24,8 @@ use crate::stream::Stream;
 /// The cluster must be healthy this long after the last fault.
 pub(crate) const HEAL_MS: u64 = 60_000;
 pub(crate) const POLL_MS: u64 = 50;
+/// The hosts that have no node at first.
+const SPARE_HOSTS: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
@@ -43,6 +44,7 @@ pub(crate) enum Phase {
 /// What is fixed for a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
+    /// The number of nodes that bootstrap the cluster. A random run may add more, and never has fewer.
     pub(crate) hosts: usize,
     /// The fewest replicas that a random run gives a stream. A whole store may be damaged only if all have three.
     pub(crate) replicas_min: usize,
@@ -86,6 +88,8 @@ impl Settings {
 pub(crate) struct Host {
     pub(crate) disk: SimDisk,
     pub(crate) reboots: u64,
+    /// The hosts in its `--peers`.
+    pub(crate) peers: Vec<usize>,
     /// The `--threads` of its next start.
     pub(crate) threads: usize,
     pub(crate) clock_ahead_ms: i64,
@@ -129,15 +133,21 @@ pub(crate) struct World {
     pub(crate) is_proposal_lost: Mutex<Option<CommandFilter>>,
     /// Every stream that the catalog has ever had.
     streams: Mutex<BTreeMap<StreamId, Arc<Stream>>>,
+    /// Includes the vacant ones.
     hosts: Vec<Mutex<Host>>,
+    /// The hosts that have a node, whether or not it runs. Clients share this list.
+    pub(crate) occupied: Arc<Mutex<Vec<usize>>>,
     polled_at: Mutex<u64>,
 }
 
 impl World {
     pub(crate) fn new(net: Net, settings: Settings) -> Arc<Self> {
-        let host = |_| Mutex::new(Host { threads: random::pick(&[1, 1, 2, 3]), ..Host::default() });
+        let seeds = Vec::from_iter(0..settings.hosts);
+        let seed = |_| Host { threads: random::pick(&[1, 1, 2, 3]), peers: seeds.clone(), ..Host::default() };
+        let hosts = (0..settings.hosts).map(seed).chain((0..SPARE_HOSTS).map(|_| Host::default()));
         Arc::new(Self {
-            hosts: (0..settings.hosts).map(host).collect(),
+            hosts: hosts.map(Mutex::new).collect(),
+            occupied: Arc::new(Mutex::new(seeds)),
             settings,
             net,
             journal: Arc::default(),
@@ -150,8 +160,35 @@ impl World {
         })
     }
 
-    pub(crate) fn hosts(&self) -> Range<usize> {
-        0..self.hosts.len()
+    /// The hosts that have a node now. Their numbers have gaps once a node has left.
+    pub(crate) fn hosts(&self) -> std::vec::IntoIter<usize> {
+        self.occupied.lock().clone().into_iter()
+    }
+
+    pub(crate) fn random_host(&self) -> usize {
+        random::pick(&self.occupied.lock())
+    }
+
+    /// Every host has a lower number than this.
+    pub(crate) fn hosts_max(&self) -> usize {
+        self.hosts.len()
+    }
+
+    /// Gives a vacant host an empty disk, and a node that joins the others once it is started.
+    pub(crate) fn add_host(&self, host: usize) {
+        *self.host(host) = Host { threads: 1, peers: self.hosts().collect(), ..Host::default() };
+        self.witness.on_added(host, self.id_of(host).is_some());
+        let mut occupied = self.occupied.lock();
+        occupied.push(host);
+        occupied.sort_unstable();
+    }
+
+    /// Switches a host off for good, and discards its disk. Unlike a wipe, that excuses no loss.
+    pub(crate) fn remove_host(&self, host: usize) {
+        self.crash(host, Crash::Power);
+        self.occupied.lock().retain(|other| *other != host);
+        self.witness.on_removed(host);
+        *self.host(host) = Host::default();
     }
 
     pub(crate) fn host(&self, host: usize) -> MutexGuard<'_, Host> {

@@ -81,7 +81,7 @@ impl Damage {
     }
 
     fn is_store_redundant(&self) -> bool {
-        self.world.hosts().len() >= 3 && self.world.streams().iter().all(|stream| self.is_redundant(stream))
+        self.world.settings.hosts >= 3 && self.world.streams().iter().all(|stream| self.is_redundant(stream))
     }
 
     pub(super) fn wipe(&mut self) -> Option<()> {

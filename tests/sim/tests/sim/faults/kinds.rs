@@ -40,7 +40,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         partition(&nemesis.world, random::pick(&[&[at.host][..], &others]), true);
     }),
     maybe("partial-partition", 1, |nemesis, at| {
-        let other = Some(random::index(nemesis.world.hosts().len())).filter(|other| *other != at.host)?;
+        let other = Some(nemesis.world.random_host()).filter(|other| *other != at.host)?;
         nemesis.world.net.cut(at.host, other);
         nemesis.world.net.cut(other, at.host);
         Some(())
@@ -71,6 +71,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         nemesis.send(format!("STREAM.LEADER.STEPDOWN.{}", at.stream.name), json!({"placement": placement}));
     }),
     maybe("resize", 3, Nemesis::resize),
+    maybe("node-change", 4, Nemesis::change_nodes),
     maybe("durability-change", 2, |nemesis, at| {
         let changes = at.stream.changes().durability;
         changes.then(|| nemesis.update(&at, |config| set_mode(config, random::pick(&MODES))))
@@ -126,13 +127,13 @@ impl Nemesis {
 
     fn may_resize(&self, at: &Target, replicas: usize) -> bool {
         at.stream.changes().replicas
-            && replicas >= self.world.settings.replicas_min.min(self.world.hosts().len())
+            && replicas >= self.world.settings.replicas_min.min(self.world.settings.hosts)
             && (replicas >= 3 || self.damage.allows_shrinking())
     }
 
     fn resize(&mut self, at: Target) -> Option<()> {
         let replicas = random::pick(&[1, 1, 2, 3, 3, 5]).max(self.world.settings.replicas_min);
-        let replicas = replicas.min(self.world.hosts().len());
+        let replicas = replicas.min(self.world.settings.hosts);
         self.may_resize(&at, replicas).then(|| self.update(&at, |config| config.num_replicas = replicas as i64))
     }
 

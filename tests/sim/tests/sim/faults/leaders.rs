@@ -26,7 +26,7 @@ impl Nemesis {
         }
         for stream in self.world.streams() {
             if stream.leader().is_ok_and(|leader| leader == host) {
-                self.inject_at(named("step-down"), Target { stream, host: random::index(self.world.hosts().len()) });
+                self.inject_at(named("step-down"), Target { stream, host: self.world.random_host() });
             }
         }
     }

@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use headwater_admin::wire::{GroupReport, Loss, LossKind, RecoveryReport};
 
 use crate::stream::Stream;
-use crate::world::host_of;
 
 pub(super) fn check_none_false(stream: &Stream, host: usize, group: &GroupReport) -> Result<()> {
     let all = stream.world.witness.facts();
@@ -30,8 +29,10 @@ pub(super) fn check_none_false(stream: &Stream, host: usize, group: &GroupReport
 /// Every replica reports every loss. `reports` has the answer of every node.
 pub(super) fn check_none_missing(stream: &Stream, reports: &[RecoveryReport]) -> Result<()> {
     let (entry, world) = (stream.entry(), &stream.world);
-    let groups =
-        entry.members().map(|member| reports[host_of(&member.node)].stream(&entry.key.account, &entry.key.name));
+    let groups = entry.members().map(|member| {
+        let report = reports.iter().find(|report| report.node == member.node.as_str())?;
+        report.stream(&entry.key.account, &entry.key.name)
+    });
     let losses = Vec::from_iter(groups.map(|group| group.map_or(&[][..], |group| &group.losses)));
     let told_losses = stream.audit.lock().history.told_losses.clone();
     for first in told_losses {

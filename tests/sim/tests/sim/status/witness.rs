@@ -219,6 +219,19 @@ impl Witness {
         }
     }
 
+    /// A new node is about to start. Under the name of a former one, it counts as a replaced store.
+    pub(crate) fn on_added(&self, host: usize, reuses_name: bool) {
+        self.facts().hosts.insert(host, HostFacts { is_harmed: reuses_name, ..HostFacts::default() });
+    }
+
+    /// A node has left the cluster, so the others must have its loss reports.
+    pub(crate) fn on_removed(&self, host: usize) {
+        for facts in self.facts().streams.values_mut() {
+            facts.forget_host(host);
+            facts.reported.remove(&host);
+        }
+    }
+
     /// Follows the replicas' switches and loss reports.
     pub(crate) fn sample(&self, world: &World) {
         let mut all = self.facts();

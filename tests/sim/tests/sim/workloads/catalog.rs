@@ -178,7 +178,7 @@ impl Churn {
             _ => ("DELETE", "stream-deleted"),
         };
         let body = tag_of(action).map_or(Value::Null, |tag| {
-            let (subjects, replicas) = ([format!("{}.>", name.name)], self.world.hosts().len().min(3));
+            let (subjects, replicas) = ([format!("{}.>", name.name)], self.world.settings.hosts.min(3));
             json!({"name": name.name, "subjects": subjects, "num_replicas": replicas, "description": tag.to_string()})
         });
         let sent = self.tick();

@@ -100,7 +100,7 @@ impl Clients {
                 let key = self.random_key();
                 let request = self.random_request(key);
                 // Sometimes two clients race with the same request.
-                (0..random::pick(&[1, 1, 1, 1, 2])).for_each(|_| self.spawn(self.random_host(), key, request));
+                (0..random::pick(&[1, 1, 1, 1, 2])).for_each(|_| self.spawn(self.world.random_host(), key, request));
             }
         }
     }
@@ -113,10 +113,6 @@ impl Clients {
 
     fn is_alert(&self) -> bool {
         self.world.now_ms() < self.alert_until_ms.load(Ordering::Relaxed)
-    }
-
-    fn random_host(&self) -> usize {
-        random::index(self.world.hosts().len())
     }
 
     fn random_key(&self) -> usize {
@@ -149,7 +145,7 @@ impl Clients {
             }
             // What one replica has shown, no other may miss.
             if request == Request::LinearizableGet && matches!(answer, Answer::Found(_)) && random::one_in(3) {
-                this.spawn(this.random_host(), key, request);
+                this.spawn(this.world.random_host(), key, request);
             }
         });
     }
@@ -159,7 +155,7 @@ impl Clients {
         let leader = self.bucket.stream.leader().ok();
         let is_linearizable = self.bucket.direct_get == Request::LinearizableGet;
         if is_linearizable {
-            self.spawn(self.random_host(), key, Request::LinearizableGet);
+            self.spawn(self.world.random_host(), key, Request::LinearizableGet);
         }
         for (deposed, _) in self.leaders().into_iter().filter(|(other, _)| Some(*other) != leader) {
             self.world.journal.count("kv-deposed-leader-asked", 1);
@@ -171,7 +167,7 @@ impl Clients {
         }
         match random::below(if self.is_alert() { 2 } else { 4 }) {
             0 => self.spawn(host, key, self.bucket.direct_get),
-            1 => self.spawn(self.random_host(), key, Request::LeaderRead),
+            1 => self.spawn(self.world.random_host(), key, Request::LeaderRead),
             _ => {}
         }
     }
@@ -181,7 +177,7 @@ impl Clients {
         let keys = self.bucket.history.lock().iter().map(|operation| operation.key + 1).max().unwrap_or(0);
         futures::future::join_all((0..keys).map(async |key| {
             while let None | Some(Answer::Rejected) =
-                self.bucket.send(self.random_host(), key, Request::LeaderRead).await
+                self.bucket.send(self.world.random_host(), key, Request::LeaderRead).await
             {
                 sleep_ms(250).await;
             }

@@ -144,7 +144,7 @@ impl Letters {
         }
         // The nemesis may already have damaged a store that it is going to replace.
         if self.target == Target::Missing {
-            fields["num_replicas"] = json!(world.hosts().len().min(3));
+            fields["num_replicas"] = json!(world.settings.hosts.min(3));
         }
         let target = durable::create(world, TARGET, fields).await?;
         // A resize repeats the whole configuration and can take effect late. It could then fill the target again, and

@@ -95,7 +95,7 @@ impl Deployment {
 
     /// A planner that shares a host with a node is also partitioned with it.
     fn start_planner(self: &Arc<Self>) {
-        let host = random::pick(&[Net::CLIENTS, random::index(self.world.hosts().len())]);
+        let host = random::pick(&[Net::CLIENTS, self.world.random_host()]);
         let (process, holder) = (Process::new(host), format!("operator-{}", self.world.journal.count_of("planner")));
         self.world.journal.event("planner", format_args!("{holder} on host {host}"));
         Planner::start(self, &process, holder);
@@ -107,7 +107,7 @@ impl Deployment {
         loop {
             sleep_ms(TICK_MS).await;
             self.truth.sample();
-            self.kubernetes.lock().recreate_pods();
+            self.kubernetes.lock().recreate_pods(&self.world);
             let has_faults = self.has_faults();
             if has_faults {
                 self.disturb();
@@ -163,7 +163,7 @@ impl Deployment {
 
     /// Changes both streams and rolls every node at once, without faults.
     async fn finish(&self, owned: &Arc<Stream>, unowned: &Stream, supervisor: JoinHandle<()>) -> Result<()> {
-        let (world, is_replicated) = (&self.world, self.world.hosts().len() > 1);
+        let (world, is_replicated) = (&self.world, self.world.settings.hosts > 1);
         owned.stop_load();
         let is_quiet =
             || world.streams().iter().all(|stream| stream.is_healthy()) && availability::has_stable_leader(owned);

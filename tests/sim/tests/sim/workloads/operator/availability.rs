@@ -44,7 +44,7 @@ pub(super) async fn publish_strictly(stream: Arc<Stream>) {
     let (world, client) = (&stream.world, Client::new(&stream.world));
     loop {
         sleep_ms(random::below(200)).await;
-        let host = random::index(world.hosts().len());
+        let host = world.random_host();
         let Some(node) = world.node(host).filter(|node| world.is_member(host) && !node.is_stopping()) else { continue };
         let Some(connection) = client.to(host).await else { continue };
         let (mut inbox, sent_ms) = (connection.inbox(), world.now_ms());

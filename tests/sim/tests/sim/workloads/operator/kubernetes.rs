@@ -1,5 +1,6 @@
 //! What the operator keeps in Kubernetes: a Stream manifest, the pods of a StatefulSet, and the status of a roll.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use headwater_core::durability::{FlushMode, SyncMode};
@@ -58,7 +59,7 @@ pub(super) struct Kubernetes {
     /// The newest pod template.
     pub(super) revision: u64,
     /// By host.
-    pub(super) pods: Vec<Pod>,
+    pub(super) pods: BTreeMap<usize, Pod>,
     /// Sets `spec.rollout.paused`, and a disruption budget that allows nothing.
     pub(super) is_frozen: bool,
     pub(super) operation: Option<Operation>,
@@ -68,7 +69,7 @@ pub(super) struct Kubernetes {
 
 impl Kubernetes {
     pub(super) fn new(manifest: Manifest, hosts: usize) -> Self {
-        let pods = vec![Pod::default(); hosts];
+        let pods = (0..hosts).map(|host| (host, Pod::default())).collect();
         Self { manifest, in_sync_generation: None, revision: 0, pods, is_frozen: false, operation: None, version: 0 }
     }
 
@@ -77,7 +78,7 @@ impl Kubernetes {
     }
 
     pub(super) fn is_rolling(&self) -> bool {
-        self.operation.is_some() || self.pods.iter().any(|pod| pod.revision != self.revision)
+        self.operation.is_some() || self.pods.values().any(|pod| pod.revision != self.revision)
     }
 
     /// Writes `status.operation`, unless it has changed since `version`. Returns whether it did.
@@ -91,7 +92,7 @@ impl Kubernetes {
 
     /// Deletes a pod, unless it has been replaced. Returns whether it did.
     pub(super) fn delete(&mut self, world: &World, host: usize, uid: &str) -> bool {
-        let pod = &mut self.pods[host];
+        let Some(pod) = self.pods.get_mut(&host) else { return false };
         if self.is_frozen || pod.uid_on(host) != uid || pod.terminating.is_some() {
             return false;
         }
@@ -103,10 +104,14 @@ impl Kubernetes {
         true
     }
 
-    /// The StatefulSet's controller.
-    pub(super) fn recreate_pods(&mut self) {
+    /// The StatefulSet's controller. It keeps a pod for each node.
+    pub(super) fn recreate_pods(&mut self, world: &World) {
+        self.pods.retain(|host, _| world.hosts().any(|other| other == *host));
+        for host in world.hosts() {
+            self.pods.entry(host).or_insert(Pod { revision: self.revision, ..Pod::default() });
+        }
         let has_exited = |pod: &&mut Pod| pod.terminating.as_ref().is_some_and(|node| node.process.is_killed());
-        self.pods.iter_mut().filter(has_exited).for_each(|pod| pod.recreate(self.revision));
+        self.pods.values_mut().filter(has_exited).for_each(|pod| pod.recreate(self.revision));
     }
 }
 

@@ -42,7 +42,7 @@ fn host_named(name: &str) -> usize {
 }
 
 fn answering(answers: &[NodeAnswer]) -> Vec<usize> {
-    (0..answers.len()).filter(|host| answers[*host].report.is_ok()).collect()
+    answers.iter().filter(|answer| answer.report.is_ok()).map(|answer| host_named(&answer.name)).collect()
 }
 
 /// Tries one node after another, while the failure is transient.
@@ -78,20 +78,21 @@ impl Planner {
         });
     }
 
-    async fn poll(&self) -> Vec<NodeAnswer> {
+    async fn poll(&self, hosts: Vec<usize>) -> Vec<NodeAnswer> {
         let ask = |host: usize| async move {
             let report = Call::get("/v1/recovery").send(host).await.map_err(|error| error.to_string());
             let name = name_of(host).to_string();
             NodeAnswer { pod: Some(name.clone()), name, url: String::new(), at: now(), report }
         };
-        join_all(self.deployment.world.hosts().map(ask)).await
+        join_all(hosts.into_iter().map(ask)).await
     }
 
     /// Returns whether it has taken a step.
     async fn reconcile_stream(&self) -> bool {
         let Deployment { world, kubernetes, truth, .. } = &*self.deployment;
         let (manifest, observation) = (kubernetes.lock().manifest, truth.begin_observation());
-        let (desired, answers, get) = (manifest.desired(), self.poll().await, Call::get(&stream_path()));
+        let answers = self.poll(world.hosts().collect()).await;
+        let (desired, get) = (manifest.desired(), Call::get(&stream_path()));
         let entry = match send_to_any(answering(&answers), |host| get.send::<StreamReport>(host)).await {
             Ok(report) => StreamView::Present(report.into()),
             Err(error) if error.class() == FailureClass::NotFound => StreamView::Absent,
@@ -128,11 +129,13 @@ impl Planner {
         if !read.is_rolling() {
             return false;
         }
-        let answers = self.poll().await;
+        let answers = self.poll(read.pods.keys().copied().collect()).await;
+        let pods =
+            Vec::from_iter(read.pods.iter().zip(&answers).map(|((host, pod), answer)| pod_view(*host, pod, answer)));
         let view = ClusterView {
             replicas: read.pods.len(),
             revision: Some(read.revision.to_string()),
-            pods: join_all(world.hosts().map(|host| pod_view(host, &read.pods[host], &answers[host]))).await,
+            pods: join_all(pods).await,
             busy: None,
             settings: Settings {
                 paused: read.is_frozen,
