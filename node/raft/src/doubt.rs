@@ -17,8 +17,12 @@
 //!
 //! The doubt ends when the member's own log has reached the floor and is fsynced.
 //!
-//! The skip is far enough, because `log_store` saves no vote that is as many terms ahead of the one before it, not even
-//! after a peer's own skip. The tail holds at most one vote of a group: each is fsynced before the next is written.
+//! The skip starts from the last vote that survives. That is far enough, because `log_store` saves no vote that is as
+//! many terms ahead of the one before it, and each vote is fsynced before the next is written.
+//!
+//! There is one exception. If the corrupt record is the WAL's copy of a vote whose original segment was retired a moment
+//! before, no vote survives, and the skip starts from the term of the last entry. That is too low if a peer has skipped
+//! terms and no leader has reached this member since. The member can then vote twice in one term.
 
 use std::io;
 use std::sync::OnceLock;
