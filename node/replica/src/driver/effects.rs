@@ -40,6 +40,7 @@ impl Driver {
                 Effect::Flush(job) => self.submit_flush(*job),
                 Effect::WriteMark => self.write_mark(machine),
                 Effect::EraseLog => self.erase_log(machine),
+                Effect::CountOverdue(entries) => self.env.wal.count_overdue_appends(entries),
                 Effect::SetLogMode(mode) => self.set_log_mode(mode),
                 Effect::RecordWeakMode(mode) => self.record_weak_mode(mode, machine),
                 Effect::RecordStricterMode(mode) => self.record_stricter_mode(mode, machine.flush().use_files()),

@@ -52,6 +52,8 @@ pub(crate) enum Effect {
     WriteMark,
     /// Have the WAL remove the bytes of all entries up to the last one that erased (securely deleted) a message.
     EraseLog,
+    /// Add this many entries of an R1 stream to the node's count of appends that wait for an overdue fsync.
+    CountOverdue(u64),
     /// Make the WAL acknowledge appends in this mode.
     SetLogMode(Durability),
     /// Record on disk that this mode, which acknowledges before fsync, is about to be used.

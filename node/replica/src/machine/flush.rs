@@ -115,6 +115,8 @@ pub(crate) struct FlushState {
     /// harmless: the node repeats the request every second while this stream pins WAL segments.
     has_wal_pressure: bool,
     sync_timer: SyncTimer,
+    /// The last entry that a job has taken, or that was counted as waiting for an overdue sync.
+    counted: LogIndex,
     /// The size of the last checkpoint's state image.
     image_bytes: Arc<AtomicU64>,
     idle: IdleWatch,
@@ -144,6 +146,7 @@ impl FlushState {
             barrier: None,
             has_wal_pressure: false,
             sync_timer: SyncTimer::new(now),
+            counted: LogIndex::default(),
             image_bytes: Arc::default(),
             idle: IdleWatch::default(),
             last_idle_poll: now,
@@ -250,6 +253,7 @@ impl Machine {
         {
             fx.push(Effect::WriteMark);
         }
+        self.count_overdue(facts.now, fx);
         if self.can_start_job() {
             let mut want = self.wanted_job(facts, true);
             if want == FlushWant::Checkpoint && !self.prepare_letters(fx) {
@@ -386,6 +390,15 @@ impl Machine {
         self.flush.sync_timer.overdue(interval, now)
     }
 
+    /// Reports the new entries of an R1 stream that will wait for an overdue sync. The WAL counts those of a group.
+    fn count_overdue(&mut self, now: Instant, fx: &mut Effects) {
+        let applied = self.applied();
+        if applied > self.flush.counted && self.store_sync_overdue(now).is_some() {
+            let counted = std::mem::replace(&mut self.flush.counted, applied);
+            fx.push(Effect::CountOverdue(applied.get() - counted.get()));
+        }
+    }
+
     /// Without a WAL, it is the store that is synced on the interval.
     fn store_sync_interval(&self) -> Option<Duration> {
         let mode = (!self.log.has_peers()).then(|| self.acting_mode())?;
@@ -431,6 +444,7 @@ impl Machine {
         );
         let is_cached = self.needs_page_cache();
         self.store.set_ack_need(if is_overdue { Need::StoreSynced } else { self.need(FrameKind::Messages) });
+        self.flush.counted = self.applied();
         let Self { flush, state, store, spec, .. } = self;
         let image = head.as_ref().map(|head| CheckpointImage {
             group: spec.group,

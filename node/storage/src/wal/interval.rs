@@ -94,7 +94,13 @@ impl Wal {
         self.shared.state.lock().overdue(group, Instant::now())
     }
 
-    /// How many appends have had to wait because their group was [overdue](Self::overdue).
+    /// Counts the appends of a stream without a Raft log that wait for the same reason, so that the node has one total.
+    #[doc(hidden)]
+    pub fn count_overdue_appends(&self, count: u64) {
+        self.shared.state.lock().counters.overdue_appends += count;
+    }
+
+    /// How many appends have had to wait because their stream was [overdue](Self::overdue).
     #[doc(hidden)]
     #[must_use]
     pub fn overdue_append_count(&self) -> u64 {
