@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::stream::Fuse;
 use futures::{Stream, StreamExt};
+use headwater_core::cluster::fitness::Condition;
 use headwater_core::codec::SharedReader;
 use headwater_core::ids::{GroupId, LogIndex, NodeId, RaftNodeId, UntypedNodeId};
 use openraft::base::{BoxFuture, BoxStream};
@@ -42,6 +43,9 @@ use headwater_transport::{Asked, Kind, NodeTransport, Rejection, RequestError, T
 /// A replication stream fails after waiting this long for an answer, or for space in the window that it shares with
 /// other streams (see `window`).
 const STREAM_IDLE: Duration = Duration::from_secs(10);
+/// The wait for an answer while the peer reports a slow disk. An append can need two fsyncs: the running one and its
+/// own. A new stream would resend it together with newer entries, and so have to wait for a later fsync again.
+const SLOW_DISK_IDLE: Duration = Duration::from_secs(60);
 /// The answer to an append gets one more second for each of these, so that a large entry can cross a slow link.
 const SLOW_LINK_BYTES_PER_SECOND: usize = 2 << 20;
 /// A vote is answered after an fsync, and counts for as long as its election lasts.
@@ -414,6 +418,8 @@ struct Pipeline<S> {
     idle: Pin<Box<Sleep>>,
     /// The start of the idle timeout: when the last answer arrived, or when the stream began to wait for one.
     answered: Instant,
+    /// The member's last entry, according to the last answer.
+    matched: Option<LogIndex>,
     /// The last answer showed that the member still needs entries that are to be purged. See [`RaftNet::release_log`].
     is_too_slow: bool,
     has_ended: bool,
@@ -442,6 +448,7 @@ where
             not_sent: None,
             idle: Box::pin(sleep(STREAM_IDLE)),
             answered: Instant::now(),
+            matched: None,
             is_too_slow: false,
             has_ended: false,
         }
@@ -526,14 +533,23 @@ where
         self.poll_timeout(cx)
     }
 
+    /// How long the stream may go without an answer, as things stand. A slow disk gets more time, unless the wait would
+    /// keep the log from being purged.
+    fn timeout(&self) -> Duration {
+        let Some((_, bytes)) = self.asked.front() else { return STREAM_IDLE };
+        let has_slow_disk = self.shared.liveness.condition_of(self.node).is_some_and(Condition::has_slow_disk);
+        let is_patient = has_slow_disk && self.net.keeps_log_for(self.group, self.matched);
+        let crossing = Duration::from_secs((bytes / SLOW_LINK_BYTES_PER_SECOND) as u64);
+        crossing + if is_patient { SLOW_DISK_IDLE } else { STREAM_IDLE }
+    }
+
     fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RequestError>>> {
         while self.idle.as_mut().poll(cx).is_ready() {
-            let bytes = self.asked.front().map_or(0, |(_, bytes)| *bytes);
-            let timeout = STREAM_IDLE + Duration::from_secs((bytes / SLOW_LINK_BYTES_PER_SECOND) as u64);
-            if self.answered.elapsed() >= timeout {
+            let (now, deadline) = (Instant::now(), self.answered + self.timeout());
+            if now >= deadline {
                 return Poll::Ready(Some(Err(RequestError::Timeout)));
             }
-            self.idle.as_mut().reset(self.answered + timeout);
+            self.idle.as_mut().reset(deadline.min(now + STREAM_IDLE));
         }
         Poll::Pending
     }
@@ -570,9 +586,9 @@ where
         // This answer is still passed on, and the stream fails at the next poll. The entries to be purged may be
         // uncommitted, and then only this member's progress can free them.
         if let Ok(Ok(matched)) = &result {
-            let matched = matched.map(|id| LogIndex::new(id.index()));
-            this.is_too_slow = !this.net.keeps_log_for(this.group, matched);
-            this.net.transfers.pins.replicated(this.group, this.target, matched);
+            this.matched = matched.map(|id| LogIndex::new(id.index()));
+            this.is_too_slow = !this.net.keeps_log_for(this.group, this.matched);
+            this.net.transfers.pins.replicated(this.group, this.target, this.matched);
         }
         this.has_ended = !matches!(result, Ok(Ok(_)));
         Poll::Ready(Some(result))

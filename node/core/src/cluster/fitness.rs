@@ -50,11 +50,17 @@ impl Condition {
     /// Leadership cannot circle: a move either lowers a slow disk's delay, or gains links without raising that delay.
     pub fn fault_beside(self, peer: Self) -> Option<Fault> {
         let is_faster = |test_ms: u16| test_ms.max(peer.disk_delay_ms) <= self.disk_delay_ms / SLOW_DISK_RATIO;
-        if self.disk_delay_ms >= SLOW_DISK_MS && peer.disk_test_ms.is_some_and(is_faster) {
+        if self.has_slow_disk() && peer.disk_test_ms.is_some_and(is_faster) {
             return Some(Fault::SlowDisk);
         }
-        let is_no_slower = peer.disk_delay_ms < SLOW_DISK_MS || peer.disk_delay_ms <= self.disk_delay_ms;
+        let is_no_slower = !peer.has_slow_disk() || peer.disk_delay_ms <= self.disk_delay_ms;
         (self.links < peer.links && is_no_slower).then_some(Fault::MissingLinks)
+    }
+
+    /// Whether this node's disk is slow, however the disks of its peers are.
+    #[doc(hidden)]
+    pub fn has_slow_disk(self) -> bool {
+        self.disk_delay_ms >= SLOW_DISK_MS
     }
 
     /// Whether this node is unfit and its disk is as good as hung.

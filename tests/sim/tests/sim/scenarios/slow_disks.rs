@@ -15,7 +15,7 @@ use crate::stream::{ALWAYS, INTERVAL};
 
 #[test]
 fn a_leader_is_elected_although_an_fsync_outlasts_the_election_timeout() {
-    each(3, pairs([1100, 3000], [1, 2]), async |world, (sync_ms, slow_followers)| {
+    each(3, pairs([1100, 3000], [1, 2]).chain([(12_000, 2)]), async |world, (sync_ms, slow_followers)| {
         let stream = loaded(world, ALWAYS, 3).await?;
         let leader = stream.leader()?;
         (1..=slow_followers).for_each(|offset| world.host((leader + offset) % 3).sync_ms = sync_ms);
@@ -89,6 +89,8 @@ fn a_power_cut_takes_at_most_one_interval_however_slow_the_disks_are() {
         world.run_for(300).await?;
         let acks = publish_for(&stream, 4_000).await;
         let waiting = hosts_that_wait_for_fsync(&stream);
+        let counts = world.hosts().filter_map(|host| Some(world.node(host)?.wal()?.overdue_append_count()));
+        let counts = Vec::from_iter(counts.filter(|count| *count > 0));
         let synced = stream.replicas().map(|(_, replica)| replica.watermarks().synced).max();
         world.crash_all(Crash::Power);
         world.hosts().for_each(|host| world.host(host).sync_ms = 0);
@@ -106,7 +108,54 @@ fn a_power_cut_takes_at_most_one_interval_however_slow_the_disks_are() {
         ensure!(unsynced_ms <= limit_ms, "{unsynced_ms} ms of acknowledged messages could have been lost");
         ensure!(acks.len() >= 10, "only {} messages were acknowledged ahead of the fsync", acks.len());
         ensure!(waiting.len() == replicas, "only {waiting:?} said that acknowledgements wait");
+        ensure!(counts.len() == replicas, "the nodes counted {counts:?} appends that wait");
         ensure!(hosts_that_wait_for_fsync(&stream).is_empty());
+        Ok(())
+    });
+}
+
+/// Publishes five messages a second, once each, and waits for their answers until the time is over. Returns when each
+/// acknowledged one was sent, when it was acknowledged, and its sequence.
+async fn publish_patiently_for(stream: &Stream, ms: u64) -> Vec<(u64, u64, u64)> {
+    let (world, connection) = (&stream.world, stream.connection().await);
+    let publish = async |after_ms: u64| {
+        sleep_ms(after_ms).await;
+        let (mut inbox, sent_ms) = (connection.inbox(), world.now_ms());
+        let (subject, id) = (format!("{}.a.1", stream.name), format!("once{after_ms}"));
+        connection.publish(&subject, Some(&inbox.subject), &[("Nats-Msg-Id", &id)], format!("{id}-").as_bytes());
+        let seq = inbox.next(ms - after_ms).await?.acked_seq()?;
+        Some((sent_ms, world.now_ms(), seq))
+    };
+    join_all((0..ms).step_by(200).map(publish)).await.into_iter().flatten().collect()
+}
+
+/// An append waits for the running fsync and its own. That outlasts the usual timeout of a replication stream.
+#[test]
+fn a_stream_keeps_acknowledging_at_the_pace_of_very_slow_disks() {
+    let cases = [(3, INTERVAL, 6_000), (3, INTERVAL, 12_000), (3, ALWAYS, 12_000), (1, INTERVAL, 12_000)];
+    each(3, cases, async |world, (replicas, mode, sync_ms)| {
+        let stream = Stream::create(world, config(mode), 0..replicas).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        world.run_for(2 * SYNC_INTERVAL_MS).await?;
+        let terms = || Vec::from_iter(stream.replicas().map(|(_, replica)| replica.report().term));
+        let (terms_before, began_ms) = (terms(), world.now_ms());
+        world.hosts().for_each(|host| world.host(host).sync_ms = sync_ms);
+        let acks = publish_patiently_for(&stream, 5 * sync_ms).await;
+        let times = Vec::from_iter([began_ms].into_iter().chain(acks.iter().map(|ack| ack.1)).chain([world.now_ms()]));
+        let gap_ms = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(u64::MAX);
+        ensure!(gap_ms <= 2 * sync_ms + SYNC_INTERVAL_MS, "nothing was acknowledged for {gap_ms} ms");
+        let due = (2 * sync_ms / 200) as usize;
+        ensure!(acks.len() >= due, "only {} messages were acknowledged, not {due}", acks.len());
+        ensure!(terms() == terms_before, "there was an election");
+
+        world.hosts().for_each(|host| world.crash_losing_all_unsynced(host));
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        world.start_all();
+        world.until_healthy(REJOINED_MS).await?;
+        let kept = stream.replica(stream.leader()?).context("it runs")?.read(|view| view.state.last_seq().get());
+        let lost = Vec::from_iter(acks.iter().filter(|ack| ack.2 > kept).map(|ack| ack.0));
+        let lost_ms = lost.last().zip(lost.first()).map_or(0, |(last, first)| last - first);
+        ensure!(lost_ms <= SYNC_INTERVAL_MS, "{lost_ms} ms of acknowledged messages are lost");
         Ok(())
     });
 }
