@@ -17,7 +17,7 @@ CALL = re.compile(
 FUNCTION = re.compile(r"\bfn (\w+)")
 COMMENT_OR_LITERAL = re.compile(r"""//[^\n]*|\br(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.DOTALL)
 TEST_MODULE = re.compile(r"^#\[cfg\((?:all\()?test\b.*\n(?:pub\(\w+\) )?mod \w+ \{\n(?:.*\n)*?\}$", re.MULTILINE)
-TEST_DISKS = ("node/storage/src/disk/sim.rs", "node/storage/src/disk/faulty.rs")
+TEST_DISKS = ("node/storage/src/disk/sim", "node/storage/src/disk/faulty.rs")
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class Fsync:
 def is_shipped(file: str) -> bool:
     path = PurePosixPath(file)
     is_source = path.parts[0] == "node" and path.suffix == ".rs" and "src" in path.parts
-    return is_source and "tests" not in (*path.parts, path.stem) and file not in TEST_DISKS
+    return is_source and "tests" not in (*path.parts, path.stem) and not file.startswith(TEST_DISKS)
 
 
 def in_tree(root: Path) -> Iterator[Fsync]:

@@ -1,5 +1,6 @@
+use super::crash::SECTOR_BYTES;
 use super::*;
-use crate::disk::{publish, read_file};
+use crate::disk::{Disk, publish, read_file};
 
 fn disk_with(path: &Path, bytes: &[u8]) -> SimDisk {
     let disk = SimDisk::new();
