@@ -48,12 +48,14 @@ WITNESSES: dict[str, list[str]] = {
     # The WAL
     "storage/wal::tests::during_sync::an_fsync_acknowledges": ["storage::wal::shared::end_sync:sync_data"],
     "storage/wal::tests::crash::a_crash_at_every_operation_keeps_acknowledged_writes_below": [
-        "storage::wal::keeper::prepare:sync_data",
-        "storage::wal::keeper::prepare:sync_dir",
+        "storage::wal::segment_files::name_segment:sync_data",
+        "storage::wal::segment_files::sync_name:sync_dir",
         "storage::wal::shared::sync_dir:sync_dir",
     ],
     "storage/wal::tests::crash::a_directory_that_is_held_open": ["storage::wal::shared::sync_dir:sync"],
-    "storage/wal::tests::crash::segments_that_are_retired_together": ["storage::wal::keeper::retire_step:sync_dir"],
+    "storage/wal::tests::crash::segments_that_are_retired_together": [
+        "storage::wal::segment_files::end_retire:sync_dir",
+    ],
     "storage/wal::tests::crash::a_segment_that_an_open_has_found": ["storage::wal::open::start:sync_dir"],
     "storage/wal::tests::crash::records_that_a_failed_sync_skipped": ["storage::wal::open::seal:sync_data"],
     "storage/wal::tests::roll::a_crash_at_every_operation_of_that": ["storage::wal::open::start:sync_dir:2"],
@@ -132,7 +134,7 @@ EXPLAINED = {
     "storage::replica_file::save:sync_dir": "may have created the directory",
     "server::jetstream::backup::staging::seal:sync_dir": "unless an earlier attempt created the directory",
     # Its omission costs time, and no data.
-    "storage::wal::keeper::enlarge:sync_data": "has to commit this allocation",
+    "storage::wal::segment_files::sync_size:sync_data": "has to commit this allocation",
     # A backup's repository is not on a `Disk`, and an ext4 journal commits names in order.
     "backup::location::create_durably:sync_all": "must not take a new repository",
     "backup::prune::clean_up_directory:sync_all": "could revive a manifest",

@@ -57,6 +57,7 @@ mod references;
 mod roll;
 pub(crate) mod scan;
 pub(crate) mod segment;
+mod segment_files;
 mod shared;
 mod sideload;
 mod spare_blocks;
@@ -540,6 +541,7 @@ impl Wal {
         self.threads.stop();
         let shared = &self.shared;
         shared.inline.store(true, Ordering::Relaxed);
+        shared.finish_keep_step();
         if shared.state.lock().has_dirty_committed() {
             shared.state.lock().enqueue_committed();
         }

@@ -37,9 +37,17 @@ impl Wal {
         begun.into_iter().for_each(|sync| self.shared.end_sync(sync));
     }
 
-    /// For an inline WAL: does housekeeping until none is left.
+    /// For an inline WAL: does housekeeping until none is left, or until it needs an fsync for a segment's file. Returns
+    /// whether it does. That lasts until [`end_keeper_sync`](Self::end_keeper_sync), or until a step has to wait for it.
     #[doc(hidden)]
-    pub fn drive_keeper(&self) {
-        while self.shared.keep_step() {}
+    pub fn begin_keeper_sync(&self) -> bool {
+        while !self.shared.awaits_keeper_sync() && self.shared.begin_keep_step() {}
+        self.shared.awaits_keeper_sync()
+    }
+
+    /// For an inline WAL: makes the keeper's fsync that is under way, if any.
+    #[doc(hidden)]
+    pub fn end_keeper_sync(&self) {
+        self.shared.end_keeper_sync();
     }
 }

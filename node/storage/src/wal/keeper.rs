@@ -8,22 +8,16 @@
 //! A retired file is deleted, or kept as a *spare* for a later segment. An *erasure* (`erasure.rs`) has the keeper copy
 //! all live records out of the old segments and delete their files.
 
-use std::io;
-use std::path::Path;
-use std::sync::Arc;
-
 use bytes::Bytes;
 use headwater_core::ids::GroupId;
 
-use super::failure::{Damage, WalFailure};
+use super::failure::Damage;
 use super::index::{GroupLog, Lsn, Place, Slot};
-use super::options::WalOptions;
 use super::read::Source;
 use super::record::{HEADER_LEN, Head, RecordType};
-use super::segment::{self, Prepared, Segment, SegmentHeader, SegmentSeq};
+use super::segment::Segment;
 use super::shared::Shared;
-use super::state::{Spare, State};
-use crate::disk::{Disk, DiskFile};
+use super::state::State;
 
 /// An erasure copies about this much forward at a time, because publishes queue behind it.
 const EVACUATION_BYTES: usize = if cfg!(test) { 2 << 10 } else { 1 << 20 };
@@ -31,117 +25,22 @@ const EVACUATION_BYTES: usize = if cfg!(test) { 2 << 10 } else { 1 << 20 };
 impl Shared {
     /// One piece of housekeeping. Returns whether there was any.
     pub(crate) fn keep_step(&self) -> bool {
-        self.prepare_step()
-            || self.retire_step()
+        let has_begun = self.begin_keep_step();
+        self.finish_keep_step();
+        has_begun
+    }
+
+    /// As [`keep_step`](Self::keep_step), but stops before the first fsync for a segment's file (`segment_files.rs`).
+    pub(super) fn begin_keep_step(&self) -> bool {
+        self.awaits_keeper_sync()
+            || self.begin_prepare()
+            || self.begin_retire()
             || self.unlink_step()
             || self.erasure_step()
             || self.rewrite_step()
             || self.orphan_step()
             // This comes last, because streams can take spare blocks as fast as they are made.
             || self.spare_block_step()
-    }
-
-    /// Prepares the next segment: preallocates it, writes its header and renames it, all durably.
-    pub(crate) fn prepare_step(&self) -> bool {
-        let (next, prepared, spare, wanted) = {
-            let mut state = self.state.lock();
-            let enough = state.prepared.as_ref().is_some_and(|next| next.capacity >= state.capacity_wanted);
-            if enough || state.failure.is_some() || state.prepare_error.is_some() {
-                return false;
-            }
-            let Some(active) = state.active() else {
-                return false;
-            };
-            let next = active.header.seq.next();
-            let prepared = state.prepared.take();
-            let spare = if prepared.is_none() { state.spares.pop() } else { None };
-            (next, prepared, spare, state.capacity_wanted)
-        };
-        let result = match prepared {
-            Some(small) => enlarge(small, wanted),
-            None => self.prepare(next, spare, wanted),
-        };
-        let mut state = self.state.lock();
-        match result {
-            Ok(prepared) => state.prepared = Some(prepared),
-            Err(error) => {
-                state.prepare_error = Some(WalFailure::io("prepare", &self.path(next), &error));
-            }
-        }
-        drop(state);
-        self.progress.notify_all();
-        true
-    }
-
-    /// Makes segment `seq` from a spare or a new file. A crash before the rename leaves a `.spare`, which no scan
-    /// reads.
-    pub(crate) fn prepare(&self, seq: SegmentSeq, spare: Option<Spare>, capacity: u64) -> io::Result<Prepared> {
-        let len = u32::try_from(capacity).unwrap_or(u32::MAX);
-        let header = SegmentHeader { seq, salt: self.salts.draw(seq), len, is_recycled: spare.is_some() };
-        let path = self.path(seq);
-        let (from, file) = match spare {
-            Some(spare) => {
-                let file = self.disk.open(&spare.path)?;
-                (spare.path, file)
-            }
-            None => {
-                let from = segment::spare_path(&self.dir, seq);
-                (from.clone(), create_or_open(self.disk.as_ref(), &from)?)
-            }
-        };
-        let result = (|| {
-            let len = file.len()?;
-            if len < capacity {
-                file.reserve(capacity)?;
-            }
-            file.write_at(0, &header.encode())?;
-            // Sync the new header before the rename, because a scan reads every `.wal` file.
-            file.sync_data()?;
-            self.disk.rename(&from, &path)?;
-            self.sync_dir()?;
-            Ok(len.max(capacity))
-        })();
-        match result {
-            Ok(capacity) => Ok(Prepared { header, file, capacity }),
-            Err(error) => {
-                // Free the partly allocated file. If that fails too, the first error is the one to report.
-                let _ = self.disk.remove(&from);
-                Err(error)
-            }
-        }
-    }
-
-    /// Recycles or deletes the oldest segment if no group needs it. Each removal is durable before the next one: if a
-    /// newer segment vanished first, a crash could revive the older entries that its records truncated or purged.
-    fn retire_step(&self) -> bool {
-        let (is_erased, segment, segments, spares) = {
-            let mut state = self.state.lock();
-            if state.failure.is_some() || state.closing {
-                return false;
-            }
-            let Some(segment) = state.retire_oldest() else {
-                return false;
-            };
-            state.damage.take_if(|damage| damage.segment == segment.header.seq);
-            (state.erasure.deletes(segment.header.seq), segment, state.segments.len(), state.spares.len())
-        };
-        let WalOptions { segment_bytes, spares_max, .. } = self.options;
-        let recycle = !is_erased
-            && segment.capacity == segment_bytes
-            && segments + spares < self.options.files_max()
-            && (spares < spares_max || self.surplus_bytes().is_some());
-        let path = self.path(segment.header.seq);
-        let spare = segment::spare_path(&self.dir, segment.header.seq);
-        let result = if recycle { self.disk.rename(&path, &spare) } else { self.disk.remove(&path) };
-        match result.and_then(|()| self.sync_dir()) {
-            Ok(()) => {
-                if recycle {
-                    self.state.lock().spares.push(Spare { path: spare });
-                }
-            }
-            Err(error) => self.fail(WalFailure::io("retire", &path, &error)),
-        }
-        true
     }
 
     /// The free space beyond a whole WAL's. If there is none, the streams need the space more than spare files do.
@@ -238,20 +137,6 @@ pub(super) struct Pick {
 enum Payload {
     Memory(Bytes),
     Disk(Source),
-}
-
-fn enlarge(small: Prepared, capacity: u64) -> io::Result<Prepared> {
-    small.file.reserve(capacity)?;
-    // Otherwise the next fsync of a record has to commit this allocation, while acknowledgements wait for it.
-    small.file.sync_data()?;
-    Ok(Prepared { capacity, ..small })
-}
-
-fn create_or_open(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-    match disk.create(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => disk.open(path),
-        other => other,
-    }
 }
 
 impl State {

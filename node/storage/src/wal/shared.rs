@@ -25,6 +25,7 @@ use super::options::WalOptions;
 use super::record::HEADER_LEN;
 use super::scan::LogEnd;
 use super::segment::{self, END_RESERVE, HEADER_PAGE, SegmentSeq};
+use super::segment_files::KeeperSync;
 use super::state::{Queued, Ready, State};
 use crate::disk::{Disk, DiskFile, SyncDir, may_block};
 
@@ -68,6 +69,8 @@ pub(crate) struct Shared {
     pub(crate) inline: AtomicBool,
     /// The sync that a test has begun in an inline WAL, and has yet to end.
     pub(super) begun_sync: Mutex<Option<BegunSync>>,
+    /// The fsync that the keeper's current step needs next.
+    pub(super) keeper_sync: Mutex<Option<KeeperSync>>,
     pub(crate) salts: Salts,
     pub(crate) doubts: Doubts,
 }
@@ -132,6 +135,7 @@ impl Shared {
             options,
             inline: AtomicBool::new(inline),
             begun_sync: Mutex::default(),
+            keeper_sync: Mutex::default(),
             salts: Salts::new(seed),
             doubts: Doubts::default(),
         }

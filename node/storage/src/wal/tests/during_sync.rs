@@ -53,3 +53,25 @@ fn a_record_that_was_written_during_an_fsync_may_be_torn() {
         assert!(!read_all(&open(&crashed).0, 1).is_empty(), "seed {seed}");
     }
 }
+
+/// The entries fill many segments, so the keeper prepares and retires files throughout.
+#[test]
+fn records_that_are_synced_during_an_fsync_of_the_keeper_survive_a_power_loss() {
+    let disk = SimDisk::new();
+    let (wal, _) = open(&disk);
+    let mut overlaps = 0;
+    for raw in 1..=40 {
+        overlaps += usize::from(wal.begin_keeper_sync());
+        let start = disk.ops();
+        append(&wal, 1, vec![entry(1, raw, 1, 2000)], Need::Synced);
+        assert!(wal.drive_write() && wal.drive_sync());
+        for seed in 0..16 {
+            let crashed = disk.fork();
+            crashed.crash(seed);
+            assert_eq!(read_all(&open(&crashed).0, 1).pop(), Some(entry(1, raw, 1, 2000)), "seed {seed}");
+        }
+        disk.syncing_since(start, || wal.end_keeper_sync());
+        wal.purge(group(1), at(raw, 1)).unwrap();
+    }
+    assert!(overlaps >= 15, "only {overlaps} entries were written during an fsync of the keeper");
+}

@@ -27,6 +27,7 @@ pub(super) struct IoThreads {
     wal: Mutex<Option<Wal>>,
     wal_queued: Notify,
     wal_written: Notify,
+    wal_changed: Notify,
     lanes: Mutex<Vec<ManualLanes>>,
     write_queued: Notify,
     commit_queued: Notify,
@@ -41,6 +42,7 @@ impl IoThreads {
             wal: Mutex::default(),
             wal_queued: Notify::new(),
             wal_written: Notify::new(),
+            wal_changed: Notify::new(),
             lanes: Mutex::default(),
             write_queued: Notify::new(),
             commit_queued: Notify::new(),
@@ -48,6 +50,7 @@ impl IoThreads {
         });
         process.spawn(Arc::clone(&this).write_wal());
         process.spawn(Arc::clone(&this).sync_wal());
+        process.spawn(Arc::clone(&this).keep_wal());
         process.spawn(Arc::clone(&this).run_write_lanes());
         process.spawn(Arc::clone(&this).run_commit_lanes());
         process.spawn(Arc::clone(&this).run_checkpoint_lanes());
@@ -117,7 +120,7 @@ impl IoThreads {
         }
     }
 
-    /// Fsyncs as soon as an append needs it, and otherwise once per interval. Does the housekeeping in between.
+    /// Fsyncs as soon as an append needs it, and otherwise once per interval. Wakes the keeper in between.
     async fn sync_wal(self: Arc<Self>) {
         let mut interval_end = self.world.now_ms() + SYNC_INTERVAL_MS;
         loop {
@@ -131,14 +134,24 @@ impl IoThreads {
                 }
                 is_over
             };
-            wal.drive_keeper();
+            self.wal_changed.notify_one();
             while wal.begin_sync(false) || (is_interval_over() && wal.begin_sync(true)) {
                 let writes = wal.stats().write_count;
                 self.fsync(self.sync_ms(), || wal.end_sync()).await;
                 if wal.stats().write_count > writes {
                     self.after_overlapped_wal_fsync();
                 }
-                wal.drive_keeper();
+                self.wal_changed.notify_one();
+            }
+        }
+    }
+
+    async fn keep_wal(self: Arc<Self>) {
+        loop {
+            self.wal_changed.notified().await;
+            self.process.until_disk_responds().await;
+            while let Some(wal) = self.wal().filter(Wal::begin_keeper_sync) {
+                self.fsync(self.sync_ms(), || wal.end_keeper_sync()).await;
             }
         }
     }
