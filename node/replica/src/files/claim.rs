@@ -147,3 +147,36 @@ fn clear_log(wal: &Wal, group: GroupId) -> io::Result<()> {
     // and limits its votes. The next member must not inherit that mark.
     wal.settle_doubt(group)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use headwater_storage::disk::SimDisk;
+    use headwater_storage::wal::WalOptions;
+
+    use super::*;
+
+    /// The member file names the next member afterwards, which must not find this one's votes or entries.
+    #[test]
+    fn a_cleared_log_does_not_return_after_a_power_loss() {
+        let open = |disk: &SimDisk| {
+            let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
+            Wal::open(Arc::new(disk.clone()), Path::new("/wal"), options).unwrap().0
+        };
+        let (disk, group) = (SimDisk::new(), GroupId::new(7));
+        let survives = || {
+            let crashed = disk.fork();
+            crashed.crash(0);
+            open(&crashed).group(group).is_some()
+        };
+        let (wal, (done, synced)) = (open(&disk), std::sync::mpsc::channel());
+        wal.vote(group, Bytes::from_static(b"vote"), Box::new(move |result| done.send(result).unwrap()));
+        synced.recv().unwrap().unwrap();
+        assert!(survives());
+        clear_log(&wal, group).unwrap();
+        assert!(!survives());
+    }
+}

@@ -140,6 +140,28 @@ fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
     });
 }
 
+/// Otherwise a power cut would take the entry again, and leave no doubt behind.
+#[test]
+fn a_doubt_ends_only_once_the_refetched_entry_is_synced() {
+    each_with(without_sideloading, [()], async |world, ()| {
+        let (stream, [leader, hit, _]) = quiet(world).await?;
+        stream.publish_now("a.1", 100).await?;
+        world.run_for(300).await?;
+        let (group, lost) = (stream.entry().group, stream.replica(leader).context("it runs")?.watermarks().applied);
+        world.crash(hit, Crash::Power);
+        harm_last_entry(&stream, hit, Harm::FlipOnly(140))?;
+        world.host(hit).sync_ms = 1000;
+        world.start(hit);
+        world.until(RECOVERED_MS, "the WAL opens", || world.node(hit).and_then(|node| node.wal()).is_some()).await?;
+        let wal = world.node(hit).and_then(|node| node.wal()).context("it is open")?;
+        ensure!(wal.doubt(group).is_some(), "the fault has missed");
+        world.until(REJOINED_MS, "the doubt ends", || wal.doubt(group).is_none()).await?;
+        ensure!(wal.watermarks(group).synced >= Some(lost), "the doubt has ended, and entry {lost} is not synced");
+        world.host(hit).sync_ms = 0;
+        healthy_without_loss(&stream).await
+    });
+}
+
 /// The peers know that the record was fsynced, so the WAL ends too early for them, as an older copy of the store would.
 #[test]
 fn a_node_that_cut_a_corrupt_record_is_no_stale_store() {
