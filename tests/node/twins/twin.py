@@ -3,7 +3,6 @@
 import base64
 import json
 import re
-import time
 from collections.abc import Callable
 
 from itinerary import DEAD_LETTER_STREAM
@@ -15,7 +14,6 @@ from session import CIRCUMSTANCES, Delivery, Message, Session, status
 FAMILY = ("S", "DEAD", "DEAD2")
 # Only a server that hangs takes this long.
 TIMEOUT = 60
-KEY_RELEASE_TIMEOUT = 3.0
 
 
 class Twin(Session):
@@ -137,23 +135,10 @@ class Twin(Session):
     def drain(self, consumer: str) -> list[int]:
         """Pulls and acknowledges until nothing comes. Returns the sequences."""
         seqs: list[int] = []
-        while pulled := self.pull_next(consumer):
+        while pulled := self.do_pull({"consumer": consumer, "batch": 1, "may_block": False})["messages"]:
             seqs.append(pulled[0]["seq"])
             self.request_all([(self.deliveries[consumer][-1].ack_subject, "+ACK", None)])
         return seqs
-
-    def pull_next(self, consumer: str) -> list[Json]:
-        """An ordered consumer can answer an ack shortly before it releases the key's next message, so it is asked again
-        while it has messages left and none is unacknowledged."""
-        deadline = time.monotonic() + KEY_RELEASE_TIMEOUT
-        while True:
-            pulled: list[Json] = self.do_pull({"consumer": consumer, "batch": 1, "may_block": False})["messages"]
-            if pulled or time.monotonic() > deadline:
-                return pulled
-            info = self.ask(f"CONSUMER.INFO.S.{consumer}")
-            is_ordered = "headwater.order_key" in info["config"]["metadata"]
-            if not is_ordered or not info["num_pending"] or info["num_ack_pending"] or info.get("paused"):
-                return pulled
 
     def wait_for_next(self, consumer: str) -> list[int]:
         """Acknowledges the next message, if one comes soon. Returns its sequence."""

@@ -8,6 +8,7 @@ mod image;
 mod leader;
 mod many;
 mod model;
+mod no_wait;
 mod order;
 mod pressure;
 mod pulls;

@@ -11,6 +11,11 @@ use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 const REBIND_PAUSE_NS: u64 = 20_000_000;
 
 impl InFlight {
+    /// The token that the next proposal gets.
+    pub(super) fn next_token(&self) -> Token {
+        Token(self.last_token + 1)
+    }
+
     /// Checks the totals against the proposals, between turns. A wrong one would stall messages or exceed
     /// `max_ack_pending`.
     pub(super) fn check_invariants(&self) {

@@ -17,6 +17,7 @@ mod inactivity;
 mod key_queues;
 mod lag;
 mod local;
+mod no_wait;
 mod notice;
 mod order;
 mod pacing;

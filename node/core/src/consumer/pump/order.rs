@@ -7,7 +7,7 @@
 //! later entry has committed. An R1 stream delivers before it logs, so it waits until the ack is durable. Otherwise a
 //! crash could bring back a message after its successor.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::super::config::ConsumerConfig;
 use super::super::state::ConsumerState;
@@ -29,16 +29,16 @@ pub(super) struct Order {
     pub(super) keys: KeyQueues,
     /// The keys of the pending messages from this one on are not read yet. Nothing new is delivered meanwhile.
     unread: Option<StreamSeq>,
-    /// The messages of an R1 stream whose ack is proposed and not yet durable. They keep their keys even if
-    /// retention has removed them.
-    unsynced: BTreeSet<StreamSeq>,
+    /// The messages of an R1 stream whose ack is proposed and not yet durable, with their proposals. They keep their keys
+    /// even if retention has removed them.
+    unsynced: BTreeMap<StreamSeq, Token>,
     reads_in_turn: usize,
 }
 
 impl Order {
     pub(super) fn of(config: &ConsumerConfig) -> Option<Box<Self>> {
         let rule = config.order.clone()?;
-        let (keys, unsynced) = (KeyQueues::default(), BTreeSet::new());
+        let (keys, unsynced) = (KeyQueues::default(), BTreeMap::new());
         Some(Box::new(Self { rule, keys, unread: Some(StreamSeq::FIRST), unsynced, reads_in_turn: 0 }))
     }
 
@@ -55,6 +55,11 @@ impl Order {
         for seq in seqs {
             self.unsynced.remove(seq);
         }
+    }
+
+    /// The oldest proposal that releases a key once it is durable.
+    pub(super) fn first_unsynced(&self) -> Option<Token> {
+        self.unsynced.values().min().copied()
     }
 
     pub(super) fn begin_turn(&mut self) {
@@ -134,10 +139,17 @@ impl ConsumerPump {
         }
         view.with_subject(seq, &mut |subject| key = Some(order.key_of(subject)));
         self.work += 2;
-        match key {
-            None if view.is_ready(seq) => self.pause(now.plus_ns(UNREADABLE_PAUSE_NS)),
-            None => self.awaits_read = true,
-            Some(_) => {}
+        if key.is_some() {
+            return key;
+        }
+        if !view.is_ready(seq) {
+            self.awaits_read = true;
+            return None;
+        }
+        // Another thread may have finished loading it since the first attempt.
+        view.with_subject(seq, &mut |subject| key = Some(order.key_of(subject)));
+        if key.is_none() {
+            self.pause(now.plus_ns(UNREADABLE_PAUSE_NS));
         }
         key
     }
@@ -155,7 +167,7 @@ impl ConsumerPump {
     pub(super) fn release_key(&mut self, seq: StreamSeq) {
         match &mut self.order {
             Some(order) if self.tracking == Tracking::LoggedFirst => order.keys.release(seq),
-            Some(order) => drop(order.unsynced.insert(seq)),
+            Some(order) => drop(order.unsynced.insert(seq, self.in_flight.next_token())),
             None => {}
         }
     }
@@ -173,7 +185,7 @@ impl ConsumerPump {
     pub fn release_keys(&mut self, seqs: &[StreamSeq]) {
         let Some(order) = &mut self.order else { return };
         for seq in seqs {
-            if order.unsynced.remove(seq) {
+            if order.unsynced.remove(seq).is_some() {
                 order.keys.release(*seq);
             }
         }
@@ -181,7 +193,7 @@ impl ConsumerPump {
 
     /// A message left the stream.
     pub(super) fn key_removed(&mut self, seq: StreamSeq) {
-        if let Some(order) = self.order.as_mut().filter(|order| !order.unsynced.contains(&seq)) {
+        if let Some(order) = self.order.as_mut().filter(|order| !order.unsynced.contains_key(&seq)) {
             order.keys.release(seq);
         }
     }
@@ -189,7 +201,7 @@ impl ConsumerPump {
     /// Messages in `first..=last` left the stream, if `is_gone` says so.
     pub(super) fn keys_removed(&mut self, first: StreamSeq, last: StreamSeq, is_gone: impl Fn(StreamSeq) -> bool) {
         if let Some(Order { keys, unsynced, .. }) = self.order.as_deref_mut() {
-            keys.release_within(first, last, |seq| is_gone(seq) && !unsynced.contains(&seq));
+            keys.release_within(first, last, |seq| is_gone(seq) && !unsynced.contains_key(&seq));
         }
     }
 

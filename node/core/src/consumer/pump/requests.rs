@@ -7,6 +7,7 @@ use hashbrown::HashMap;
 
 use super::super::config::ConsumerConfig;
 use super::super::status::{Status, Unserved};
+use super::no_wait::Patience;
 use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
@@ -19,6 +20,7 @@ pub(super) struct Waiting {
     /// Bytes not assigned yet.
     pub(super) bytes_left: Option<u64>,
     pub(super) no_wait: bool,
+    patience: Patience,
     pub(super) expires: Option<Timestamp>,
     pub(super) heartbeat_ns: Option<u64>,
     pub(super) last_sent: Timestamp,
@@ -49,6 +51,7 @@ impl Waiting {
             remaining: request.batch.max(1),
             bytes_left: request.max_bytes.filter(|bytes| *bytes > 0),
             no_wait: request.no_wait,
+            patience: Patience::default(),
             expires: request.expires_ns.filter(|ns| *ns > 0).map(|ns| now.plus_ns(ns)),
             heartbeat_ns: request.heartbeat_ns.filter(|ns| *ns > 0),
             last_sent: now,
@@ -108,6 +111,11 @@ impl Requests {
     /// Whether any request still wants messages.
     pub(super) fn wants(&self) -> bool {
         !self.order.is_empty()
+    }
+
+    /// Whether a `no_wait` request still wants messages.
+    pub(super) fn has_no_wait(&self) -> bool {
+        self.order.iter().filter_map(|id| self.open.get(id)).any(|waiting| waiting.no_wait)
     }
 
     /// The total number of messages that the requests still want.
@@ -293,18 +301,23 @@ impl Requests {
         }
     }
 
-    /// Ends the `no_wait` requests, because no more messages are available. Those that got a message end with `partly`.
-    /// Those that got none keep waiting if they have an expiry.
-    pub(super) fn end_no_wait(&mut self, partly: Ending, out: &mut Vec<PumpAction>) {
+    /// Ends the `no_wait` requests unless `waits` says so. Those that got a message end with `partly`. Those that got
+    /// none keep waiting if they have an expiry.
+    pub(super) fn end_no_wait(
+        &mut self,
+        partly: Ending,
+        waits: impl Fn(&mut Patience) -> bool,
+        out: &mut Vec<PumpAction>,
+    ) {
         let ids: Vec<u64> =
             self.order.iter().copied().filter(|id| self.open.get(id).is_some_and(|waiting| waiting.no_wait)).collect();
-        if ids.is_empty() {
-            return;
-        }
         for id in ids {
-            let Some(waiting) = self.open.get(&id) else {
+            let Some(waiting) = self.open.get_mut(&id) else {
                 continue;
             };
+            if waits(&mut waiting.patience) {
+                continue;
+            }
             if waiting.sent_any || waiting.unsent > 0 {
                 self.end_among_many(id, partly, out);
             } else if waiting.expires.is_none() {

@@ -72,9 +72,14 @@ impl Timers {
         Some(seq)
     }
 
+    /// Whether this turn may have left messages that are due to the next.
+    pub(super) fn is_behind(&self) -> bool {
+        self.unloaded.is_some() || self.popped >= TURN_MAX
+    }
+
     /// The earliest due time; may be that of a message settled meanwhile.
     pub(super) fn next(&self, state: &ConsumerState) -> Option<Timestamp> {
-        if self.unloaded.is_some() || self.popped >= TURN_MAX {
+        if self.is_behind() {
             return Some(Timestamp::ZERO);
         }
         if state.pending_count() == 0 {

@@ -10,8 +10,7 @@ use super::super::view::MessageView;
 use super::flight::delivered_runs;
 use super::notice::{Everyone, Listeners, Notice};
 use super::order::Order;
-use super::requests::Ending;
-use super::{Ack, AckVerb, Assigned, ConsumerEvent, ConsumerPump, Cursor, PullRequest, PumpAction, Timers, Tracking};
+use super::{Ack, AckVerb, Assigned, ConsumerEvent, ConsumerPump, Cursor, PumpAction, Timers, Tracking};
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 
@@ -143,7 +142,7 @@ impl ConsumerPump {
             self.collect_due(current, listeners, now, &mut decided);
             self.redelivery.dead_letters.stored.clear();
         }
-        self.admit(current, view, listeners, now, out);
+        self.admit(current, view, listeners, now, &decided, out);
         if !self.requests.is_empty() {
             self.last_activity = now;
         }
@@ -252,6 +251,7 @@ impl ConsumerPump {
         view: &dyn MessageView,
         listeners: &dyn Listeners,
         now: Timestamp,
+        decided: &Decided,
         out: &mut Vec<PumpAction>,
     ) {
         // The answer to a request that does not wait depends on the count.
@@ -271,7 +271,7 @@ impl ConsumerPump {
                 None if !self.has_memory_for_pull() => {
                     Some((request.heartbeat_ns.unwrap_or(0) == 0).then_some(Status::ExceededMaxWaiting))
                 }
-                None => self.no_wait_refusal(&request, state, view).map(Some),
+                None => self.no_wait_refusal(&request, state, view, decided, now).map(Some),
             };
             match refusal {
                 None => {
@@ -281,25 +281,6 @@ impl ConsumerPump {
                 Some(Some(status)) => out.push(PumpAction::Status { to: request.reply, status }),
             }
         }
-    }
-
-    fn no_wait_refusal(
-        &mut self,
-        request: &PullRequest,
-        state: &ConsumerState,
-        view: &dyn MessageView,
-    ) -> Option<Status> {
-        if !request.no_wait {
-            return None;
-        }
-        let available = self.cursor.pending(state, view)
-            + self.waiting_count()
-            + (self.redelivery.ready.len() + self.redelivery.returned.len()) as u64;
-        if available == 0 {
-            let waits = request.expires_ns.is_some_and(|ns| ns > 0);
-            return (!waits).then_some(Status::NoMessages);
-        }
-        (self.requests.wants() && available <= self.requests.demand()).then_some(Status::RequestsPending)
     }
 
     fn serve(
@@ -327,14 +308,7 @@ impl ConsumerPump {
         if !paused {
             self.assign_deliveries(state, view, listeners, now, decided, out);
         }
-        if self.requests.wants() && !self.backlog && !self.awaits_read {
-            // The status that nats-server's clients see: it depends on how the consumer's deliveries are logged.
-            let partly = match self.tracking {
-                Tracking::LoggedFirst => Ending::Timeout,
-                Tracking::LoggedAfter | Tracking::Local => Ending::NoMessages,
-            };
-            self.requests.end_no_wait(partly, out);
-        }
+        self.end_no_wait(decided, now, out);
         self.note_skip(state, view, decided);
     }
 

@@ -7,7 +7,7 @@ use crate::consumer::*;
 use crate::hash::mix64;
 use crate::ids::StreamSeq;
 
-fn ordered(key: &str, lookahead: u32) -> ConsumerConfig {
+pub(super) fn ordered(key: &str, lookahead: u32) -> ConsumerConfig {
     ConsumerConfig { order: Some(KeyOrder::parse(key, Some(&lookahead.to_string())).unwrap()), ..explicit() }
 }
 

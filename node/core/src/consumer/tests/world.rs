@@ -1,5 +1,6 @@
 //! A stream in memory with one consumer, its pump, and a log whose entries the test applies or refuses.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -18,6 +19,8 @@ pub(super) struct Messages {
     pub(super) unreadable: BTreeSet<u64>,
     /// Messages that no replica can read.
     pub(super) lost: BTreeSet<u64>,
+    /// Messages that are loaded right after the first attempt to read their subjects.
+    pub(super) loading: RefCell<BTreeSet<u64>>,
 }
 
 /// Subject, headers and payload of every message are that long.
@@ -92,7 +95,7 @@ impl MessageView for Messages {
     }
 
     fn with_subject(&self, seq: StreamSeq, read: &mut dyn FnMut(&[u8])) {
-        if !self.unreadable.contains(&seq.get()) {
+        if !self.unreadable.contains(&seq.get()) && !self.loading.borrow_mut().remove(&seq.get()) {
             read(self.stored[&seq.get()].0.as_bytes());
         }
     }
