@@ -271,6 +271,11 @@ class FromHeadwater(Case):
         self.restore(self.ours, self.edit(path, "--renumber"))
         self.assertEqual(messages(self.client, "S"), [[seq, *old[1:]] for seq, old in enumerate(before, 1)])
 
+    def test_a_stream_that_never_had_a_message_still_shows_that(self):
+        create(self.client, "NEW")
+        self.replace_by_backup("NEW")
+        self.assertEqual(state(self.client, "NEW")["first_seq"], 0)
+
     def test_what_the_format_has_no_place_for_survives(self):
         def consumers():
             infos = self.client.api("CONSUMER.LIST.S")["consumers"]

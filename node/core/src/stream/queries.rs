@@ -53,7 +53,7 @@ pub struct StreamCounts {
     /// Their bytes.
     pub bytes: u64,
     /// First sequence. As in nats-server, it is zero for a stream that never stored anything, unless that was restored
-    /// from nats-server's archive.
+    /// from a backup of nats-server.
     pub first_seq: u64,
     /// Last sequence.
     pub last_seq: u64,

@@ -36,6 +36,8 @@ pub struct NatsImport {
     state: StreamState,
     /// The last sequence and its time, as the archive's state names them.
     end: (StreamSeq, Timestamp),
+    /// The archive is Headwater's, and its stream showed a first sequence of zero.
+    is_unused: bool,
     /// `None` for an archive of nats-server, and after an edit.
     carried: Option<Carried>,
     consumers: Vec<(Consumer, UpdateConsumer)>,
@@ -95,6 +97,7 @@ impl NatsImport {
         Ok(Self {
             state,
             end: (StreamSeq::new(head.last_seq), last_ts),
+            is_unused: carried.is_some() && head.first_seq == 0,
             carried,
             consumers: Vec::new(),
             open: None,
@@ -192,7 +195,7 @@ impl NatsImport {
             (self.state.last_seq, self.state.last_msg_id) = (last_seq, None);
             self.state.last_ts = self.state.last_ts.max(last_ts);
         }
-        let Self { mut state, carried, consumers, now, raised_times, dead_schedules, .. } = self;
+        let Self { mut state, is_unused, carried, consumers, now, raised_times, dead_schedules, .. } = self;
         state.log_time = state.last_ts;
         state.schedules.finish_rebuild();
         // An image holds only the ids of removed messages.
@@ -206,7 +209,7 @@ impl NatsImport {
             state.log_time = state.log_time.max(carried.log_time);
             state.restored_from = Some(Cursor { incarnation: carried.created.get(), seq: state.last_seq });
         }
-        if state.last_seq == StreamSeq::ZERO {
+        if state.last_seq == StreamSeq::ZERO && !is_unused {
             // It shares no sequence with any stream. Stream info tells it from a new one by this, as nats-server does.
             state.restored_from = Some(Cursor::default());
         }
