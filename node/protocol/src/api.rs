@@ -33,6 +33,8 @@ pub mod route;
 pub mod stream;
 pub mod stream_config;
 pub mod stream_rules;
+#[doc(hidden)]
+pub mod unmatched_pending;
 pub mod unsupported;
 mod wire_enum;
 

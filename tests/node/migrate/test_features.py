@@ -19,10 +19,11 @@ def letters(client, stream, count):
 
 
 def as_release_0_2_0(message):
-    """For `proxy`: rejects the request for held letters, as that release does."""
-    if b'"dead_letters_held"' not in message:
+    """For `proxy`: rejects the requests that this release does not know."""
+    codes = {b'"dead_letters_held"': 10025, b'"num_ack_pending_unmatched"': 10038}
+    if not (code := next((code for field, code in codes.items() if field in message), None)):
         return True
-    body = json.dumps({"error": {"code": 400, "err_code": 10025, "description": "invalid JSON"}}).encode()
+    body = json.dumps({"error": {"code": 400, "err_code": code, "description": "invalid request"}}).encode()
     return b"%s %d\r\n%s\r\n" % (message.split(b"\r\n")[0].rsplit(b" ", 1)[0], len(body), body)
 
 
@@ -60,6 +61,22 @@ class Features(unittest.TestCase):
             self.assertGreater(new.api(f"CONSUMER.INFO.{name}.c")["num_pending"], 0, name)
             self.assertEqual(list(new.fetch(name, "c", 1)), [2], name)
             self.assertRegex(str(report[name]["notes"]), "consumer c has messages that wait .* of 2 to 3")
+
+    def test_an_unacknowledged_message_that_the_filter_no_longer_matches_blocks_the_cut_over(self):
+        old = self.old
+        old.create("S", retention="interest")
+        old.durable("S", "c", filter_subject="s.*")
+        old.store(Record(f"s.{key}") for key in "aba")
+        taken = old.fetch("S", "c", 3)
+        old.ack([taken[3]])
+        old.durable("S", "c", filter_subject="s.a")
+        blockers = self.migrate("--cut-over", code=1)["S"]["blockers"]
+        self.assertIn("consumer c has 1 unacknowledged message that its filter no longer matches", str(blockers))
+        with proxy(self.source.client_ports[0], as_release_0_2_0) as older:
+            self.assertIn("consumer c skips any", str(migrate(older, self.target.urls, "--dry-run")["S"]["notes"]))
+        old.ack([taken[2]])
+        self.assertNotIn("skip", str(self.migrate("--cut-over")["S"]["notes"]))
+        self.assertEqual(list(self.new.fetch("S", "c", 1)), [1])
 
     def test_a_consumer_that_has_delivered_nothing_starts_where_it_would_have(self):
         old, new = self.old, self.new

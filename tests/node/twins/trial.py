@@ -144,6 +144,11 @@ class Trial:
         if report["error"]:
             blockers = [blocker for stream in report["streams"] for blocker in stream["blockers"]]
             reasons = ["dead letter"] if self.stayer.held() else []
+            reasons += [
+                f"consumer {name} has {len(unmatched)} unacknowledged"
+                for name, own in self.ledger.consumers.items()
+                if (unmatched := own.pending - self.ledger.matching(self.ledger.config(name)))
+            ]
             if state["config"]["retention"] == "interest":
                 reasons += [f"consumer {name} has no durable name" for name in ephemeral]
             is_justified = all(any(reason in blocker for reason in reasons) for blocker in blockers)

@@ -31,6 +31,7 @@ mod rules;
 mod set;
 mod state;
 mod status;
+mod unmatched;
 mod view;
 mod window;
 
@@ -62,6 +63,8 @@ pub(crate) use set::Rules;
 pub use set::{ConsumerEffects, ConsumerSet, CreateOutcome};
 pub use state::{ConsumerState, SequencePair};
 pub use status::Status;
+#[doc(hidden)]
+pub use unmatched::UnmatchedPending;
 pub use view::{LiveMessages, MessageView, Readable};
 pub use window::Pending;
 

@@ -7,7 +7,7 @@ mod position;
 use std::sync::Arc;
 
 use headwater_broker::Broker;
-use headwater_core::consumer::ConsumerOp;
+use headwater_core::consumer::{ConsumerOp, UnmatchedPending};
 use headwater_core::ids::Account;
 use headwater_protocol::api::consumer::ConsumerInfo;
 use headwater_protocol::api::envelope::Success;
@@ -15,7 +15,7 @@ use headwater_protocol::api::page::{
     ConsumerListRequest, ConsumerListResponse, ConsumerNamesResponse, LIST_LIMIT, NAMES_LIMIT, Page,
 };
 use headwater_protocol::api::route::ApiRoute;
-use headwater_protocol::api::{error, parse_optional_body};
+use headwater_protocol::api::{error, parse_optional_body, unmatched_pending};
 use headwater_replica::Replica;
 
 use super::api::{Answer, ok};
@@ -74,6 +74,9 @@ impl ConsumerApi {
             }
             R::ConsumerNames { stream } => self.names(account, route, stream, payload),
             R::ConsumerList { stream } => self.list(account, route, stream, payload).await,
+            R::ConsumerInfo { stream, consumer } if unmatched_pending::is_requested(payload) => {
+                self.unmatched_pending(account, route, stream, consumer).await
+            }
             R::ConsumerInfo { stream, consumer } => self.info(account, route, stream, consumer, payload).await,
             R::ConsumerDelete { stream, consumer } => self.delete(account, route, stream, consumer, payload).await,
             R::ConsumerPause { stream, consumer } => self.pause(account, route, stream, consumer, payload).await,
@@ -154,6 +157,18 @@ impl ConsumerApi {
         replica.consumer_caught_up(consumer).await;
         let info = describe(&self.nodes, &replica, consumer).await.ok_or_else(|| missing(&replica))?;
         ok(route, &info)
+    }
+
+    async fn unmatched_pending(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, name: &str) -> Answer {
+        let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+        replica.consumer_caught_up(name).await;
+        let mut search = UnmatchedPending::default();
+        let counting = replica.read_in_slices(|view, budget| match view.state.consumers().by_name(name) {
+            Some((_, consumer)) => search.advance(consumer, view.state, budget).map(Some),
+            None => Some(None),
+        });
+        let num_ack_pending_unmatched = counting.await.flatten().ok_or_else(|| missing(&replica))?;
+        ok(route, &unmatched_pending::Response { num_ack_pending_unmatched })
     }
 }
 

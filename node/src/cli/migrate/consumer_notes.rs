@@ -15,6 +15,9 @@ pub(super) fn notes(consumer: &Consumer, stream: &StreamConfig, last: u64, selec
         let exhausted = counted(consumer.num_redelivered, "message");
         notes.push(format!("gave up on {exhausted} at max_deliver, which it may no longer count or keep"));
     }
+    if consumer.num_unmatched.is_none() {
+        notes.push("skips any unacknowledged message that only an earlier filter of it matched".to_owned());
+    }
     if consumer.config["deliver_policy"] == "last_per_subject" && stream.max_msgs_per_subject != 1 && position < last {
         notes.push(format!(
             "has the policy last_per_subject, but gets every message from {} on, even one that was superseded before \

@@ -4,7 +4,8 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt};
 use headwater_protocol::api::consumer_position::Position;
 use headwater_protocol::api::consumer_settings::DEAD_LETTER_STREAM;
-use headwater_protocol::api::error::CONSUMER_NOT_FOUND;
+use headwater_protocol::api::error::{CONSUMER_NOT_FOUND, NOT_EMPTY_REQUEST};
+use headwater_protocol::api::unmatched_pending;
 use headwater_remote::{CONSUMER_PREFIX, Error};
 use serde::Deserialize;
 use serde_json::Value;
@@ -36,6 +37,9 @@ pub(super) struct Consumer {
     cluster: Option<Value>,
     #[serde(skip)]
     is_from_headwater: bool,
+    /// The unacknowledged messages that its filters no longer match. `None` if the source does not show that.
+    #[serde(skip)]
+    pub(super) num_unmatched: Option<u64>,
 }
 
 impl Consumer {
@@ -80,6 +84,11 @@ impl Consumer {
 
     pub(super) fn dead_letter_stream(&self) -> Option<&str> {
         self.config["metadata"][DEAD_LETTER_STREAM].as_str()
+    }
+
+    fn is_filtered(&self) -> bool {
+        self.config["filter_subject"].as_str().is_some_and(|filter| !matches!(filter, "" | ">"))
+            || self.config["filter_subjects"].as_array().is_some_and(|filters| !filters.is_empty())
     }
 
     /// The source's mirrors and sources read through such consumers.
@@ -127,9 +136,26 @@ impl Migration {
                 Some(own) => own["leader"].is_string(),
                 None => !Box::pin(self.is_clustered(stream)).await?,
             };
-            if is_usable { Ok(Some(info)) } else { Err(Error::Unavailable("no leader".to_owned())) }
+            if !is_usable {
+                return Err(Error::Unavailable("no leader".to_owned()));
+            }
+            info.num_unmatched = Box::pin(self.num_unmatched(&api, &info)).await?;
+            Ok(Some(info))
         };
         self.source.retry(attempt).await.with_context(|| format!("consumer {name}"))
+    }
+
+    async fn num_unmatched(&self, api: &str, consumer: &Consumer) -> Result<Option<u64>, Error> {
+        if consumer.num_ack_pending == 0 || !consumer.is_filtered() || !consumer.is_durable() {
+            return Ok(Some(0));
+        }
+        if !consumer.is_from_headwater {
+            return Ok(None);
+        }
+        match self.source.connection.request::<unmatched_pending::Response>(api, unmatched_pending::REQUEST).await {
+            Err(error) if error.is(&NOT_EMPTY_REQUEST) => Ok(None),
+            outcome => outcome.map(|response| Some(response.num_ack_pending_unmatched)),
+        }
     }
 
     /// Whether the source's JetStream is clustered. `stream` must have a consumer.

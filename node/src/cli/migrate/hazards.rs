@@ -54,6 +54,13 @@ fn check_consumers(plan: &mut Plan, is_cut_over: bool) {
         if consumer.config["inactive_threshold"].as_i64() > Some(0) {
             add(is_interest, "can expire on either side while its clients are stopped; remove its inactive_threshold");
         }
+        if let Some(count @ 1..) = consumer.num_unmatched {
+            let why = format!(
+                "has {} that its filter no longer matches, which a cut-over would skip; let it finish them first",
+                counted(count, "unacknowledged message")
+            );
+            add(is_cut_over, &why);
+        }
         if consumer.has_unknown_start() {
             add(is_cut_over, "shows no start position; let it acknowledge its first message before the cut-over");
         }
