@@ -5,6 +5,10 @@ use bytes::{Buf, BufMut, Bytes};
 /// The `mirror.external.api` of a mirror that a client fills with `STREAM.IMPORT` requests.
 pub const IMPORT_API: &str = "$JS.import.API";
 
+/// A metadata key of such a mirror. While it is present, the mirror's messages outlive their TTLs.
+#[doc(hidden)]
+pub const DEFERS_EXPIRY_KEY: &str = "_nats.headwater.defers_expiry";
+
 /// The `code` of the error for a message that [is ahead](Message::is_ahead_of) of the clock. A later retry succeeds.
 pub const TOO_EARLY: u16 = 425;
 

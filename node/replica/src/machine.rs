@@ -83,6 +83,8 @@ pub(crate) struct Machine {
     /// Its files and the payloads of its log are in memory. Set before the first turn.
     pub(crate) is_in_memory: bool,
     allows_direct: bool,
+    /// It is a migration's copy, whose origin still makes the dead letters of expired messages.
+    defers_expiry: bool,
     /// The last tick has not finished moving messages out of the in-memory indexes, or back in.
     is_reindexing: bool,
     /// The formats that a checkpoint may use.
@@ -171,6 +173,7 @@ impl Machine {
             cold_reads: ColdReads::default(),
             is_in_memory: false,
             allows_direct: false,
+            defers_expiry: false,
             is_reindexing: false,
             format_level: FormatLevel::ONE,
             is_checkpoint_held: false,

@@ -143,6 +143,43 @@ class Features(unittest.TestCase):
         for name in ("DEAD", "BURIED"):
             self.assertEqual(letters(new, name, 3), [b"0", b"1", b"2"])
 
+    def test_a_dead_letter_stream_is_promoted_before_its_senders(self):
+        old, promoted = self.old, []
+        old.create("A")
+        for sender, name in ("AB", "BC"):
+            old.create(name, metadata={"headwater.dead_letters_from": sender})
+            old.durable(sender, "c", metadata={"headwater.dead_letter_stream": name})
+
+        def note_promotion(message):
+            if b"stream_update_response" in message:
+                promoted.append(json.loads(message.split(b"\r\n")[-2])["config"]["name"])
+            return True
+
+        with proxy(self.target.client_ports[0], note_promotion) as target:
+            migrate(self.source.urls, target, "--cut-over")
+        self.assertEqual(promoted, ["C", "B", "A"])
+
+    def test_a_message_that_expires_after_a_failed_cut_over_becomes_one_letter(self):
+        old, new = self.old, self.new
+        old.create("S", allow_msg_ttl=True)
+        old.create("DEAD", metadata={"headwater.dead_letters_from": "S"})
+        old.durable("S", "c", metadata=TO_DEAD)
+        old.store(Record("s.x", ttl, headers(b"Nats-TTL: " + ttl)) for ttl in (b"2s", b"3s"))
+
+        def publish_once_the_copy_has_its_consumer(message):
+            if b"consumer_create_response" in message:
+                old.store([Record("s.x", b"late")])
+            return True
+
+        with proxy(self.target.client_ports[0], publish_once_the_copy_has_its_consumer) as target:
+            migrate(self.source.urls, target, "--cut-over", code=1)
+        letters(old, "DEAD", 2)
+        eventually(lambda: "holds" not in str(self.migrate("--dry-run")))
+        self.migrate("--cut-over")
+        # A letter that the copy held would arrive before this one.
+        new.store([Record("s.x", b"last", headers(b"Nats-TTL: 1s"))])
+        self.assertEqual(letters(new, "DEAD", 3), [b"2s", b"3s", b"last"])
+
     def test_a_message_that_was_exhausted_before_its_consumer_got_a_target_stays_and_is_no_letter(self):
         old, new = self.old, self.new
         old.create("S", retention="interest")

@@ -17,6 +17,7 @@ use headwater_core::replica::ack_gate::Need;
 use headwater_core::replica::is_stricter;
 use headwater_core::replica::weakest_mode::{Tightening, WeakestMode};
 use headwater_protocol::api::{linearizable_reads, replay_limit};
+use headwater_protocol::copy::{DEFERS_EXPIRY_KEY, IMPORT_API};
 
 use super::{Effect, Effects, Log, Machine};
 
@@ -79,6 +80,8 @@ impl Machine {
         fx.push(Effect::SetLogMode(self.acting_mode()));
         let config: serde_json::Value = serde_json::from_str(self.state.config_json()).unwrap_or_default();
         self.allows_direct = config["allow_direct"] == true;
+        self.defers_expiry =
+            config["mirror"]["external"]["api"] == IMPORT_API && config["metadata"][DEFERS_EXPIRY_KEY].is_string();
         self.reads.is_linearizable = config["metadata"][linearizable_reads::KEY] == linearizable_reads::ON;
         self.flush.max_replay_bytes = config["metadata"][replay_limit::KEY].as_str().and_then(replay_limit::parse);
     }

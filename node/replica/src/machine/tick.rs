@@ -57,9 +57,10 @@ impl Machine {
         now: Timestamp,
         fx: &mut Effects,
     ) {
-        let Self { state, store, log, leader: Some(leader), .. } = self else { return };
+        let Self { state, store, log, defers_expiry, leader: Some(leader), .. } = self else { return };
         let is_full = leader.load(store, is_low_on_space).pauses_timers();
-        if leader.admission.run_timers(state, store, TimerRound { now, is_full, has_peers: log.has_peers() }) {
+        let round = TimerRound { now, is_full, has_peers: log.has_peers() };
+        if !*defers_expiry && leader.admission.run_timers(state, store, round) {
             leader.queue_republished();
             fx.push(Effect::WakeLog);
         }

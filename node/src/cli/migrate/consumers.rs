@@ -191,8 +191,22 @@ impl Migration {
         creates.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await
     }
 
+    /// Deletes the copy's consumers that have a dead-letter stream. Left by an interrupted cut-over, they would make
+    /// letters of messages that the source has dealt with since.
+    pub(super) async fn delete_letter_senders(&self, stream: &str) -> anyhow::Result<()> {
+        let names = self.target.names(&format!("CONSUMER.NAMES.{stream}"), "consumers").await?;
+        let senders = futures::stream::iter(names).map(async |name| {
+            let info =
+                self.target.attempt(&format!("CONSUMER.INFO.{stream}.{name}"), &[], &[CONSUMER_NOT_FOUND]).await?;
+            let is_sender = info.is_some_and(|info| info["config"]["metadata"][DEAD_LETTER_STREAM].is_string());
+            anyhow::Ok(is_sender.then_some(name))
+        });
+        let senders: Vec<Option<String>> = senders.buffer_unordered(REQUESTS_AT_ONCE).try_collect().await?;
+        self.delete_consumers(stream, senders.into_iter().flatten().collect()).await
+    }
+
     /// Deletes those of these consumers that the copy has.
-    pub(super) async fn delete_consumers(&self, stream: &str, names: Vec<String>) -> anyhow::Result<()> {
+    async fn delete_consumers(&self, stream: &str, names: Vec<String>) -> anyhow::Result<()> {
         let deletes = futures::stream::iter(names).map(async |name| {
             self.target.attempt(&format!("CONSUMER.DELETE.{stream}.{name}"), &[], &[CONSUMER_NOT_FOUND]).await.map(drop)
         });

@@ -21,12 +21,10 @@ impl Migration {
     pub(super) async fn copy(&self, plan: &mut Plan) -> anyhow::Result<()> {
         let name = plan.name().to_owned();
         let verb = if plan.report.stage == Stage::Planned { "CREATE" } else { "UPDATE" };
-        self.target.call(&format!("STREAM.{verb}.{name}"), &plan.import_config()).await?;
         if plan.report.stage != Stage::Planned {
-            // Left by an interrupted cut-over, these would make letters of messages that the source has consumed since.
-            let senders = plan.source_consumers.iter().filter(|consumer| consumer.dead_letter_stream().is_some());
-            self.delete_consumers(&name, senders.map(|consumer| consumer.name.clone()).collect()).await?;
+            Box::pin(self.delete_letter_senders(&name)).await?;
         }
+        self.target.call(&format!("STREAM.{verb}.{name}"), &plan.import_config()).await?;
         plan.report.stage = Stage::Copying;
         let max_payload = self.target.retry(async || self.target.connection.server().await).await?.max_payload;
         let (copy, source) = (self.target.info(&name).await?.state, self.source.info(&name).await?);

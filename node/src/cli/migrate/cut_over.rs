@@ -1,6 +1,6 @@
 //! The cut-over. No stream is promoted until all are verified and the source has been idle throughout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -45,8 +45,7 @@ impl Migration {
         if let Some(name) = self.select(args).await?.iter().find(|name| !ends.contains_key(*name)) {
             bail!("stream {name} was created at the source during the cut-over; run it again");
         }
-        // A target that rejects these streams must do so before any other is promoted.
-        for plan in plans.iter_mut().filter(|plan| plan.needs_level_4() && plan.report.stage != Stage::Promoted) {
+        while let Some(plan) = next_to_promote_early(plans) {
             Box::pin(self.promote(plan, &ends)).await.with_context(|| format!("stream {}", plan.name()))?;
         }
         self.each("promote", plans, async |plan| self.promote(plan, &ends).await).await
@@ -118,6 +117,15 @@ impl Migration {
         plan.report.stage = Stage::Promoted;
         Ok(())
     }
+}
+
+/// A target that rejects a stream of format level 4 must do so before any other is promoted. Dead-letter streams are
+/// among those, and go before their senders: a later run would copy letters that a promoted sender has made too.
+fn next_to_promote_early(plans: &mut [Plan]) -> Option<&mut Plan> {
+    let is_open = |plan: &Plan| plan.needs_level_4() && plan.report.stage != Stage::Promoted;
+    let open: BTreeSet<String> = plans.iter().filter(|plan| is_open(plan)).map(|plan| plan.name().to_owned()).collect();
+    let candidates = plans.iter_mut().filter(|plan| is_open(plan));
+    candidates.min_by_key(|plan| plan.letter_targets().any(|target| open.contains(target)))
 }
 
 /// A configuration without the metadata that depends on which server answers.

@@ -10,7 +10,7 @@ use headwater_protocol::api::stream_config::{
 };
 use headwater_protocol::api::stream_rules::{Context, validate_stream_config, validate_stream_update};
 use headwater_protocol::api::{dead_letters, in_memory, limits, linearizable_reads, replay_limit};
-use headwater_protocol::copy::IMPORT_API;
+use headwater_protocol::copy::{DEFERS_EXPIRY_KEY, IMPORT_API};
 use headwater_protocol::count::counted;
 use headwater_remote::StreamInfo;
 use ring::digest::{SHA256, digest};
@@ -107,9 +107,13 @@ impl Plan {
         self.config.allow_msg_counter && !self.config.sources.is_empty()
     }
 
-    /// Whether any consumer of the source has a dead-letter stream.
+    /// The dead-letter streams of the source's consumers.
+    pub(super) fn letter_targets(&self) -> impl Iterator<Item = &str> {
+        self.source_consumers.iter().filter_map(Consumer::dead_letter_stream)
+    }
+
     pub(super) fn makes_letters(&self) -> bool {
-        self.source_consumers.iter().any(|consumer| consumer.dead_letter_stream().is_some())
+        self.letter_targets().next().is_some()
     }
 
     fn note_timers(&mut self, now_ns: u64) {
@@ -123,7 +127,7 @@ impl Plan {
             ),
             (
                 self.makes_letters() && state.messages > 0 && self.expires(now_ns),
-                "a message that expires into a dead letter fails the cut-over, and the target may get that letter twice",
+                "a message that expires into a dead letter fails the cut-over",
             ),
         ];
         self.report.notes.extend(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()));
@@ -154,6 +158,10 @@ impl Plan {
         metadata.remove(META_USAGE);
         // A mirror takes no dead letters. Those of the other copies are held until this one is promoted.
         metadata.remove(dead_letters::FROM_KEY);
+        if config.allow_msg_ttl && self.makes_letters() {
+            // Until the promotion, only the source may turn an expired message into a letter.
+            metadata.insert(DEFERS_EXPIRY_KEY.to_owned(), "true".to_owned());
+        }
         StreamConfig {
             name: config.name.clone(),
             mirror: Some(StreamSource { name: config.name.clone(), external, ..StreamSource::default() }),
