@@ -108,17 +108,16 @@ class Trial:
             self.travel_to_nats_server(contents)
             return
         # A message that expires between the copies of its stream and of its target becomes a letter twice.
-        expires = step["ttl"] and not (twin.makes_letters and journey in ("migrate", "backup", "nats-backup"))
-        if expires and self.ledger.state["config"].get("allow_msg_ttl"):
+        expires = step["ttl"] and not (twin.makes_letters and journey in ("backup", "nats-backup"))
+        if expires := expires and self.ledger.state["config"].get("allow_msg_ttl"):
             self.take({"op": "publish", "subject": "s.a.a", "headers": {"Nats-TTL": "1s"}}, compares=False)
             # A migration may or may not find this message, which replaces the stream's last id.
             self.id_suffix += "t"
         self.outcome = "arrived"
-        declared = self.migrate() if journey == "migrate" else []
+        declared = self.migrate(step, bool(expires)) if journey == "migrate" else []
         if journey != "migrate":
             getattr(self.world, journey.replace("-", "_"))(twin, step)
-        for each in (self.stayer, twin):
-            each.until_gone(lambda headers: "Nats-TTL: 1s" in headers)
+        self.await_expiry()
         for change in declared:
             self.take(change, compares=False)
         self.ledger = self.ledger.after(step, None, self.settle())
@@ -127,6 +126,10 @@ class Trial:
             kept = [message for message in before if message["seq"] in after]
             differ(f"{name}.messages", kept, [after[message["seq"]] for message in kept])
         self.take({"op": "read_all"})
+
+    def await_expiry(self) -> None:
+        for twin in (self.stayer, self.traveller):
+            twin.until_gone(lambda headers: "Nats-TTL: 1s" in headers)
 
     def may_restart(self, config: Json, name: str) -> bool:
         """Whether the manual lets this consumer start at an earlier message once its leader has changed."""
@@ -137,9 +140,15 @@ class Trial:
         gone = {self.ledger.subjects[seq] for seq in consumer.initial - consumer.skipped - remaining}
         return any(self.ledger.subjects[seq] in gone for seq in consumer.skipped & remaining)
 
-    def migrate(self) -> Program:
+    def migrate(self, step: Json, expires: bool) -> Program:
         """Returns the steps that undo the differences which the command has named."""
-        state, report = self.ledger.state, self.world.migrate("--cut-over")
+        report = self.world.migrate("--cut-over")
+        if report["error"] and expires and self.traveller.makes_letters:
+            # A message that expires into a letter fails the cut-over.
+            self.await_expiry()
+            self.ledger = self.ledger.after(step, None, self.settle())
+            report = self.world.migrate("--cut-over")
+        state = self.ledger.state
         ephemeral = [name for name, info in state["consumers"].items() if "durable_name" not in info["config"]]
         if report["error"]:
             blockers = [blocker for stream in report["streams"] for blocker in stream["blockers"]]
