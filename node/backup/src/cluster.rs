@@ -11,6 +11,7 @@ use headwater_core::ids::StreamSeq;
 use headwater_protocol::api::backup::{
     Inventory, LinkedInventory, PinnedStream, RestoreOptions, RestoreStatus, Transfer,
 };
+use headwater_protocol::api::stream_config::StreamConfig;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
@@ -57,6 +58,16 @@ impl Cluster {
 
     pub(crate) async fn linked_inventory(&self) -> Result<LinkedInventory> {
         self.json(Method::GET, &["v1", "inventory"], Vec::new()).await
+    }
+
+    pub(crate) async fn config(&self, stream: &StreamName) -> Result<StreamConfig> {
+        #[derive(serde::Deserialize)]
+        struct Report {
+            config: StreamConfig,
+        }
+        let report: Report =
+            self.json(Method::GET, &["v1", "streams", &stream.account, &stream.name], Vec::new()).await?;
+        Ok(report.config)
     }
 
     pub(crate) async fn pin(&self, stream: &StreamName) -> Result<PinnedStream> {

@@ -15,6 +15,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Span, StreamState};
 use headwater_protocol::api::backup::{DeadLetterRoute, Inventory, InventoryEntry, LinkedInventory, PinnedStream};
+use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::rfc3339::ApiTime;
 use tokio::sync::Semaphore;
@@ -125,6 +126,26 @@ fn capture_order(all: &[InventoryEntry], routes: &[DeadLetterRoute]) -> Vec<(Str
     pairs
 }
 
+/// Finds the routes of dead letters into these streams, for a cluster whose inventory does not list them.
+async fn find_routes(cluster: &Cluster, targets: &[StreamName]) -> Vec<DeadLetterRoute> {
+    let (mut routes, mut configs) =
+        (Vec::new(), stream::iter(targets).map(|it| cluster.config(it)).buffered(IN_PROGRESS_MAX));
+    for target in targets {
+        match configs.next().await {
+            Some(Ok(config)) => routes.extend(dead_letters::sources(&config).map(|source| DeadLetterRoute {
+                account: target.account.clone(),
+                source: source.to_owned(),
+                target: target.name.clone(),
+            })),
+            Some(Err(error)) if error.reason != Reason::NotFound => {
+                tracing::warn!("the backup may miss dead letters that reach stream {target} while it runs: {error}");
+            }
+            _ => {}
+        }
+    }
+    routes
+}
+
 /// The blocks of the previous backup, by incarnation. The streams that it lacks have those of the backups before it.
 async fn previous_blocks(repository: &Repository) -> Result<BTreeMap<String, Vec<Block>>> {
     let mut manifests = Vec::from_iter(repository.entries(MANIFESTS).await?);
@@ -178,11 +199,15 @@ impl<'a> Uploader<'a> {
         let started = now();
         let LinkedInventory { inventory, dead_letter_routes } = cluster.linked_inventory().await?;
         let Inventory { cluster: cluster_id, streams: all, .. } = inventory;
-        let order = capture_order(&all, &dead_letter_routes);
         let names: Vec<_> = all.iter().map(|entry| StreamName::new(&entry.account, &entry.name)).collect();
         selection.warn_of_unknown_exclusions(|name| names.contains(name));
+        let picked = selection.pick(names, |name| name, "the cluster")?;
+        let routes = match dead_letter_routes {
+            Some(routes) => routes,
+            None => find_routes(cluster, &picked).await,
+        };
         let mut streams = Vec::new();
-        for wave in waves(selection.pick(names, |name| name, "the cluster")?, |name| name, &order) {
+        for wave in waves(picked, |name| name, &capture_order(&all, &routes)) {
             let copies = stream::iter(&wave)
                 .map(|name| self.back_up(cluster, name, selection.streams.contains(name)))
                 .buffer_unordered(IN_PROGRESS_MAX);

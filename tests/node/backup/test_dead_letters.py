@@ -1,6 +1,7 @@
 """Dead letters that move from one stream to another while a backup runs."""
 
 import http.server
+import json
 import threading
 import unittest
 import urllib.request
@@ -11,7 +12,7 @@ from lib.waiting import eventually
 
 
 class DeadLetters(unittest.TestCase):
-    def admin_proxy(self, port, before):
+    def admin_proxy(self, port, before, lists_routes):
         """The URL of a proxy for the admin API, which first calls `before` with each path."""
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -21,6 +22,10 @@ class DeadLetters(unittest.TestCase):
                 request = urllib.request.Request(f"http://127.0.0.1:{port}{self.path}", body, method=self.command)
                 with urllib.request.urlopen(request, timeout=60) as answer:
                     content = answer.read()
+                if self.path == "/v1/inventory" and not lists_routes:
+                    inventory = json.loads(content)
+                    del inventory["dead_letter_routes"]
+                    content = json.dumps(inventory).encode()
                 self.send_response(answer.status)
                 self.send_header("Content-Length", str(len(content)))
                 self.end_headers()
@@ -36,6 +41,12 @@ class DeadLetters(unittest.TestCase):
         return f"--url=http://127.0.0.1:{server.server_port}"
 
     def test_a_message_that_becomes_a_letter_during_a_backup_is_in_it(self):
+        self.check_letter_is_in_backup(lists_routes=True)
+
+    def test_it_is_also_if_the_inventory_lists_no_routes_as_in_release_0_2(self):
+        self.check_letter_is_in_backup(lists_routes=False)
+
+    def check_letter_is_in_backup(self, lists_routes):
         site = self.enterContext(cluster(1))
         client, backup = self.enterContext(site.client(0)), Storage(self.enterContext(scratch()))
         # By their names, the target would be captured long before the queue.
@@ -56,7 +67,7 @@ class DeadLetters(unittest.TestCase):
                 client.request(client.next(sid).reply, "+TERM")
                 eventually(lambda: messages() == [0, 1])
 
-        backup("create", self.admin_proxy(site.ports[0][1], terminate))
+        backup("create", self.admin_proxy(site.ports[0][1], terminate, lists_routes))
         for name in names(client):
             client.api(f"STREAM.DELETE.{name}")
         backup("restore", site.admin())

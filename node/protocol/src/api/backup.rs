@@ -97,8 +97,8 @@ pub struct LinkedInventory {
     #[serde(flatten)]
     pub inventory: Inventory,
     /// Releases up to 0.2.0 do not list these.
-    #[serde(default)]
-    pub dead_letter_routes: Vec<DeadLetterRoute>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dead_letter_routes: Option<Vec<DeadLetterRoute>>,
 }
 
 /// A stream that takes dead letters from another.

@@ -162,7 +162,7 @@ impl Backups {
             self.meta.read(|c| c.active_nodes().count() + self.nodes.seed_count().saturating_sub(c.nodes().count()));
         let cluster = self.meta.read(|c| c.cluster_id().unwrap_or_default().to_owned());
         let (streams, routes): (Vec<_>, Vec<_>) = streams.await.into_iter().collect::<Result<_, _>>()?;
-        let dead_letter_routes = routes.into_iter().flatten().collect();
+        let dead_letter_routes = Some(routes.into_iter().flatten().collect());
         Ok(LinkedInventory { inventory: Inventory { cluster, nodes, streams }, dead_letter_routes })
     }
 }
