@@ -17,8 +17,8 @@ JOB_BYTES = 500_000
 
 
 @contextlib.contextmanager
-def nodes(count, *flags, level=None):
-    with scratch() as directory, Site(directory, count, AUTH, *flags) as site:
+def nodes(count, *flags, level=None, auth=AUTH):
+    with scratch() as directory, Site(directory, count, auth, *flags) as site:
         site.until_healthy()
         if level:
             eventually(lambda: all(site.page(node, "/v1/nodes")["format_level"] >= level for node in range(count)))
@@ -30,9 +30,9 @@ def job(number):
     return f"{number:04}" * (JOB_BYTES // 4)
 
 
-def deliver(app, jobs, metadata=None, replicas=1):
+def deliver(app, jobs, metadata=None, replicas=1, **config):
     """Creates a work queue whose target is DEAD, and returns the ack subjects of its jobs."""
-    accepted(put_stream(app, "CREATE", "JOBS", metadata or {}, retention="workqueue", num_replicas=replicas))
+    accepted(put_stream(app, "CREATE", "JOBS", metadata or {}, retention="workqueue", num_replicas=replicas, **config))
     accepted(put_consumer(app, "JOBS", "c", {TARGET: "DEAD"}, ack_wait=600 * 10**9))
     for number in range(jobs):
         publish(app, "JOBS.job", job(number))
@@ -103,8 +103,21 @@ class Held(unittest.TestCase):
             noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
             replies = (app.request("BALLAST.x", noise) for _ in range(1000))
             self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10023)
-            accepted(put_stream(app, "CREATE", "DEAD", {FROM: "JOBS"}, num_replicas=1))
+            for number in range(40):
+                accepted(put_stream(app, "CREATE", f"DEAD{number}", {FROM: "JOBS"}, num_replicas=1))
+            accepted(put_stream(app, "CREATE", "DEAD", {FROM: "JOBS"}, retention="interest", num_replicas=1))
+            accepted(put_consumer(app, "DEAD", "reader", {}))
             self.assert_arrive(site, 2)
+
+    def test_messages_that_wait_for_their_letters_leave_the_target_their_share_of_the_account(self):
+        auth = AUTH.replace("[accounts.SHOP]", f"[accounts.SHOP]\nmax_memory = {9 * JOB_BYTES // 2}")
+        with nodes(1, level=5, auth=auth) as site, site.client(0, "shop") as app:
+            for ack in deliver(app, 4, storage="memory"):
+                app.request(ack, "+TERM")
+            self.assertEqual(app.api("STREAM.PURGE.JOBS", {"seq": 2})["purged"], 1)
+            eventually(lambda: app.api("INFO")["memory"] > 4 * JOB_BYTES)
+            accepted(put_stream(app, "CREATE", "DEAD", {FROM: "JOBS"}, storage="memory", num_replicas=1))
+            eventually(lambda: app.api("STREAM.INFO.DEAD")["state"]["messages"] == 4)
 
     def test_a_target_that_stores_letters_gets_no_publish_rejected(self):
         with nodes(3, level=4) as site, site.client(0) as app:

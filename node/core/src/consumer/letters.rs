@@ -156,6 +156,7 @@ pub struct HeldLetters {
     references: BTreeMap<(StreamSeq, u64), Arc<str>>,
     retained: BTreeMap<StreamSeq, Retained>,
     bytes: u64,
+    referenced_bytes: u64,
     retained_bytes: u64,
     retained_letter_bytes: u64,
     /// The limit on messages per subject has stopped short, because too many bytes were held.
@@ -171,6 +172,11 @@ impl HeldLetters {
     /// The size of all letters.
     pub fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The size of the live and the retained messages that letters refer to. Each counts once.
+    pub(crate) fn referenced_bytes(&self) -> u64 {
+        self.referenced_bytes
     }
 
     /// The size of the retained messages. Each counts once.
@@ -231,6 +237,9 @@ impl HeldLetters {
         let Cause { target, consumer, .. } = &letter.cause;
         let original = &letter.original;
         if matches!(original.body, Body::InStream | Body::Retained { .. }) {
+            if !self.refers_to(original.seq) {
+                self.referenced_bytes += original.bytes();
+            }
             self.references.insert((original.seq, number), Arc::clone(target));
         }
         if let Body::Retained { crc } = original.body {
@@ -251,7 +260,13 @@ impl HeldLetters {
     fn remove(&mut self, target: &str, number: u64) -> Option<Letter> {
         let queue = self.queues.get_mut(target)?;
         let letter = queue.letters.remove(&number)?;
-        self.references.remove(&(letter.original.seq, number));
+        let seq = letter.original.seq;
+        if self.references.remove(&(seq, number)).is_some()
+            && self.references.range((seq, 0)..=(seq, u64::MAX)).next().is_none()
+        {
+            // The letters of a forged image can disagree on their message's size.
+            self.referenced_bytes = self.referenced_bytes.saturating_sub(letter.original.bytes());
+        }
         if let Body::Retained { .. } = letter.original.body {
             let message = self.retained.get_mut(&letter.original.seq).expect("every retained message is listed");
             message.letters -= 1;

@@ -2,7 +2,7 @@
 
 use headwater_protocol::api::error::{self, ApiError};
 
-use super::{GroupBudget, Growth, Limit, MemoryBudget, Pressure};
+use super::{GroupBudget, Growth, Limit, MemoryBudget, Pressure, Reading};
 
 /// The answer when no node has memory for a stream or a replica.
 pub const NO_MEMORY_FOR_STREAM: ApiError =
@@ -23,6 +23,8 @@ const SMALL_CONFIG_BYTES: usize = 4096;
 const NEAR_LIMIT: usize = 1024;
 /// A new stream takes about 0.1 MiB, so those that are not yet counted stay below 1 % of the limit.
 const LIMIT_BYTES_PER_CREATION: u64 = 16 << 20;
+/// Work for held dead letters continues beyond `critical`, up to this share of the limit.
+const RESERVE_PERCENT: u64 = 92;
 
 fn is_growth(old_bytes: usize, new_bytes: usize) -> bool {
     new_bytes > SMALL_CONFIG_BYTES && new_bytes > old_bytes.saturating_add(SMALL_CONFIG_BYTES / 16)
@@ -89,6 +91,20 @@ impl MemoryBudget {
         }
         self.count_rejection(Growth::Stream);
         Err(NO_MEMORY_FOR_STREAM)
+    }
+}
+
+impl Reading {
+    /// Whether the node can take `bytes` more for held dead letters, which it does even at `critical`.
+    #[doc(hidden)]
+    pub fn has_reserve(&self, bytes: u64) -> bool {
+        self.used.saturating_add(bytes) < self.limit / 100 * RESERVE_PERCENT
+    }
+
+    /// Whether the node can take the target of held dead letters, beside `groups` Raft groups that may wake.
+    #[doc(hidden)]
+    pub fn has_reserve_for_target(&self, groups: usize) -> bool {
+        self.has_reserve((groups as u64).saturating_mul(GROUP_HEADROOM_BYTES))
     }
 }
 

@@ -73,8 +73,7 @@ impl Driver {
         if !replica.consumers_settled().await {
             return Err(error::CLUSTER_NOT_AVAILABLE);
         }
-        batch.pending =
-            replica.read(|view| view.state.consumers().letters().retained_bytes() * view.voters().len() as u64);
+        batch.pending = replica.read(|view| view.state.bytes_kept_for_letters() * view.voters().len() as u64);
         let sizes: Vec<_> = batch.messages.iter().map(|letter| (letter.seq, letter.encoded_len() as u64)).collect();
         let (sent, mut body) = (batch.through, Vec::new());
         let stored = self.env.routing.store_dead_letters(&self.spec, target, batch).await?;

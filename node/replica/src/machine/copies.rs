@@ -2,7 +2,7 @@
 
 use headwater_core::ids::Timestamp;
 use headwater_core::memory::Pressure;
-use headwater_core::stream::{Copied, CopyError, FeatureError, Origin, OriginId, PubRefusal, StorageKind, StreamState};
+use headwater_core::stream::{Copied, CopyError, Origin, OriginId, PubRefusal, StorageKind, StreamState};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::copy::Batch;
 use headwater_storage::blocks::StreamStore;
@@ -10,6 +10,13 @@ use tokio::sync::oneshot;
 
 use super::leader::{CommandResult, Leader};
 use super::{Effect, Effects, Machine, PublishFacts};
+
+const IN_MEMORY_AND_CRITICAL: ApiError = ApiError::new(
+    503,
+    10_023,
+    "the target lives in memory, and one of its nodes is at its memory limit: remove messages from the target, or \
+     replace it with a stream on disk",
+);
 
 /// Lets the caller wait until an admitted batch is stored.
 #[must_use]
@@ -62,13 +69,11 @@ impl Machine {
     ) -> Result<(), ApiError> {
         // Letters pass at any pressure, unless they would stay in memory.
         if self.is_in_memory && self.budget.pressure() == Pressure::Critical {
-            return Err(CopyError::Stream(FeatureError::MemoryLimit.into()).into());
+            return Err(IN_MEMORY_AND_CRITICAL);
         }
-        // What the source retains must not keep out the letters that release it.
-        let account_space = |storage: StorageKind| {
-            let retained = if storage == StorageKind::File { batch.pending } else { 0 };
-            (facts.account_space)(storage).map(|space| space.saturating_add(retained))
-        };
+        // What the source keeps for its letters must not keep out the letters that release it.
+        let account_space =
+            |storage: StorageKind| (facts.account_space)(storage).map(|space| space.saturating_add(batch.pending));
         let (leader, state, store) = self.prepare_copy(PublishFacts { account_space: &account_space, ..facts })?;
         let admitted = leader.admission.admit_dead_letters(state, store, source, batch, now);
         leader.queue_republished();

@@ -190,7 +190,8 @@ impl StreamCatalog {
         if is_linked(&config) {
             self.check_letter_cycle(account, &config)?;
         }
-        let is_reserved = is_reserved_target(&self.meta, account, &config);
+        let has_reserve = self.placer.has_reserve_for_target(self.groups.group_count());
+        let is_reserved = is_reserved_target(&self.meta, account, &config, has_reserve);
         if is_reserved {
             self.budget.admit_stream_count(count())?;
         } else {

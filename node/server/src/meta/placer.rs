@@ -60,6 +60,14 @@ impl Placer {
         })
     }
 
+    /// Whether every connected node has memory in reserve for one more target of dead letters.
+    pub(crate) fn has_reserve_for_target(&self, groups: usize) -> bool {
+        self.meta.read(|catalog| {
+            let mut readings = catalog.nodes().filter_map(|node| self.memory.reading_of(node.id()));
+            readings.all(|reading| reading.has_reserve_for_target(groups))
+        })
+    }
+
     /// Checks that each node of a stream allows a larger `max_bytes`.
     pub(crate) fn check_growth(&self, stream: &StreamEntry, next: &StreamConfig) -> Result<(), ApiError> {
         let need = Need::of(next);

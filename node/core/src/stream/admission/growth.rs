@@ -79,9 +79,9 @@ impl Admission {
             return Ok(());
         }
         // A replacement leaves a gap in the indexes until its block is compacted, so it is rejected under critical
-        // pressure.
-        let is_neutral =
-            self.deletes(state, publish, flags) || (pressure < Pressure::Critical && self.replaces(state, publish));
+        // pressure. It frees nothing if the evicted message may stay as a held letter.
+        let may_replace = pressure < Pressure::Critical && !self.has_failing_target();
+        let is_neutral = self.deletes(state, publish, flags) || (may_replace && self.replaces(state, publish));
         if is_neutral && !adds_id && !flags.has(RecordFlags::SCHEDULE) {
             return Ok(());
         }

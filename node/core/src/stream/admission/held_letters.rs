@@ -47,6 +47,10 @@ impl Admission {
         state.is_full_of_letters() && self.pacing.credit <= 0 && !self.is_stalled(state)
     }
 
+    pub(super) fn has_failing_target(&self) -> bool {
+        !self.pacing.failing.is_empty()
+    }
+
     fn is_stalled(&self, state: &StreamState) -> bool {
         let queues = self.pacing.failing.iter().filter_map(|target| state.consumers().letters().queue(target));
         queues.map(LetterQueue::bytes).sum::<u64>() >= state.max_held_bytes()

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use crate::ids::StreamSeq;
 use crate::seq_set::SeqSet;
-use crate::stream::{Live, StreamState};
+use crate::stream::{Live, Retention, StreamState};
 
 /// Counts retained messages as live, for deciding what a store may discard.
 #[derive(Clone, Copy)]
@@ -48,6 +48,13 @@ impl StreamState {
     pub fn next_kept(&self, from: StreamSeq) -> Option<StreamSeq> {
         let retained = self.consumers.letters.retained_from(from).next().map(|(seq, _)| seq);
         self.next_live(from).into_iter().chain(retained).min()
+    }
+
+    /// The bytes that the arrival of all letters frees, unless consumers of an interest stream still need them.
+    #[doc(hidden)]
+    pub fn bytes_kept_for_letters(&self) -> u64 {
+        let held = &self.consumers.letters;
+        if self.settings.retention == Retention::Limits { held.retained_bytes() } else { held.referenced_bytes() }
     }
 
     /// The bytes of the live and the retained messages, which the stream's account is charged for.

@@ -17,7 +17,7 @@ use headwater_protocol::api::consumer_rules::{
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
-use headwater_protocol::api::{consumer_settings, error, level, limits, parse_body};
+use headwater_protocol::api::{consumer_settings, dead_letters, error, level, limits, parse_body};
 use headwater_replica::{Replica, View};
 
 use super::ConsumerApi;
@@ -209,7 +209,9 @@ fn decide(
         view.budget().admit_consumer_update(state.config_json().len(), config_json.len())?;
         return Ok(Some(ConsumerOp::Update { id, update: Box::new(UpdateConsumer { config: core, config_json }) }));
     }
-    view.budget().admit_consumer(consumers.len(), config.is_durable(), config_json.len())?;
+    // Held letters may wait for their target to get a consumer, so that one is admitted like a reader.
+    let is_target = dead_letters::sources(stream).next().is_some();
+    view.budget().admit_consumer(consumers.len(), config.is_durable() && !is_target, config_json.len())?;
     // A placeholder. The caller finds the real start, because that can take several slices.
     let start = StartAt::AfterLast;
     let create = Box::new(CreateConsumer { config: core, config_json, start });

@@ -15,6 +15,7 @@ use headwater_transport::{NodeTransport, RequestError, Unreachable};
 
 use super::remotes::Remotes;
 use crate::jetstream::api::Response;
+use crate::jetstream::dead_letters::share_storage;
 use crate::meta::Meta;
 use crate::peer::copy::{CopyRequest, CopyVerb};
 use crate::peer::{self, CallError};
@@ -131,11 +132,16 @@ impl DeadLetterSink for CopyApi {
         &'a self,
         source: &'a ReplicaSpec,
         target: &'a str,
-        batch: Batch,
+        mut batch: Batch,
     ) -> BoxFuture<'a, Result<u64, ApiError>> {
+        let account = Account::new(&source.account);
+        // The target may use the space that the source will free, but only of its own kind.
+        if !share_storage(&self.meta, &account, &source.name, target) {
+            batch.pending = 0;
+        }
         let verb = CopyVerb::DeadLetters { source: source.name.clone(), batch: batch.encode().into() };
         let request = CopyRequest { stream: target.to_owned(), verb };
-        Box::pin(async move { Ok(self.call(&Account::new(&source.account), &request).await?.through) })
+        Box::pin(async move { Ok(self.call(&account, &request).await?.through) })
     }
 }
 

@@ -71,3 +71,31 @@ fn retained_messages_count_against_the_account() {
     forward(&mut w, &mut World::new(target_settings()));
     w.publish("s.a", &[], &[7; 1000]).unwrap();
 }
+
+#[test]
+fn at_high_pressure_no_publish_evicts_a_message_while_a_target_fails() {
+    let mut w = source(&limited(Limits { max_msgs: Some(1), ..Limits::default() }));
+    fill(&mut w, &["s.a"]);
+    let budget = GroupBudget::new(MemoryBudget::new(1000, memory::Limits::default()));
+    budget.set_peer_pressure(Pressure::High);
+    w.admission.set_budget(budget);
+    fill(&mut w, &["s.a"]);
+    w.admission.target_failed("D");
+    assert_eq!(w.publish("s.a", &[], b"x"), Err(PubRefusal::Feature(FeatureError::MemoryLimit)));
+    w.admission.target_stored(&w.leader.state, "D", 260);
+    w.seq("s.a", &[]);
+}
+
+#[test]
+fn the_arrival_of_letters_frees_the_live_messages_of_a_work_queue() {
+    for (retention, before_purge) in [(Retention::WorkQueue, 8), (Retention::Limits, 0)] {
+        let mut w = source(&Settings { retention, ..limited(Limits::default()) });
+        fill(&mut w, &["s.a"; 3]);
+        operate(&mut w, &[deliver(id(), 1, 3), ConsumerOp::Term { id: id(), runs: runs(1, 2) }]);
+        assert_eq!(w.leader.state.bytes_kept_for_letters(), before_purge);
+        w.propose(Command::Purge(Purge::default()));
+        assert_eq!(w.leader.state.bytes_kept_for_letters(), 8);
+        forward(&mut w, &mut World::new(target_settings()));
+        assert_eq!(w.leader.state.bytes_kept_for_letters(), 0);
+    }
+}
