@@ -173,10 +173,11 @@ impl Replica {
         self.0.persist_all().await;
     }
 
-    /// Whether its checkpoints wait for the memory to copy held dead letters, which happens only below format level 5.
+    /// As [`persist_all`](Self::persist_all), but it does not wait for the memory to copy held dead letters. The caller
+    /// must fsync the WAL afterwards.
     #[doc(hidden)]
-    pub fn is_checkpoint_held(&self) -> bool {
-        self.0.read(Machine::is_checkpoint_held)
+    pub async fn persist_for_stop(&self) {
+        self.0.flush_until(Machine::persist_for_stop).await;
     }
 
     /// Stops the replica and reports it as quarantined, because the cluster has rejected this node's store, for example

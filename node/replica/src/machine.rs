@@ -53,6 +53,7 @@ pub(crate) use self::effect::{Advisory, Effect, Effects};
 use self::flush::FlushState;
 pub(crate) use self::flush::{FileUse, FlushFacts, Job};
 pub(crate) use self::health::{Health, failure_of};
+pub(crate) use self::held_letters::NO_MEMORY_FOR_LETTERS;
 pub use self::leader::CommandError;
 use self::leader::{Answers, Leader};
 pub(crate) use self::log::{LOCAL_TERM, Log};
@@ -89,8 +90,8 @@ pub(crate) struct Machine {
     is_reindexing: bool,
     /// The formats that a checkpoint may use.
     format_level: FormatLevel,
-    /// A checkpoint is due, but the node lacks the memory to copy the dead letters into it.
-    is_checkpoint_held: bool,
+    /// It has logged that a checkpoint waits for the memory to copy dead letters.
+    has_warned_of_letters: bool,
     pub(crate) slices: Slices,
     pub(crate) reads: Reads,
 }
@@ -176,7 +177,7 @@ impl Machine {
             defers_expiry: false,
             is_reindexing: false,
             format_level: FormatLevel::ONE,
-            is_checkpoint_held: false,
+            has_warned_of_letters: false,
             slices: Slices::default(),
             reads: Reads::default(),
         }

@@ -137,6 +137,12 @@ impl MemoryBudget {
         self.used.load(Relaxed)
     }
 
+    /// Counts a large allocation as used until the next measurement.
+    #[doc(hidden)]
+    pub fn count_allocation(&self, bytes: u64) {
+        self.used.fetch_add(bytes, Relaxed);
+    }
+
     /// The pressure at the last measurement.
     pub fn pressure(&self) -> Pressure {
         Pressure::from_code(self.pressure.load(Relaxed))

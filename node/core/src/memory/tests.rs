@@ -93,7 +93,7 @@ fn many_consumers_leave_memory_for_elections_and_checkpoints() {
 fn the_reserve_for_dead_letter_targets_ends_before_the_limit() {
     let budget = MemoryBudget::new(100 << 20, Limits::default());
     let has_reserve = |(used, groups): (u64, usize)| {
-        assert_eq!(budget.observe(used << 20), Pressure::Critical);
+        assert_eq!(budget.observe(used << 20), Critical);
         Reading::of(&budget).has_reserve_for_target(groups)
     };
     assert_eq!([(90, 10), (90, 100), (93, 0)].map(has_reserve), [true, false, false]);

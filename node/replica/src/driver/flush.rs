@@ -98,7 +98,12 @@ impl Driver {
 
     /// Returns when everything applied is persisted, or the replica has ended.
     pub(crate) async fn persist_all(self: &Arc<Self>) {
-        while !self.turn_and_flush(Machine::persist_applied) {
+        self.flush_until(Machine::persist_applied).await;
+    }
+
+    /// Polls a handler that requests a checkpoint, until it returns true.
+    pub(crate) async fn flush_until(self: &Arc<Self>, is_done: fn(&mut Machine) -> bool) {
+        while !self.turn_and_flush(is_done) {
             sleep(PERSIST_POLL).await;
         }
     }

@@ -7,18 +7,23 @@ use std::time::Duration;
 use headwater_storage::FileError;
 
 use crate::files::outgoing::PinnedFiles;
-use crate::machine::Machine;
+use crate::machine::{Machine, NO_MEMORY_FOR_LETTERS};
 use crate::{Export, Replica};
 
 const PERSIST_POLL: Duration = Duration::from_millis(5);
+/// How long a backup waits for a target to take the letters that hold up its checkpoint.
+const LETTERS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Replica {
     /// Waits for a checkpoint of what is applied now, and pins it. On a leader, that covers every acknowledgement sent.
     pub async fn export(&self, with_consumers: bool) -> io::Result<Export> {
-        let applied = self.0.read(Machine::applied);
+        let (applied, started) = (self.0.read(Machine::applied), tokio::time::Instant::now());
         while !self.0.turn_and_flush(|machine| machine.persist_through(applied)) {
             if self.is_stopped() {
                 return Err(io::Error::other("the replica stopped before its checkpoint"));
+            }
+            if started.elapsed() >= LETTERS_TIMEOUT && self.0.read(Machine::lacks_memory_for_letters) {
+                return Err(io::Error::other(NO_MEMORY_FOR_LETTERS));
             }
             tokio::time::sleep(PERSIST_POLL).await;
         }

@@ -256,8 +256,10 @@ impl Machine {
         self.count_overdue(facts.now, fx);
         if self.can_start_job() {
             let mut want = self.wanted_job(facts, true);
-            if want == FlushWant::Checkpoint && !self.prepare_letters(fx) {
-                want = self.wanted_job(facts, false);
+            let is_due = want == FlushWant::Checkpoint;
+            if !self.prepare_letters(is_due, fx) && is_due {
+                // In `noWait`, an R1 stream relies on its checkpoints to bound what a power cut loses.
+                want = if self.has_unsynced_own_log() { FlushWant::Sync } else { self.wanted_job(facts, false) };
             }
             self.start_job(want, facts.now, fx);
         }
@@ -376,6 +378,11 @@ impl Machine {
             FlushWant::Nothing if flush.is_over_budget && backlog.unwritten_bytes > 0 => FlushWant::Write,
             _ => want,
         }
+    }
+
+    /// Whether it is an R1 stream with applied entries that are not fsynced.
+    fn has_unsynced_own_log(&self) -> bool {
+        matches!(self.log, Log::Local(_)) && self.store_progress().synced < self.applied()
     }
 
     fn is_sync_due(&self, at: Instant) -> bool {
@@ -534,6 +541,12 @@ impl Machine {
     pub(crate) fn persist_applied(&mut self) -> bool {
         self.lifecycle.has_ended()
             || (!self.state.is_applying() && self.flush.require_persisted(self.state.applied().index))
+    }
+
+    /// As [`persist_applied`](Self::persist_applied). If held letters keep it from a checkpoint, it is enough that the
+    /// next start can replay everything: from an R1 stream's blocks, or from the WAL, which the stop fsyncs.
+    pub(crate) fn persist_for_stop(&mut self) -> bool {
+        self.persist_applied() || (self.lacks_memory_for_letters() && !self.has_unsynced_own_log())
     }
 
     /// Requests a checkpoint that covers `index`. True once there is one.

@@ -2,9 +2,17 @@
 
 use headwater_core::budget::Budget;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::memory::Growth;
+use headwater_core::memory::{Growth, Reading};
+use headwater_core::stream::Command;
 
 use super::{Effect, Effects, Machine};
+
+pub(crate) const NO_MEMORY_FOR_LETTERS: &str =
+    "no memory to copy held dead letters into a checkpoint: it waits for their target or format level 5";
+/// A stream may copy this much at any memory pressure.
+const NEGLIGIBLE_BYTES: u64 = 64 << 10;
+/// The least memory that a subject takes in its stream's index.
+const SUBJECT_BYTES: u64 = 64;
 
 impl Machine {
     /// Records how many bytes of letters `target` has stored, or `None` if it has failed.
@@ -23,33 +31,63 @@ impl Machine {
         self.leader.as_ref().is_some_and(|leader| leader.admission.waits_for_letters(&self.state))
     }
 
-    pub(crate) fn is_checkpoint_held(&self) -> bool {
-        self.is_checkpoint_held
+    pub(crate) fn has_letters_in_flight(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.admission.has_letters_in_flight())
     }
 
-    /// Gives the letters the form that a checkpoint needs at the cluster's format level. False if the checkpoint must
-    /// wait.
-    pub(super) fn prepare_letters(&mut self, fx: &mut Effects) -> bool {
-        let bytes = self.state.consumers().letters().retained_letter_bytes();
-        let was_held = std::mem::take(&mut self.is_checkpoint_held);
-        if bytes == 0 || self.format_level >= FormatLevel::FIVE {
+    /// Whether `command` would make the replicas copy too many letters below format level 5.
+    pub(crate) fn would_copy_too_much(&self, command: &Command) -> bool {
+        let Self { state, budget, .. } = self;
+        let bytes = state.consumers().letters().bytes();
+        let freed = if self.is_in_memory { state.bytes() } else { SUBJECT_BYTES * state.subjects().subject_count() };
+        let fits = budget.pressure().admits(Growth::Message) && budget.node().has_headroom(Growth::Message, bytes);
+        state.would_copy_too_much(command, !fits && bytes > freed + NEGLIGIBLE_BYTES)
+    }
+
+    /// The size of the letters that need a copy of their message before the next checkpoint.
+    fn uncopied_bytes(&self) -> u64 {
+        let held = self.state.consumers().letters();
+        if self.format_level < FormatLevel::FIVE { held.retained_letter_bytes() } else { 0 }
+    }
+
+    /// Whether more is uncopied than a leader of this release admits, with room for a message that passes the limit.
+    /// That takes a removal that release 0.2.0 admitted, or one message that a limit has taken from many consumers.
+    fn has_excess_letters(&self) -> bool {
+        self.uncopied_bytes() > 2 * self.state.max_copied_bytes()
+    }
+
+    /// Whether no checkpoint can be written, because it or the next start, which loads it, would endanger the node.
+    pub(crate) fn lacks_memory_for_letters(&self) -> bool {
+        match self.uncopied_bytes() {
+            0..=NEGLIGIBLE_BYTES => false,
+            bytes if self.has_excess_letters() => !self.budget.node().has_headroom(Growth::Message, 2 * bytes),
+            bytes => !Reading::of(self.budget.node()).has_reserve(bytes),
+        }
+    }
+
+    /// Gives the letters the form that a checkpoint needs at the cluster's format level, and returns whether they have
+    /// it. This starts before a checkpoint `is_due`, so that the copies raise the memory pressure while it can still stop
+    /// the publishers.
+    pub(super) fn prepare_letters(&mut self, is_due: bool, fx: &mut Effects) -> bool {
+        if self.uncopied_bytes() == 0 {
+            self.has_warned_of_letters = false;
             return true;
         }
-        // The margin is for the work of forwarding, and for the next start, which loads the checkpoint.
-        if bytes > self.state.max_copied_bytes() && !self.budget.node().has_headroom(Growth::Message, 2 * bytes) {
-            if !was_held {
-                tracing::warn!(
-                    stream = self.spec.name,
-                    bytes,
-                    "no memory to copy held dead letters into a checkpoint: it waits for their target or format level 5"
-                );
+        if self.state.is_applying() || (!is_due && self.has_excess_letters()) {
+            return false;
+        }
+        if self.lacks_memory_for_letters() {
+            if is_due && !std::mem::replace(&mut self.has_warned_of_letters, true) {
+                tracing::warn!(stream = self.spec.name, bytes = self.uncopied_bytes(), "{NO_MEMORY_FOR_LETTERS}");
             }
-            self.is_checkpoint_held = true;
             return false;
         }
         // No peer can repair a sole voter, which could otherwise never checkpoint and leave its group.
-        let (mut budget, has_peers) = (Budget::slice(), !self.is_sole_voter());
+        let (mut budget, has_peers, before) = (Budget::slice(), !self.is_sole_voter(), self.state.kept_bytes());
         let is_done = self.state.copy_retained(&self.store, has_peers, &mut budget);
+        let copied = before - self.state.kept_bytes();
+        self.budget.node().count_allocation(copied);
+        self.flush.removed(copied);
         if !is_done && budget.is_spent() {
             self.resume_after(None, fx);
         }

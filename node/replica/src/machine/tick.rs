@@ -14,10 +14,12 @@ impl Machine {
     /// Advances the recovery phase, and requests the checkpoint that completes a recovery. True if the phase changed.
     pub(crate) fn observe_recovery(&mut self, group: Option<&LogState>) -> bool {
         let applied = self.applied();
+        // A rolling upgrade waits for recovery, and must be able to reach the format level that ends the other wait.
+        let persisted = if self.lacks_memory_for_letters() { applied } else { self.flush.persisted() };
         let Self { health, flush, log, spec, .. } = self;
         let changed = health.phase.observe(Progress {
             applied,
-            persisted: flush.persisted(),
+            persisted,
             committed: group.map_or(applied, |group| group.committed.max(applied)),
             leader_known: match log {
                 Log::Raft(_) => group.is_some_and(|group| group.commit_known),

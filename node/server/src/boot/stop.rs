@@ -120,13 +120,10 @@ impl Stopper {
     /// Checkpoints every open replica. Returns false if one has stopped, because that one cannot be checkpointed.
     async fn persist(&self) -> bool {
         let persist = |replica: Replica| async move {
-            replica.persist_all().await;
+            replica.persist_for_stop().await;
             tokio::task::consume_budget().await;
         };
-        // A held checkpoint keeps its slot until the stop gives up.
-        let (held, others): (Vec<_>, Vec<_>) =
-            self.streams.replicas().all().into_iter().partition(Replica::is_checkpoint_held);
-        futures::stream::iter(others.into_iter().chain(held)).for_each_concurrent(CHECKPOINTS_MAX, persist).await;
+        futures::stream::iter(self.streams.replicas().all()).for_each_concurrent(CHECKPOINTS_MAX, persist).await;
         !self.streams.replicas().all().iter().any(Replica::is_stopped)
     }
 }

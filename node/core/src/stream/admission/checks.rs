@@ -99,7 +99,7 @@ impl Admission {
         publish: &Publish<'_>,
         flags: RecordFlags,
     ) -> Result<Net, PubRefusal> {
-        self.check_held_letters(state)?;
+        self.check_held_letters(state, flags)?;
         if self.bypasses_limits(state, publish.subject) {
             // The message will be dropped, but its id stays in the duplicate window.
             if flags.has(RecordFlags::HAS_MSG_ID) {

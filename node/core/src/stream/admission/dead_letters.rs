@@ -88,7 +88,7 @@ impl Admission {
         headers.add(header::POSITION, position.to_header());
         // Without flags, the message's own id, TTL and rollup have no effect here.
         let publish = Publish { subject, headers: &headers.finish(), payload, now };
-        self.check_held_letters(state).map_err(rejected)?;
+        self.check_held_letters(state, RecordFlags::NONE).map_err(rejected)?;
         let net = self.check_limits(state, records, &publish, RecordFlags::NONE).map_err(rejected)?;
         // Memory pressure does not reject a letter, because only storing it frees its source's memory.
         self.check_account(state, &publish, RecordFlags::NONE, net).map_err(rejected)?;

@@ -1,7 +1,6 @@
 //! Dead letters below format level 5, where a checkpoint cannot refer to a removed message (ADR 77).
 //!
-//! A replica copies its retained messages into their letters before each checkpoint. A node of release 0.2.0 copies them
-//! as soon as they are removed.
+//! A replica therefore copies its retained messages into their letters, and the leader bounds what is retained.
 
 use bytes::Bytes;
 use headwater_protocol::api::dead_letters::HELD_BYTES_DEFAULT;
@@ -14,16 +13,16 @@ use crate::ids::StreamSeq;
 use crate::stream::{Command, Records, StreamState};
 
 impl StreamState {
-    /// The bytes of dead letters that may be copied without regard to the node's memory.
+    /// The most bytes of dead letters whose messages a client may remove.
     #[doc(hidden)]
     pub fn max_copied_bytes(&self) -> u64 {
         self.max_held_bytes().max(HELD_BYTES_DEFAULT)
     }
 
-    /// Whether the held letters exceed [that limit](Self::max_copied_bytes), and `command` may remove a message that
-    /// one of them would need a copy of.
+    /// Whether the held letters exceed [that limit](Self::max_copied_bytes) or the nodes `lack_memory` for them, and
+    /// `command` may remove a message that one of them would need a copy of.
     #[doc(hidden)]
-    pub fn would_copy_too_much(&self, command: &Command) -> bool {
+    pub fn would_copy_too_much(&self, command: &Command, lack_memory: bool) -> bool {
         let removes = |message: &Original| match command {
             Command::Purge(purge) => {
                 let filter = purge.filter.as_deref().filter(|filter| !filter.is_empty()).unwrap_or(">");
@@ -35,7 +34,7 @@ impl StreamState {
             _ => false,
         };
         let held = &self.consumers.letters;
-        held.bytes() > self.max_copied_bytes()
+        (lack_memory || held.bytes() > self.max_copied_bytes())
             && held.originals().any(|message| message.body == Body::InStream && removes(message))
     }
 

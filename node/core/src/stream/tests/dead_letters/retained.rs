@@ -135,7 +135,7 @@ fn a_transient_read_error_during_a_removal_does_not_cost_a_letter_its_message() 
 fn only_a_removal_that_touches_a_large_backlog_would_copy_too_much() {
     let mut w = source(&limited(Limits::default()));
     terminate(&mut w, &["s.a"], PAYLOAD);
-    assert!(!w.leader.state.would_copy_too_much(&purge(">")));
+    assert!(!w.leader.state.would_copy_too_much(&purge(">"), false));
     terminate(&mut w, &["s.b"], &vec![7; 8 << 20]);
     fill(&mut w, &["t.a"]);
     let below_first = Command::Purge(Purge { seq: Some(StreamSeq::FIRST), ..Purge::default() });
@@ -148,7 +148,25 @@ fn only_a_removal_that_touches_a_large_backlog_would_copy_too_much() {
         (delete(2, true), false),
         (delete(3, false), false),
     ] {
-        assert_eq!(w.leader.state.would_copy_too_much(&command), expected, "{command:?}");
+        assert_eq!(w.leader.state.would_copy_too_much(&command, false), expected, "{command:?}");
+    }
+}
+
+#[test]
+fn below_level_5_no_rollup_follows_letters_in_flight_or_removes_a_large_backlog() {
+    for level in [FormatLevel::FOUR, FormatLevel::FIVE] {
+        let mut w = source(&limited(Limits::default()));
+        w.admission.set_format_level(level);
+        w.publish("s.a", &[], &vec![7; 8 << 20]).unwrap();
+        operate(&mut w, &[deliver(id(), 1, 1)]);
+        let mut body = Vec::new();
+        encode_ops(&[ConsumerOp::Term { id: id(), runs: runs(1, 1) }], &mut body);
+        w.admission.propose(&w.leader.state, Command::Consumers(body.into()), Timestamp::new(w.now)).unwrap();
+        let is_guarded = level == FormatLevel::FOUR;
+        assert_eq!(w.admission.waits_for_letters(&w.leader.state), is_guarded);
+        w.drain();
+        assert!(!w.admission.has_letters_in_flight());
+        assert_eq!(w.publish("s.a", &[("Nats-Rollup", "all")], b"x").is_err(), is_guarded);
     }
 }
 

@@ -1,0 +1,163 @@
+//! Held dead letters below format level 5, where a checkpoint needs copies of their removed messages.
+
+use headwater_core::consumer::{
+    AckPolicy, ConsumerConfig, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, encode_ops,
+};
+use headwater_core::ids::ConsumerSeq;
+use headwater_core::stream::Records as _;
+use headwater_protocol::headers::HeaderBlock;
+use headwater_storage::checkpoint::Checkpoint;
+
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+impl Rig {
+    fn run(&mut self, command: Command) {
+        let _result = self.machine.propose(command, None, NOW, &mut self.fx).unwrap();
+        self.apply_proposed();
+    }
+
+    fn apply_proposed(&mut self) {
+        if self.machine.log.has_peers() {
+            return self.replicate();
+        }
+        while let Some((at, frame)) = self.machine.seal_local() {
+            self.machine.apply(at, Committed::Command(&frame), &mut Budget::unlimited(), NOW, &mut self.fx);
+        }
+    }
+
+    fn operate(&mut self, ops: &[ConsumerOp]) {
+        let mut body = Vec::new();
+        encode_ops(ops, &mut body);
+        self.run(Command::Consumers(body.into()));
+    }
+
+    /// Stores and terminates messages of 1 MiB, on a node that uses `used` of 100 MiB.
+    fn holding(mut self, len: u64, used: u64) -> Self {
+        self.machine.set_format_level(FormatLevel::FOUR);
+        let (name, dead_letter_stream) = ("c".into(), Some("D".into()));
+        let config = ConsumerConfig { name, ack_policy: AckPolicy::Explicit, dead_letter_stream, ..Default::default() };
+        let create = Box::new(CreateConsumer { config, config_json: "{}".into(), start: StartAt::AfterLast });
+        self.operate(&[ConsumerOp::Create { ts: NOW, create }]);
+        let facts =
+            PublishFacts { is_low_on_space: false, may_compress: false, has_lease: &|| true, account_space: &|_| None };
+        let payload = vec![7; MIB as usize];
+        for _ in 0..len {
+            let message = Publish { subject: b"a", headers: b"", payload: &payload, now: NOW };
+            self.machine.publish(message, None, facts, &mut self.fx);
+            self.apply_proposed();
+            self.acks();
+            self.commit_and_flush();
+        }
+        let (id, seq) = (ConsumerId::new(1), StreamSeq::FIRST);
+        self.operate(&[
+            ConsumerOp::Delivered { id, ts: NOW, runs: vec![DeliveredRun { seq, cseq: ConsumerSeq::new(1), len }] },
+            ConsumerOp::Term { id, runs: vec![SeqRun { seq, len }] },
+        ]);
+        assert_eq!(self.machine.state.consumers().letters().queue("D").unwrap().messages(), len);
+        self.machine.budget.node().set_limit(100 * MIB);
+        self.machine.budget.node().observe(used * MIB);
+        self
+    }
+
+    fn commit_and_flush(&mut self) {
+        self.commit();
+        self.flush();
+    }
+
+    /// Polls often enough for every copy, and loads the messages for that.
+    async fn settle(&mut self) {
+        for _ in 0..40 {
+            let Machine { state, store, .. } = &self.machine;
+            while state.next_kept(StreamSeq::FIRST).is_some_and(|seq| !store.is_ready(seq)) {
+                store.take_pending_read().unwrap().await;
+            }
+            self.commit_and_flush();
+        }
+    }
+
+    async fn checkpoint(&mut self) -> bool {
+        self.machine.persist_applied();
+        self.settle().await;
+        self.machine.persist_applied()
+    }
+
+    fn retains(&self) -> bool {
+        self.machine.state.consumers().letters().has_retained()
+    }
+}
+
+fn purge() -> Command {
+    Command::Purge(Purge::default())
+}
+
+#[tokio::test]
+async fn letters_just_beyond_their_limit_get_a_checkpoint_at_high_pressure() {
+    let mut rig = Rig::in_group(0).holding(9, 75);
+    rig.run(purge());
+    assert!(rig.checkpoint().await && !rig.retains());
+}
+
+#[tokio::test]
+async fn copies_count_as_used_memory_before_a_checkpoint_is_due() {
+    let mut rig = Rig::in_group(0).holding(1, 10);
+    assert!(rig.checkpoint().await);
+    rig.run(purge());
+    rig.settle().await;
+    assert!(!rig.retains() && rig.machine.budget.node().used() >= 11 * MIB);
+}
+
+#[test]
+fn a_removal_is_rejected_if_its_copies_would_raise_the_pressure_to_high() {
+    let is_rejected = |used| Rig::in_group(0).holding(2, used).machine.would_copy_too_much(&purge());
+    assert_eq!([60, 69].map(is_rejected), [false, true]);
+}
+
+#[tokio::test]
+async fn a_replica_without_memory_for_the_copies_recovers_and_stops_without_a_checkpoint() {
+    for rig in [Rig::in_group(0), Rig::leader(StoreLog::Own)] {
+        let mut rig = rig.holding(2, 91);
+        let desired = Durability { sync: SyncMode::NoWait, ..Durability::default() };
+        let generation = Generation::new(1);
+        rig.run(Command::Durability(DurabilityCommand::Change { desired, generation, voters: Vec::new() }));
+        rig.machine.mode_recorded(SyncMode::NoWait, SyncMode::NoWait, &mut rig.fx);
+        rig.commit_and_flush();
+        rig.run(purge());
+        let is_r1 = !rig.machine.log.has_peers();
+        assert_eq!(rig.machine.persist_for_stop(), !is_r1, "an R1 stream must fsync first");
+        assert!(!rig.checkpoint().await && rig.retains() && rig.machine.persist_for_stop());
+        if is_r1 {
+            rig.machine.health.phase.loaded();
+            rig.machine.observe_recovery(None);
+            assert!(rig.machine.health.phase.is_recovered());
+        }
+        rig.machine.set_format_level(FormatLevel::FIVE);
+        assert!(rig.checkpoint().await);
+    }
+}
+
+#[tokio::test]
+async fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
+    let (mut rig, dir) = (Rig::in_group(0).holding(1, 0), Path::new("/s"));
+    // At level 5 the message stays on disk, and a reload empties the cache.
+    rig.machine.set_format_level(FormatLevel::FIVE);
+    rig.run(purge());
+    assert!(rig.checkpoint().await);
+    let store = StoreOptions::new(StoreLog::Wal);
+    let options = LoadOptions { store, allows_cold: true, accepts_holes: false, wal: None };
+    let loaded = load(&rig.disk, options, &rig.machine.spec, dir, NOW).unwrap();
+    (rig.machine.state, rig.machine.store) = (loaded.state, loaded.store);
+    let block = Checkpoint::load(&*rig.disk, dir).unwrap().unwrap().blocks[0];
+    let file = rig.disk.open(&dir.join(block.block.file_name())).unwrap();
+    file.write_vectored_at(MIB / 2, &[std::io::IoSlice::new(b"corrupt")]).unwrap();
+    rig.machine.set_format_level(FormatLevel::FOUR);
+
+    rig.append(TERM, Committed::Blank);
+    assert!(!rig.checkpoint().await && rig.retains(), "a peer has the message");
+    let nodes = BTreeSet::from([RaftNodeId::new(1)]);
+    rig.append(TERM, Committed::Members(&Members { at: None, configs: vec![nodes.clone()], nodes }));
+    assert!(rig.checkpoint().await && !rig.retains());
+    let batch = rig.machine.view().stream_view().dead_letter_batch("D").unwrap().unwrap();
+    assert_eq!(HeaderBlock(&batch.messages[0].headers).get("Headwater-Dead-Letter-Damaged"), Some(&b"true"[..]));
+}
