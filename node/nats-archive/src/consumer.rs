@@ -68,6 +68,9 @@ pub struct ConsumerDetails {
     /// Up to here only the last message of a subject is delivered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_per_subject_through: Option<u64>,
+    /// Messages up to there that are not delivered, although their subjects' later ones were removed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub superseded: Vec<Run>,
     /// By the sequence of a pending message.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub naks: BTreeMap<u64, Nak>,
@@ -191,6 +194,9 @@ impl Consumer {
             return Err(
                 "its exhausted messages or its backfill are out of order or beyond its last delivery".to_owned()
             );
+        }
+        if details.as_ref().is_some_and(|own| !are_within(&own.superseded, own.last_per_subject_through.unwrap_or(0))) {
+            return Err("its superseded messages are out of order or beyond its initial set".to_owned());
         }
         let pending = pending.into_iter().filter(|(seq, _)| !contains(backfill, *seq)).map(|(seq, entry)| Pending {
             seq,

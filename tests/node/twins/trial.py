@@ -12,7 +12,7 @@ from typing import Any
 from compare import mismatches
 from itinerary import DEAD_LETTER_STREAM, LINEARIZABLE, ORDER_KEY
 from journeys import World, cli
-from ledger import Ledger, stored
+from ledger import Ledger
 from lib.processes import run
 from lib.waiting import Failed, expect, poll
 from programs import Json, Program
@@ -101,7 +101,7 @@ class Trial:
     def travel(self, step: Json) -> None:
         journey, twin = step["journey"], self.traveller
         for name, info in self.ledger.state["consumers"].items():
-            if self.may_restart(info["config"], name):
+            if may_restart(info["config"]):
                 self.take({"op": "delete_consumer", "consumer": name})
         contents = {name: twin.messages(name) for name in twin.streams}
         if journey == "nats-server":
@@ -130,15 +130,6 @@ class Trial:
     def await_expiry(self) -> None:
         for twin in (self.stayer, self.traveller):
             twin.until_gone(lambda headers: "Nats-TTL: 1s" in headers)
-
-    def may_restart(self, config: Json, name: str) -> bool:
-        """Whether the manual lets this consumer start at an earlier message once its leader has changed."""
-        if "durable_name" not in config and config["ack_policy"] == "none" and config.get("mem_storage"):
-            return True
-        # If the last message of a subject is removed before its delivery, an older one can take its place.
-        consumer, remaining = self.ledger.consumers[name], stored(self.ledger.state)
-        gone = {self.ledger.subjects[seq] for seq in consumer.initial - consumer.skipped - remaining}
-        return any(self.ledger.subjects[seq] in gone for seq in consumer.skipped & remaining)
 
     def migrate(self, step: Json, expires: bool) -> Program:
         """Returns the steps that undo the differences which the command has named."""
@@ -231,6 +222,11 @@ class Trial:
         for key, words in ((ORDER_KEY, "ignores its order key"), (DEAD_LETTER_STREAM, "makes no dead letters")):
             is_named = self.world.has_logged(f"consumer {name} {words}")
             expect(is_named or key not in config["metadata"], f"no warning names {key} of consumer {name}")
+
+
+def may_restart(config: Json) -> bool:
+    """Whether the manual lets this consumer start at an earlier message once its leader has changed."""
+    return "durable_name" not in config and config["ack_policy"] == "none" and bool(config.get("mem_storage"))
 
 
 def differ(path: str, stayed: Any, travelled: Any) -> None:

@@ -1,10 +1,10 @@
 //! The checkpoint image of a stream's consumers: version byte, then varints (see `codec`).
 //!
 //! ```text
-//! version u8 = 1 to 4 | ids given | count | count × consumer | from version 3: held dead letters
+//! version u8 = 1 to 4, plus flag 128 | ids given | count | count × consumer | from version 3: held dead letters
 //! consumer: id | create JSON | created | delivered consumer, stream | last delivered (0 none) |
 //!           last-per-subject through + 1 (0 none) | exhausted runs | pending count | pending |
-//!           from version 2: backfill runs
+//!           from version 2: backfill runs | with flag 128: superseded runs
 //! pending:  seq − previous seq | cseq | delivered at | due − delivered at (zigzag) | deliveries
 //! ```
 
@@ -27,6 +27,8 @@ const VERSION_WITH_BACKFILL: u8 = 2;
 const VERSION_WITH_LETTERS: u8 = 3;
 /// Written while a removed message is retained for its letters, which takes format level 5.
 const VERSION_WITH_RETAINED: u8 = 4;
+/// Added to the version while a consumer has superseded messages, which takes format level 5.
+const WITH_SUPERSEDED: u8 = 128;
 /// The most exhausted messages of one consumer that an image may list. This bounds the memory that a corrupt image can
 /// allocate, which is a few dozen bytes for every 65 536 messages of a run.
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
@@ -66,7 +68,8 @@ impl ConsumerSet {
             (false, true) => VERSION_WITH_BACKFILL,
             (false, false) => VERSION,
         };
-        out.push(version);
+        let has_superseded = self.consumers.values().any(|state| !state.superseded.is_empty());
+        out.push(if has_superseded { version | WITH_SUPERSEDED } else { version });
         put_u64(out, self.ids_given);
         put_u64(out, self.consumers.len() as u64);
         for (id, state) in &self.consumers {
@@ -74,6 +77,9 @@ impl ConsumerSet {
             put_consumer(out, state);
             if version >= VERSION_WITH_BACKFILL {
                 put_set(out, &state.backfill);
+            }
+            if has_superseded {
+                put_set(out, &state.superseded);
             }
         }
     }
@@ -92,6 +98,7 @@ impl ConsumerSet {
     ) -> Result<Self, Malformed> {
         let mut from = Reader::new(image);
         let version = from.u8("image version")?;
+        let (version, has_superseded) = (version & !WITH_SUPERSEDED, version & WITH_SUPERSEDED != 0);
         if !matches!(version, VERSION..=VERSION_WITH_RETAINED) {
             return Err(from.fail("image version"));
         }
@@ -106,7 +113,11 @@ impl ConsumerSet {
             if version >= VERSION_WITH_BACKFILL {
                 state.backfill = read_set(&mut from, state.delivered.stream, "backfill")?;
             }
-            let listed = state.exhausted.len() + state.backfill.len();
+            if has_superseded {
+                let through = state.last_per_subject_through.unwrap_or_default();
+                state.superseded = read_set(&mut from, through, "superseded")?;
+            }
+            let listed = state.exhausted.len() + state.backfill.len() + state.superseded.len();
             exhausted_max = exhausted_max.checked_sub(listed).ok_or_else(|| from.fail("exhausted"))?;
             set.lookup.add(id, &state);
             let name_taken = set.names.insert(state.config.name.clone(), id).is_some();
@@ -138,6 +149,7 @@ fn put_consumer(out: &mut Vec<u8>, state: &ConsumerState) {
         pending,
         exhausted,
         backfill: _,
+        superseded: _,
     } = state;
     let configs = UpdateConsumer { config: (**config).clone(), config_json: (**config_json).to_owned() };
     let json = serde_json::to_vec(&configs).expect("strings and numbers always serialize");
@@ -186,6 +198,7 @@ fn read_consumer(from: &mut Reader<'_>) -> Result<ConsumerState, Malformed> {
         pending: read_pending(from, delivered)?,
         exhausted,
         backfill: RoaringTreemap::new(),
+        superseded: RoaringTreemap::new(),
     })
 }
 

@@ -52,6 +52,7 @@ impl ConsumerState {
             delivered,
             last_delivered_at,
             last_per_subject_through,
+            superseded,
             pending: window,
             exhausted,
             backfill,
@@ -62,6 +63,7 @@ impl ConsumerState {
             created: created.get(),
             last_delivered_at: last_delivered_at.map(Timestamp::get),
             last_per_subject_through: last_per_subject_through.map(StreamSeq::get),
+            superseded: runs::of(superseded).collect(),
             backfill: runs::of(backfill).collect(),
             ..ConsumerDetails::default()
         };
@@ -104,6 +106,7 @@ impl ConsumerState {
         if let Some(details) = details {
             state.last_delivered_at = details.last_delivered_at.map(Timestamp::new);
             state.last_per_subject_through = details.last_per_subject_through.map(StreamSeq::new);
+            state.superseded = live_part(&details.superseded, stream);
             state.backfill = live_part(&details.backfill, stream);
             state.backfill -= &state.exhausted;
             if details.last_per_subject_through.is_some() && entry.pending.is_empty() && details.backfill.is_empty() {

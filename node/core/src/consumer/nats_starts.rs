@@ -41,7 +41,7 @@ impl NatsStarts {
             Some(Start { id, config: Arc::clone(&state.config), delivered: state.delivered.stream, through })
         };
         let left = self.left.get_or_insert_with(|| stream.consumers().iter().filter_map(start).collect());
-        while let Some(&Start { ref config, delivered, through, .. }) = left.last() {
+        while let Some(&Start { id, ref config, delivered, through }) = left.last() {
             if budget.is_spent() {
                 return false;
             }
@@ -49,7 +49,10 @@ impl NatsStarts {
             let selection = self.selection.get_or_insert_with(|| {
                 Selection::new(config.filters.as_slice(), delivered.next()..=through, PerSubject::LastUpTo(through))
             });
-            let Some(due) = stream.select(selection, budget) else { return false };
+            let Some(mut due) = stream.select(selection, budget) else { return false };
+            if let Some(state) = stream.consumers().get(id) {
+                due -= &state.superseded;
+            }
             let position = due.min().map_or(through, |first| before(StreamSeq::new(first)));
             self.selection = None;
             self.found.extend(left.pop().map(|start| (start.id, (start, position))));

@@ -3,6 +3,7 @@
 mod sliced;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use roaring::RoaringTreemap;
 
@@ -251,6 +252,27 @@ impl ConsumerSet {
         }
     }
 
+    /// A range that covers the unsettled initial sets of all "last per subject" consumers.
+    pub(crate) fn initial_span(&self) -> Option<RangeInclusive<StreamSeq>> {
+        let spans = self.consumers.values().filter_map(ConsumerState::initial_span);
+        spans.reduce(|all, own| *all.start().min(own.start())..=*all.end().max(own.end()))
+    }
+
+    /// `later` is about to be removed, and `earlier` is the message before it on its subject.
+    pub(crate) fn supersede(&mut self, earlier: StreamSeq, later: StreamSeq) {
+        for state in self.consumers.values_mut() {
+            if state.initial_span().is_some_and(|span| span.contains(&earlier) && span.contains(&later)) {
+                state.superseded.insert(earlier.get());
+            }
+        }
+    }
+
+    /// For a restore below format level 5, whose images have no place for superseded messages.
+    #[doc(hidden)]
+    pub fn forget_superseded(&mut self) {
+        self.consumers.values_mut().for_each(|state| state.superseded.clear());
+    }
+
     /// Lists a removed message for each filtered consumer that it matches. Returns false if the list is too long.
     pub(crate) fn list_matches(&self, seq: StreamSeq, subject: &[u8], list: &mut Vec<(ConsumerId, StreamSeq)>) -> bool {
         if self.lookup.has_filtered() {
@@ -322,6 +344,9 @@ impl ConsumerState {
             ConsumerOp::Skip { through, .. } => self.apply_skip(*through, live),
             ConsumerOp::Reset { next, .. } => self.apply_reset(*next),
             ConsumerOp::Create { .. } | ConsumerOp::Update { .. } | ConsumerOp::Delete { .. } => {}
+        }
+        if !self.superseded.is_empty() {
+            self.superseded.remove_range(..=self.ack_floor().stream.get());
         }
     }
 }

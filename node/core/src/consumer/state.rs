@@ -1,5 +1,6 @@
 //! The replicated state of one consumer.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use roaring::RoaringTreemap;
@@ -36,6 +37,8 @@ pub struct ConsumerState {
     pub(super) last_delivered_at: Option<Timestamp>,
     /// Up to here only the last message of a subject is delivered.
     pub(super) last_per_subject_through: Option<StreamSeq>,
+    /// Messages up to there that are not delivered, although their subjects' later ones may have been removed.
+    pub(super) superseded: RoaringTreemap,
     pub(super) pending: Window,
     /// Messages that reached `max_deliver`: not delivered again, but kept by the stream's retention.
     pub(super) exhausted: RoaringTreemap,
@@ -60,6 +63,7 @@ impl ConsumerState {
             delivered: SequencePair { consumer: ConsumerSeq::default(), stream: start_after },
             last_delivered_at: None,
             last_per_subject_through,
+            superseded: RoaringTreemap::new(),
             pending: Window::default(),
             exhausted: RoaringTreemap::new(),
             backfill: RoaringTreemap::new(),
@@ -107,6 +111,12 @@ impl ConsumerState {
     /// Up to here only the last message of each subject is wanted (deliver policy "last per subject").
     pub fn last_per_subject_through(&self) -> Option<StreamSeq> {
         self.last_per_subject_through
+    }
+
+    /// The part of the "last per subject" messages that is not settled, and that a reset would therefore return to.
+    pub(super) fn initial_span(&self) -> Option<RangeInclusive<StreamSeq>> {
+        let through = self.last_per_subject_through?;
+        Some(self.ack_floor().stream.next()..=through).filter(|span| !span.is_empty())
     }
 
     /// The pending entry of a message.
@@ -338,6 +348,7 @@ impl ConsumerState {
     pub(super) fn clamp(&mut self, next_seq: StreamSeq) -> bool {
         let last = before(next_seq);
         self.last_per_subject_through = self.last_per_subject_through.map(|through| through.min(last));
+        self.superseded.remove_range(next_seq.get()..);
         if self.delivered.stream <= last {
             return false;
         }

@@ -3,8 +3,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LEVEL_4_RULES, LZ4, RECORD_HEADER_LEN, RecordFlags,
-    VERSION, u32_at,
+    COPIED, FRAME_LEN_MAX, FrameCrc, FrameKind, HEADER_LEN, LEVEL_4_RULES, LEVEL_5_RULES, LZ4, RECORD_HEADER_LEN,
+    RecordFlags, VERSION, u32_at,
 };
 use crate::codec::set_at;
 use crate::crc::crc32c;
@@ -65,6 +65,11 @@ impl FrameBuilder {
     /// See [`Frame::has_level_4_rules`](super::Frame::has_level_4_rules).
     pub(crate) fn mark_level_4_rules(&mut self) {
         self.buf[9] |= LEVEL_4_RULES;
+    }
+
+    /// See [`Frame::has_level_5_rules`](super::Frame::has_level_5_rules).
+    pub(crate) fn mark_level_5_rules(&mut self) {
+        self.buf[9] |= LEVEL_5_RULES;
     }
 
     /// Reserves capacity for `bytes` more bytes, to avoid repeated reallocation.

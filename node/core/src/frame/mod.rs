@@ -9,7 +9,7 @@
 //! | 0 | 4 | `len`: bytes of the whole frame |
 //! | 4 | 4 | `crc`: CRC32C of bytes 8..64, then each record's 4 CRC bytes, then the table |
 //! | 8 | 1 | `version` = 1 |
-//! | 9 | 1 | `flags`: 1 for a [part](Frame::parts), 2 for [copies](Frame::is_copied), 4 for format level 4's rules |
+//! | 9 | 1 | `flags`: 1 for a [part](Frame::parts), 2 for [copies](Frame::is_copied), 4 and 8 for the rules of levels 4 and 5 |
 //! | 10 | 1 | `kind`, see [`FrameKind`] |
 //! | 11 | 1 | `codec`: 1 if payloads may be compressed, else 0 |
 //! | 12 | 4 | `key_id` = 0 (reserved for encryption at rest) |
@@ -75,6 +75,8 @@ const PART: u8 = 1;
 const COPIED: u8 = 2;
 /// The flag of an entry that follows the rules of format level 4.
 const LEVEL_4_RULES: u8 = 4;
+/// The flag of an entry that follows the rules of format level 5.
+const LEVEL_5_RULES: u8 = 8;
 /// The longest valid frame. A greater length indicates corruption.
 pub const FRAME_LEN_MAX: usize = 128 << 20;
 

@@ -4,8 +4,8 @@ use bytes::Bytes;
 
 use super::record::{OwnedRecord, Record, StoredRecord};
 use super::{
-    COPIED, FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LEVEL_4_RULES, LZ4, PART, VERSION, u32_at,
-    u64_at,
+    COPIED, FRAME_LEN_MAX, FrameCrc, FrameHeader, FrameKind, HEADER_LEN, LEVEL_4_RULES, LEVEL_5_RULES, LZ4, PART,
+    VERSION, u32_at, u64_at,
 };
 use crate::ids::{Ordinal, StreamId, StreamSeq, Term, Timestamp};
 
@@ -190,6 +190,12 @@ impl Frame {
     /// whenever it is applied (ADR 50).
     pub(crate) fn has_level_4_rules(&self) -> bool {
         self.bytes[9] & LEVEL_4_RULES != 0
+    }
+
+    /// Whether the entry follows the rule of format level 5: a delete or an expiry adds no message to the initial set of
+    /// a "last per subject" consumer.
+    pub(crate) fn has_level_5_rules(&self) -> bool {
+        self.bytes[9] & LEVEL_5_RULES != 0
     }
 
     /// The frame's bytes.

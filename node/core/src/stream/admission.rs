@@ -302,6 +302,9 @@ impl Admission {
         if kind == FrameKind::Consumers && self.format_level >= FormatLevel::FOUR {
             builder.mark_level_4_rules();
         }
+        if matches!(kind, FrameKind::DeleteMessage | FrameKind::Expire) && self.format_level >= FormatLevel::FIVE {
+            builder.mark_level_5_rules();
+        }
         let ordinal = self.take_ordinal();
         self.push_sealed(ordinal, kind, builder.finish(), Net::default());
         Ok(ordinal)

@@ -290,7 +290,7 @@ impl StreamState {
                 Ok(Steps::new())
             }
             kind => match frame.body().map(|body| decode_command(kind, body)) {
-                Some(Ok(command)) => self.plan_command(at, command, frame.has_level_4_rules(), &mut done),
+                Some(Ok(command)) => self.plan_command(at, command, frame, &mut done),
                 _ => Err(Rejection::Malformed),
             },
         };

@@ -45,6 +45,7 @@ mod republish;
 mod schedule;
 mod slice;
 mod state;
+mod superseded;
 mod ttl;
 
 pub use admission::{

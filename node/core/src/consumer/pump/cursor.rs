@@ -123,6 +123,7 @@ impl Cursor {
                 seqs |= earlier.seqs;
             }
             seqs.remove_range(..self.next.get());
+            seqs -= &state.superseded;
             self.initial = Some(Initial { left: seqs.len(), seqs });
             self.initial_through = Some(*through);
             self.listing = None;
@@ -309,7 +310,8 @@ impl Cursor {
             return;
         };
         let lasts = view.last_per_subject_up_to(&state.config().filters, through).into_iter();
-        let seqs: RoaringTreemap = lasts.filter(|seq| self.next <= *seq).map(StreamSeq::get).collect();
+        let mut seqs: RoaringTreemap = lasts.filter(|seq| self.next <= *seq).map(StreamSeq::get).collect();
+        seqs -= &state.superseded;
         self.initial = Some(Initial { left: seqs.len(), seqs });
     }
 

@@ -1,24 +1,26 @@
 //! Starts a command: makes the changes that take constant time, and lists the steps for the rest.
 
+use roaring::RoaringTreemap;
 use smallvec::smallvec;
 
 use super::steps::{Step, Steps, Which};
 use super::{Done, Rejection, StreamEvent};
 use crate::consumer::{ConsumerEntry, Filters};
 use crate::durability::DurabilityOutcome;
+use crate::frame::Frame;
 use crate::ids::{Generation, LogPosition, StreamSeq};
 use crate::stream::consumers::Operations;
+use crate::stream::superseded::Predecessors;
 use crate::stream::{Command, ConfigChange, Discard, Purge, Retention, StreamState};
 use crate::subject_index::{PerSubject, Selection, is_everything};
 
 impl StreamState {
-    /// `backfills` is set from format level 4 on: a work queue's consumer whose filters widen then also gets the older
-    /// messages that they add.
+    /// `frame` carries the command, and names the rules that it follows.
     pub(super) fn plan_command(
         &mut self,
         at: LogPosition,
         command: Command,
-        backfills: bool,
+        frame: &Frame,
         done: &mut Done,
     ) -> Result<Steps, Rejection> {
         Ok(match command {
@@ -34,10 +36,10 @@ impl StreamState {
             Command::ExpireListed(expire) => {
                 self.log_time = self.log_time.max(expire.now);
                 self.age_from = expire.age_from;
-                smallvec![
-                    Step::ExpireIds,
-                    Step::remove(expire.seqs.iter().map(|seq| seq.get()).collect(), Which::Expired)
-                ]
+                let mut steps =
+                    self.plan_removal(expire.seqs.iter().map(|seq| seq.get()).collect(), Which::Expired, frame);
+                steps.insert(0, Step::ExpireIds);
+                steps
             }
             Command::Purge(purge) => self.plan_purge(&purge),
             Command::DeleteMessage(delete) if !self.is_live(delete.seq) => return Err(Rejection::NotFound),
@@ -46,7 +48,7 @@ impl StreamState {
                     self.consumers.letters.set_body(delete.seq, None);
                     done.events.push(StreamEvent::Erase(delete.seq));
                 }
-                smallvec![Step::remove([delete.seq.get()].into(), Which::All)]
+                self.plan_removal([delete.seq.get()].into(), Which::All, frame)
             }
             Command::Config(change) => self.plan_config(*change)?,
             Command::Advance(advance) => {
@@ -55,7 +57,7 @@ impl StreamState {
             }
             Command::Consumers(body) => {
                 let entry = ConsumerEntry::decode(&body).map_err(|_| Rejection::Malformed)?;
-                smallvec![Step::Consumers(Box::new(Operations::new(entry, backfills)))]
+                smallvec![Step::Consumers(Box::new(Operations::new(entry, frame.has_level_4_rules())))]
             }
             Command::Durability(command) => match self.durability.apply(at.index, &command) {
                 DurabilityOutcome::Done => {
@@ -70,6 +72,13 @@ impl StreamState {
                 Steps::new()
             }
         })
+    }
+
+    /// Removes messages that need not be the oldest of their subjects.
+    fn plan_removal(&self, seqs: RoaringTreemap, which: Which, frame: &Frame) -> Steps {
+        let span = frame.has_level_5_rules().then(|| self.consumers.initial_span()).flatten();
+        let search = span.map(|span| Step::Supersede(Box::new(Predecessors::of(seqs.clone(), span))));
+        search.into_iter().chain([Step::remove(seqs, which)]).collect()
     }
 
     fn plan_purge(&self, purge: &Purge) -> Steps {

@@ -13,6 +13,7 @@ use crate::ids::{Generation, StreamSeq, Timestamp};
 use crate::stream::consumers::{Backfill, Operations};
 use crate::stream::remove::Removals;
 use crate::stream::slice::{Source, Stop};
+use crate::stream::superseded::Predecessors;
 use crate::stream::{FRAME_COUNT_MAX, StreamState, headers};
 use crate::subject_index::{Selection, SubjectSlot};
 
@@ -43,6 +44,8 @@ pub(in crate::stream) enum Step {
     EnforceTotals,
     /// Finds the messages to remove, except the newest `keep`, and becomes [`Step::Remove`].
     Select { selection: Box<Selection>, which: Which, keep: u64 },
+    /// Keeps the predecessors of messages that are about to be removed out of the consumers' initial sets.
+    Supersede(Box<Predecessors>),
     /// Removes the listed messages that are live. They ascend, so the store is read sequentially.
     Remove { seqs: Box<Peekable<IntoIter>>, which: Which },
     /// Applies consumer operations, and adds the steps that retention needs.
@@ -110,6 +113,7 @@ impl StreamState {
                     *step = Step::remove(self.select_removals(selection, *which, *keep, source)?, selected);
                     continue;
                 }
+                Step::Supersede(search) => self.supersede_predecessors(search, source)?,
                 Step::Remove { seqs, which } => self.remove_listed(seqs, *which, source, removals)?,
                 Step::Consumers(operations) => {
                     let retention = self.apply_operations(operations, source, &mut done.events)?;

@@ -15,5 +15,6 @@ mod retention;
 mod rewind;
 mod slices;
 mod sums;
+mod superseded;
 mod timer_model;
 mod world;

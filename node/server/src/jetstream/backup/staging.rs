@@ -170,6 +170,9 @@ impl Staging {
         if consumers.letters().has_retained() && rules.limits.format_level < FormatLevel::FIVE {
             return Err(rejected("held dead letters whose messages were removed need format level 5"));
         }
+        if rules.limits.format_level < FormatLevel::FIVE {
+            consumers.forget_superseded();
+        }
         consumers.reconfigure(|consumer| {
             let name = &consumer.config().name;
             rules.adapt(name, consumer_config(name, consumer.config_json())?)

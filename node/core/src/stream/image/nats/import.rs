@@ -22,7 +22,7 @@ const STATE: &str = "the archive's state";
 const SECOND_NS: u64 = 1_000_000_000;
 /// Messages expire by the latest time in the stream, so one from the future would remove the others.
 const AHEAD_NS_MAX: u64 = 60 * SECOND_NS;
-/// The most exhausted and backfill messages of all consumers. An image takes that many for each.
+/// The most exhausted, backfill and superseded messages of all consumers. An image takes that many for each.
 const KEPT_MAX: u64 = 1 << 32;
 /// An id is part of a header block.
 const ID_BYTES_MAX: usize = 1 << 20;
@@ -130,8 +130,8 @@ impl NatsImport {
 
     /// Adds a consumer with its configuration in the new stream, which must have the entry's name.
     pub fn add_consumer(&mut self, mut entry: Consumer, configs: UpdateConsumer) -> Result<(), Error> {
-        let backfill = entry.details.iter().flat_map(|details| &details.backfill);
-        self.kept = entry.exhausted.iter().chain(backfill).fold(self.kept, |sum, (_, len)| sum.saturating_add(*len));
+        let others = entry.details.iter().flat_map(|details| details.backfill.iter().chain(&details.superseded));
+        self.kept = entry.exhausted.iter().chain(others).fold(self.kept, |sum, (_, len)| sum.saturating_add(*len));
         if self.kept > KEPT_MAX {
             return Err(Error::invalid(format_args!("consumer {:?}", entry.name), "too many messages are exhausted"));
         }

@@ -1,5 +1,6 @@
 //! Stages an archive in nats-server's format.
 
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{StreamId, Timestamp};
 use headwater_core::stream::{NatsImport, NatsImported, StreamState};
 use headwater_nats_archive::{self as archive, Consumer, Entry, Reader};
@@ -119,6 +120,9 @@ fn add_consumer(import: &mut NatsImport, mut consumer: Consumer, rules: &Rules) 
             consumer.delivered = consumer.ack_floor;
             (consumer.pending, consumer.exhausted) = (Vec::new(), Vec::new());
         }
+    }
+    if let Some(details) = consumer.details.as_mut().filter(|_| rules.limits.format_level < FormatLevel::FIVE) {
+        details.superseded.clear();
     }
     let has_backfill = consumer.details.as_ref().is_some_and(|details| !details.backfill.is_empty());
     rules.check_consumers(import.consumer_count() + 1, has_backfill)?;
