@@ -1,5 +1,5 @@
-//! openraft's tokio runtime, with cheaper channels and the clock of leases. Its tasks and random numbers are routed through
-//! `headwater-runtime` for the simulator.
+//! openraft's tokio runtime, with cheaper channels and the clock of leases. Its tasks, timers and random numbers are routed
+//! through `headwater-runtime` for the simulator.
 
 use std::time::Duration;
 
@@ -19,10 +19,10 @@ pub struct Runtime(TokioRuntime);
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
-    type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
+    type Sleep = tokio::time::Sleep;
     type Instant = BootInstant;
-    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
+    type TimeoutError = tokio::time::error::Elapsed;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = crate::mpsc::Mpsc;
     type Watch = crate::watch::Watch;
@@ -38,19 +38,19 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        TokioRuntime::sleep(duration)
+        tokio::time::sleep(duration)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep(deadline - BootInstant::now())
+        crate::clock::sleep_until(deadline)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        tokio::time::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(deadline - BootInstant::now(), future)
+        tokio::time::timeout(deadline - BootInstant::now(), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

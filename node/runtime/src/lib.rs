@@ -3,7 +3,7 @@
 //! The crates that the simulator runs depend on this one under the name `tokio`, so they cannot start a task or open a
 //! socket behind its back. In the shipped binary this crate only re-exports tokio, and the queries of [`simulated`] are
 //! constants. With the `sim` feature, tasks, `select!` and TCP first look for a simulator on the calling thread, and
-//! use tokio if there is none.
+//! use tokio if there is none. Timers then follow the clock of the simulated host.
 
 #[cfg(feature = "sim")]
 pub mod net;
@@ -16,6 +16,9 @@ pub mod sim;
 pub mod simulated;
 #[cfg(feature = "sim")]
 pub mod task;
+#[cfg(feature = "sim")]
+#[doc(hidden)]
+pub mod time;
 
 #[cfg(feature = "sim")]
 pub use task::spawn;

@@ -1,11 +1,11 @@
 //! The clocks of a simulation. All of them follow tokio's paused clock, which advances only when every task waits.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::simulated::Clocks;
-use tokio::time::Instant;
+use tokio::time::shared::Instant;
 
 use crate::Process;
 
@@ -14,11 +14,25 @@ const EPOCH_NS: u64 = 1_700_000_000_000_000_000;
 
 thread_local! {
     static START: OnceCell<Instant> = const { OnceCell::new() };
+    static SUSPENDED_HOSTS: Cell<usize> = const { Cell::new(0) };
+    /// [`awake_ms`] and [`elapsed`] when that number last changed.
+    static AWAKE: Cell<(u64, Duration)> = const { Cell::new((0, Duration::ZERO)) };
 }
 
 /// The simulated time since the simulation began.
 pub fn elapsed() -> Duration {
     since_start(Instant::now())
+}
+
+/// The part of [`elapsed`] in which no host was suspended. No host's monotonic clock is slower.
+pub fn awake_ms() -> u64 {
+    let (before_ms, since) = AWAKE.get();
+    before_ms + if SUSPENDED_HOSTS.get() == 0 { (elapsed() - since).as_millis() as u64 } else { 0 }
+}
+
+pub(crate) fn count_suspended(change: isize) {
+    AWAKE.set((awake_ms(), elapsed()));
+    SUSPENDED_HOSTS.set(SUSPENDED_HOSTS.get().saturating_add_signed(change));
 }
 
 /// What a correct wall clock shows, in nanoseconds since the Unix epoch.

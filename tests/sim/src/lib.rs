@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::sim::{Simulator, Task};
 use tokio::simulated::Clocks;
 
-pub use self::clock::{elapsed, true_time_ns};
+pub use self::clock::{awake_ms, elapsed, true_time_ns};
 pub use self::net::Net;
 pub use self::process::Process;
 

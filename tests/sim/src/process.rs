@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sim::Task;
-use tokio::time::Instant;
+use tokio::time::shared::Instant;
 
 /// The paused clock advances only when every task waits, so a task that runs this often at one instant is spinning.
 const POLLS_PER_INSTANT_MAX: u32 = 5000;
@@ -45,6 +45,13 @@ struct Shared {
     suspended_since: Option<Instant>,
     /// The total of the suspensions that have ended.
     suspended: Duration,
+}
+
+impl Shared {
+    /// How far its monotonic clock is behind.
+    fn lag(&self) -> Duration {
+        self.suspended + self.suspended_since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
 }
 
 /// The payload that unwinds a task which has called [`Process::exit`].
@@ -109,8 +116,12 @@ impl Process {
         self.shared.lock().is_disk_hung = is_hung;
     }
 
+    pub fn is_disk_hung(&self) -> bool {
+        self.shared.lock().is_disk_hung
+    }
+
     pub async fn until_disk_responds(&self) {
-        while self.shared.lock().is_disk_hung {
+        while self.is_disk_hung() {
             crate::sleep_ms(50).await;
         }
     }
@@ -120,20 +131,19 @@ impl Process {
         self.set(State::Paused);
     }
 
-    /// Suspends its host until [`Process::resume`]. The monotonic clock stops meanwhile, as `std::time::Instant` shows
-    /// within the process. The uptime and the system clock continue. So does tokio's clock, which all processes share.
+    /// Suspends its host until [`Process::resume`]. Its monotonic clock stops meanwhile, in the standard library and in
+    /// tokio, and so do its timers. The uptime and the system clock continue.
     pub fn suspend(&self) {
-        self.shared.lock().suspended_since.get_or_insert_with(Instant::now);
         self.pause();
+        let mut shared = self.shared.lock();
+        if shared.state == State::Paused && shared.suspended_since.is_none() {
+            shared.suspended_since = Some(Instant::now());
+            crate::clock::count_suspended(1);
+        }
     }
 
     /// SIGCONT, or the end of a suspension.
     pub fn resume(&self) {
-        let mut shared = self.shared.lock();
-        if let Some(since) = shared.suspended_since.take() {
-            shared.suspended += since.elapsed();
-        }
-        drop(shared);
         self.set(State::Running);
     }
 
@@ -163,6 +173,10 @@ impl Process {
         if state == State::Killed {
             shared.after_turn = None;
         }
+        if state != State::Paused && shared.suspended_since.is_some() {
+            (shared.suspended, shared.suspended_since) = (shared.lag(), None);
+            crate::clock::count_suspended(-1);
+        }
         if shared.state != state && shared.state != State::Killed {
             shared.state = state;
             shared.tasks.values().for_each(Waker::wake_by_ref);
@@ -182,7 +196,9 @@ impl Turn {
     }
 
     fn switch_to(process: Option<Process>) -> Option<Process> {
-        headwater_sim_libc::set_lag(process.as_ref().map_or(Duration::ZERO, |process| process.shared.lock().suspended));
+        let lag = process.as_ref().map_or(Duration::ZERO, |process| process.shared.lock().lag());
+        headwater_sim_libc::set_lag(lag);
+        tokio::time::set_lag(lag);
         CURRENT.replace(process)
     }
 }

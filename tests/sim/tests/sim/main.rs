@@ -14,6 +14,7 @@ mod scenarios;
 mod seeds;
 mod status;
 mod stream;
+mod suspension;
 mod workloads;
 mod world;
 
