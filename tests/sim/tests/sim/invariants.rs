@@ -3,6 +3,7 @@
 mod consumers;
 mod effects;
 mod history;
+mod interval;
 mod ledger;
 mod memory;
 mod retention;
@@ -11,7 +12,7 @@ mod synced;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{GroupId, RaftNodeId, Term, Timestamp};
 use headwater_core::stream::{Command, StreamState};
@@ -20,6 +21,8 @@ use headwater_replica::ReplicaSpec;
 pub(crate) use self::consumers::CONSUMERS;
 use self::effects::Effects;
 use self::history::{Fingerprint, History, weakest_mode};
+use self::interval::IntervalBound;
+pub(crate) use self::interval::{PROMPT_FSYNC_MS, Publish};
 use self::ledger::Ledger;
 use self::memory::MemoryAudit;
 pub(crate) use self::synced::{check_synced_blocks, check_synced_logs};
@@ -34,6 +37,7 @@ pub(crate) struct Audit {
     /// Whether the ledger follows the stream, which needs the subjects and consumers of `workloads::messages`.
     pub(crate) has_ledger: bool,
     pub(crate) ledger: Ledger,
+    pub(crate) interval: IntervalBound,
     pub(crate) effects: Effects,
     /// Follows an in-memory stream, in place of the history and the ledger.
     pub(crate) memory: MemoryAudit,
@@ -42,8 +46,8 @@ pub(crate) struct Audit {
 
 impl Audit {
     pub(crate) fn new(journal: Arc<Journal>, has_ledger: bool) -> Self {
-        let (history, ledger, effects, memory, leaders) = Default::default();
-        Self { journal, history, has_ledger, ledger, effects, memory, leaders }
+        let (history, ledger, interval, effects, memory, leaders) = Default::default();
+        Self { journal, history, has_ledger, ledger, interval, effects, memory, leaders }
     }
 
     /// I-10: an index holds the same entry, with the same result, on every replica and in every boot.
@@ -70,6 +74,9 @@ impl Audit {
             return Ok(());
         }
         self.truncate(index)?;
+        if weakest_mode(state) == SyncMode::NoWait {
+            self.interval.waive();
+        }
         self.effects.extended(state, &self.journal);
         self.history.push(fingerprint, state, spec.is_replicated, self.journal.now_ms());
         if self.has_ledger { self.ledger.apply(frame, state, clock, &self.journal) } else { Ok(()) }
@@ -97,6 +104,9 @@ impl Audit {
         if lost > 0 {
             self.journal.event("suffix-lost", format_args!("{lost} entries from {from}"));
             self.ledger.truncate(from);
+            let had_publish =
+                self.interval.lose(from).with_context(|| format!("the entries from {from} on are lost"))?;
+            self.journal.count("interval-lost", had_publish.into());
         }
         Ok(())
     }
@@ -117,6 +127,15 @@ impl Audit {
             payload.escape_ascii()
         );
         self.history.promise(message.stored_at);
+        Ok(())
+    }
+
+    /// A publisher has got `seq`. In `interval`, its message may be lost only for a short time.
+    pub(crate) fn published(&mut self, seq: u64, publish: Publish) -> Result<()> {
+        let index = self.ledger.message(seq)?.stored_at;
+        if self.history.weakest_from(index) == Some(SyncMode::Interval) {
+            self.interval.acknowledged(index, publish);
+        }
         Ok(())
     }
 

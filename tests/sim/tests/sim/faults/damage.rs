@@ -90,6 +90,7 @@ impl Damage {
             world.hosts().all(|host| world.is_member(host)) && world.streams().iter().all(|s| s.is_healthy());
         (is_healthy && self.is_store_redundant()).then(|| {
             self.has_hit_store = true;
+            world.streams().iter().for_each(|stream| stream.audit.lock().interval.waive());
             world.wipe(self.victim);
         })
     }

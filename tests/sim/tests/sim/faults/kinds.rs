@@ -11,6 +11,9 @@ use super::{Fault, Inject, Nemesis, Target, partition};
 use crate::stream::{MODES, set_mode};
 use crate::world::{Crash, name_of};
 
+/// An fsync of several sync intervals, as when a storage service that all nodes share is overloaded.
+const STALLED_FSYNC_MS: u64 = 3000;
+
 const fn always(name: &'static str, weight: usize, inject: fn(&mut Nemesis, Target)) -> Fault {
     Fault { name, weight, inject: Inject::Always(inject) }
 }
@@ -28,6 +31,7 @@ pub(crate) const FAULTS: &[Fault] = &[
     always("power-all", 1, |nemesis, _| nemesis.world.crash_all(Crash::Power)),
     maybe("stop", 2, |nemesis, at| nemesis.world.node(at.host).map(|node| node.terminate())),
     maybe("pause", 1, |nemesis, at| nemesis.world.node(at.host).map(|node| node.process.pause())),
+    maybe("suspend", 2, Nemesis::suspend),
     maybe("clock-jump", 1, Nemesis::jump_clock),
     // The network
     maybe("partition", 1, |nemesis, _| {
@@ -61,6 +65,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         nemesis.world.faulty_disk(at.host).fail_op(random::below(30), DiskFault::Eio)
     }),
     always("disk-slow", 1, |nemesis, at| nemesis.world.host(at.host).sync_ms = random::pick(&[10, 40, 150, 1500])),
+    always("all-disks-slow", 1, |nemesis, _| nemesis.set_all_fsyncs(|_| STALLED_FSYNC_MS)),
     maybe("disk-hung", 2, |nemesis, at| nemesis.world.node(at.host).map(|node| node.process.set_disk_hung(true))),
     maybe("wiped", 2, |nemesis, at| nemesis.damage.aim_at(at.host).wipe()),
     maybe("block-bit-flipped", 3, Nemesis::flip_block_bit),
@@ -102,6 +107,23 @@ impl Nemesis {
     fn heal_some(&mut self) {
         self.world.heal();
         self.world.hosts().for_each(|host| self.world.host(host).is_low_on_space = false);
+        self.set_all_fsyncs(|ms| if ms == STALLED_FSYNC_MS { 0 } else { ms });
+    }
+
+    fn set_all_fsyncs(&self, change: fn(u64) -> u64) {
+        for host in self.world.hosts() {
+            let mut state = self.world.host(host);
+            state.sync_ms = change(state.sync_ms);
+        }
+    }
+
+    /// The host often wakes before its links do, so that only its clock can tell it that time has passed.
+    fn suspend(&mut self, at: Target) -> Option<()> {
+        self.world.node(at.host)?.process.suspend();
+        if random::one_in(2) {
+            partition(&self.world, &[at.host], false);
+        }
+        Some(())
     }
 
     fn jump_clock(&mut self, at: Target) -> Option<()> {

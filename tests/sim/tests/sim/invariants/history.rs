@@ -161,9 +161,13 @@ impl History {
         Ok(())
     }
 
+    pub(super) fn weakest_from(&self, index: u64) -> Option<SyncMode> {
+        self.entries.range(index..).map(|(_, entry)| entry.mode).max()
+    }
+
     /// Requires the entry to be as durable as the weakest mode from that entry on promises.
     pub(super) fn promise(&mut self, index: u64) {
-        if let Some(mode) = self.entries.range(index..).map(|(_, entry)| entry.mode).max() {
+        if let Some(mode) = self.weakest_from(index) {
             self.promise_as(index, mode);
             self.entries.entry(index).and_modify(|entry| entry.is_told = true);
         }

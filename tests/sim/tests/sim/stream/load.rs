@@ -7,14 +7,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Command, DeleteMessage, Purge};
-use headwater_sim::{random, sleep_ms};
+use headwater_sim::{awake_ms, random, sleep_ms};
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::Stream;
 use crate::client::{Connection, Message, TIMEOUT_MS};
 use crate::disk::MARKER;
-use crate::invariants::Audit;
+use crate::invariants::{Audit, Publish};
+use crate::world::Phase;
 
 const PULL_EXPIRES_MS: u64 = 500;
 
@@ -44,6 +45,7 @@ impl Stream {
         while payload.len() < size {
             payload += &format!("{:x}", random::next());
         }
+        let sent_ms = awake_ms();
         loop {
             let (connection, exchange) = (self.connection().await, Exchange::begin(self));
             let ack = connection.request(&subject, &[("Nats-Msg-Id", &id)], payload.as_bytes()).await;
@@ -52,6 +54,10 @@ impl Stream {
                     true => audit.memory.revealed(seq, payload.as_bytes()),
                     false => audit.revealed(seq, payload.as_bytes()),
                 });
+                // Scenarios destroy synced data without telling the audit.
+                if !self.is_in_memory && *self.world.phase.lock() != Phase::Setup {
+                    exchange.check(|audit| audit.published(seq, Publish { sent_ms, acked_ms: awake_ms() }));
+                }
                 self.acknowledged.lock()[connection.host] += 1;
                 self.world.journal.count("acknowledged", 1);
                 return seq;

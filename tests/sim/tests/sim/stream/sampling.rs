@@ -1,24 +1,30 @@
 //! Samples a stream's replicas for its audit, and follows what the faults so far allow it to lose.
 
+use std::sync::Arc;
+
 use anyhow::{Context as _, Result, ensure};
 use headwater_core::catalog;
 use headwater_core::durability::SyncMode;
 use headwater_raft::Role;
 use headwater_replica::{Replica, ReplicaSpec};
+use headwater_sim::awake_ms;
 
 use super::Stream;
-use crate::invariants::check_synced_blocks;
+use crate::invariants::{PROMPT_FSYNC_MS, check_synced_blocks};
+use crate::machine::Node;
 use crate::world::{host_of, name_of};
 
 impl Stream {
     /// The replica on `host` may have lost what it acknowledged in `mode` or a weaker one.
     pub(crate) fn expose(&self, host: usize, mode: SyncMode) {
         self.exposed.lock().entry(host).and_modify(|before| *before = mode.min(*before)).or_insert(mode);
+        self.audit.lock().interval.interrupt();
         self.update_exposure();
     }
 
     /// What the replica on `host` had synced may be gone.
     pub(crate) fn distrust(&self, host: usize) {
+        self.audit.lock().interval.waive();
         if let Some(member) = self.entry().replica_on(name_of(host).as_str()) {
             self.audit.lock().history.synced.remove(&member.raft_id);
         }
@@ -71,6 +77,33 @@ impl Stream {
             is_recovering || self.world.host(*host).is_faulty
         });
         self.update_exposure();
+        self.check_unsynced()
+    }
+
+    /// Holds what a power cut of all nodes could take now to the bound of `interval`.
+    fn check_unsynced(&self) -> Result<()> {
+        let hosts = self.with_entry(|entry| Vec::from_iter(entry.members().map(|member| host_of(&member.node))));
+        let synced = |host: &usize| {
+            let replica = self.replica(*host).filter(|replica| !replica.is_stopped() && replica.is_recovered())?;
+            Some(replica.watermarks().synced.get())
+        };
+        let keeps_up = |host: &usize| {
+            let runs = |node: Arc<Node>| node.process.is_running() && !node.process.is_disk_hung();
+            self.world.node(*host).is_some_and(runs) && self.world.host(*host).sync_ms <= PROMPT_FSYNC_MS
+        };
+        // A replica that has not recovered may have synced more than it shows.
+        let synced = hosts.iter().map(synced).collect::<Option<Vec<_>>>().filter(|_| self.exposed.lock().is_empty());
+        let is_prompt = synced.is_some() && hosts.iter().all(keeps_up);
+        let bound = &mut self.audit.lock().interval;
+        if is_prompt {
+            bound.disks_keep_up(awake_ms())
+        } else {
+            bound.interrupt()
+        }
+        let Some(synced) = synced.into_iter().flatten().max() else { return Ok(()) };
+        let has_publish = bound.check_at_risk(synced + 1);
+        let has_publish = has_publish.with_context(|| format!("no replica has synced the entries after {synced}"))?;
+        self.world.journal.count("interval-at-risk", has_publish.into());
         Ok(())
     }
 
