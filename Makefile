@@ -92,9 +92,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
 	  $(CARGO) test --workspace --locked -q --test cluster; done
 	@HEADWATER_LONG=1 $(CARGO) test --workspace --locked -q --test sim scenarios::
-	@CARGO=$(CARGO) HEADWATER_SIM_WORKLOADS=memory tests/sim/run $(SEED) 500
-	@CARGO=$(CARGO) HEADWATER_SIM_WORKLOADS=keys tests/sim/run $(SEED) 500
-	@CARGO=$(CARGO) HEADWATER_SIM_WORKLOADS=letters tests/sim/run $(SEED) 500
+	@CARGO=$(CARGO) tests/sim/run $(SEED) 1500
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/histories/run
 	@tests/tools/install nats
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/differential/run

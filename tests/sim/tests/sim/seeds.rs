@@ -10,7 +10,7 @@ use headwater_sim::random;
 use crate::faults::{FAULTS, Nemesis, partition};
 use crate::journal::{Counts, Report};
 use crate::status::{self, Status};
-use crate::workloads::{SEPARATE_WORKLOADS, WORKLOADS, Workload};
+use crate::workloads::{WORKLOADS, Workload};
 use crate::world::{Crash, HEAL_MS, Settings};
 use crate::{env_number, run};
 
@@ -33,6 +33,8 @@ const EFFECTS: &[&str] = &[
     "resumed",
     "durability-granted",
     "suffix-lost",
+    "interval-at-risk",
+    "interval-lost",
     "replicas-changed",
     "became-r1",
     "node-added",
@@ -70,28 +72,30 @@ fn settings() -> Settings {
 
 /// The workloads in a list such as `kv,queue`.
 fn named(names: &str) -> Vec<Workload> {
-    let known = || WORKLOADS.iter().chain(SEPARATE_WORKLOADS);
-    let all = Vec::from_iter(known().map(|workload| workload.name)).join(", ");
+    let all = Vec::from_iter(WORKLOADS.iter().map(|workload| workload.name)).join(", ");
     let find = |name: &str| {
-        let found = known().find(|workload| workload.name == name);
+        let found = WORKLOADS.iter().find(|workload| workload.name == name);
         *found.unwrap_or_else(|| panic!("{WORKLOADS_VARIABLE}: no workload is named {name:?}; choose from {all}"))
     };
     names.split(',').map(find).collect()
 }
 
-/// One or two workloads, and in half of the runs `messages` too.
-fn random_workloads() -> Vec<Workload> {
-    let mut names = vec![random::pick(WORKLOADS).name, random::pick(WORKLOADS).name];
+/// The seeds take the pairs of workloads in turn, so that each gets its share of any hundred. Half of the runs have
+/// `messages` too.
+fn workloads_of(seed: u64) -> Vec<Workload> {
+    let count = WORKLOADS.len() as u64;
+    let pair = [seed % count, (seed % count + seed / count) % count];
+    let mut names = Vec::from(pair.map(|at| WORKLOADS[at as usize].name));
     names.extend(random::one_in(2).then_some("messages"));
     WORKLOADS.iter().copied().filter(|workload| names.contains(&workload.name)).collect()
 }
 
-/// One run, of the workloads in `names` or else of random ones.
+/// One run, of the workloads in `names` or else of the seed's own.
 fn cluster(seed: u64, names: Option<&str>) -> Result<Report> {
     run(seed, settings, async |world| {
         world.hosts().for_each(|host| world.set_clock(host, random::below(500) as i64));
         let mut checks = Vec::new();
-        for workload in names.map_or_else(random_workloads, named) {
+        for workload in names.map_or_else(|| workloads_of(seed), named) {
             world.journal.event("workload", workload.name);
             checks.push((workload.name, (workload.start)(Arc::clone(world)).await.context(workload.name)?));
         }
@@ -160,38 +164,12 @@ fn invariants_hold_under_random_faults() {
     }
 }
 
-/// `make sim` runs more. With `messages`, the WAL also has entries with payloads.
-#[test]
-fn in_memory_streams_hold_under_random_faults() {
-    let (total, mut failures) = run_seeds(1..9, Some("memory"));
-    failures.extend(run_seeds(9..13, Some("memory,messages")).1);
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    assert_exercised(&total, &["acknowledged", "memory-emptied"]);
-}
-
-#[test]
-fn order_per_key_holds_under_random_faults() {
-    let (total, failures) = run_seeds(1..13, Some("keys"));
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    assert_exercised(&total, named("keys")[0].effects);
-}
-
-/// Only the seeds of `make sim` are sure to reach each kind of limit.
-#[test]
-fn dead_letters_arrive_once_under_random_faults() {
-    let (total, failures) = run_seeds(1..13, Some("letters"));
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    let by_limit = ["letter-expired", "letter-max-msgs", "letter-max-bytes", "letter-max-msgs-per-subject"];
-    let mut expected = named("letters")[0].effects.to_vec();
-    expected.retain(|kind| !by_limit.contains(kind));
-    assert_exercised(&total, &expected);
-}
-
 #[test]
 fn a_seed_replays() {
     let names = std::env::var(WORKLOADS_VARIABLE).ok();
-    let runs = (1..=3).map(|seed| (seed, names.as_deref())).chain([(1, Some("memory")), (1, Some("keys,letters"))]);
-    for (seed, names) in runs {
-        assert_eq!(cluster(seed, names).unwrap(), cluster(seed, names).unwrap(), "seed {seed} of {names:?}");
+    // Between them, these have every workload.
+    let count = WORKLOADS.len() as u64;
+    for seed in (count..2 * count).step_by(2) {
+        assert_eq!(cluster(seed, names.as_deref()).unwrap(), cluster(seed, names.as_deref()).unwrap(), "seed {seed}");
     }
 }

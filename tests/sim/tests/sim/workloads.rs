@@ -44,11 +44,12 @@ pub(crate) const WORKLOADS: &[Workload] = &[
     copies::WORKLOAD,
     queue::WORKLOAD,
     sums::WORKLOAD,
+    memory::WORKLOAD,
+    keys::WORKLOAD,
+    letters::WORKLOAD,
+    // Its check runs after the others.
     operator::WORKLOAD,
 ];
-
-/// Those that run only when they are named, under seeds of their own. Adding one changes no other seed.
-pub(crate) const SEPARATE_WORKLOADS: &[Workload] = &[memory::WORKLOAD, keys::WORKLOAD, letters::WORKLOAD];
 
 /// Mostly three replicas.
 fn random_replicas(world: &World) -> i64 {

@@ -13,7 +13,7 @@ use crate::world::{HEAL_MS, World};
 pub(super) const WORKLOAD: Workload = Workload {
     name: "memory",
     start: |world| Box::pin(start(world)),
-    effects: &["acknowledged", "memory-rejoined", "memory-regrouped", "memory-emptied"],
+    effects: &["memory-rejoined", "memory-regrouped", "memory-emptied"],
 };
 
 async fn start(world: Arc<World>) -> Result<Check> {
