@@ -392,6 +392,7 @@ impl Catalog {
         }
         let mut stream = self.streams.remove(&id).ok_or(CatalogRefusal::StreamNotFound)?;
         self.names.remove(&stream.key);
+        self.emptied.remove(&id);
         stream.state = StreamState::Removing;
         let awaiting = stream.members().map(|replica| replica.node.clone()).chain(stream.left.clone()).collect();
         self.removals.insert(id, Removal { stream, index, removed: self.clock, awaiting });

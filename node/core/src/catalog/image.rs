@@ -54,6 +54,7 @@ impl Catalog {
             topologies: self.topologies.clone(),
             restores: self.restores.clone(),
             first_voters: self.first_voters.clone(),
+            emptied: self.emptied.clone(),
             // Derived, and not part of the image.
             names: Default::default(),
             index: Default::default(),

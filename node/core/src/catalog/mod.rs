@@ -77,6 +77,9 @@ pub struct Catalog {
     /// See [`Self::first_voters`]; empty below format level 4.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     first_voters: BTreeMap<StreamId, BTreeSet<RaftNodeId>>,
+    /// See [`Self::has_started_empty`]; empty below format level 5.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    emptied: BTreeSet<StreamId>,
     /// Derived from `streams`.
     #[serde(skip)]
     names: BTreeMap<StreamKey, StreamId>,

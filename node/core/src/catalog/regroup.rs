@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Catalog, CatalogCommand, CatalogRefusal, CatalogResponse, Regrouped, Rejoined, Replica, StreamEntry};
+use crate::format_level::FormatLevel;
 use crate::ids::{GroupId, LogPosition, RaftNodeId, StreamId, Timestamp};
 
 #[doc(hidden)]
@@ -32,6 +33,13 @@ impl StreamEntry {
 }
 
 impl Catalog {
+    /// Whether an in-memory stream has ever started empty in a new group. Below format level 5, only the last change
+    /// of its group is known.
+    #[doc(hidden)]
+    pub fn has_started_empty(&self, stream: &StreamEntry) -> bool {
+        self.emptied.contains(&stream.id) || stream.regrouped.is_some_and(|regrouped| regrouped.starts_empty())
+    }
+
     /// Only the replica `source` starts as a voter, so the others cannot outvote its log. The group
     /// and all Raft ids are new, so no vote or entry of the old group reaches the new one.
     ///
@@ -83,6 +91,7 @@ impl Catalog {
             if source == founder {
                 // Its sequences begin again, so mirrors, sources and backups must see another stream.
                 stream.created = self.clock.max(Timestamp::new(stream.created.get() + 1));
+                self.emptied.extend((self.format_level >= FormatLevel::FIVE).then_some(id));
             }
         }
         Ok(CatalogResponse::Regrouped { group })

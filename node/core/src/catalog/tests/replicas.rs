@@ -208,6 +208,30 @@ fn only_an_in_memory_stream_whose_logs_are_all_empty_starts_again_with_a_new_cre
     }
 }
 
+#[test]
+fn from_level_5_an_empty_start_is_remembered_until_the_stream_is_removed() {
+    for level in [FormatLevel::FOUR, FormatLevel::FIVE] {
+        let (mut log, _) = replicated_at(level);
+        let config = json!({"storage": "memory", "metadata": {"headwater.in_memory": "true"}});
+        let (key, replicas) = (StreamKey::new("$G", "M"), replicas_of(&[("n1", 100), ("n2", 200)]));
+        let created =
+            log.run(CatalogCommand::CreateStream { key, subjects: Vec::new(), config, replicas, owner: None });
+        let CatalogResponse::Created { id, .. } = created else { panic!("{created:?}") };
+        let mut ids = (901..).map(RaftNodeId::new);
+        let remembered = [7, 0, 7].map(|last| {
+            let last = crate::ids::LogPosition { index: LogIndex::new(last), ..Default::default() };
+            let entry = log.catalog.stream(id).unwrap().clone();
+            let regrouped = log.run(entry.regroup(entry.replicas[0].raft_id, last, || ids.next().unwrap()));
+            assert!(matches!(regrouped, CatalogResponse::Regrouped { .. }), "{regrouped:?}");
+            let restarted = Catalog::from_image(&log.catalog.deferred_image()()).unwrap();
+            restarted.has_started_empty(restarted.stream(id).unwrap())
+        });
+        assert_eq!(remembered, [false, true, level == FormatLevel::FIVE]);
+        log.run(CatalogCommand::RemoveStream { id, expected_owner: None });
+        assert!(log.catalog.emptied.is_empty());
+    }
+}
+
 /// An R1 stream on n1, in a cluster of `nodes`.
 fn r1_stream(nodes: u64) -> (Log, StreamId) {
     let mut log = Log::with_nodes(nodes);

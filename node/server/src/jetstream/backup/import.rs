@@ -137,8 +137,8 @@ impl Backups {
         self.meta.read(|c| {
             c.stream_by_name(&StreamKey::new(account.as_str(), &info.config.name)).is_some_and(|entry| {
                 // The catalog records that of a group, but not the restart of a single replica.
-                let has_regrouped_empty = entry.regrouped.is_some_and(|regrouped| regrouped.starts_empty());
-                entry.is_in_memory() && (has_regrouped_empty || info.created != ApiTime::from_ns(entry.created.get()))
+                entry.is_in_memory()
+                    && (c.has_started_empty(entry) || info.created != ApiTime::from_ns(entry.created.get()))
             })
         })
     }

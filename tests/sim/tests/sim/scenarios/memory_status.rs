@@ -146,7 +146,7 @@ fn an_emptied_stream_does_not_keep_an_earlier_report_of_a_loss() {
 
 #[test]
 fn the_status_of_a_restore_tells_an_empty_start_from_a_limit() {
-    each(3, [(1, 1), (3, 3), (1, 3)], async |world, (replicas, later)| {
+    each(3, [(1, 1), (3, 3), (1, 3), (3, 1)], async |world, (replicas, later)| {
         let (stream, _) = filled(world, replicas).await?;
         let is_emptied = async || -> Result<Value> {
             let path = format!("/v1/streams/$G/{}/restore", stream.name);
@@ -158,6 +158,7 @@ fn the_status_of_a_restore_tells_an_empty_start_from_a_limit() {
         ensure!(is_emptied().await? == false, "a limit counts as a loss");
         (0..replicas).for_each(|host| world.crash(host, Crash::Kill));
         world.start_all();
+        // A change to or from one replica moves the emptied stream to yet another group.
         stream.resize(later).await?;
         world.until_healthy(HEAL_MS).await?;
         ensure!(is_emptied().await? == true, "the empty start is not reported");
