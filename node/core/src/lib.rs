@@ -34,6 +34,8 @@ pub mod message_size;
 pub mod read_batch;
 pub mod read_lease;
 pub mod recovery;
+#[doc(hidden)]
+pub mod refill;
 pub mod regroup;
 pub mod rejoin;
 pub mod replica;

@@ -16,8 +16,8 @@
 //!   promoted meanwhile.
 //!
 //! Otherwise the replica waits: a silent or damaged replica may hold the most up-to-date log. If that one never
-//! returns, an administrator can force a [recovery](crate::regroup). `node/replica/src/set/rejoin.rs` polls the peers
-//! and carries out the steps.
+//! returns, an administrator can force a [recovery](crate::regroup). The damaged voter of a pair can instead be
+//! [refilled](crate::refill). `node/replica/src/set/rejoin.rs` polls the peers and carries out the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -217,10 +217,12 @@ impl Resumption {
     /// are the sets of voters at that position.
     ///
     /// It lacks none if the healthy replicas alone could have elected it: they are a majority of each set, and none had
-    /// a more up-to-date log.
+    /// a more up-to-date log. In a set of two, one healthy voter is enough, because it is in every quorum.
     pub fn may_have_lost(&self, last: LogPosition, configs: &[BTreeSet<RaftNodeId>]) -> bool {
-        let lacks_majority =
-            |voters: &BTreeSet<RaftNodeId>| 2 * voters.intersection(&self.healthy).count() <= voters.len();
+        let lacks_majority = |voters: &BTreeSet<RaftNodeId>| {
+            let needed = if voters.len() == 2 { 1 } else { voters.len() / 2 + 1 };
+            voters.intersection(&self.healthy).count() < needed
+        };
         last < self.longest || configs.is_empty() || configs.iter().any(lacks_majority)
     }
 
@@ -348,6 +350,8 @@ mod tests {
         assert!(may_have_lost(&reports, behind, &[five]), "a shorter log was elected");
         assert!(may_have_lost(&reports, end, &[five, &[1, 2, 6]]), "each set needs a healthy majority");
         assert!(may_have_lost(&reports, end, &[&[1, 2, 3, 5]]), "half is no majority");
+        assert!(!may_have_lost(&reports, end, &[&[1, 2]]), "2 has every commit of the pair");
+        assert!(may_have_lost(&reports, end, &[&[1, 5]]));
         assert!(may_have_lost(&reports, end, &[]), "the voters are unknown");
         assert!(may_have_lost(&[reports[0], reports[1], (4, lost(end)), reports[3]], end, &[five]));
     }

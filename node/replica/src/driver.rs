@@ -71,8 +71,19 @@ pub(crate) struct Recovery {
     /// it resumes until the group has a leader: its id, and the state that it reports to its peers.
     pub(crate) quarantine: Mutex<Option<(RaftNodeId, Standing)>>,
     pub(crate) salvage: Mutex<Salvage>,
+    /// How often the replica has discarded its files to be repaired.
+    pub(crate) repairs: Mutex<u32>,
     /// Held while the replica's files are being opened, which may create them.
     pub(crate) opening: tokio::sync::Mutex<()>,
+}
+
+impl Recovery {
+    /// A replica that needs more repairs than this in one boot is left to an administrator.
+    const REPAIRS_MAX: u32 = 3;
+
+    pub(crate) fn has_repairs_left(&self) -> bool {
+        *self.repairs.lock() < Self::REPAIRS_MAX
+    }
 }
 
 pub(crate) struct Driver {
@@ -86,6 +97,8 @@ pub(crate) struct Driver {
     pub(crate) consumers: Arc<ConsumerTask>,
     /// The check of all blocks that precedes the removal of other replicas.
     pub(crate) verification: Mutex<Verification>,
+    /// The one that precedes the refill of a corrupt peer. It does not expire when the members stay as they are.
+    pub(crate) refill_verification: Mutex<Verification>,
     pub(crate) recent_log_end: Mutex<RecentLogEnd>,
     /// Locked after the machine, if both are.
     pub(crate) forwarding: Mutex<Forwarding>,
@@ -130,6 +143,7 @@ impl Driver {
             recovery,
             consumers: Arc::default(),
             verification: Mutex::default(),
+            refill_verification: Mutex::default(),
             recent_log_end: Mutex::default(),
             forwarding: Mutex::default(),
             stall: Mutex::default(),

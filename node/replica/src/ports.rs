@@ -197,8 +197,11 @@ pub enum PeerRequest {
     /// If the sender's [`Losses`](headwater_core::loss::Losses) follow as JSON, the member merges them into its own,
     /// and answers with those instead once they are on disk.
     ///
-    /// If `verify` follows, the member reads all of its blocks in the background, and answers with one byte, which is 1
-    /// once it has finished. Format level 5.
+    /// If `verify` follows, the member reads all of its blocks in the background, and answers with one byte: 1 once they
+    /// have proved intact, 2 if it is corrupt, and otherwise 0. Format level 5.
+    ///
+    /// If `refill` follows, it reads them too, and answers with an [`Offer`](headwater_core::refill::Offer) as JSON, or
+    /// with `null`. Earlier releases answer with an error or a standing.
     Standing,
     /// `stream u64 | raft id u64`, answered once that learner has left the group.
     RemoveLearner,

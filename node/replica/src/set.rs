@@ -5,6 +5,7 @@ mod history;
 mod in_memory;
 mod open;
 mod peers;
+mod refill;
 mod rejoin;
 mod resize;
 mod salvage;
@@ -24,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 pub use self::peers::ServeError;
+pub(crate) use self::refill::has_offer;
 pub(crate) use self::salvage::Salvage;
 pub(crate) use self::shrink::Verification;
 use self::slots::Slots;

@@ -4,7 +4,8 @@
 //! group can spare it. Then it fails, and its supervisor has it discard its files and rejoin (see `set::rejoin`).
 //!
 //! A group of two can spare neither voter. Its corrupt replica moves to another node instead, and votes until its
-//! successor has copied the intact one.
+//! successor has copied the intact one. If no node can take it, it fails once the intact one has offered to refill it
+//! (see `set::refill`). That is the second choice, because the stream is unavailable during a refill.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use headwater_core::replica::lifecycle::Failure;
 
 use super::Driver;
 use crate::Replica;
+use crate::set::has_offer;
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -35,7 +37,9 @@ impl Driver {
                 let _retried = env.transfer_leadership(Replica(Arc::clone(&self)), vec![node]).await;
             }
             if intact.is_some() && is_settled_pair(&entry, own) && env.catalog.is_current() {
-                self.move_away(entry).await;
+                if !self.move_away(entry.clone()).await && self.can_be_refilled(&entry).await {
+                    return self.fail_as_corrupt();
+                }
                 continue;
             }
             let is_next =
@@ -43,21 +47,32 @@ impl Driver {
             // Only a healthy majority will do, so the replica asks as a voter (`true`). During a membership change,
             // counting healthy peers does not prove a quorum.
             if is_next && decide(own, Standing::Damaged, true, &others) == Next::Rejoin && !entry.members_change(own) {
-                return self.fail(self.read(|machine| Failure::permanent(machine.corruption().unwrap_or_default())));
+                return self.fail_as_corrupt();
             }
         }
     }
 
-    /// Asks the catalog to replace this replica of a pair with one on the node that a third would get, if there is one.
-    async fn move_away(&self, mut entry: StreamEntry) {
+    fn fail_as_corrupt(self: &Arc<Self>) {
+        self.fail(self.read(|machine| Failure::permanent(machine.corruption().unwrap_or_default())));
+    }
+
+    async fn can_be_refilled(&self, entry: &StreamEntry) -> bool {
+        let applied = self.read(|machine| machine.state().applied());
+        self.recovery.has_repairs_left() && has_offer(&self.env, entry, self.spec.raft_id, applied).await
+    }
+
+    /// Asks the catalog to replace this replica of a pair with one on the node that a third would get. False if
+    /// there is none.
+    async fn move_away(&self, mut entry: StreamEntry) -> bool {
         let (catalog, stream) = (&self.env.catalog, &self.spec.name);
         entry.config["num_replicas"] = 3.into();
         let three = catalog.next_replicas(&entry).ok().flatten().filter(|replicas| replicas.len() == 3);
-        let Some(mut replicas) = three else { return };
+        let Some(mut replicas) = three else { return false };
         replicas.retain(|replica| replica.raft_id != self.spec.raft_id);
         tracing::warn!(stream, "this replica of an R2 stream is corrupt, so another node takes its place");
         let _retried =
             catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await;
+        true
     }
 }
 

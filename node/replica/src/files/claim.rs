@@ -12,7 +12,7 @@ use std::ops::Range;
 use headwater_core::catalog::StreamEntry;
 use headwater_core::durability::SyncMode;
 use headwater_core::frame::{Frame, FrameKind};
-use headwater_core::ids::{GroupId, LogIndex, StreamId};
+use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, StreamId};
 use headwater_core::loss::Losses;
 use headwater_core::stream::{Command, decode_command};
 use headwater_raft::force_recovery::force_single_voter;
@@ -114,6 +114,14 @@ pub(crate) fn remove_data(env: &Env, stream: StreamId, groups: BTreeSet<GroupId>
         clear_log(&env.wal, group)?;
     }
     Ok(())
+}
+
+/// Removes the data of a `member` that keeps its Raft id. The member file first records that it may have lost
+/// acknowledged entries, so it is quarantined with whatever a crash leaves.
+pub(crate) fn discard(env: &Env, stream: StreamId, group: GroupId, member: RaftNodeId) -> Result<(), RemoveError> {
+    let file = ReplicaFile { may_have_lost: true, judged: env.node.boot_epoch, ..ReplicaFile::new(member) };
+    file.save(&*env.disk, &env.node.store_dir, stream)?;
+    remove_data(env, stream, [group].into())
 }
 
 /// Whether the log erases (securely deletes) a message, or cannot be read. A follower's replica can be removed before

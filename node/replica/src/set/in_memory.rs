@@ -17,6 +17,7 @@ use std::time::Duration;
 use headwater_core::catalog::{CatalogResponse, StreamEntry};
 use headwater_core::ids::{LogPosition, RaftNodeId, StreamId, Term};
 use headwater_core::loss::Losses;
+use headwater_core::refill::is_in_every_quorum;
 use headwater_core::rejoin::{Next, Resumption, Standing, decide};
 use headwater_raft::in_memory_log;
 use headwater_storage::disk::memory::MEMORY_ROOT;
@@ -159,11 +160,9 @@ pub(super) async fn may_inherit_a_loss(
     if !takes_over_log || file.is_none_or(|file| file.raft_id == own) {
         return false;
     }
-    // Every quorum of one or two voters includes them all.
-    let was_in_every_quorum = logged_members(set, entry.id).await.is_some_and(|members| {
-        let is_needed = members.configs.iter().all(|voters| voters.len() <= 2 && voters.contains(&regrouped.source));
-        is_needed && !members.configs.is_empty()
-    });
+    let was_in_every_quorum = logged_members(set, entry.id)
+        .await
+        .is_some_and(|members| is_in_every_quorum(regrouped.source, &members.configs));
     !was_in_every_quorum
 }
 

@@ -10,7 +10,8 @@ use headwater_core::read_lease;
 use headwater_core::rejoin::Standing;
 use headwater_raft::{GroupError, GroupState};
 
-use super::shrink::VERIFY;
+use super::refill::REFILL;
+use super::shrink::{Finding, VERIFY};
 use crate::env::{decode_numbers, encode_numbers};
 use crate::forward::read_batch;
 use crate::ports::PeerRequest;
@@ -33,7 +34,7 @@ pub enum ServeError {
 }
 
 impl Replicas {
-    /// Only [`PeerRequest::RemoveLearner`] and a request that carries losses ever suspend.
+    /// Only [`PeerRequest::RemoveLearner`], a request that carries losses and one for an offer ever suspend.
     pub async fn serve(&self, request: PeerRequest, body: Bytes) -> Result<Bytes, ServeError> {
         let malformed = || ServeError::Malformed(request);
         let [stream] = decode_numbers(&body).ok_or_else(malformed)?.map(StreamId::new);
@@ -43,7 +44,11 @@ impl Replicas {
                 let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
                 let asked =
                     self.get(stream).filter(|replica| replica.spec().raft_id == member && !replica.is_stopped());
-                Ok(vec![u8::from(asked.is_some_and(|follower| self.poll_follower_verified(&follower)))].into())
+                Ok(vec![asked.map_or(Finding::Unknown, |follower| self.poll_follower(&follower)) as u8].into())
+            }
+            PeerRequest::Standing if body.get(LOSSES_AT..) == Some(REFILL) => {
+                let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
+                Ok(serde_json::to_vec(&self.offer(stream, member).await).expect("plain data").into())
             }
             PeerRequest::Standing if body.len() > LOSSES_AT => {
                 let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);

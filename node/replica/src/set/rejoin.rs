@@ -13,10 +13,12 @@
 //!   *longest* log (by term, then index) may campaign. At most a suffix of the stream is lost. If that one is lost
 //!   before its election, the quarantine begins again (see `driver::resumed`).
 //!   An in-memory stream gets a new group instead (see `in_memory`).
+//! - *Refill*, if the replica is corrupt and its only peer has every commit (see `refill`).
 //! - Otherwise the replica waits, and its status says why.
 //!
 //! A restart does not end the quarantine for a possible loss, because a flag on disk records it. The files are
-//! discarded only after the catalog has the new id, so no crash leaves the old id without its log.
+//! discarded only after the catalog has the new id or that flag is set, so no crash lets the old id vote as if it still
+//! had its log.
 
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ use headwater_raft::force_recovery::last_members;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
-use super::in_memory;
+use super::{has_offer, in_memory};
 use crate::Replicas;
 use crate::driver::Recovery;
 use crate::env::{PEER_TIMEOUT, encode_numbers};
@@ -43,6 +45,8 @@ pub(super) enum Release {
     NewMember,
     /// The replica continues with its log as it is. Only `leader`, which has the longest log, may campaign.
     Resume { leader: RaftNodeId, resumption: Resumption },
+    /// The corrupt replica may discard its data and keep its id.
+    Refill,
     /// The stream was closed, or the node stops.
     Cancelled,
 }
@@ -131,6 +135,13 @@ impl Quarantine<'_> {
                         // leader.
                         let resumption = Resumption::new(longest, &others, env.host.now());
                         return Release::Resume { leader, resumption };
+                    }
+                }
+                Next::Wait { .. } | Next::Stuck if why == Standing::Damaged => {
+                    let stopped = set.get(entry.id).filter(|replica| replica.spec().raft_id == own);
+                    let applied = stopped.map(|replica| replica.0.read(|machine| machine.state().applied()));
+                    if has_offer(env, latest.entry, own, applied.unwrap_or_default()).await {
+                        return Release::Refill;
                     }
                 }
                 Next::Wait { .. } | Next::Stuck => {}

@@ -16,8 +16,10 @@ use headwater_raft::GroupState;
 use headwater_storage::FileError;
 use headwater_storage::blocks::scrub_block;
 use headwater_storage::checkpoint::{BlockNumber, Checkpoint};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::driver::Driver;
 use crate::env::{PEER_TIMEOUT, encode_numbers};
 use crate::machine::Machine;
 use crate::ports::{Env, PeerRequest};
@@ -57,7 +59,7 @@ impl Verification {
     }
 
     /// Keeps a verification valid while the change waits for that of another replica, which may take far longer.
-    fn extend(&mut self) {
+    pub(super) fn extend(&mut self) {
         if self.is_valid() {
             *self = Self::Passed(Instant::now());
         }
@@ -71,43 +73,79 @@ impl Verification {
     }
 }
 
+/// A follower's answer to the request to verify its blocks.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Finding {
+    /// It has not finished, has stopped or does not answer.
+    Unknown = 0,
+    Intact = 1,
+    Corrupt = 2,
+}
+
+impl Finding {
+    fn of(answer: Option<&[u8]>) -> Self {
+        [Self::Intact, Self::Corrupt].into_iter().find(|it| answer == Some(&[*it as u8][..])).unwrap_or(Self::Unknown)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Step {
+    Shrink,
+    Wait,
+    Revert,
+}
+
+/// What follows from the `findings` of the followers that stay. A shrink that removes only the former ids of replicas
+/// that have rejoined gives up no copy, and must end before a corrupt replica can be repaired.
+fn step(findings: &[Finding], gives_up_copy: bool) -> Step {
+    if gives_up_copy && findings.contains(&Finding::Corrupt) {
+        Step::Revert
+    } else if findings.contains(&Finding::Unknown) {
+        Step::Wait
+    } else {
+        Step::Shrink
+    }
+}
+
 impl Replicas {
     /// Whether the group may shrink, because the replicas that stay have verified their blocks. Otherwise has them
     /// start. `state` is that of the `leader`, this node's replica.
     pub(super) async fn poll_all_verified(&self, leader: &Replica, state: &GroupState) -> bool {
-        let (env, is_verified) = (&self.env, self.poll_verified(leader));
+        let (env, is_verified) = (&self.env, self.poll_verified(leader, |driver| &driver.verification));
         // A joint membership must be able to end while a follower is down, and they were verified before it began.
         if state.members.is_joint() || env.catalog.format_level() < FormatLevel::FIVE {
             return is_verified;
         }
         let Some(entry) = env.entry(leader.spec().stream) else { return false };
         let followers = entry.replicas.iter().filter(|replica| replica.raft_id != leader.spec().raft_id);
-        let answers = join_all(followers.map(|follower| ask_to_verify(env, &entry, follower))).await;
-        if answers.contains(&false) {
-            leader.0.verification.lock().extend();
-            return false;
+        let findings = join_all(followers.map(|follower| ask_to_verify(env, &entry, follower))).await;
+        let back = leaving_voters(&entry, state);
+        match step(&findings, !back.is_empty()) {
+            // A read may have met corruption while the followers were asked.
+            Step::Shrink => return is_verified && (back.is_empty() || leader.corruption().is_none()),
+            Step::Wait => leader.0.verification.lock().extend(),
+            Step::Revert => revert(env, entry, back).await,
         }
-        if !is_verified || answers.is_empty() {
-            return is_verified;
-        }
-        // A follower that does not answer may have stopped at the corruption that it found. If one reports corruption,
-        // the next poll reverts the change, provided that there is a voter to keep.
-        let corrupt = corruption(leader, &entry, &entry.replicas).await;
-        !corrupt.contains(&None) && (!corrupt.contains(&Some(true)) || leaving_voters(&entry, state).is_empty())
+        false
     }
 
-    /// Whether a follower has finished its verification, which it starts if need be. If it has found corruption, its
-    /// standing says so.
-    pub(super) fn poll_follower_verified(&self, follower: &Replica) -> bool {
+    /// What a follower's verification has found. Starts it if need be.
+    pub(super) fn poll_follower(&self, follower: &Replica) -> Finding {
         follower.0.verification.lock().extend();
-        follower.corruption().is_some() || self.poll_verified(follower)
+        if follower.corruption().is_some() {
+            Finding::Corrupt
+        } else if self.poll_verified(follower, |driver| &driver.verification) {
+            Finding::Intact
+        } else {
+            Finding::Unknown
+        }
     }
 
     /// Whether all of the replica's blocks were found intact within [`VALID_FOR`]. Otherwise starts to verify them in
-    /// the background.
-    fn poll_verified(&self, replica: &Replica) -> bool {
+    /// the background. `record` selects where the replica keeps track of that.
+    pub(super) fn poll_verified(&self, replica: &Replica, record: fn(&Driver) -> &Mutex<Verification>) -> bool {
         let generation = self.env.entry(replica.spec().stream).map(|entry| entry.generation);
-        let mut verification = replica.0.verification.lock();
+        let mut verification = record(&replica.0).lock();
         if matches!(*verification, Verification::Copied(at) if Some(at) == generation) {
             return true;
         }
@@ -119,8 +157,7 @@ impl Replicas {
         let (set, verified) = (self.clone(), replica.clone());
         replica.0.spawn(async move {
             let passed = set.find_corrupt_blocks(&verified, 1).await.is_some_and(|corrupt| corrupt.is_empty());
-            *verified.0.verification.lock() =
-                if passed { Verification::Passed(Instant::now()) } else { Verification::Due };
+            *record(&verified.0).lock() = if passed { Verification::Passed(Instant::now()) } else { Verification::Due };
             verified.0.resume_ticks();
         });
         false
@@ -166,11 +203,10 @@ async fn verify(replica: &Replica, count_max: usize) -> Result<Option<Vec<BlockN
     Ok((!has_ended()).then_some(corrupt))
 }
 
-/// Whether the follower answers that it has verified its blocks.
-async fn ask_to_verify(env: &Env, entry: &StreamEntry, follower: &catalog::Replica) -> bool {
+async fn ask_to_verify(env: &Env, entry: &StreamEntry, follower: &catalog::Replica) -> Finding {
     let body = [&encode_numbers([entry.id.get(), follower.raft_id.get()])[..], VERIFY].concat();
     let answer = env.request(entry.node_of(follower), PeerRequest::Standing, body.into(), PEER_TIMEOUT).await;
-    answer.is_ok_and(|answer| answer[..] == [1])
+    Finding::of(answer.ok().as_deref())
 }
 
 /// For each replica that is `staying`, whether it is known to be corrupt. `None` if it does not answer, which includes
@@ -196,14 +232,43 @@ pub(super) async fn revert_if_corrupt(env: &Env, leader: &Replica, state: &Group
     if back.is_empty() || !corruption(leader, &entry, &entry.replicas).await.contains(&Some(true)) {
         return false;
     }
+    revert(env, entry, back).await;
+    true
+}
+
+async fn revert(env: &Env, entry: StreamEntry, back: Vec<catalog::Replica>) {
     tracing::warn!(stream = entry.key.name, "a replica that was to stay is corrupt, so the others stay too");
     let replicas = [entry.replicas, back].concat();
     let _retried =
         env.catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await;
-    true
 }
 
 fn leaving_voters(entry: &StreamEntry, state: &GroupState) -> Vec<catalog::Replica> {
     let voters = state.members.voters();
     entry.leaving.iter().filter(|replica| voters.contains(&replica.raft_id)).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two followers stay. The first is intact, and the second gives `answer`.
+    fn step_after(answer: Option<&[u8]>, gives_up_copy: bool) -> Step {
+        step(&[Finding::Intact, Finding::of(answer)], gives_up_copy)
+    }
+
+    #[test]
+    fn a_shrink_waits_for_a_follower_that_cannot_be_verified() {
+        assert_eq!(step_after(Some(&[Finding::Intact as u8]), true), Step::Shrink);
+        let answers: [Option<&[u8]>; 4] = [None, Some(&[Finding::Unknown as u8]), Some(&[]), Some(b"null")];
+        for answer in answers {
+            assert_eq!([true, false].map(|gives_up_copy| step_after(answer, gives_up_copy)), [Step::Wait, Step::Wait]);
+        }
+    }
+
+    #[test]
+    fn a_corrupt_follower_reverts_a_shrink_that_gives_up_a_copy() {
+        assert_eq!(step_after(Some(&[Finding::Corrupt as u8]), true), Step::Revert);
+        assert_eq!(step_after(Some(&[Finding::Corrupt as u8]), false), Step::Shrink);
+    }
 }

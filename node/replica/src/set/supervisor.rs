@@ -3,10 +3,10 @@
 //! Each attempt compares the catalog with the *member file*, which names the Raft id that the files on disk belong to.
 //! It then opens the replica and runs it until it stops. After a transient failure, the supervisor reopens the files.
 //! After corruption or another permanent failure, it *repairs* a replica that has peers: the replica is quarantined,
-//! and rejoins as a new member with their data (see `rejoin`). The only voter of a group gives up its learners instead
-//! (see `salvage`). Any other replica without peers is left to an administrator. A replica that may have lost
-//! acknowledged entries is quarantined before it runs. When the stream has moved to other nodes, the supervisor passes
-//! on its record of losses, deletes its files and ends.
+//! and rejoins as a new member with their data (see `rejoin`). A voter of a pair keeps its id (see `refill`), and the
+//! only voter of a group gives up its learners instead (see `salvage`). Any other replica without peers is left to an
+//! administrator. A replica that may have lost acknowledged entries is quarantined before it runs. When the stream has
+//! moved to other nodes, the supervisor passes on its record of losses, deletes its files and ends.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -31,8 +31,6 @@ use crate::{Replica, ReplicaSpec, Replicas};
 
 const RETRY: Duration = Duration::from_secs(5);
 const CATALOG_POLL: Duration = Duration::from_millis(100);
-/// A replica that needs more repairs than this in one boot is left to an administrator.
-const REPAIRS_MAX: u32 = 3;
 
 /// Whether to try again, and after how long.
 type Next = ControlFlow<(), Duration>;
@@ -42,7 +40,6 @@ pub(super) struct Supervisor {
     set: Replicas,
     stream: StreamId,
     recovery: Arc<Recovery>,
-    repairs: u32,
     is_first_attempt: bool,
     /// No attempt has found a member to run yet, so whatever the WAL has of the stream is from an earlier process.
     has_run_no_member: bool,
@@ -52,7 +49,7 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn new(set: Replicas, stream: StreamId, recovery: Arc<Recovery>) -> Self {
-        Self { set, stream, recovery, repairs: 0, is_first_attempt: true, has_run_no_member: true, created: None }
+        Self { set, stream, recovery, is_first_attempt: true, has_run_no_member: true, created: None }
     }
 
     pub(super) async fn run(mut self) {
@@ -136,7 +133,7 @@ impl Supervisor {
         match self.quarantine(entry, own, Standing::MayHaveLost { last: LogPosition::default() }).await {
             Release::NewMember => AT_ONCE,
             // An in-memory stream never resumes.
-            Release::Resume { .. } | Release::Cancelled => Break(()),
+            Release::Resume { .. } | Release::Refill | Release::Cancelled => Break(()),
         }
     }
 
@@ -272,7 +269,8 @@ impl Supervisor {
                     driver.files_released().await;
                     return AT_ONCE;
                 }
-                Release::Cancelled => return Break(()),
+                // Only a corrupt replica is refilled.
+                Release::Refill | Release::Cancelled => return Break(()),
                 Release::Resume { leader, resumption } => {
                     let (eligible, log_end) = (leader == driver.spec.raft_id, driver.log_end().index);
                     driver.turn(|machine, _| machine.resume_after_loss(resumption, eligible, log_end));
@@ -348,17 +346,39 @@ impl Supervisor {
     }
 
     fn may_repair(&self, entry: &StreamEntry) -> bool {
-        entry.members().count() > 1 && self.repairs < REPAIRS_MAX
+        entry.members().count() > 1 && self.recovery.has_repairs_left()
     }
 
     async fn repair(&mut self, entry: &StreamEntry, own: RaftNodeId) -> Next {
         match self.quarantine(entry, own, Standing::Damaged).await {
-            Release::NewMember => self.repairs += 1,
+            Release::NewMember => {}
+            Release::Refill => {
+                if let Err(error) = self.discard_data(entry, own).await {
+                    tracing::error!(stream = entry.key.name, %error, "the corrupt replica's files could not be deleted");
+                    return Continue(RETRY);
+                }
+            }
             // Does not occur: a group never resumes while one of its replicas reports `Damaged`.
-            Release::Resume { .. } => {}
+            Release::Resume { .. } => return AT_ONCE,
             Release::Cancelled => return Break(()),
         }
+        *self.recovery.repairs.lock() += 1;
         AT_ONCE
+    }
+
+    /// Leaves the member `own` without files and log, so that its peer refills it.
+    async fn discard_data(&self, entry: &StreamEntry, own: RaftNodeId) -> Result<(), claim::RemoveError> {
+        let (stream, group) = (self.stream, entry.group);
+        if let Some(stopped) = self.set.get(stream) {
+            stopped.0.files_released().await;
+        }
+        let _delays_removal = self.recovery.opening.lock().await;
+        if !self.set.is_known(stream) {
+            // That would recreate the member file of a deleted stream.
+            return Ok(());
+        }
+        tracing::warn!(stream = entry.key.name, "discarding this corrupt replica, to copy its only peer");
+        self.set.env.blocking(move |env| claim::discard(env, stream, group, own)).await
     }
 
     async fn quarantine(&self, entry: &StreamEntry, own: RaftNodeId, standing: Standing) -> Release {

@@ -141,6 +141,12 @@ impl ForcedRecovery {
         }
         let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.node_of(r))).collect();
         let plan = self.plan(group, &members, order).await?;
+        // The replica of a pair has an empty log while it waits to be refilled. Its peer has the only copy, which the
+        // recovery would discard.
+        let is_pair = entry.members().filter(|member| entry.votes(member.raft_id)).count() == 2;
+        if is_pair && !entry.is_in_memory() && plan.known.last.index.get() == 0 {
+            return Err(RegroupRefusal::Empty(plan.source).into());
+        }
         Ok((entry, plan))
     }
 

@@ -24,6 +24,7 @@ mod memory;
 mod memory_status;
 mod partitions;
 mod reads;
+mod refills;
 mod rejoins;
 mod removals;
 mod resize;

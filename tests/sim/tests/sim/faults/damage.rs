@@ -112,7 +112,7 @@ impl Damage {
     }
 
     /// Follows the runbook for streams that wait for an administrator: one replica is damaged, and another one is
-    /// quarantined or has discarded its files, or the stream has shrunk to two replicas before the damage was found.
+    /// quarantined or has discarded its files.
     pub(super) fn force_quorums(&mut self) {
         // An in-memory stream has no files to damage, and must recover by itself once every node is back.
         let is_hit =
@@ -128,9 +128,8 @@ impl Damage {
                 && stream.replicas().all(|(host, replica)| host != self.victim || is_out(&replica));
             let lacks_majority = |replica: &Replica| replica.raft_state().is_some_and(|raft| !raft.leads_a_majority());
             let mut leaders = stream.replicas().filter(|(_, replica)| replica.leads());
-            let is_pair = self.flipped.contains(&stream.id) && stream.entry().members().count() == 2;
             let is_stuck = leaders.all(|(_, leader)| is_victim_out && lacks_majority(&leader))
-                && (others().any(|(_, replica)| is_out(&replica)) || (is_pair && is_victim_out));
+                && others().any(|(_, replica)| is_out(&replica));
             let Some((host, _)) = others().next().filter(|_| is_stuck) else { continue };
             let entry = stream.entry();
             if !self.forced.insert(stream.id) {

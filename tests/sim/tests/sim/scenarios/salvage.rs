@@ -209,6 +209,37 @@ fn a_move_that_has_met_corruption_ends_when_the_node_stays() {
     });
 }
 
+/// The learner has a copy, so it could take over if its node came back.
+#[test]
+fn a_corrupt_sole_voter_gives_up_a_dead_learner_once_its_node_leaves() {
+    let settings = || Settings { hosts: 4, ..throttled() };
+    each_with(settings, [()], async |world, ()| {
+        let stream = filled(world).await?;
+        stream.resize(2).await?;
+        until_copying(&stream).await?;
+        // A leader promotes nobody while it tries to change the placement.
+        *world.is_proposal_lost.lock() = Some(|command| matches!(command, CatalogCommand::ResizeStream { .. }));
+        stream.resize(3).await?;
+        let learner = stream.entry().replicas.into_iter().find(|it| it.node != name_of(0)).context("no learner")?;
+        let state = || stream.replica(0).and_then(|replica| replica.raft_state());
+        let has_copy = || state().is_some_and(|it| it.in_term.contains(&learner.raft_id));
+        world.until(MOVED_MS, "the learner has a copy", has_copy).await?;
+        let host = crate::world::host_of(&learner.node);
+        world.crash(host, Crash::Kill);
+        world.run_for(5000).await?;
+        corrupt(&stream, Damage::Closed)?;
+        ensure!(readable(&stream).await?.len() as u64 == MESSAGES - 1, "no read has failed");
+        *world.is_proposal_lost.lock() = None;
+        world.run_for(3000).await?;
+        ensure!(has_copy() && stream.entry().replicas.contains(&learner), "it has not waited for a restart");
+        world.commit(CatalogCommand::SetNodeState { name: learner.node.clone(), state: NodeState::Draining }).await?;
+        let is_alone = || is_r1_on(&stream, |host| host == 0) && reports_loss(&stream);
+        world.until(REJOINED_MS, "it is an R1 stream that reports its loss", is_alone).await?;
+        // The audit would read the corrupt message.
+        stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
+    });
+}
+
 #[test]
 fn a_corrupt_stream_gets_more_replicas_once_its_loss_is_accepted() {
     each(3, [()], async |world, ()| {

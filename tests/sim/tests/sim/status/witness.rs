@@ -138,9 +138,15 @@ impl Witness {
         if is_damaged {
             facts.expose(world, host, SyncMode::Interval);
         }
+        // The corrupt voter of a pair keeps its id when it discards its files.
+        let is_refilled = world.stream(spec.stream).is_some_and(|stream| {
+            let entry = stream.entry();
+            entry.members().filter(|member| entry.votes(member.raft_id)).count() == 2
+                && facts.may_need_repair(world, Some(&stream), host)
+        });
         let member = facts.member(host, spec);
         let is_quarantined = report.phase == ReplicaPhase::Quarantined;
-        let unexplained = (is_quarantined && member.at_risk.is_none()).then_some(member.mode);
+        let unexplained = (is_quarantined && member.at_risk.is_none() && !is_refilled).then_some(member.mode);
         (member.mode, member.is_open) = (member.mode.max(sync_mode(report.effective)), true);
         world.journal.count("quarantined", is_quarantined.into());
         if let Some(mode) = unexplained {
