@@ -43,6 +43,7 @@
 
 mod builder;
 mod compress;
+mod intact;
 mod layout;
 mod parse;
 mod part;

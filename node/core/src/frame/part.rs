@@ -22,7 +22,7 @@ impl Frame {
         parts
     }
 
-    fn part(&self, run: &[Record<'_>]) -> Option<Bytes> {
+    pub(super) fn part(&self, run: &[Record<'_>]) -> Option<Bytes> {
         if run.is_empty() || run.len() == self.header().count as usize {
             return (!run.is_empty()).then(|| self.bytes().clone());
         }
