@@ -153,6 +153,14 @@ impl Losses {
         self.0.retain(|loss| loss.last >= first_seq);
     }
 
+    /// Forgets the losses that have turned out to be none. Returns whether there were any.
+    #[doc(hidden)]
+    pub fn withdraw(&mut self, is_void: impl Fn(&Loss) -> bool) -> bool {
+        let before = self.0.len();
+        self.0.retain(|loss| !is_void(loss));
+        self.0.len() < before
+    }
+
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -23,7 +23,6 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,18 +31,20 @@ use headwater_core::frame::{Frame, FrameKind};
 use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
 use headwater_core::memory::Pool;
 use headwater_core::replica::ack_gate::Need;
-use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages, Load};
+use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages};
 
 pub mod bulk;
 mod cache;
 mod closed;
 mod cold;
+mod damage;
 mod erasure;
 mod flush;
 pub(crate) mod format;
 mod front;
 pub(crate) mod index;
 mod indexer;
+mod intact;
 mod job;
 mod layout;
 mod loads;
@@ -68,6 +69,8 @@ pub use format::INDEX_EXTENSION;
 #[doc(hidden)]
 pub use index::check_received;
 pub use index::{block_identity, index_received};
+#[doc(hidden)]
+pub use intact::intact_frames;
 pub use job::{FlushDone, FlushError, FlushJob, FlushStage, FlushWant, LogBarrier, OpenBlock, passes};
 pub use loads::PendingRead;
 pub(crate) use open::frame_at;
@@ -75,12 +78,13 @@ pub use open::{BlockScan, ReplayFrame, TornBlock};
 pub(crate) use reader::Reader;
 pub use remove::remove_stream;
 #[doc(hidden)]
-pub use salvage::prepare_salvage;
+pub use salvage::{CorruptBlock, prepare_salvage};
 pub use scrub::{Pace, Scrubbed, check_block, scrub_block};
 #[doc(hidden)]
 pub use sideload::{recall_beyond, truncate_beyond};
 
 use self::closed::ClosedBlocks;
+use self::damage::Hole;
 use self::erasure::Erasure;
 use self::flush::JobEnd;
 use self::format::HEADER_PAGE;
@@ -96,7 +100,7 @@ use self::sideload::Sideloading;
 use self::summaries::Groups;
 use self::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
-use crate::disk::{Disk, allow_blocking};
+use crate::disk::Disk;
 use crate::envelope::FileError;
 use crate::resources::{FilePermit, IDLE_TICKS, Resources};
 use crate::wal::{LastStop, Lease};
@@ -194,7 +198,7 @@ struct Block {
     indexer: Option<Indexer>,
     /// Compacting it failed with an error that is not transient. Only an erasure or a reopened store retries.
     compaction_failed: bool,
-    /// Its compaction skips the unreadable frames, because the stream has dropped their messages (`salvage.rs`).
+    /// It is to be replaced, now that the stream has dropped its unreadable messages (`salvage.rs`).
     is_corrupt: bool,
     /// It accepts no more frames, even if it is not full.
     sealed: bool,
@@ -255,7 +259,7 @@ pub struct StreamStore {
     blocks_dir: PathBuf,
     stream: StreamId,
     options: StoreOptions,
-    /// Opening skips corrupt frames that the checkpoint covers, because no peer has them.
+    /// Opening skips corrupt messages that the checkpoint covers, because no peer has them.
     accepts_holes: bool,
     blocks: VecDeque<Block>,
     /// Another checkpoint would free space or merge files.
@@ -316,9 +320,9 @@ pub struct StreamStore {
     has_large_messages: bool,
     damage: RefCell<Option<FileError>>,
     /// The last frame that was found to be corrupt.
-    hole: RefCell<Option<(FramePlace, FileError)>>,
+    hole: RefCell<Option<Hole>>,
     /// The index of the block with that frame, which still describes the unreadable messages.
-    outlines: RefCell<Option<(BlockNumber, Option<BlockIndex>)>>,
+    outlines: RefCell<Option<(BlockNumber, BlockIndex)>>,
 }
 
 impl StreamStore {
@@ -390,6 +394,7 @@ impl StreamStore {
             return;
         }
         self.current.take();
+        self.hole.get_mut().take_if(|hole| !hole.intact.is_empty());
         self.reader.loads.lock().expire(now);
         self.closed.tick(now);
         self.tick_sideloading(now);
@@ -554,48 +559,6 @@ impl StreamStore {
     /// Takes the first error that opening or reading has found since the last call.
     pub fn take_damage(&self) -> Option<FileError> {
         self.damage.borrow_mut().take().or_else(|| self.closed.take_damage())
-    }
-
-    /// The first and last message that `damage` makes unreadable, if any: those of the corrupt frame, or all from there
-    /// to the end of the block if the file is truncated or missing. Reads the file's length.
-    #[must_use]
-    pub fn messages_at(&self, damage: &FileError) -> Option<(StreamSeq, StreamSeq)> {
-        let (path, offset) = match damage {
-            FileError::Damaged { path, offset, .. } => (path, *offset),
-            FileError::Io { path, source, .. } if source.kind() == io::ErrorKind::NotFound => (path, 0),
-            FileError::Io { .. } | FileError::Newer { .. } => return None,
-        };
-        let number = format::parse_name(&path.file_name()?.to_string_lossy())?;
-        // If the block has been compacted since, the offsets in its old file are unknown.
-        let block = self.block(number).filter(|known| known.number == number)?;
-        // The read that found the damage has just cached the inode.
-        let file_len = allow_blocking(|| roll::open_read(&*self.disk, &self.blocks_dir, number)?.len()).unwrap_or(0);
-        let is_cut = file_len < block.written;
-        let (place, at) = (number.place(), if is_cut { file_len } else { offset });
-        let is_before = |offset: u32, len: u32| u64::from(offset) + u64::from(len) <= at;
-        let frame = if block.is_cold {
-            let loaded = self.closed.index(block.extent(), Load::Wait).ok()?;
-            let frames = loaded.index.frames();
-            let (before, rest) = frames.split_at(frames.partition_point(|frame| is_before(frame.offset, frame.len)));
-            if loaded.damage.is_some() && rest.first().is_none_or(|next| at < u64::from(next.offset)) {
-                // The index was rebuilt without the corrupt frames.
-                let (first, last) = block.messages?;
-                let first = before.last().map_or(first.get(), |frame| frame.base_seq.get() + u64::from(frame.count));
-                let last = rest.first().map_or(last.get(), |next| next.base_seq.get() - 1);
-                return (first <= last).then_some((StreamSeq::new(first), StreamSeq::new(last)));
-            }
-            IndexedFrame::new(place, rest.first()?)
-        } else {
-            let before = |frame: &IndexedFrame| {
-                frame.block < place || (frame.block == place && is_before(frame.offset, frame.len))
-            };
-            *self.frames.get(self.frames.partition_point(before)).filter(|frame| frame.block == place)?
-        };
-        if is_cut {
-            return Some((frame.base_seq, block.messages?.1));
-        }
-        let last = frame.base_seq.get() + u64::from(frame.count) - 1;
-        (u64::from(frame.offset) <= at).then_some((frame.base_seq, StreamSeq::new(last)))
     }
 
     /// Reads from block files so far, for metrics.

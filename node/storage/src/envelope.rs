@@ -59,7 +59,19 @@ pub enum FileError {
     },
 }
 
+/// Whether the device has failed an operation (`EIO`). Nothing says whether it will do so again.
+pub(crate) fn is_device_error(error: &std::io::Error) -> bool {
+    error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
+}
+
 impl FileError {
+    /// Whether the device has failed to read the file, which may be permanent or not.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_failed_read(&self) -> bool {
+        matches!(self, Self::Io { op: "read", source, .. } if is_device_error(source))
+    }
+
     /// A copy of the error if it is about the file's content, so that a retry would fail too. `None` for an I/O error.
     pub(crate) fn clone_if_permanent(&self) -> Option<Self> {
         match self {

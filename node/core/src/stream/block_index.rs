@@ -131,11 +131,18 @@ impl BlockIndexBuilder {
 
     /// Adds the next frame, which is at `offset` in the file.
     pub fn add(&mut self, offset: u32, frame: &Frame) {
+        self.add_part(offset, frame.header().len, frame);
+    }
+
+    /// Adds a part of the corrupt frame of `len` bytes at `offset`. An index with several parts of one frame cannot be
+    /// encoded.
+    #[doc(hidden)]
+    pub fn add_part(&mut self, offset: u32, len: u32, frame: &Frame) {
         let header = frame.header();
         if header.kind != FrameKind::Messages || header.count == 0 {
             return;
         }
-        let entry = FrameEntry { offset, len: header.len, base_seq: header.base_seq, count: header.count };
+        let entry = FrameEntry { offset, len, base_seq: header.base_seq, count: header.count };
         self.ordered &= self.index.frames.last().is_none_or(|last| entry.base_seq >= last.end());
         self.index.frames.push(entry);
         self.index.firsts.push(self.index.records.len() as u32);
@@ -298,6 +305,13 @@ impl BlockIndex {
     /// The length of the block file that the index covers.
     pub fn valid_bytes(&self) -> u64 {
         self.valid_bytes
+    }
+
+    /// The same index for another length of the block.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_valid_bytes(self, valid_bytes: u64) -> Self {
+        Self { valid_bytes, ..self }
     }
 
     /// The stream and the block's number.

@@ -12,6 +12,7 @@ use headwater_core::ids::StreamSeq;
 use headwater_core::stream::StreamState;
 use headwater_raft::transfer::Outgoing as _;
 use headwater_storage::blocks::bulk::{FIRST_FRAME_AT, seek};
+use headwater_storage::blocks::intact_frames;
 use headwater_storage::checkpoint::{BlockExtent, Checkpoint};
 use headwater_storage::disk::Disk;
 
@@ -19,6 +20,13 @@ use super::outgoing::PinnedFiles;
 
 /// A read ends with the frame that reaches this size.
 const READ_BYTES: usize = 1 << 20;
+
+/// A corrupt block, which is in memory as a whole.
+struct Corrupt {
+    block: usize,
+    intact: Vec<Frame>,
+    why: String,
+}
 
 /// A stream at one checkpoint. It stays readable while the stream changes, unless a block for which no file descriptor
 /// could be spared is deleted.
@@ -33,6 +41,8 @@ pub struct Export {
     block: usize,
     offset: u64,
     buffer: Bytes,
+    /// The last block that was found to be corrupt. The position does not move within it.
+    corrupt: Option<Corrupt>,
     /// Frames before the position hold only messages below this.
     passed: StreamSeq,
     /// The part of its range that the last read did not return, starting at a live message.
@@ -65,6 +75,7 @@ impl Export {
             block: 0,
             offset,
             buffer,
+            corrupt: None,
             passed,
             rest: None,
             prefetched: None,
@@ -112,7 +123,7 @@ impl Export {
                 out.extend_from_slice(&part);
             }
             from = end_of(&frame);
-            if from <= through.next() {
+            if from <= through.next() && self.corrupt_block().is_none() {
                 self.pass(&frame);
             }
         }
@@ -133,17 +144,41 @@ impl Export {
             {
                 (self.offset, self.buffer, self.passed) = (offset, Bytes::new(), seq);
             }
-            while self.offset < extent.valid_bytes {
-                // The check names the file and the offset, and starts a repair.
-                let frame = self.peek(extent).map_err(|error| self.files.check(self.block).err().unwrap_or(error))?;
-                if frame.header().kind == FrameKind::Messages && frame.by_seq(seq).is_some() {
-                    return Ok(frame);
+            while self.offset < extent.valid_bytes && self.corrupt_block().is_none() {
+                match self.peek(extent) {
+                    Ok(frame) if frame.header().kind == FrameKind::Messages && end_of(&frame) > seq => {
+                        return self.holding(seq, Some(frame));
+                    }
+                    Ok(frame) => self.pass(&frame),
+                    Err(error) => {
+                        // The check names the file and the offset, and starts a repair.
+                        let why = self.files.check(self.block).err().unwrap_or(error).to_string();
+                        let intact = intact_frames(&*self.disk, &self.dir, self.state.id(), extent)?;
+                        self.corrupt = Some(Corrupt { block: self.block, intact, why });
+                    }
                 }
-                self.pass(&frame);
             }
-            (self.block, self.offset) = (self.block + 1, FIRST_FRAME_AT);
+            if let Some(Corrupt { intact, .. }) = self.corrupt_block() {
+                if let Some(frame) = intact.get(intact.partition_point(|frame| end_of(frame) <= seq)) {
+                    return self.holding(seq, Some(frame.clone()));
+                }
+                self.passed = seq;
+            }
+            (self.block, self.offset, self.buffer) = (self.block + 1, FIRST_FRAME_AT, Bytes::new());
         }
-        Err(io::Error::other(ArchiveError::Missing(seq)))
+        self.holding(seq, None)
+    }
+
+    /// The first frame that ends after `seq`, unless that message is missing.
+    fn holding(&self, seq: StreamSeq, frame: Option<Frame>) -> io::Result<Frame> {
+        frame.filter(|frame| frame.by_seq(seq).is_some()).ok_or_else(|| match &self.corrupt {
+            Some(corrupt) => io::Error::other(corrupt.why.clone()),
+            None => io::Error::other(ArchiveError::Missing(seq)),
+        })
+    }
+
+    fn corrupt_block(&self) -> Option<&Corrupt> {
+        self.corrupt.as_ref().filter(|corrupt| corrupt.block == self.block)
     }
 
     fn peek(&mut self, extent: BlockExtent) -> io::Result<Frame> {

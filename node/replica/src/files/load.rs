@@ -12,7 +12,7 @@ use headwater_core::frame::Frame;
 use headwater_core::ids::{Generation, LogPosition, StreamSeq, Timestamp};
 use headwater_core::stream::{BlockIndex, BlockSummary, Live, Lost, Rebuild, Settings, StreamState};
 use headwater_raft::SnapshotHead;
-use headwater_storage::blocks::{INDEX_EXTENSION, StoreLog, StoreOptions, StreamStore, recall_beyond};
+use headwater_storage::blocks::{StoreLog, StoreOptions, StreamStore, recall_beyond};
 use headwater_storage::checkpoint::Checkpoint;
 use headwater_storage::disk::Disk;
 use headwater_storage::wal::{LastStop, Wal};
@@ -191,18 +191,6 @@ fn fresh(spec: &ReplicaSpec, created: Timestamp) -> StreamState {
     )
 }
 
-/// Puts an empty file in place of each missing block that its index still describes. Both read as corrupt, but a Raft
-/// member opens all of its blocks when it starts. If a crash undoes this, the next open repeats it.
-fn create_missing_blocks(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<()> {
-    for path in checkpoint.blocks.iter().map(|extent| dir.join(extent.block.file_name())) {
-        let is_missing = disk.open_read(&path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        if is_missing && disk.open_read(&path.with_extension(INDEX_EXTENSION)).is_ok() {
-            disk.create(&path)?;
-        }
-    }
-    Ok(())
-}
-
 pub(crate) fn load(
     disk: &Arc<dyn Disk>,
     LoadOptions { store: options, allows_cold, accepts_holes, wal }: LoadOptions,
@@ -220,9 +208,6 @@ pub(crate) fn load(
     };
     if let Some((wal, checkpoint)) = wal.as_ref().zip(checkpoint.as_ref()) {
         recall_beyond(wal, dir, checkpoint)?;
-    }
-    if let Some(checkpoint) = checkpoint.as_ref().filter(|_| accepts_holes && spec.is_replicated) {
-        create_missing_blocks(&**disk, dir, checkpoint).map_err(|error| OpenError::Directory(dir.to_owned(), error))?;
     }
     let mut rebuild = TimedRebuild { state: &mut state, allows_cold, accepts_holes, ended: Instant::now() };
     let (mut store, scan) =

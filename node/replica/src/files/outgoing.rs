@@ -48,15 +48,14 @@ impl PinnedFiles {
         // A block may be removed after the checkpoint that lists it was read; the next checkpoint does not list it.
         let mut tries = 1;
         let (head, stream, files) = loop {
-            match try_pin(disk, resources, dir) {
+            match try_pin(disk, resources, dir, tries == PIN_TRIES_MAX) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound && tries < PIN_TRIES_MAX => tries += 1,
-                Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                    find_missing_block(&**disk, dir).iter().for_each(&on_corruption);
-                    return Err(e);
-                }
                 done => break done?,
             }
         };
+        if tries == PIN_TRIES_MAX {
+            find_missing_block(&**disk, dir).iter().for_each(&on_corruption);
+        }
         Ok((head, Self { disk: Arc::clone(disk), dir: dir.to_owned(), stream, files, on_corruption }))
     }
 
@@ -70,15 +69,18 @@ impl PinnedFiles {
 
 type Pinned = (SnapshotHead, StreamId, Vec<(FileEntry, Source)>);
 
-fn try_pin(disk: &Arc<dyn Disk>, resources: &Resources, dir: &Path) -> io::Result<Pinned> {
+/// With `allows_missing`, a missing block fails only the reads of that block. An error from here would stop Raft.
+fn try_pin(disk: &Arc<dyn Disk>, resources: &Resources, dir: &Path, allows_missing: bool) -> io::Result<Pinned> {
     let path = dir.join(CHECKPOINT_FILE);
     let bytes = read_file(&**disk, &path)?;
     let checkpoint = Checkpoint::decode(&path, bytes.clone()).map_err(io::Error::other)?;
     let mut files = Vec::with_capacity(checkpoint.blocks.len() + 1);
     for block in &checkpoint.blocks {
         let name = block.block.file_name();
-        let file = disk.open_read(&dir.join(&name))?;
-        let file = resources.pin_permit().map(|permit| (file, permit));
+        let file = match disk.open_read(&dir.join(&name)) {
+            Err(error) if allows_missing && error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(opened?).zip(resources.pin_permit()),
+        };
         let identity = block_identity(&**disk, &dir.join(&name));
         files.push((FileEntry { name, bytes: block.valid_bytes, identity }, Source::Block(file, *block)));
     }

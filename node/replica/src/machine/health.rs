@@ -9,8 +9,7 @@ use headwater_core::recovery::PhaseLatch;
 use headwater_core::replica::lifecycle::{Failure, Integrity};
 use headwater_core::stream::{Live as _, Lost, StreamState};
 use headwater_storage::FileError;
-use headwater_storage::blocks::passes;
-use headwater_storage::checkpoint::BlockNumber;
+use headwater_storage::blocks::{CorruptBlock, passes};
 
 use super::{FileUse, Log, Machine};
 
@@ -20,6 +19,13 @@ pub(crate) fn failure_of(error: &FileError) -> Failure {
         FileError::Io { source, .. } => Failure { why: format!("{error}: {source}"), is_transient: passes(source) },
         FileError::Damaged { .. } | FileError::Newer { .. } => Failure::permanent(error.to_string()),
     }
+}
+
+/// Whether the stream still has the messages of this loss, because nothing has dropped them yet.
+fn is_held(loss: &Loss, state: &StreamState) -> bool {
+    loss.kind == LossKind::Damaged
+        && state.includes(loss.first)
+        && state.live_count(loss.first..=loss.last) == loss.messages
 }
 
 pub(crate) struct Health {
@@ -42,6 +48,20 @@ impl Health {
         self.losses.since(state.first_seq()).find(|loss| loss.kind == LossKind::Damaged).map(|loss| &*loss.why)
     }
 
+    /// Whether the stream still has unreadable messages whose loss is accepted.
+    pub(crate) fn holds_accepted_loss(&self, state: &StreamState) -> bool {
+        self.losses.iter().any(|loss| loss.accepted && is_held(loss, state))
+    }
+
+    /// Records the live messages in these ranges as unreadable.
+    fn record_unreadable(&mut self, state: &StreamState, ranges: &[(StreamSeq, StreamSeq)], why: &str, now: Timestamp) {
+        for &(first, last) in ranges {
+            if let live @ 1.. = state.live_count(first..=last) {
+                self.record(state, LossKind::Damaged, (first, last), live, why, now);
+            }
+        }
+    }
+
     /// Records that acknowledged messages after the stream's last one may have been lost.
     pub(crate) fn record_unsynced(&mut self, state: &StreamState, why: &str, now: Timestamp) {
         self.record_unsynced_from(state, state.last_seq().next(), why, now);
@@ -52,7 +72,7 @@ impl Health {
         self.record(state, LossKind::Unsynced, (first, first), 0, why, now);
     }
 
-    /// Records messages that a load has dropped, unless reads have reported them already, one corrupt frame at a time.
+    /// Records messages that a load has dropped, unless reads have reported them already.
     fn record_dropped(&mut self, state: &StreamState, lost: &Lost, why: &str, now: Timestamp) {
         let known = || {
             let damaged = self.losses.iter().filter(|known| known.kind == LossKind::Damaged);
@@ -112,15 +132,21 @@ impl Machine {
         }
         match log {
             Log::Raft(_) => health.phase.repairing(),
-            Log::Local(_) => {
-                if let Some((first, last)) = store.messages_at(error)
-                    && let live @ 1.. = state.live_count(first..=last)
-                {
-                    health.record(state, LossKind::Damaged, (first, last), live, &why, now);
-                }
-            }
+            Log::Local(_) => health.record_unreadable(state, &store.ranges_at(error), &why, now),
         }
         health.integrity.report(why);
+    }
+
+    /// Records all that an R1 stream has lost in a block. `error` is the first that a read of the block meets.
+    pub(crate) fn report_block(&mut self, corrupt: &CorruptBlock, error: &FileError, now: Timestamp) {
+        self.health.record_unreadable(&self.state, &self.store.ranges_missing(corrupt), &failure_of(error).why, now);
+    }
+
+    /// All blocks of an R1 stream have been read without an error, so the messages that it still has are not lost.
+    pub(crate) fn report_intact(&mut self) {
+        self.forget_corruption();
+        let Self { state, health, .. } = self;
+        health.has_unsaved_losses |= health.losses.withdraw(|loss| is_held(loss, state));
     }
 
     /// Known corruption, except in an R1 stream whose losses are all past or accepted.
@@ -135,7 +161,7 @@ impl Machine {
     }
 
     /// Starts to replace the corrupt blocks of an R1 stream that has just been opened without their lost messages.
-    pub(crate) fn begin_salvage(&mut self, corrupt: &[BlockNumber]) {
+    pub(crate) fn begin_salvage(&mut self, corrupt: &[CorruptBlock]) {
         self.store.salvage(corrupt);
         self.health.is_salvaging = true;
     }

@@ -2,8 +2,12 @@
 //!
 //! No peer can repair such a replica, and no learner can copy its corrupt block. So the voter gives up the learners
 //! that lack a copy, and becomes an R1 stream again, which serves around the corruption. That stream reads all of its
-//! blocks to report what is lost. If it has to move, it reopens without the unreadable messages, and *salvages* the
-//! corrupt blocks: it replaces them with files that have the rest. Then the move starts over.
+//! blocks to report what is lost. If it has to move, or once the loss is accepted, it reopens without the unreadable
+//! messages, and *salvages* the corrupt blocks: it replaces them with files that have the rest.
+//! A move then starts over.
+//!
+//! A page that the device fails to read may be readable later. It is given up only after two searches have failed to
+//! read it, and an administrator has accepted what is lost with it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +15,8 @@ use std::time::Duration;
 use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::ids::RaftNodeId;
 use headwater_raft::force_recovery::last_members;
-use headwater_storage::checkpoint::{BlockNumber, Checkpoint};
+use headwater_storage::blocks::CorruptBlock;
+use headwater_storage::checkpoint::{BlockExtent, Checkpoint};
 use tokio::time::Instant;
 
 use super::resize;
@@ -25,6 +30,8 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(60);
 pub(crate) struct Salvage {
     stage: Stage,
     searched_at: Option<Instant>,
+    /// What the last search found, if the device failed to read some of it.
+    doubtful: Vec<CorruptBlock>,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -34,12 +41,12 @@ enum Stage {
     /// Corruption was found, but not all blocks have been read since.
     Suspected,
     Searching,
-    Found(Vec<BlockNumber>),
+    Found(Vec<CorruptBlock>),
     /// The replica stops, and the next one salvages these blocks.
-    Due(Vec<BlockNumber>),
+    Due(Vec<CorruptBlock>),
 }
 
-/// What is known about an R1 stream that has a new placement to go to.
+/// What is known about an R1 stream that has a new placement to go to, or an accepted loss to drop.
 #[derive(Clone, Copy, Default)]
 struct Facts {
     /// Its node is leaving, or no longer matches its tags.
@@ -59,9 +66,11 @@ enum Step {
 
 impl Salvage {
     /// The next step towards the new placement. Salvaging cannot be undone, and until a loss is accepted an
-    /// administrator may still restore the block's file. So only a replica that must move does not wait for that.
+    /// administrator may still restore the block's file. So only a replica that must move does not wait for that, and
+    /// only if the loss is certain.
     fn step(&mut self, facts: Facts) -> Step {
-        if facts.is_salvaging || (facts.reports_loss && !facts.must_move) {
+        let needs_acceptance = !facts.must_move || !self.doubtful.is_empty();
+        if facts.is_salvaging || (facts.reports_loss && needs_acceptance) {
             return Step::Wait;
         }
         match &mut self.stage {
@@ -78,7 +87,9 @@ impl Salvage {
 
     /// True for the one caller that must search the blocks.
     fn begin_search(&mut self, now: Instant) -> bool {
-        let is_due = self.stage == Stage::Suspected && self.searched_at.is_none_or(|at| now - at >= SEARCH_PAUSE);
+        let may_recover = matches!(self.stage, Stage::Found(_)) && !self.doubtful.is_empty();
+        let is_due = (self.stage == Stage::Suspected || may_recover)
+            && self.searched_at.is_none_or(|at| now - at >= SEARCH_PAUSE);
         if is_due {
             self.stage = Stage::Searching;
         }
@@ -86,13 +97,17 @@ impl Salvage {
     }
 
     /// `corrupt` is `None` if not all blocks could be read.
-    fn end_search(&mut self, corrupt: Option<Vec<BlockNumber>>, now: Instant) {
+    fn end_search(&mut self, corrupt: Option<Vec<CorruptBlock>>, now: Instant) {
         self.searched_at = Some(now);
-        self.stage = match corrupt {
-            None => Stage::Suspected,
-            Some(blocks) if blocks.is_empty() => Stage::Idle,
-            Some(blocks) => Stage::Found(blocks),
-        };
+        self.stage = Stage::Suspected;
+        let Some(blocks) = corrupt else { return };
+        if blocks.iter().all(|block| block.unreadable.is_empty()) {
+            self.doubtful.clear();
+        } else if blocks != self.doubtful {
+            self.doubtful = blocks;
+            return;
+        }
+        self.stage = if blocks.is_empty() { Stage::Idle } else { Stage::Found(blocks) };
     }
 
     pub(super) fn is_due(&self) -> bool {
@@ -100,30 +115,53 @@ impl Salvage {
     }
 
     /// The blocks that a replica which is about to open must salvage.
-    pub(super) fn take_due(&mut self) -> Vec<BlockNumber> {
+    pub(super) fn take_due(&mut self) -> Vec<CorruptBlock> {
         let Stage::Due(blocks) = &mut self.stage else { return Vec::new() };
         let blocks = std::mem::take(blocks);
-        self.stage = Stage::Idle;
+        (self.stage, self.doubtful) = (Stage::Idle, Vec::new());
         blocks
     }
 }
 
 /// Whether a peer could copy this R1 stream now. Otherwise takes a step towards that.
 pub(super) fn prepare_copy(replica: &Replica, entry: &StreamEntry) -> bool {
-    let driver = &replica.0;
-    let must_move = driver.env.read_catalog(|catalog| entry.replicas.iter().any(|own| catalog.must_move(entry, own)));
-    let facts = driver.read(|machine| Facts {
-        must_move,
-        reports_loss: machine.health().corruption_loss(machine.state()).is_some(),
-        has_corrupt_block: machine.health().integrity.corruption().is_some(),
-        is_salvaging: machine.is_salvaging(),
-    });
-    let step = driver.recovery.salvage.lock().step(facts);
+    let env = &replica.0.env;
+    let must_move = env.read_catalog(|catalog| entry.replicas.iter().any(|own| catalog.must_move(entry, own)));
+    take_step(replica, must_move) == Step::Copy
+}
+
+/// Takes a step towards dropping the unreadable messages of an R1 stream whose loss is accepted. While the stream has
+/// them, no backup of it succeeds, and their blocks are not compacted.
+pub(super) fn drop_accepted_losses(replica: &Replica) {
+    if replica.0.read(|machine| machine.health().holds_accepted_loss(machine.state())) {
+        take_step(replica, false);
+    }
+}
+
+fn take_step(replica: &Replica, must_move: bool) -> Step {
+    // A search reports its losses before it takes this lock, so the facts are no older than the stage.
+    let mut salvage = replica.0.recovery.salvage.lock();
+    let step = salvage.step(replica.0.read(|machine| {
+        let (health, state) = (machine.health(), machine.state());
+        Facts {
+            must_move,
+            reports_loss: health.corruption_loss(state).is_some(),
+            has_corrupt_block: health.integrity.corruption().is_some() || health.holds_accepted_loss(state),
+            is_salvaging: machine.is_salvaging(),
+        }
+    }));
+    drop(salvage);
     if step == Step::Reopen {
-        tracing::warn!(stream = entry.key.name, "the R1 stream drops its corrupt messages, so that it can be copied");
+        tracing::warn!(stream = replica.spec().name, "the R1 stream drops its unreadable messages");
         resize::retire(replica, "its corrupt blocks are replaced".to_owned());
     }
-    step == Step::Copy
+    step
+}
+
+async fn examine(replica: &Replica, extent: BlockExtent) -> Option<CorruptBlock> {
+    let (stream, dir) = (replica.spec().stream, replica.dir().to_owned());
+    let examined = replica.0.env.blocking(move |env| CorruptBlock::examine(&*env.disk, &dir, stream, extent)).await;
+    examined.inspect_err(|error| tracing::warn!(stream = replica.spec().name, %error, "a block cannot be read")).ok()
 }
 
 /// Whether the replica is corrupt, and its group has no other voter.
@@ -140,12 +178,35 @@ impl Replicas {
         }
         let (set, searched) = (self.clone(), replica.clone());
         replica.0.spawn(async move {
-            let corrupt = set.find_corrupt_blocks(&searched, usize::MAX).await;
+            let corrupt = set.search(&searched).await;
             if corrupt.as_ref().is_some_and(Vec::is_empty) {
-                searched.0.turn(|machine, _| machine.forget_corruption());
+                searched.0.turn(|machine, _| machine.report_intact());
             }
             searched.0.recovery.salvage.lock().end_search(corrupt, Instant::now());
         });
+    }
+
+    /// Finds the corrupt blocks, and reports their lost messages. `None` if not all blocks could be examined.
+    async fn search(&self, replica: &Replica) -> Option<Vec<CorruptBlock>> {
+        // While a device keeps failing in the same way, the other blocks are not read again.
+        let doubtful = replica.0.recovery.salvage.lock().doubtful.clone();
+        let mut is_unchanged = !doubtful.is_empty();
+        for known in &doubtful {
+            is_unchanged = is_unchanged && examine(replica, known.extent).await.as_ref() == Some(known);
+        }
+        if is_unchanged {
+            return Some(doubtful);
+        }
+        let mut corrupt = Vec::new();
+        for (extent, error) in self.find_corrupt_blocks(replica, usize::MAX).await? {
+            let found = examine(replica, extent).await?;
+            let has_recovered = error.is_failed_read() && found.unreadable.is_empty();
+            if !has_recovered {
+                replica.0.turn(|machine, _| machine.report_block(&found, &error, replica.0.now()));
+                corrupt.push(found);
+            }
+        }
+        Some(corrupt)
     }
 
     /// Makes a [corrupt sole voter](is_corrupt_sole_voter) give up the learners that lack a copy. One that has a copy
@@ -209,11 +270,34 @@ impl Replicas {
 
 #[cfg(test)]
 mod tests {
+    use headwater_storage::checkpoint::BlockNumber;
+
     use super::*;
+
+    fn found(unreadable: &[u64]) -> Vec<CorruptBlock> {
+        let extent = BlockExtent { block: BlockNumber::FIRST, valid_bytes: 1 << 20 };
+        vec![CorruptBlock { extent, intact: Vec::new(), unreadable: unreadable.to_vec() }]
+    }
+
+    #[test]
+    fn an_unreadable_page_is_given_up_only_after_two_searches_and_an_acceptance() {
+        let accepted = Facts { must_move: true, has_corrupt_block: true, ..Facts::default() };
+        let (mut salvage, mut now) = (Salvage::default(), Instant::now());
+        assert_eq!(salvage.step(accepted), Step::Wait);
+        let reported = Facts { reports_loss: true, ..accepted };
+        for (page, facts) in [(4096, accepted), (8192, accepted), (8192, reported), (8192, reported)] {
+            assert!(salvage.begin_search(now));
+            salvage.end_search(Some(found(&[page])), now);
+            assert_eq!(salvage.step(facts), Step::Wait);
+            now += SEARCH_PAUSE;
+        }
+        assert_eq!(salvage.step(accepted), Step::Reopen);
+        assert_eq!(salvage.take_due(), found(&[8192]));
+    }
 
     #[test]
     fn a_reported_loss_is_salvaged_only_if_the_replica_must_move() {
-        let (blocks, now) = (vec![BlockNumber::FIRST], Instant::now());
+        let (blocks, now) = (found(&[]), Instant::now());
         for (must_move, reports_loss) in [(false, true), (true, true), (false, false)] {
             let facts = Facts { must_move, reports_loss, has_corrupt_block: true, is_salvaging: false };
             let mut salvage = Salvage::default();
@@ -230,7 +314,7 @@ mod tests {
     #[test]
     fn a_stream_is_copied_only_when_no_search_or_salvage_is_left() {
         let (moves, now) = (Facts { must_move: true, reports_loss: true, ..Facts::default() }, Instant::now());
-        let mut salvage = Salvage { stage: Stage::Suspected, searched_at: None };
+        let mut salvage = Salvage { stage: Stage::Suspected, ..Salvage::default() };
         assert!(salvage.step(moves) == Step::Wait && salvage.begin_search(now));
         salvage.end_search(None, now);
         assert!(salvage.step(moves) == Step::Wait && !salvage.begin_search(now));

@@ -15,7 +15,7 @@ use headwater_core::rejoin::Standing;
 use headwater_raft::GroupState;
 use headwater_storage::FileError;
 use headwater_storage::blocks::scrub_block;
-use headwater_storage::checkpoint::{BlockNumber, Checkpoint};
+use headwater_storage::checkpoint::{BlockExtent, Checkpoint};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -163,9 +163,13 @@ impl Replicas {
         false
     }
 
-    /// Reads the replica's blocks until `count_max` are found to be corrupt, and reports those to it. `None` if the
-    /// replica stops first, or a file cannot be read.
-    pub(super) async fn find_corrupt_blocks(&self, replica: &Replica, count_max: usize) -> Option<Vec<BlockNumber>> {
+    /// Reads the replica's blocks until `count_max` are found to be corrupt or unreadable, and reports those to it.
+    /// `None` if the replica stops first, or after any other error.
+    pub(super) async fn find_corrupt_blocks(
+        &self,
+        replica: &Replica,
+        count_max: usize,
+    ) -> Option<Vec<(BlockExtent, FileError)>> {
         // The blocks to verify come from a checkpoint, so wait for a current one. Later blocks are freshly written.
         let applied = replica.0.read(Machine::applied);
         while !replica.is_stopped() && !replica.0.turn_and_flush(|machine| machine.persist_through(applied)) {
@@ -180,7 +184,7 @@ impl Replicas {
     }
 }
 
-async fn verify(replica: &Replica, count_max: usize) -> Result<Option<Vec<BlockNumber>>, FileError> {
+async fn verify(replica: &Replica, count_max: usize) -> Result<Option<Vec<(BlockExtent, FileError)>>, FileError> {
     let (env, stream, dir) = (&replica.0.env, replica.spec().stream, replica.dir().to_owned());
     let checkpoint = env.blocking(move |env| Checkpoint::load_without_image(&*env.disk, &dir)).await?;
     let blocks = checkpoint.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
@@ -192,9 +196,9 @@ async fn verify(replica: &Replica, count_max: usize) -> Result<Option<Vec<BlockN
         }
         let dir = replica.dir().to_owned();
         match env.blocking(move |env| scrub_block(&*env.disk, &dir, stream, extent, &mut |_| true)).await {
-            Err(error @ FileError::Damaged { .. }) => {
+            Err(error) if error.is_failed_read() || matches!(error, FileError::Damaged { .. }) => {
                 replica.report_corruption(&error);
-                corrupt.push(extent.block);
+                corrupt.push((extent, error));
             }
             Err(error) => return Err(error),
             Ok(_) => {}

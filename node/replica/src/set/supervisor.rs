@@ -238,10 +238,13 @@ impl Supervisor {
             _ => self.set.report_unopened(self.stream, error.to_string()),
         }
         tracing::error!(stream = entry.key.name, %error, "replica not opened; its files stay as they are");
+        let is_unreadable = matches!(&error, OpenError::File(error) if error.is_failed_read());
+        if (error.is_corruption() || is_unreadable)
+            && let Some(next) = Box::pin(self.continue_alone(entry, own)).await
+        {
+            return next;
+        }
         if error.is_corruption() {
-            if let Some(next) = Box::pin(self.continue_alone(entry, own)).await {
-                return next;
-            }
             self.recovery.recorder.lock().begin(RecoveryCause::Repair, Start::new(self.set.env.host.now()));
             if self.may_repair(entry) {
                 return self.repair(entry, own).await;

@@ -6,17 +6,19 @@
 use std::io;
 use std::path::Path;
 
-use bytes::Bytes;
-use headwater_core::frame::Frame;
 use headwater_core::ids::StreamId;
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder};
 
 use super::format::{HEADER_PAGE, INDEX_EXTENSION, check_header, index_path, parse_name, path, stream_of};
-use super::open::{frame_at, next_frame_after};
+use super::intact::read_pieces;
 use super::scrub::{check_block, read_frames};
 use crate::checkpoint::{BlockExtent, BlockNumber};
-use crate::disk::{Disk, ignore_missing, read_exact_at, read_file};
+use crate::disk::{Disk, ignore_missing, publish, read_exact_at, read_file};
 use crate::envelope::FileError;
+
+/// The block length in a *retired* index. No block is that short, so the index no longer stands in for its block, but
+/// its checksums still help to find the block's intact messages.
+const RETIRED: u64 = 0;
 
 /// Removes a file. A missing file is not an error.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
@@ -69,36 +71,34 @@ pub(super) fn read_block(
     }
 }
 
-/// The index of the frames of a corrupt block that are still valid. `None` if the disk fails.
+/// The index of the intact messages of a corrupt block. `None` if the disk fails.
 pub(super) fn salvage(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
-    let bytes = match read_file(disk, &path(blocks_dir, extent.block)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        read => read.ok()?,
-    };
+    let (pieces, unreadable) = read_pieces(disk, blocks_dir, stream, extent).ok()?;
     let mut index = BlockIndexBuilder::new(stream, extent.block.get());
-    valid_frames(bytes, stream, extent).for_each(|(at, frame)| index.add(at, &frame));
-    index.finish(extent.valid_bytes)
+    pieces.iter().for_each(|piece| index.add_part(piece.offset, piece.stored_len, &piece.frame));
+    index.finish(extent.valid_bytes).filter(|_| unreadable.is_empty())
 }
 
-/// The frames that are still valid in a corrupt block whose file has these `bytes`, each after its offset.
-pub(super) fn valid_frames(
-    mut bytes: Vec<u8>,
+/// Durably [retires](RETIRED) a block's index, if it has one.
+pub(super) fn retire(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> io::Result<()> {
+    let Some(index) = load_of(disk, blocks_dir, stream, extent) else { return Ok(()) };
+    publish(disk, &index_path(blocks_dir, extent.block), &index.with_valid_bytes(RETIRED).encode())
+}
+
+/// As [`load_of`], even if the index is retired. A failed read is an error, because without the index more of a corrupt
+/// block may be lost.
+pub(super) fn load_retired_too(
+    disk: &dyn Disk,
+    blocks_dir: &Path,
     stream: StreamId,
     extent: BlockExtent,
-) -> impl Iterator<Item = (u32, Frame)> {
-    bytes.truncate(extent.valid_bytes as usize);
-    let (bytes, mut at) = (Bytes::from(bytes), HEADER_PAGE);
-    std::iter::from_fn(move || {
-        while at < bytes.len() as u64 {
-            if let Ok(frame) = frame_at(&bytes, at as usize, stream) {
-                let offset = at as u32;
-                at += frame.bytes().len() as u64;
-                return Some((offset, frame));
-            }
-            at = next_frame_after(&bytes, at, stream)?;
-        }
-        None
-    })
+) -> io::Result<Option<BlockIndex>> {
+    let bytes = match read_file(disk, &index_path(blocks_dir, extent.block)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        read => read?,
+    };
+    let is_of = |index: &BlockIndex, len| index.is_of(stream, extent.block.get(), len);
+    Ok(BlockIndex::decode(&bytes).ok().filter(|index| is_of(index, extent.valid_bytes) || is_of(index, RETIRED)))
 }
 
 /// Verifies the closed block file `path`, which came from another replica, and writes its index.

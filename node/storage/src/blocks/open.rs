@@ -7,9 +7,9 @@
 //! `classify_bad_frame` has the rule. Before that, it finishes the rolls that were deferred (`roll.rs`).
 //!
 //! Corruption that is found in a replicated stream's blocks fails the open, so that the replica can be rebuilt from its
-//! peers. An R1 stream has no peers, so it skips corrupt frames that the checkpoint covers and reports them. Corruption
-//! beyond the checkpoint fails its open too, because replay cannot skip an operation. The frames of a block that is
-//! loaded from its index are not verified here, but when they are read or scrubbed.
+//! peers. An R1 stream has no peers, so it skips corrupt messages that the checkpoint covers and reports them.
+//! Corruption beyond the checkpoint fails its open too, because replay cannot skip an operation. The frames of a block
+//! that is loaded from its index are not verified here, but when they are read or scrubbed.
 //!
 //! Files are removed or truncated only after everything is read, and the checkpoint is not changed, so an open that a
 //! crash interrupts can be repeated.
@@ -25,8 +25,10 @@ use headwater_core::ids::{LogIndex, StreamId};
 use headwater_core::stream::{BlockIndex, BlockIndexBuilder, Rebuild};
 
 use super::format::{
-    HEADER_PAGE, check_header, header, marked, parse_index_name, parse_name, parse_temporary_name, path, temporary_path,
+    HEADER_PAGE, check_header, header, index_path, marked, parse_index_name, parse_name, parse_temporary_name, path,
+    temporary_path,
 };
+use super::intact::{Piece, pieces};
 use super::job::SyncMark;
 use super::roll::Recovery;
 use super::scrub::{read_frames, scrub_block};
@@ -39,7 +41,7 @@ use crate::wal::LastStop;
 use crate::wal::record::{u32_at, u64_at};
 
 /// The greatest valid length of a block: the largest frame gets a block of its own.
-const BLOCK_LEN_MAX: u64 = HEADER_PAGE + FRAME_LEN_MAX as u64;
+pub(super) const BLOCK_LEN_MAX: u64 = HEADER_PAGE + FRAME_LEN_MAX as u64;
 
 /// A frame beyond the checkpoint of an R1 stream. It is already in the store, so apply it but do not push it.
 #[derive(Debug, Clone)]
@@ -79,8 +81,8 @@ impl StreamStore {
     /// Opens the store of `stream` in its directory `dir`, which is created if needed. `rebuild` gets everything that
     /// the checkpoint covers, oldest first: blocks by their index where there is one, else frame by frame.
     ///
-    /// For an R1 stream ([`StoreLog::Own`]), an unreadable frame that the checkpoint covers leaves a
-    /// [hole](Rebuild::hole). If the block's index still lists its messages, they count as
+    /// For an R1 stream ([`StoreLog::Own`]), corrupt messages that the checkpoint covers leave a
+    /// [hole](Rebuild::hole). If the block's index still lists them, they count as
     /// [damaged](StreamStore::take_damage) instead.
     ///
     /// # Errors
@@ -212,7 +214,7 @@ impl StreamStore {
         let index = super::index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block);
         let index = index.filter(|index| index.valid_bytes() == valid_bytes)?;
         let read = scrub_block(self.disk.as_ref(), &self.dir, self.stream, extent, &mut |_| true);
-        let damage = read.err().filter(|error| matches!(error, FileError::Damaged { .. }))?;
+        let damage = read.err().filter(|error| error.is_failed_read() || matches!(error, FileError::Damaged { .. }))?;
         self.note(damage);
         rebuild.block(&index, false).then_some(index)
     }
@@ -255,7 +257,7 @@ impl StreamStore {
         }
         let bytes = Bytes::from(bytes);
         let valid = bytes.slice(..valid_bytes as usize);
-        while let Err(Bad { offset, what }) =
+        if let Err(Bad { offset, what }) =
             self.walk(block, &valid.slice(at as usize..), at, &mut |offset, frame| visit(offset, Scanned::Frame(frame)))
         {
             let damage = FileError::damaged(&path, offset, "a frame the checkpoint covers", what);
@@ -264,9 +266,15 @@ impl StreamStore {
             }
             self.note(damage);
             visit(offset as u32, Scanned::Hole);
-            match next_frame_after(&valid, offset, self.stream) {
-                Some(next) => at = next,
-                None => break,
+            let index = super::index::load_retired_too(self.disk.as_ref(), &self.blocks_dir, self.stream, extent);
+            let index = index.map_err(|error| FileError::io("read", &index_path(&self.blocks_dir, block), error))?;
+            for Piece { offset, stored_len, frame } in pieces(&valid, offset, self.stream, index.as_ref()) {
+                self.index(FramePlace { block, offset }, &frame);
+                // A part is read by reading the whole of its frame.
+                if let Some(indexed) = self.frames.back_mut().filter(|_| frame.header().count > 0) {
+                    indexed.len = stored_len;
+                }
+                visit(offset, Scanned::Frame(&frame));
             }
         }
         let (synced_bytes, ticket) = marked(&bytes, block);
@@ -479,6 +487,8 @@ impl StreamStore {
         let is_unused = |block| self.block(block).is_none_or(|listed| listed.number != block || !listed.indexed);
         for DiskEntry { name, .. } in entries {
             if parse_index_name(name).is_some_and(is_unused)
+                // An interrupted salvage leaves these.
+                || name.ends_with(".tmp")
                 || Group::of_name(name).is_some_and(|group| !self.groups.is_done(group))
             {
                 let path = self.blocks_dir.join(name);

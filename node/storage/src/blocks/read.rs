@@ -10,10 +10,11 @@ use std::sync::atomic::Ordering;
 
 use headwater_core::frame::{OwnedRecord, StoredRecord};
 use headwater_core::ids::StreamSeq;
-use headwater_core::stream::{Damaged, Load, Outline, Records, Unavailable};
+use headwater_core::stream::{BlockIndex, Damaged, Load, Outline, Records, Unavailable};
 
 use super::cache::FrameCache;
 use super::closed::LoadedIndex;
+use super::damage::{Hole, seqs_of};
 use super::reader::{Loaded, Read, Scope};
 use super::{
     CACHED_BYTES_MAX, CACHED_PER_READ_BYTE, FramePlace, IndexedFrame, PendingRead, READ_AHEAD_BYTES, StreamStore, index,
@@ -55,10 +56,7 @@ impl Loaded {
                 let seq = record.as_record().seq.get();
                 seq..seq + 1
             }
-            Self::Frame(frame) => {
-                let first = frame.header().base_seq.get();
-                first..first + u64::from(frame.header().count)
-            }
+            Self::Frame(frame) => seqs_of(frame),
         }
     }
 
@@ -97,7 +95,7 @@ impl StreamStore {
 
     /// Whether this is the frame that was last found to be corrupt.
     fn is_hole(&self, place: FramePlace) -> bool {
-        self.hole.borrow().as_ref().is_some_and(|(hole, _)| *hole == place)
+        self.hole.borrow().as_ref().is_some_and(|hole| hole.place == place)
     }
 
     /// `None` if no block holds the message.
@@ -123,7 +121,7 @@ impl StreamStore {
             return Ok(Some(found));
         }
         let Some(address) = &self.address_of(seq, Load::Wait).map_err(|_| Damaged { seq })? else { return Ok(None) };
-        let loaded = self.in_memory(address).or_else(|| self.or_report(address.place, || self.read_now(address, seq)));
+        let loaded = self.in_memory(address).or_else(|| self.or_report(address, seq, || self.read_now(address, seq)));
         let loaded = loaded.ok_or(Damaged { seq })?;
         let found = loaded.find(seq).ok_or(Damaged { seq })?;
         self.set_current(address, loaded);
@@ -205,20 +203,50 @@ impl StreamStore {
         allow_blocking(|| self.reader.read(&self.plan_single(address)))
     }
 
-    /// `None` if the frame cannot be read, and [`take_damage`](Self::take_damage) says why.
-    fn or_report(&self, place: FramePlace, read: impl FnOnce() -> Result<Loaded, FileError>) -> Option<Loaded> {
-        let mut hole = self.hole.borrow_mut();
-        // A frame of thousands of messages is not read again for each of them.
-        let known =
-            hole.as_ref().filter(|(known, _)| *known == place).and_then(|(_, error)| error.clone_if_permanent());
-        let known = known.or_else(|| self.reader.loads.lock().take_error(place));
-        let error = match known.map_or_else(read, Err) {
-            Ok(loaded) => return Some(loaded),
-            Err(error) => error,
+    /// `None` if message `seq` cannot be read, and [`take_damage`](Self::take_damage) says why. The corruption of its
+    /// frame is reported even if the message is intact.
+    fn or_report(
+        &self,
+        &Address { place, frame, .. }: &Address,
+        seq: StreamSeq,
+        read: impl FnOnce() -> Result<Loaded, FileError>,
+    ) -> Option<Loaded> {
+        let report = |error: FileError| {
+            self.damage.borrow_mut().get_or_insert(error);
         };
-        *hole = error.clone_if_permanent().map(|error| (place, error));
-        self.damage.borrow_mut().get_or_insert(error);
-        None
+        // A frame of thousands of messages is not read again for each of them.
+        if !self.is_hole(place) {
+            let known = self.reader.loads.lock().take_error(place);
+            let error = match known.map_or_else(read, Err) {
+                Ok(loaded) => return Some(loaded),
+                Err(error) => error,
+            };
+            let Some(copy) = error.clone_if_permanent() else {
+                report(error);
+                return None;
+            };
+            let intact = self.read_intact(place, frame.len).map_err(report).ok()?;
+            self.hole.replace(Some(Hole { place, error: copy, intact }));
+            report(error);
+        }
+        let hole = self.hole.borrow();
+        let hole = hole.as_ref()?;
+        let part = hole.part_with(seq).cloned();
+        if part.is_none() {
+            report(hole.error.clone_if_permanent()?);
+        }
+        part.map(Loaded::Frame)
+    }
+
+    /// Calls `read` with the index file of a block in which corruption was found.
+    pub(super) fn with_index<T>(&self, block: BlockNumber, read: impl FnOnce(Option<&BlockIndex>) -> T) -> T {
+        let mut outlines = self.outlines.borrow_mut();
+        if outlines.as_ref().is_none_or(|(known, _)| *known != block) {
+            // The pool read this file when it found the damage.
+            let index = allow_blocking(|| index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block));
+            *outlines = index.map(|index| (block, index));
+        }
+        read(outlines.as_ref().map(|(_, index)| index))
     }
 
     /// As [`Records::is_ready`].
@@ -265,7 +293,8 @@ impl StreamStore {
         let address = &self.address_of(frame.base_seq, Load::Wait).ok()??;
         let read = Read { place: address.place, frame: *frame, scope: Scope::Frame };
         let whole = |loaded| if let Some(Loaded::Frame(frame)) = loaded { Some(frame) } else { None };
-        whole(self.in_memory(address)).or_else(|| whole(self.or_report(read.place, || self.reader.read(&read))))
+        let from_disk = || self.or_report(address, frame.base_seq, || self.reader.read(&read));
+        whole(self.in_memory(address)).or_else(|| whole(from_disk()))
     }
 }
 
@@ -301,7 +330,9 @@ impl Records for StreamStore {
 
     fn is_damaged(&self, seq: StreamSeq) -> bool {
         match self.address_of(seq, Load::Never) {
-            Ok(address) => address.is_some_and(|address| self.is_hole(address.place)),
+            Ok(address) => address
+                .zip(self.hole.borrow().as_ref())
+                .is_some_and(|(address, hole)| hole.place == address.place && hole.part_with(seq).is_none()),
             Err(why) => why == Unavailable::Failed,
         }
     }
@@ -317,13 +348,6 @@ impl Records for StreamStore {
 
     fn outline(&self, seq: StreamSeq) -> Option<Outline> {
         let Some(frame) = self.frame_of(seq) else { return self.cold_outline(seq, Load::Wait) };
-        let block = self.locate(frame).block;
-        let mut outlines = self.outlines.borrow_mut();
-        if outlines.as_ref().is_none_or(|(known, _)| *known != block) {
-            // The pool read this file when it found the damage.
-            let index = allow_blocking(|| index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block));
-            *outlines = Some((block, index));
-        }
-        outlines.as_ref()?.1.as_ref()?.outline(seq)
+        self.with_index(self.locate(frame).block, |index| index?.outline(seq))
     }
 }

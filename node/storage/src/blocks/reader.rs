@@ -123,6 +123,11 @@ impl Reader {
         self.read_scope(read, Wait::ForDisk).map_or_else(|| self.read_frame(read, Wait::ForDisk), Ok)
     }
 
+    /// The bytes of a corrupt frame, or as many as the file has. Waits for the disk.
+    pub(super) fn read_unverified(&self, place: FramePlace, len: u32) -> Result<Bytes, FileError> {
+        self.read_bytes(place.block, place.offset, len as usize, Wait::ForDisk)
+    }
+
     /// Submits the read to the pool, unless the store already has too many there.
     pub(super) fn start(self: &Arc<Self>, read: Read) {
         let nth = if let Scope::Record(nth, _) = read.scope { Some(nth) } else { None };
@@ -134,7 +139,7 @@ impl Reader {
         self.resources.pool.submit(move || {
             let error = this.read(&read).err();
             if error.is_some() {
-                // Removing an unreadable message takes its outline from the index.
+                // The index helps to find the intact messages, and has the outlines of the others.
                 let _now_in_page_cache =
                     read_file(&*this.disk, &format::index_path(&this.blocks_dir, read.place.block));
             }

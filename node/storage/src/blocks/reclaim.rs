@@ -13,8 +13,9 @@ use headwater_core::stream::{Kept, Live};
 use super::format::HEADER_PAGE;
 use super::rewrite::{Compacted, Replaced, Rewrite, Rewritten, Source};
 use super::summaries::Group;
-use super::{BLOCK_MESSAGES_MAX, Block, StreamStore, passes};
+use super::{BLOCK_MESSAGES_MAX, Block, StoreLog, StreamStore, passes};
 use crate::checkpoint::BlockNumber;
+use crate::envelope::FileError;
 
 /// Compaction must free at least this fraction of a full block.
 const GAIN_PART: u64 = 16;
@@ -130,7 +131,7 @@ impl StreamStore {
         let source = |block: &Block| Source {
             extent: block.extent(),
             live: self.live_in(block, live),
-            is_corrupt: block.is_corrupt,
+            is_only_copy: self.options.log == StoreLog::Own,
         };
         let sources: Vec<Source> = self.next_rewrite().into_iter().map(source).collect();
         self.sparse = !sources.is_empty();
@@ -197,6 +198,9 @@ impl StreamStore {
                 Err(failed) => {
                     if let Some(block) = self.block_mut(failed.block) {
                         block.compaction_failed = true;
+                    }
+                    if let Ok(damage) = failed.error.downcast::<FileError>() {
+                        self.damage.get_mut().get_or_insert(damage);
                     }
                 }
             }

@@ -16,12 +16,12 @@ use headwater_core::seq_set::SeqSet;
 use headwater_core::stream::{BlockIndexBuilder, FrameEntry, FrameMessages};
 
 use super::format::{header, index_path, path};
-use super::index::valid_frames;
+use super::intact::read_pieces;
 use super::scrub::read_frames;
 use super::summaries::{self, Group};
 use super::summary::Summary;
 use crate::checkpoint::{BlockExtent, BlockNumber};
-use crate::disk::{Disk, DiskFile, read_file};
+use crate::disk::{Disk, DiskFile};
 use crate::envelope::FileError;
 
 /// Bytes written at once. The unit tests' blocks are small, so they use less in order to crash between writes too.
@@ -32,8 +32,8 @@ pub(super) struct Source {
     pub(super) extent: BlockExtent,
     /// Its messages that are live in the state of the checkpoint.
     pub(super) live: SeqSet,
-    /// Its unreadable frames are skipped.
-    pub(super) is_corrupt: bool,
+    /// No peer can repair it, so corruption that has hit no live message is left behind.
+    pub(super) is_only_copy: bool,
 }
 
 /// A compaction to carry out.
@@ -143,40 +143,37 @@ struct NewBlock {
 }
 
 impl NewBlock {
-    /// Appends a block's live messages. Corruption anywhere in the block is an error, unless it is being salvaged.
+    /// Appends a block's live messages, all of which must be readable.
     fn copy(&mut self, disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, source: &Source) -> io::Result<()> {
         let path = path(blocks_dir, source.extent.block);
-        if source.is_corrupt {
-            return self.copy_readable(read_file(disk, &path)?, stream, source);
-        }
         let file = disk.open_read(&path)?;
-        let mut copied = Ok(());
-        let read = read_frames(file.as_ref(), &path, stream, source.extent, &mut |_, frame| {
+        let (held, mut copied, mut read_up_to) = (self.summary.held(), Ok(()), 0);
+        let read = read_frames(file.as_ref(), &path, stream, source.extent, &mut |offset, frame| {
+            read_up_to = offset + frame.bytes().len() as u64;
             if copied.is_ok() && frame.header().kind == FrameKind::Messages {
-                copied = frame.parts(|seq| source.live.contains(seq)).into_iter().try_for_each(|part| self.push(part));
+                copied = self.push_live(frame, source);
             }
         });
-        read.map_err(|error| match error {
+        copied?;
+        let Err(error) = read else { return Ok(()) };
+        if source.is_only_copy && (error.is_failed_read() || matches!(error, FileError::Damaged { .. })) {
+            let (pieces, _) = read_pieces(disk, blocks_dir, stream, source.extent)?;
+            for piece in pieces.iter().filter(|piece| u64::from(piece.offset) >= read_up_to) {
+                self.push_live(&piece.frame, source)?;
+            }
+            if self.summary.held() - held == source.live.len() {
+                return Ok(());
+            }
+        }
+        Err(match error {
             // Keep the error's kind, which says whether it is transient.
             FileError::Io { source, .. } => source,
             damage => io::Error::other(damage),
         })
-        .and(copied)
     }
 
-    /// Appends the live messages of a corrupt block, whose file has these `bytes`. All of them must be readable.
-    fn copy_readable(&mut self, bytes: Vec<u8>, stream: StreamId, source: &Source) -> io::Result<()> {
-        let before = self.summary.held();
-        for (_, frame) in valid_frames(bytes, stream, source.extent) {
-            if frame.header().kind == FrameKind::Messages {
-                frame.parts(|seq| source.live.contains(seq)).into_iter().try_for_each(|part| self.push(part))?;
-            }
-        }
-        if self.summary.held() - before == source.live.len() {
-            Ok(())
-        } else {
-            Err(io::Error::other("more of its messages have become unreadable"))
-        }
+    fn push_live(&mut self, frame: &Frame, source: &Source) -> io::Result<()> {
+        frame.parts(|seq| source.live.contains(seq)).into_iter().try_for_each(|part| self.push(part))
     }
 
     fn push(&mut self, frame: Bytes) -> io::Result<()> {

@@ -2,42 +2,82 @@
 //!
 //! A corrupt block is otherwise kept as it is, and cannot be sent to a peer. Salvaging takes two steps:
 //!
-//! 1. While the store is closed, [`prepare_salvage`] removes the block's index. The next open then reads the block, and
+//! 1. While the store is closed, [`prepare_salvage`] retires the block's index. The next open then reads the block, and
 //!    the stream drops and reports the live messages that it does not find (`open.rs`).
 //! 2. After that open, [`StreamStore::salvage`] has the next checkpoints compact the block (`rewrite.rs`).
 //!
 //! A crash at any point leaves either the corrupt block or its replacement, and both steps can be repeated.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
-use super::format::{index_path, path};
+use headwater_core::ids::StreamId;
+
+use super::damage::seqs_of;
+use super::format::path;
+use super::intact::{Contents, read_pieces};
 use super::summaries::{self, Group};
 use super::{Block, StreamStore, index};
-use crate::checkpoint::{BlockNumber, Checkpoint};
-use crate::disk::Disk;
+use crate::checkpoint::{BlockExtent, Checkpoint};
+use crate::disk::{Disk, publish};
 use crate::envelope::FileError;
 
-/// Makes the next open of the closed store in `dir` read these blocks. Those that it no longer has are ignored.
+/// What reading all of a corrupt block has found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CorruptBlock {
+    /// The block, and how much of it was searched.
+    pub extent: BlockExtent,
+    /// The sequences of its intact messages, ascending.
+    pub intact: Vec<Range<u64>>,
+    /// The offsets of the pages that the device failed to read, ascending.
+    pub unreadable: Vec<u64>,
+}
+
+impl CorruptBlock {
+    /// Reads a block of the stream in `dir`.
+    ///
+    /// # Errors
+    /// If the block's file exists but cannot be opened, or its index exists but cannot be read.
+    pub fn examine(disk: &dyn Disk, dir: &Path, stream: StreamId, extent: BlockExtent) -> io::Result<Self> {
+        let (pieces, unreadable) = read_pieces(disk, &dir.join("blocks"), stream, extent)?;
+        Ok(Self { extent, intact: pieces.iter().map(|piece| seqs_of(&piece.frame)).collect(), unreadable })
+    }
+}
+
+/// Makes the next open of the closed store in `dir` read these blocks. Pages that are still unreadable are replaced by
+/// zeros. A block is left as it is if the device fails to read any other page, because that may be transient.
 ///
 /// # Errors
-/// If the checkpoint cannot be read, or a file cannot be created or removed.
-pub fn prepare_salvage(disk: &dyn Disk, dir: &Path, corrupt: &[BlockNumber]) -> Result<(), FileError> {
+/// If the checkpoint cannot be read, or a file cannot be written or removed.
+pub fn prepare_salvage(disk: &dyn Disk, dir: &Path, corrupt: &[CorruptBlock]) -> Result<(), FileError> {
+    let Some(Checkpoint { stream, blocks, .. }) = Checkpoint::load_without_image(disk, dir)? else { return Ok(()) };
     let blocks_dir = dir.join("blocks");
-    let prepare = |block| {
+    let prepare = |extent: BlockExtent, given_up: &[u64]| -> io::Result<()> {
+        let path = path(&blocks_dir, extent.block);
+        let Contents { bytes, unreadable } = Contents::read(disk, &path)?;
+        if !unreadable.is_empty() {
+            // Zeros in the newest block could pass for the end of the log.
+            if blocks.last() == Some(&extent) || unreadable.iter().any(|page| given_up.binary_search(page).is_err()) {
+                return Ok(());
+            }
+            publish(disk, &path, &bytes)?;
+        }
         // A block without an index must exist. An empty one reads as a hole.
-        match disk.create(&path(&blocks_dir, block)) {
+        match disk.create(&path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             created => drop(created?),
         }
-        // A power loss must not keep the removal of the index and undo that creation, or the store would not open.
+        // A power loss must not keep the retired index and undo that creation, or the store would not open.
         disk.sync_dir(&blocks_dir)?;
-        summaries::remove(disk, &blocks_dir, Group::of(block))?;
-        index::remove(disk, &index_path(&blocks_dir, block))
+        summaries::remove(disk, &blocks_dir, Group::of(extent.block))?;
+        index::retire(disk, &blocks_dir, stream, extent)
     };
-    let listed = Checkpoint::load_without_image(disk, dir)?.map(|checkpoint| checkpoint.blocks).unwrap_or_default();
-    for block in listed.iter().map(|extent| extent.block).filter(|block| corrupt.contains(block)) {
-        prepare(block).map_err(|error| FileError::io("salvage", &path(&blocks_dir, block), error))?;
+    for extent in &blocks {
+        if let Some(found) = corrupt.iter().find(|found| found.extent.block == extent.block) {
+            prepare(*extent, &found.unreadable)
+                .map_err(|error| FileError::io("salvage", &path(&blocks_dir, extent.block), error))?;
+        }
     }
     Ok(())
 }
@@ -51,8 +91,9 @@ impl Block {
 impl StreamStore {
     /// Has the next checkpoints replace these blocks. Call it right after the open that follows [`prepare_salvage`].
     #[doc(hidden)]
-    pub fn salvage(&mut self, corrupt: &[BlockNumber]) {
-        for block in self.blocks.iter_mut().filter(|block| corrupt.contains(&block.number)) {
+    pub fn salvage(&mut self, corrupt: &[CorruptBlock]) {
+        let is_corrupt = |block: &Block| corrupt.iter().any(|found| found.extent.block == block.number);
+        for block in self.blocks.iter_mut().filter(|block| is_corrupt(block)) {
             (block.is_corrupt, block.sealed, block.compaction_due) = (true, true, true);
             self.sparse = true;
         }

@@ -204,6 +204,17 @@ impl SimDisk {
             *byte ^= 1 << bit;
         }
     }
+
+    /// Makes the reads of a file that touch `bytes` fail with `EIO`, also after a crash. An empty range ends that.
+    ///
+    /// # Panics
+    /// If the file does not exist.
+    #[doc(hidden)]
+    pub fn fail_reads(&self, path: &Path, bytes: Range<u64>) {
+        let mut inner = self.inner.lock();
+        let inode = inner.resolve(*inner.names.get(path).expect("file to damage exists"));
+        inner.inodes.get_mut(&inode).expect("every name has an inode").unreadable = bytes;
+    }
 }
 
 /// What an operation about to be performed may do.

@@ -41,6 +41,13 @@ fn every_flipped_bit_is_reported_or_harmless() {
     let disk = filled(StoreLog::Own);
     let files = block_files(&disk);
     assert!(files.len() > 2);
+    let (whole, ..) = open(&disk, options(StoreLog::Own)).unwrap();
+    // Between a record's CRC and the table.
+    let record = |frame: &IndexedFrame| {
+        let file = dir().join(whole.block_at(frame.block).unwrap().number.file_name());
+        (file, u64::from(frame.offset) + 68..u64::from(frame.end()) - 4)
+    };
+    let records = Vec::from_iter(whole.frames.iter().map(record));
     let (mut damaged, mut holes) = (0, 0);
     for (path, len) in &files {
         for at in (0..44).chain(512..532).chain(1024..1044).chain((4096..*len).step_by(11)) {
@@ -59,7 +66,8 @@ fn every_flipped_bit_is_reported_or_harmless() {
                         holes += 1;
                         let FileError::Damaged { path: named, offset, .. } = damage else { panic!("{damage}") };
                         assert!(&named == path && offset <= at, "flipped {at}, named {}: {offset}", named.display());
-                        assert_eq!(readable(&store), if at < HEADER_PAGE { 40 } else { 39 }, "at {at}");
+                        let is_in_record = records.iter().any(|(file, span)| file == path && span.contains(&at));
+                        assert_eq!(readable(&store), if is_in_record { 39 } else { 40 }, "at {at}");
                         // The stream continues after the hole.
                         store.push(index(41), messages(41, 41, 1, 600));
                         assert!(run(&mut store, &flipped, FlushWant::Checkpoint, Some(image(41))));
@@ -91,7 +99,8 @@ fn an_r1_stream_continues_despite_a_truncated_or_missing_block() {
             let (mut store, _, _) = open(&cut, options(StoreLog::Own)).unwrap();
             assert!(store.take_damage().expect("reported").to_string().contains("is damaged at offset"));
             let left = readable(&store);
-            assert!(left < 40 && left + 12 > 40, "block {nth} cut at {len}: {left}");
+            let has_cut_a_record = len + 4 < extent.valid_bytes;
+            assert!((left < 40) == has_cut_a_record && left + 12 > 40, "block {nth} cut at {len}: {left}");
             store.push(index(41), messages(41, 41, 1, 600));
             assert!(run(&mut store, &cut, FlushWant::Checkpoint, Some(image(41))));
             let (store, _, _) = open(&cut, options(StoreLog::Own)).unwrap();
@@ -199,7 +208,7 @@ fn a_complete_last_frame_with_a_flipped_bit_is_not_cut() {
     }
 }
 
-/// Corruption makes one frame unreadable, and truncation all frames from there to the end of the block.
+/// Corruption makes one message unreadable, and truncation all from there to the end of the block.
 #[test]
 fn corruption_is_mapped_to_the_affected_messages() {
     let whole = filled(StoreLog::Own);

@@ -104,11 +104,17 @@ fn a_flipped_bit_in_header_table_or_record_is_reported_by_a_single_read() {
             flipped.flip_bit(&path, HEADER_PAGE + at as u64, (at % 8) as u8);
             let (store, _) = open_by_index(&flipped, options.clone()).unwrap();
             let found = store.record(seq(7));
-            if at < 64 || at >= header.table as usize || (start..start + wanted.bytes().len()).contains(&at) {
+            let end = start + wanted.bytes().len();
+            let lost = store.take_damage().map(|damage| store.messages_at(&damage));
+            assert!(
+                lost.is_some() || (64..start).contains(&at) || (end..header.table as usize).contains(&at),
+                "byte {at}"
+            );
+            if (start + 4..end).contains(&at) {
                 assert!(found.is_err() && store.is_damaged(seq(7)), "byte {at}");
-                let damage = store.take_damage().expect("reported");
-                assert_eq!(store.messages_at(&damage), Some((header.base_seq, seq(14))));
+                assert_eq!(lost, Some(Some((seq(7), seq(7)))));
             } else {
+                assert!(!store.is_damaged(seq(7)) && lost.flatten().is_none_or(|(_, last)| last < seq(7)), "byte {at}");
                 let found = found.unwrap().unwrap();
                 assert_eq!((found.ts(), found.payload()), (wanted.ts, wanted.stored_payload()), "byte {at}");
             }

@@ -243,12 +243,28 @@ fn a_crash_or_fault_at_every_operation_of_a_merge_loses_nothing() {
 }
 
 #[test]
-fn a_corrupt_block_is_left_out_of_a_merge() {
-    let mut churn = pinned(StoreLog::Own);
-    churn.disk.flip_bit(&dir().join("blocks/0000000002.blk"), HEADER_PAGE + 30_000, 0);
-    churn.idle();
-    let blocks: Vec<_> = churn.store.blocks.iter().map(|block| (block.number.place(), block.len > 8192)).collect();
-    assert_eq!(blocks, [(1, false), (2, true), (3, false), (5, false)]);
+fn a_corrupt_block_is_left_out_of_a_merge_and_reported() {
+    // The live message is at 7130. A replica with peers is repaired instead, whichever message is corrupt.
+    for (log, at) in [(StoreLog::Own, 7130), (StoreLog::Wal, 30_000)] {
+        let mut churn = pinned(log);
+        churn.disk.flip_bit(&dir().join("blocks/0000000002.blk"), HEADER_PAGE + at, 0);
+        churn.idle();
+        let blocks: Vec<_> = churn.store.blocks.iter().map(|block| (block.number.place(), block.len > 8192)).collect();
+        assert_eq!(blocks, [(1, false), (2, true), (3, false), (5, false)]);
+        assert!(churn.store.take_damage().expect("reported").to_string().contains("0000000002.blk"));
+    }
+}
+
+#[test]
+fn compaction_of_an_r1_stream_leaves_corruption_behind_that_has_hit_no_live_message() {
+    // The header of the live message's frame, its neighbors in that frame, and a later frame.
+    for at in [48, 1000, 10_000, 30_000] {
+        let mut churn = pinned(StoreLog::Own);
+        churn.disk.flip_bit(&dir().join("blocks/0000000002.blk"), HEADER_PAGE + at, 0);
+        churn.idle();
+        assert_eq!(churn.usage().0, 2, "at {at}");
+        churn.verify();
+    }
 }
 
 /// Each of these blocks is far below the size at which neighbors are merged.

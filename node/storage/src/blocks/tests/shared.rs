@@ -82,7 +82,8 @@ fn corruption_found_by_the_pool_is_reported_to_the_reader() {
     node.idle();
     disk.flip_bit(&dir().join(BlockNumber::FIRST.file_name()), HEADER_PAGE + 200, 1);
     assert_eq!(node.read(&disk, &store, 1), None);
-    assert_eq!(store.messages_at(&store.take_damage().unwrap()), Some((seq(1), seq(20))));
+    assert_eq!(store.messages_at(&store.take_damage().unwrap()), Some((seq(1), seq(1))));
+    (2..=20).for_each(|raw| assert_eq!(node.read(&disk, &store, raw), Some(payload(raw, 256))));
     assert_eq!(node.resources.stats().fallback_reads, 0);
 }
 

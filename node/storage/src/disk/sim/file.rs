@@ -1,6 +1,7 @@
 //! The bytes of a simulated file: what a reader sees, what is durable, and the writes in between.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,6 +15,8 @@ pub(super) struct Inode {
     pub(super) pending: Vec<Pending<ByteOp>>,
     failed_syncs: u64,
     pub(super) preallocated: u64,
+    /// Reads that touch these bytes fail.
+    pub(super) unreadable: Range<u64>,
 }
 
 #[derive(Clone)]
@@ -93,6 +96,9 @@ impl DiskFile for SimFile {
             return Ok(0);
         };
         let got = rest.len().min(buf.len());
+        if offset.max(inode.unreadable.start) < (offset + got as u64).min(inode.unreadable.end) {
+            return Err(Fault::Eio.error());
+        }
         buf[..got].copy_from_slice(&rest[..got]);
         inner.bytes_read += got as u64;
         Ok(got)

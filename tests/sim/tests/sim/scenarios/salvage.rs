@@ -1,6 +1,7 @@
 //! An R1 stream that has to move meets a corrupt block.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use anyhow::{Context as _, ensure};
 use headwater_admin::ReplicaPhase;
@@ -12,12 +13,17 @@ use headwater_storage::disk::Disk as _;
 use serde_json::Value;
 
 use super::*;
+use crate::client::TIMEOUT_MS;
 use crate::disk::store_path;
 use crate::stream::ALWAYS;
 
 /// Four full blocks and a part of the fifth. A copy takes several seconds.
 const MESSAGES: u64 = 23;
+/// A full block has one frame.
+const FRAME_MESSAGES: u64 = 5;
 const MOVED_MS: u64 = 60_000;
+/// The stream has searched its blocks again by then.
+const SEARCHED_MS: u64 = 90_000;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Damage {
@@ -27,6 +33,8 @@ enum Damage {
     Missing,
     /// That block has no index.
     Newest,
+    /// A bit of a frame's time.
+    Header,
 }
 
 /// What comes upon the corruption first. All but the first two do so while the stream is being copied.
@@ -45,22 +53,34 @@ fn throttled() -> Settings {
 
 /// An R1 stream on the first host, whose messages are all in checkpointed blocks.
 async fn filled(world: &Arc<World>) -> Result<Arc<Stream>> {
-    // A replica that opens reads the blocks within the duplicate window.
-    let stream = Stream::create(world, StreamConfig { duplicate_window: 100_000_000, ..config(ALWAYS) }, [0]).await?;
-    for _ in 0..MESSAGES {
-        stream.publish_now("a.0", 2000).await?;
+    let stream = Stream::create(world, StreamConfig { allow_atomic: true, ..config(ALWAYS) }, [0]).await?;
+    {
+        let mut audit = stream.audit.lock();
+        (audit.has_ledger, audit.history.has_corrupt_only_copy) = (false, true);
+    }
+    stream.publish_now("a.0", 2000).await?;
+    // An atomic batch is one frame.
+    let (connection, subject) = (stream.leader_connection().await?, format!("{}.a.0", stream.name));
+    for seq in 2..=MESSAGES {
+        let first = (seq - (seq - 1) % FRAME_MESSAGES).max(2);
+        let (batch, nth) = (first.to_string(), (seq - first + 1).to_string());
+        let headers = [("Nats-Batch-Id", &*batch), ("Nats-Batch-Sequence", &*nth), ("Nats-Batch-Commit", "1")];
+        let payload = Vec::from_iter((0..250).flat_map(|_| random::next().to_le_bytes()));
+        if seq.is_multiple_of(FRAME_MESSAGES) || seq == MESSAGES {
+            let ack = connection.request(&subject, &headers, &payload).await;
+            ensure!(ack.as_ref().and_then(|ack| ack.acked_seq()) == Some(seq), "{ack:?}");
+        } else {
+            connection.publish(&subject, None, &headers[..2], &payload);
+        }
     }
     world.run_for(1000).await?;
     stream.replica(0).context("it runs")?.persist_all().await;
     world.run_for(1000).await?;
-    let mut audit = stream.audit.lock();
-    (audit.has_ledger, audit.history.has_corrupt_only_copy) = (false, true);
-    drop(audit);
     Ok(stream)
 }
 
-/// Returns the number of messages that it destroys, if that is known.
-fn corrupt(stream: &Stream, damage: Damage) -> Result<Option<usize>> {
+/// Returns the number of messages that it destroys.
+fn corrupt(stream: &Stream, damage: Damage) -> Result<usize> {
     let (disk, dir) = (stream.world.host(0).disk.clone(), store_path(&format!("streams/{}", stream.id)));
     let blocks = Checkpoint::load(&disk, &dir)?.context("no checkpoint")?.blocks;
     let [.., earlier, closed, newest] = blocks[..] else { anyhow::bail!("too few blocks: {blocks:?}") };
@@ -71,9 +91,45 @@ fn corrupt(stream: &Stream, damage: Damage) -> Result<Option<usize>> {
         Damage::Truncated => disk.open(&dir.join(closed.block.file_name()))?.set_len(closed.valid_bytes - 1000)?,
         Damage::Missing => disk.remove(&dir.join(closed.block.file_name()))?,
         Damage::Newest => flip(newest),
+        Damage::Header => disk.flip_bit(&dir.join(closed.block.file_name()), 4096 + 48, 0),
     }
     stream.world.witness.on_corrupted(0, stream.id);
-    Ok((damage != Damage::Missing).then_some(1 + usize::from(damage == Damage::TwoBlocks)))
+    Ok(match damage {
+        Damage::Header => 0,
+        Damage::Closed | Damage::Truncated | Damage::Newest => 1,
+        Damage::TwoBlocks => 2,
+        Damage::Missing => FRAME_MESSAGES as usize,
+    })
+}
+
+/// Makes the device fail to read these bytes of the second block, which has the messages 6 to 10.
+fn fail_reads(stream: &Stream, bytes: Range<u64>) -> Result<()> {
+    let (disk, dir) = (stream.world.host(0).disk.clone(), store_path(&format!("streams/{}", stream.id)));
+    let blocks = Checkpoint::load(&disk, &dir)?.context("no checkpoint")?.blocks;
+    disk.fail_reads(&dir.join(blocks[1].block.file_name()), bytes);
+    stream.world.witness.on_corrupted(0, stream.id);
+    Ok(())
+}
+
+async fn accept_losses(stream: &Stream) -> Result<()> {
+    let path = format!("/v1/streams/$G/{}/losses", stream.name);
+    let answer = crate::client::http::request(0, "DELETE", &path, &Value::Null).await;
+    ensure!(answer.as_ref().is_some_and(|answer| answer.status == 200), "{answer:?}");
+    Ok(())
+}
+
+/// Whether a backup gets to its end.
+async fn backs_up(stream: &Stream) -> Result<bool> {
+    let connection = stream.leader_connection().await?;
+    let mut inbox = connection.subscribe();
+    let (subject, request) = (format!("STREAM.SNAPSHOT.{}", stream.name), json!({"deliver_subject": inbox.subject}));
+    let answer = connection.api(&subject, &request).await.context("no answer")?;
+    ensure!(answer["error"].is_null(), "{answer}");
+    loop {
+        let chunk = inbox.next(TIMEOUT_MS).await.context("the backup stalls")?;
+        let Some(ack) = &chunk.reply else { return Ok(chunk.status() == Some(204)) };
+        connection.publish(ack, None, &[], &[]);
+    }
 }
 
 /// The messages that a client can get, by sequence.
@@ -119,7 +175,7 @@ async fn drain(world: &Arc<World>, damage: Damage, finder: Finder) -> Result<()>
             // A file that is open stays readable after it is deleted.
             crash_and_restart(world, 0, Crash::Kill).await?;
             world.until(RECOVERED_MS, "it runs again", || world.is_member(0) && stream.leader().is_ok()).await?;
-            ensure!(readable(&stream).await?.len() < before.len(), "no read has failed");
+            ensure!(readable(&stream).await?.len() == before.len() - destroyed, "other reads have failed");
         }
         Finder::Copy => {}
         Finder::Consumer => {
@@ -138,8 +194,8 @@ async fn drain(world: &Arc<World>, damage: Damage, finder: Finder) -> Result<()>
         is_r1_on(&stream, |host| host != 0)
     };
     world.until(MOVED_MS, "the stream has left the draining node", has_moved).await?;
-    // An R1 stream stops too if a limit reaches a corrupt message that no index describes. Raft needs every file.
-    let may_stop = (damage, finder) == (Damage::Newest, Finder::Limit) || damage == Damage::Missing;
+    // An R1 stream stops too if a limit reaches a corrupt message that no index describes.
+    let may_stop = (damage, finder) == (Damage::Newest, Finder::Limit);
     ensure!(!has_failed || may_stop, "the replica has failed meanwhile");
 
     let after = readable(&stream).await?;
@@ -148,7 +204,7 @@ async fn drain(world: &Arc<World>, damage: Damage, finder: Finder) -> Result<()>
         ensure!(after.keys().eq(&[MESSAGES]), "{:?} remain", after.keys());
     } else {
         let lost = Vec::from_iter(before.keys().filter(|seq| !after.contains_key(seq)));
-        ensure!(destroyed.map_or((1..=6).contains(&lost.len()), |count| count == lost.len()), "{lost:?} are lost");
+        ensure!(lost.len() == destroyed, "{lost:?} are lost");
         let losses = stream.replica(stream.leader()?).context("it runs")?.report().losses;
         let damaged = || losses.iter().filter(|loss| loss.kind == LossKind::Damaged);
         let is_reported = |seq: &&u64| damaged().any(|loss| (loss.first_seq..=loss.last_seq).contains(*seq));
@@ -168,7 +224,8 @@ async fn drain(world: &Arc<World>, damage: Damage, finder: Finder) -> Result<()>
 fn a_drain_loses_only_the_corrupt_messages_and_finishes() {
     use {Damage::*, Finder::*};
     let cases = [(TwoBlocks, Copy), (Missing, Copy), (Closed, Consumer), (Closed, Limit), (Newest, Restart)];
-    let others = pairs([Closed, TwoBlocks, Truncated, Missing, Newest], [EarlierRead, Copy, Consumer, Limit, Restart]);
+    let damages = [Closed, TwoBlocks, Truncated, Missing, Newest, Header];
+    let others = pairs(damages, [EarlierRead, Copy, Consumer, Limit, Restart]);
     let others = sample(10, others.filter(|case| !cases.contains(case)));
     each_with(throttled, cases.into_iter().chain(others), async |world, (damage, finder)| {
         drain(world, damage, finder).await
@@ -250,11 +307,51 @@ fn a_corrupt_stream_gets_more_replicas_once_its_loss_is_accepted() {
         world.until(REJOINED_MS, "it is an R1 stream that reports its loss", waits).await?;
         world.run_for(5000).await?;
         ensure!(waits(), "it has not waited for an administrator");
-        let path = format!("/v1/streams/$G/{}/losses", stream.name);
-        let answer = crate::client::http::request(0, "DELETE", &path, &Value::Null).await;
-        ensure!(answer.as_ref().is_some_and(|answer| answer.status == 200), "{answer:?}");
+        accept_losses(&stream).await?;
         world.until_healthy(REJOINED_MS).await?;
         ensure!(readable(&stream).await?.len() as u64 == MESSAGES - 1 && !reports_loss(&stream));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_backup_has_the_intact_messages_as_soon_as_no_lost_one_is_left() {
+    each(1, [Damage::Header, Damage::Closed], async |world, damage| {
+        let stream = filled(world).await?;
+        let destroyed = corrupt(&stream, damage)?;
+        if destroyed > 0 {
+            ensure!(!backs_up(&stream).await? && reports_loss(&stream), "a backup hides the loss");
+            accept_losses(&stream).await?;
+            world.run_for(REJOINED_MS).await?;
+        }
+        ensure!(backs_up(&stream).await? && !reports_loss(&stream));
+        ensure!(readable(&stream).await?.len() == MESSAGES as usize - destroyed);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_drain_that_meets_read_errors_ends_when_they_do_or_their_loss_is_accepted() {
+    each(3, [true, false], async |world, recovers| {
+        let stream = filled(world).await?;
+        let mut expected = readable(&stream).await?;
+        fail_reads(&stream, 8192..8193)?;
+        set_state(world, NodeState::Draining).await?;
+        let waits = || is_r1_on(&stream, |host| host == 0) && reports_loss(&stream);
+        world.until(REJOINED_MS, "it is an R1 stream that reports its loss", waits).await?;
+        world.run_for(SEARCHED_MS).await?;
+        ensure!(waits(), "it has not waited for an administrator");
+        let losses = stream.replica(0).context("it runs")?.report().losses;
+        ensure!(losses.iter().map(|loss| (loss.first_seq, loss.last_seq)).eq([(7, 9)]), "{losses:?}");
+        ensure!(stream.store_now(&format!("{}.a.0", stream.name), "next").await? == MESSAGES + 1);
+        if recovers {
+            fail_reads(&stream, 0..0)?;
+        } else {
+            accept_losses(&stream).await?;
+            expected.retain(|seq, _| !(7..=9).contains(seq));
+        }
+        world.until(SEARCHED_MS, "the stream has moved", || is_r1_on(&stream, |host| host != 0)).await?;
+        ensure!(readable(&stream).await? == expected && !reports_loss(&stream));
         Ok(())
     });
 }

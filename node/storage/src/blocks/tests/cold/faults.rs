@@ -60,7 +60,8 @@ fn corrupt_a_frame(stream: &mut Stream, with_index: bool) -> (StreamSeq, StreamS
     let (block, index) = (files(&stream.disk, "blk")[2].0.clone(), files(&stream.disk, "idx")[2].0.clone());
     let frames = BlockIndex::decode(&read_file(&stream.disk, &index).unwrap()).unwrap().frames().to_vec();
     let frame = frames.iter().find(|frame| frame.count > 10).unwrap();
-    stream.disk.flip_bit(&block, u64::from(frame.offset) + 1, 1);
+    // Two bits of its time.
+    (1..=2).for_each(|bit| stream.disk.flip_bit(&block, u64::from(frame.offset) + 48, bit));
     if with_index {
         stream.disk.flip_bit(&index, 40, 1);
     }
@@ -86,6 +87,24 @@ fn a_corrupt_frame_in_a_cold_block_of_an_r1_stream_costs_only_its_messages() {
         stream.purge(">", 1_000, 0);
         stream.assert_matches_model();
     }
+}
+
+#[test]
+fn a_corrupt_message_in_a_cold_block_without_an_index_costs_no_other() {
+    let mut stream = Stream::filled(StoreLog::Own, 4_000);
+    let (block, index) = (files(&stream.disk, "blk")[2].0.clone(), files(&stream.disk, "idx")[2].0.clone());
+    let frames = BlockIndex::decode(&read_file(&stream.disk, &index).unwrap()).unwrap().frames().to_vec();
+    let frame = frames.iter().find(|frame| frame.count > 10).unwrap();
+    stream.disk.flip_bit(&block, u64::from(frame.offset) + 64 + 30, 1);
+    stream.disk.flip_bit(&index, 40, 1);
+    stream.idle();
+    let lost = frame.base_seq;
+    assert!(stream.read(lost.get()).is_none() && stream.store.is_damaged(lost));
+    assert_eq!(stream.store.ranges_at(&stream.store.take_damage().unwrap()), [(lost, lost)]);
+    assert_eq!(stream.read(lost.get() + 1), Some(payload(lost.get() + 1, 20)));
+    stream.model.retain(|raw, _| *raw != lost.get());
+    stream = stream.reopened().unwrap();
+    stream.assert_matches_model();
 }
 
 #[test]
