@@ -80,6 +80,8 @@ impl Replicas {
             // This guard starts its check, and holds the change back until the check has passed.
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
+                // This node may have the only record of a loss, and be stopped for good as soon as it is removed.
+                Box::pin(replica.0.copy_losses()).await;
                 let staying = wanted.iter().map(|member| env.node_of(*member)).collect();
                 if let Err(error) = env.transfer_leadership(replica.clone(), staying).await {
                     tracing::warn!(stream = spec.name, %error, "the leader must leave, but no remaining voter took over");
