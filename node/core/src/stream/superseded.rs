@@ -18,6 +18,8 @@ use crate::subject_index::{PerSubject, Selection};
 /// A search for the previous message on the subject of each of some messages.
 pub(super) struct Predecessors {
     seqs: Peekable<IntoIter>,
+    /// All of `seqs`. They are about to be removed, so no consumer has to record them.
+    leaving: RoaringTreemap,
     /// No initial set has an earlier message left.
     from: StreamSeq,
     /// The subject of the first of `seqs`, and the search on it.
@@ -27,9 +29,9 @@ pub(super) struct Predecessors {
 impl Predecessors {
     /// Only messages within `span` matter.
     pub(super) fn of(mut seqs: RoaringTreemap, span: RangeInclusive<StreamSeq>) -> Self {
-        seqs.remove_range(..=span.start().get());
+        seqs.remove_range(..span.start().get());
         seqs.remove_range(span.end().next().get()..);
-        Self { seqs: seqs.into_iter().peekable(), from: *span.start(), current: None }
+        Self { seqs: seqs.clone().into_iter().peekable(), leaving: seqs, from: *span.start(), current: None }
     }
 }
 
@@ -42,12 +44,12 @@ impl StreamState {
         while let Some(seq) = search.seqs.peek().copied().map(StreamSeq::new) {
             source.check()?;
             match self.predecessor(seq, search, source) {
-                Ok(Some(earlier)) => {
+                Ok(Some(earlier)) if !search.leaving.contains(earlier.get()) => {
                     self.consumers.supersede(earlier, seq);
                     source.spend(self.consumers.len() as u64 / 4);
                 }
                 // Corruption must not keep an R1 stream from removing the message.
-                Ok(None) | Err(Stop::Damaged(_)) => {}
+                Ok(_) | Err(Stop::Damaged(_)) => {}
                 Err(stop) => return Err(stop),
             }
             source.spend(2);
@@ -63,7 +65,7 @@ impl StreamState {
         search: &mut Predecessors,
         source: &Source<'_>,
     ) -> Result<Option<StreamSeq>, Stop> {
-        if seq <= self.first_seq || !self.is_live(seq) {
+        if seq <= self.first_seq.max(search.from) || !self.is_live(seq) {
             return Ok(None);
         }
         if search.current.is_none() {

@@ -123,7 +123,7 @@ impl Cursor {
                 seqs |= earlier.seqs;
             }
             seqs.remove_range(..self.next.get());
-            seqs -= &state.superseded;
+            drop_superseded(&mut seqs, state, view);
             self.initial = Some(Initial { left: seqs.len(), seqs });
             self.initial_through = Some(*through);
             self.listing = None;
@@ -311,7 +311,7 @@ impl Cursor {
         };
         let lasts = view.last_per_subject_up_to(&state.config().filters, through).into_iter();
         let mut seqs: RoaringTreemap = lasts.filter(|seq| self.next <= *seq).map(StreamSeq::get).collect();
-        seqs -= &state.superseded;
+        drop_superseded(&mut seqs, state, view);
         self.initial = Some(Initial { left: seqs.len(), seqs });
     }
 
@@ -320,5 +320,12 @@ impl Cursor {
         self.initial_through = None;
         self.initial = None;
         self.ahead = VecDeque::new();
+    }
+}
+
+/// It asks the stream, because the `state` of a local consumer is a copy that no entry updates.
+fn drop_superseded(seqs: &mut RoaringTreemap, state: &ConsumerState, view: &dyn MessageView) {
+    if let Some((_, replicated)) = view.stream().and_then(|stream| stream.consumers().by_name(&state.config().name)) {
+        *seqs -= &replicated.superseded;
     }
 }

@@ -331,16 +331,8 @@ impl ConsumerPump {
         {
             self.pin = None;
         }
-        self.recount(state);
-        self.resync = true;
-    }
-
-    /// Makes the cursor list and count its messages again. `replicated` knows which of them are superseded.
-    fn recount(&mut self, replicated: &ConsumerState) {
-        if let Some(local) = &mut self.local {
-            local.superseded.clone_from(&replicated.superseded);
-        }
         self.cursor.recount();
+        self.resync = true;
     }
 
     /// A reset entry of this consumer was applied.

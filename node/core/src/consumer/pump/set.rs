@@ -145,10 +145,8 @@ impl PumpSet {
         let highest = ranges.clone().map(|(_, last)| last).max();
         let recount = |pump: &mut ConsumerPump| {
             // Counting cold messages again would read their indexes.
-            if highest.is_none_or(|highest| highest >= pump.cursor.position())
-                && let Some(state) = consumers.get(pump.id)
-            {
-                pump.recount(state);
+            if highest.is_none_or(|highest| highest >= pump.cursor.position()) {
+                pump.cursor.recount();
             }
             pump.in_flight.settling.retain(|seq| live.contains(*seq));
             pump.keys_removed(StreamSeq::ZERO, highest.unwrap_or_default(), |seq| !live.contains(seq));

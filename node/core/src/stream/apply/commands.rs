@@ -76,7 +76,8 @@ impl StreamState {
 
     /// Removes messages that need not be the oldest of their subjects.
     fn plan_removal(&self, seqs: RoaringTreemap, which: Which, frame: &Frame) -> Steps {
-        let span = frame.has_level_5_rules().then(|| self.consumers.initial_span()).flatten();
+        let has_predecessors = self.messages > self.subjects.subject_count();
+        let span = (frame.has_level_5_rules() && has_predecessors).then(|| self.consumers.initial_span()).flatten();
         let search = span.map(|span| Step::Supersede(Box::new(Predecessors::of(seqs.clone(), span))));
         search.into_iter().chain([Step::remove(seqs, which)]).collect()
     }

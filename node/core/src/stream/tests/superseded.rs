@@ -34,10 +34,17 @@ fn delete(world: &mut World, seq: u64) {
 /// What a leader delivers that has just restarted.
 fn due(world: &mut World, id: ConsumerId) -> Vec<u64> {
     world.leader.restart();
+    deliveries(world, start(world, id, Tracking::LoggedAfter))
+}
+
+fn start(world: &World, id: ConsumerId, tracking: Tracking) -> ConsumerPump {
+    ConsumerPump::start(id, tracking, world.leader.state.consumers().get(id).unwrap(), Timestamp::new(world.now))
+}
+
+fn deliveries(world: &World, mut pump: ConsumerPump) -> Vec<u64> {
     let (state, now) = (&world.leader.state, Timestamp::new(world.now));
     let view = StreamView { state, records: &world.leader.store, has_peers: false, unsettled: None };
-    let (consumer, mut actions) = (state.consumers().get(id).unwrap(), Vec::new());
-    let mut pump = ConsumerPump::start(id, Tracking::LoggedAfter, consumer, now);
+    let (consumer, mut actions) = (state.consumers().get(pump.id()).unwrap(), Vec::new());
     let reply = "inbox".into();
     pump.pull(
         PullRequest { reply, batch: 99, no_wait: true, expires_ns: None, max_bytes: None, heartbeat_ns: None },
@@ -62,6 +69,15 @@ fn a_deleted_message_is_not_replaced_by_an_earlier_one() {
     delete(&mut world, newer);
     assert_eq!([early, late].map(|id| due(&mut world, id)), [[4], [4]]);
     world.check_replicas(&settings());
+}
+
+#[test]
+fn a_local_consumer_learns_of_a_delete_that_precedes_its_listing() {
+    let mut world = world(FormatLevel::FIVE, &["a", "b", "a"]);
+    let id = add_consumer(&mut world, "c");
+    let pump = start(&world, id, Tracking::Local);
+    delete(&mut world, 3);
+    assert_eq!(deliveries(&world, pump), [2]);
 }
 
 #[test]
