@@ -37,6 +37,7 @@ const REMOVALS: [(&str, &str); 3] =
 pub(super) struct Setting<'a> {
     pub(super) selected: &'a [String],
     pub(super) now_ns: u64,
+    pub(super) is_cut_over: bool,
     pub(super) is_from_headwater: bool,
     pub(super) replicas: Option<u8>,
     /// The target's nodes that are up.
@@ -54,6 +55,7 @@ pub(super) struct Plan {
     pub(super) config: StreamConfig,
     pub(super) consumers: Vec<CreateAtRequest>,
     pub(super) report: Report,
+    is_cut_over: bool,
 }
 
 /// For a copy made by a migration: the incarnation of its origin, and the last sequence that came from there.
@@ -73,8 +75,14 @@ impl Plan {
     ) -> Self {
         let (messages, bytes) = (source.state.messages, source.state.bytes);
         let report = Report { name: name.to_owned(), messages, bytes, ..Report::default() };
-        let mut plan =
-            Self { source, source_consumers, config: StreamConfig::default(), consumers: Vec::new(), report };
+        let mut plan = Self {
+            source,
+            source_consumers,
+            config: StreamConfig::default(),
+            consumers: Vec::new(),
+            report,
+            is_cut_over: setting.is_cut_over,
+        };
         match existing.map_or(Ok(Stage::Planned), |(existing, is_copy)| plan.stage_of(existing, is_copy)) {
             Ok(stage) => plan.report.stage = stage,
             Err(why) => plan.report.blockers.push(why.to_string()),
@@ -158,8 +166,8 @@ impl Plan {
         metadata.remove(META_USAGE);
         // A mirror takes no dead letters. Those of the other copies are held until this one is promoted.
         metadata.remove(dead_letters::FROM_KEY);
-        if config.allow_msg_ttl && self.makes_letters() {
-            // Until the promotion, only the source may turn an expired message into a letter.
+        if self.is_cut_over && config.allow_msg_ttl && self.makes_letters() {
+            // The copy gets consumers now. Until the promotion, only the source may turn an expired message into a letter.
             metadata.insert(DEFERS_EXPIRY_KEY.to_owned(), "true".to_owned());
         }
         StreamConfig {

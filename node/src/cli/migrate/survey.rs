@@ -17,6 +17,7 @@ impl Migration {
         let setting = Setting {
             selected: &selected,
             now_ns: headwater_host::clock::now().get(),
+            is_cut_over: args.cut_over,
             is_from_headwater: is_headwater(&source),
             replicas: args.replicas,
             nodes: target.connect_urls.len().max(1),
