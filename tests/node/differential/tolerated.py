@@ -567,7 +567,13 @@ def last_per_subject_removal(seen: Observation) -> list[str]:
     ]
 
 
-@tolerate(stream(first_seq=7), consumer(), {"op": "reset_consumer", "consumer": "A", "request": {}}, diverges=True)
+@tolerate(
+    stream(max_msgs=1),
+    consumer(),
+    burst("s.c", "s.c"),
+    {"op": "reset_consumer", "consumer": "A", "request": {}},
+    diverges=True,
+)
 def reset_to_floor(seen: Observation) -> list[str]:
     if not updated(seen, "reset_consumer") or seen.step["request"] or seen.theirs["reply"] == seen.ours["reply"]:
         return []

@@ -9,6 +9,7 @@ use super::set::ConsumerSet;
 use super::state::ConsumerState;
 use super::view::MessageView;
 use crate::ids::StreamSeq;
+use crate::stream::StreamState;
 
 impl ConsumerSet {
     /// Checks that no other consumer of a work queue would get the same messages as this one.
@@ -33,13 +34,15 @@ impl ConsumerSet {
 }
 
 impl ConsumerState {
-    /// Where a reset continues: at `asked`, or after the ack floor if that is zero.
+    /// Where a reset continues: at `asked`, or after the ack floor if that is zero. As in consumer info, that floor is
+    /// not below the start of the stream.
     ///
     /// # Errors
     /// `10204` if the deliver policy excludes that sequence.
     pub fn reset_target(&self, asked: StreamSeq, view: &dyn MessageView) -> Result<StreamSeq, ApiError> {
+        let first = view.stream().map_or(StreamSeq::FIRST, StreamState::first_seq);
         let why = match self.config.deliver_policy {
-            _ if asked == StreamSeq::ZERO => return Ok(self.ack_floor().stream.next()),
+            _ if asked == StreamSeq::ZERO => return Ok(self.ack_floor().stream.next().max(first)),
             _ if !asked.is_countable() => "invalid reset: sequence is too large",
             // The copy keeps its own position, so what lies before it would be acknowledged without being copied.
             _ if asked <= self.ack_floor().stream && Options::of(self).push.is_some_and(|push| push.feeds_copy) => {
