@@ -17,8 +17,6 @@ use crate::ids::{StreamSeq, Timestamp};
 
 /// Headers or a payload of this size are a part of their own in an encoded image.
 const PART_BYTES_MIN: usize = 256;
-/// Decoding copies this many bytes of messages, so that the image can be freed. Further messages share its memory.
-const COPIED_BYTES_MAX: usize = 16 << 20;
 
 impl HeldLetters {
     /// The encoding, in parts that share the memory of copied messages. Empty if there has never been a letter.
@@ -82,7 +80,23 @@ impl HeldLetters {
             }
             held.insert(number, read_letter(from, number, &mut copies)?);
         }
+        // A node that starts has no room to hold the messages twice, but a few must not keep a large image alive.
+        if owner.is_some_and(|image| 2 * copies.bytes < image.len()) {
+            held.detach_from_image();
+        }
         Ok(held)
+    }
+
+    fn detach_from_image(&mut self) {
+        let mut detached = BTreeMap::new();
+        for letter in self.queues.values_mut().flat_map(|queue| queue.letters.values_mut()) {
+            let Body::Copied { headers, payload } = &mut letter.original.body else { continue };
+            for part in [headers, payload] {
+                let place = (part.as_ptr().addr(), part.len());
+                let own: &Bytes = detached.entry(place).or_insert_with(|| Bytes::copy_from_slice(&part[..]));
+                *part = own.clone();
+            }
+        }
     }
 }
 
@@ -97,7 +111,7 @@ impl Copies<'_> {
     fn body(&mut self, seq: StreamSeq, read: [&[u8]; 2]) -> Body {
         let known = self.bodies.get(&seq).filter(|known| [&known[0][..], &known[1][..]] == read).cloned();
         let [headers, payload] = known.unwrap_or_else(|| {
-            let owner = self.owner.filter(|_| self.bytes >= COPIED_BYTES_MAX);
+            let owner = self.owner;
             let body = read.map(|part| owner.map_or_else(|| Bytes::copy_from_slice(part), |all| all.slice_ref(part)));
             self.bytes += read[0].len() + read[1].len();
             self.bodies.insert(seq, body.clone());

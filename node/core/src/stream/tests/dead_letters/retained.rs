@@ -95,14 +95,29 @@ fn all_letters_of_a_message_share_it_whether_it_is_retained_or_copied() {
 }
 
 #[test]
-fn an_image_with_many_copies_is_not_held_twice() {
-    let mut w = source(&limited(Limits::default()));
-    terminate(&mut w, &["s.a"; 3], &vec![7; 8 << 20]);
-    w.propose(purge(">"));
-    assert!(w.leader.state.copy_retained(&w.leader.store, true, &mut Budget::unlimited()));
-    let image = Bytes::from(w.leader.state.image());
-    let (_, parts) = StreamState::from_shared_image(&image).unwrap().capture_image().encode_in_parts();
-    assert_eq!(parts.iter().filter(|part| image.as_ptr_range().contains(&part.as_ptr())).count(), 1);
+fn a_loaded_state_shares_its_image_if_that_is_mostly_distinct_copies() {
+    for (consumers, shared) in [(1, 3), (4, 0)] {
+        let mut w = source(&limited(Limits { max_msgs: Some(1), ..Limits::default() }));
+        for nth in 1..consumers {
+            let config = slices::config(&format!("c{nth}"), &["s.*"]);
+            let config =
+                ConsumerConfig { ack_policy: AckPolicy::Explicit, dead_letter_stream: Some("D".into()), ..config };
+            operate(&mut w, &[create(config, StartAt::AfterLast)]);
+        }
+        for _ in 0..4 {
+            w.publish("s.a", &[], PAYLOAD).unwrap();
+            w.drain();
+        }
+        assert!(w.leader.state.copy_retained(&w.leader.store, true, &mut Budget::unlimited()));
+        let image = Bytes::from(w.leader.state.image());
+        let state = StreamState::from_shared_image(&image).unwrap();
+        assert_eq!(state.consumers().letters(), w.leader.state.consumers().letters());
+        let (_, parts) = state.capture_image().encode_in_parts();
+        let bodies = parts.iter().filter(|part| **part == PAYLOAD).map(|part| part.as_ptr());
+        let bodies = std::collections::BTreeSet::from_iter(bodies);
+        assert_eq!(bodies.len(), 3);
+        assert_eq!(bodies.iter().filter(|body| image.as_ptr_range().contains(*body)).count(), shared);
+    }
 }
 
 #[test]
