@@ -392,10 +392,7 @@ impl Admission {
                 self.last_seq = change.settings.starting_after(self.last_seq);
                 self.in_flight.settings = Some((ordinal, Box::new(change.settings)));
             }
-            Command::Consumers(body) => {
-                self.note_interest(state, ordinal, &body);
-                self.note_letters(state, ordinal, &body);
-            }
+            Command::Consumers(body) => self.note_interest(state, ordinal, &body),
             Command::Remove(_) => self.in_flight.stream_removal = Some(ordinal),
             _ => {}
         }

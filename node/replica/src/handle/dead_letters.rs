@@ -1,7 +1,6 @@
 //! Both ends of a dead letter's way: the stream that holds it, and the target that stores it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use headwater_core::format_level::FormatLevel;
 use headwater_core::stream::Command;
@@ -10,9 +9,6 @@ use headwater_protocol::copy::Batch;
 
 use crate::Replica;
 use crate::machine::Machine;
-
-/// How long a removal waits for the letters in flight. Clients time out after 5 s.
-const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The dead letters that a stream holds.
 #[derive(Clone, Debug, Default)]
@@ -63,13 +59,11 @@ impl Replica {
 
     /// Rejects a purge or a delete that would make the replicas copy too many dead letters into memory.
     #[doc(hidden)]
-    pub async fn check_removal(&self, command: &Command) -> Result<(), ApiError> {
-        let is_erasure = matches!(command, Command::DeleteMessage(delete) if delete.erase);
-        if is_erasure || self.0.env.catalog.format_level() >= FormatLevel::FIVE {
-            return Ok(());
-        }
-        let applied = tokio::time::timeout(IN_FLIGHT_TIMEOUT, self.0.until(|machine| !machine.has_letters_in_flight()));
-        if applied.await.is_err() || self.0.read(|machine| machine.would_copy_too_much(command)) {
+    pub fn check_removal(&self, command: &Command) -> Result<(), ApiError> {
+        if self.0.env.catalog.format_level() < FormatLevel::FIVE
+            && !matches!(command, Command::DeleteMessage(delete) if delete.erase)
+            && self.0.read(|machine| machine.would_copy_too_much(command))
+        {
             return Err(error::stream_general(
                 "too many held dead letters need these messages: let their target store them first, or raise the \
                  cluster to format level 5",

@@ -33,6 +33,8 @@ pub(crate) struct OpsBatch {
     tokens: Vec<(ConsumerId, Token)>,
     /// How many of those proposals may be delayed, because no client waits for them.
     lingering: usize,
+    /// The estimated size of the dead letters that the operations make.
+    letter_bytes: u64,
 }
 
 impl OpsBatch {
@@ -146,6 +148,7 @@ impl Machine {
             pump.retract_undelivered(consumer, &mut ops);
             pump.encode_reasons(token, consumer, &mut batch.body);
             batch.lingering += usize::from(pump.may_linger(token));
+            batch.letter_bytes += leader.admission.estimate_letters(&self.state, &self.store, &ops);
         }
         encode_ops(&ops, &mut batch.body);
         batch.tokens.push((id, token));
@@ -159,6 +162,7 @@ impl Machine {
                 let may_linger = batch.lingering >= batch.tokens.len().max(1)
                     && matches!(self.log, Log::Raft(_))
                     && self.state.settings().retention == Retention::Limits;
+                leader.admission.expect_letters(proposed.ordinal, batch.letter_bytes);
                 leader.waiters(proposed.ordinal).tokens.extend(batch.tokens);
                 fx.push(if may_linger { Effect::WakeLogSoon } else { Effect::WakeLog });
             }

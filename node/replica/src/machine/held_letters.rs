@@ -31,17 +31,17 @@ impl Machine {
         self.leader.as_ref().is_some_and(|leader| leader.admission.waits_for_letters(&self.state))
     }
 
-    pub(crate) fn has_letters_in_flight(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.admission.has_letters_in_flight())
-    }
-
     /// Whether `command` would make the replicas copy too many letters below format level 5.
     pub(crate) fn would_copy_too_much(&self, command: &Command) -> bool {
-        let Self { state, budget, .. } = self;
-        let bytes = state.consumers().letters().bytes();
+        let Self { state, budget, leader: Some(leader), .. } = self else { return false };
         let freed = if self.is_in_memory { state.bytes() } else { SUBJECT_BYTES * state.subjects().subject_count() };
-        let fits = budget.pressure().admits(Growth::Message) && budget.node().has_headroom(Growth::Message, bytes);
-        state.would_copy_too_much(command, !fits && bytes > freed + NEGLIGIBLE_BYTES)
+        let is_too_much = |bytes: u64| {
+            let fits = budget.pressure().admits(Growth::Message) && budget.node().has_headroom(Growth::Message, bytes);
+            bytes > state.max_copied_bytes() || (!fits && bytes > freed + NEGLIGIBLE_BYTES)
+        };
+        // The command may remove the messages of any letters in flight.
+        let (held, in_flight) = (state.consumers().letters().bytes(), leader.admission.letter_bytes_in_flight());
+        is_too_much(in_flight) || (is_too_much(held + in_flight) && state.removes_held_message(command))
     }
 
     /// The size of the letters that need a copy of their message before the next checkpoint.

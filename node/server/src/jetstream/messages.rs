@@ -66,7 +66,7 @@ pub(crate) async fn delete(
         return Err(not_there());
     }
     let command = Command::DeleteMessage(DeleteMessage { seq, erase: !request.no_erase });
-    replica.check_removal(&command).await?;
+    replica.check_removal(&command)?;
     match replica.command(command).await {
         Ok(_) => ok(route, &Success::YES),
         Err(CommandError::Rejected(Rejection::NotFound)) => Err(not_there()),

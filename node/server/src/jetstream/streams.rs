@@ -142,7 +142,7 @@ impl StreamApi {
             keep: Some(request.keep).filter(|k| *k > 0),
             up_to_last: StreamSeq::ZERO,
         });
-        replica.check_removal(&command).await?;
+        replica.check_removal(&command)?;
         let applied = replica.command(command).await.map_err(|e| command_error(&e))?;
         ok(route, &PurgeResponse { success: true, purged: applied.removed_count })
     }

@@ -4,15 +4,15 @@
 //! that a target stores gives them *credit* for fewer bytes than it has freed. So they continue while a backlog drains,
 //! and cannot outrun the target.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::{Admission, Publish};
+use crate::consumer::ConsumerOp;
 use crate::consumer::letters::{LETTER_OVERHEAD, LetterQueue};
-use crate::consumer::{ConsumerOp, decode_ops};
 use crate::format_level::FormatLevel;
 use crate::frame::RecordFlags;
 use crate::ids::Ordinal;
-use crate::stream::{FeatureError, PubRefusal, StreamState};
+use crate::stream::{FeatureError, PubRefusal, Records, StreamState};
 
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
@@ -20,8 +20,8 @@ pub(super) struct Pacing {
     failing: BTreeSet<String>,
     /// The bytes that may still be admitted while the stream is full. The last message can overdraw it.
     credit: i64,
-    /// Below level 5, the last entry that terminates or exhausts a message of a consumer with a target.
-    last_letters: Option<Ordinal>,
+    /// Below level 5, the recent entries that make letters, with the estimated size of those.
+    expected: VecDeque<(Ordinal, u64)>,
 }
 
 impl Admission {
@@ -48,35 +48,56 @@ impl Admission {
         self.format_level < FormatLevel::FIVE && self.settings(state).allow_rollup
     }
 
-    pub(super) fn note_letters(&mut self, state: &StreamState, ordinal: Ordinal, body: &[u8]) {
-        let makes_letters = |op: &ConsumerOp| match op {
-            ConsumerOp::Term { id, .. } | ConsumerOp::Exhausted { id, .. } => {
-                state.consumers().get(*id).is_some_and(|consumer| consumer.config().dead_letter_stream.is_some())
-            }
-            _ => false,
-        };
-        if self.format_level < FormatLevel::FIVE
-            && state.consumers().letters_per_message() > 0
-            && decode_ops(body).is_ok_and(|ops| ops.iter().any(makes_letters))
-        {
-            self.pacing.last_letters = Some(ordinal);
+    /// Estimates the size of the letters that these operations make. It is 0 from level 5, where nothing needs it.
+    #[doc(hidden)]
+    pub fn estimate_letters(&self, state: &StreamState, records: &dyn Records, ops: &[ConsumerOp]) -> u64 {
+        if self.format_level >= FormatLevel::FIVE {
+            return 0;
+        }
+        let has_target = |id| state.consumers().get(id).is_some_and(|it| it.config().dead_letter_stream.is_some());
+        let runs = ops.iter().flat_map(|op| match op {
+            ConsumerOp::Term { id, runs } | ConsumerOp::Exhausted { id, runs } if has_target(*id) => runs.as_slice(),
+            _ => &[],
+        });
+        // The store knows the size of a large message without a read.
+        let mean = state.bytes() / state.messages().max(1);
+        let len = |seq| records.resident_outline(seq).map_or(mean, |it| (it.headers_len + it.payload_len) as u64);
+        runs.flat_map(|run| run.iter()).map(|seq| LETTER_OVERHEAD + len(seq)).sum()
+    }
+
+    /// Records the [estimate](Self::estimate_letters) for an entry that was just proposed.
+    #[doc(hidden)]
+    pub fn expect_letters(&mut self, ordinal: Ordinal, bytes: u64) {
+        if bytes > 0 {
+            let oldest = self.in_flight.pending.front().map_or(ordinal, |entry| entry.ordinal);
+            while self.pacing.expected.pop_front_if(|(earlier, _)| *earlier < oldest).is_some() {}
+            self.pacing.expected.push_back((ordinal, bytes));
         }
     }
 
-    /// Whether, below level 5, an entry in flight makes letters. What a removal would copy is not known until then.
+    /// Below level 5, the estimated size of the letters that the entries in flight make.
     #[doc(hidden)]
-    #[inline]
-    pub fn has_letters_in_flight(&self) -> bool {
-        self.pacing.last_letters.is_some_and(|last| self.in_flight.pending.front().is_some_and(|it| it.ordinal <= last))
+    pub fn letter_bytes_in_flight(&self) -> u64 {
+        let Some(oldest) = self.in_flight.pending.front() else { return 0 };
+        let newest_first = self.pacing.expected.iter().rev();
+        newest_first.take_while(|(ordinal, _)| *ordinal >= oldest.ordinal).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Whether the caller must hold messages back until a target has stored letters, or has failed to. Messages that
-    /// may be rollups also wait for the letters in flight.
+    /// Whether a rollup that is admitted now could make the replicas copy too many letters.
+    fn is_rollup_unsafe(&self, state: &StreamState) -> bool {
+        self.rollups_copy(state)
+            && state.consumers().letters().bytes() + self.letter_bytes_in_flight() > state.max_copied_bytes()
+    }
+
+    /// Whether the caller must hold messages back until a target has stored letters, or has failed to.
     #[doc(hidden)]
     #[inline]
     pub fn waits_for_letters(&self, state: &StreamState) -> bool {
-        (state.is_full_of_letters() && self.pacing.credit <= 0 && !self.is_stalled(state))
-            || (self.has_letters_in_flight() && self.rollups_copy(state))
+        if state.is_full_of_letters() {
+            self.pacing.credit <= 0 && !self.is_stalled(state)
+        } else {
+            self.is_rollup_unsafe(state)
+        }
     }
 
     pub(super) fn has_failing_target(&self) -> bool {
@@ -90,12 +111,8 @@ impl Admission {
 
     pub(super) fn check_held_letters(&self, state: &StreamState, flags: RecordFlags) -> Result<(), PubRefusal> {
         // A rollup gets here without its wait if too many publishes are waiting.
-        let copies_too_much = || {
-            flags.bits() & RecordFlags::ROLLUPS != 0
-                && self.rollups_copy(state)
-                && state.consumers().letters().bytes() > state.max_copied_bytes()
-        };
-        if state.is_full_of_letters() && (self.is_stalled(state) || copies_too_much()) {
+        let copies_too_much = flags.bits() & RecordFlags::ROLLUPS != 0 && self.is_rollup_unsafe(state);
+        if copies_too_much || (state.is_full_of_letters() && self.is_stalled(state)) {
             Err(FeatureError::HeldLetters.into())
         } else {
             Ok(())

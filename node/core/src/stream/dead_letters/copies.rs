@@ -19,10 +19,9 @@ impl StreamState {
         self.max_held_bytes().max(HELD_BYTES_DEFAULT)
     }
 
-    /// Whether the held letters exceed [that limit](Self::max_copied_bytes) or the nodes `lack_memory` for them, and
-    /// `command` may remove a message that one of them would need a copy of.
+    /// Whether `command` may remove a message that a letter would then need a copy of.
     #[doc(hidden)]
-    pub fn would_copy_too_much(&self, command: &Command, lack_memory: bool) -> bool {
+    pub fn removes_held_message(&self, command: &Command) -> bool {
         let removes = |message: &Original| match command {
             Command::Purge(purge) => {
                 let filter = purge.filter.as_deref().filter(|filter| !filter.is_empty()).unwrap_or(">");
@@ -33,9 +32,7 @@ impl StreamState {
             Command::DeleteMessage(delete) => !delete.erase && delete.seq == message.seq,
             _ => false,
         };
-        let held = &self.consumers.letters;
-        (lack_memory || held.bytes() > self.max_copied_bytes())
-            && held.originals().any(|message| message.body == Body::InStream && removes(message))
+        self.consumers.letters.originals().any(|message| message.body == Body::InStream && removes(message))
     }
 
     /// Copies retained messages into their letters, and returns whether none is left. It stops when the budget is spent,

@@ -33,8 +33,8 @@ impl Rig {
         self.run(Command::Consumers(body.into()));
     }
 
-    /// Stores and terminates messages of 1 MiB, on a node that uses `used` of 100 MiB.
-    fn holding(mut self, len: u64, used: u64) -> Self {
+    /// Stores and delivers messages of 1 MiB, on a node that uses `used` of 100 MiB.
+    fn delivering(mut self, len: u64, used: u64) -> Self {
         self.machine.set_format_level(FormatLevel::FOUR);
         let (name, dead_letter_stream) = ("c".into(), Some("D".into()));
         let config = ConsumerConfig { name, ack_policy: AckPolicy::Explicit, dead_letter_stream, ..Default::default() };
@@ -51,14 +51,19 @@ impl Rig {
             self.commit_and_flush();
         }
         let (id, seq) = (ConsumerId::new(1), StreamSeq::FIRST);
-        self.operate(&[
-            ConsumerOp::Delivered { id, ts: NOW, runs: vec![DeliveredRun { seq, cseq: ConsumerSeq::new(1), len }] },
-            ConsumerOp::Term { id, runs: vec![SeqRun { seq, len }] },
-        ]);
-        assert_eq!(self.machine.state.consumers().letters().queue("D").unwrap().messages(), len);
+        let runs = vec![DeliveredRun { seq, cseq: ConsumerSeq::new(1), len }];
+        self.operate(&[ConsumerOp::Delivered { id, ts: NOW, runs }]);
         self.machine.budget.node().set_limit(100 * MIB);
         self.machine.budget.node().observe(used * MIB);
         self
+    }
+
+    /// As [`delivering`](Self::delivering), and terminates the messages.
+    fn holding(self, len: u64, used: u64) -> Self {
+        let mut rig = self.delivering(len, used);
+        rig.operate(&[ConsumerOp::Term { id: ConsumerId::new(1), runs: vec![SeqRun { seq: StreamSeq::FIRST, len }] }]);
+        assert_eq!(rig.machine.state.consumers().letters().queue("D").unwrap().messages(), len);
+        rig
     }
 
     fn commit_and_flush(&mut self) {
@@ -112,6 +117,19 @@ async fn copies_count_as_used_memory_before_a_checkpoint_is_due() {
 fn a_removal_is_rejected_if_its_copies_would_raise_the_pressure_to_high() {
     let is_rejected = |used| Rig::in_group(0).holding(2, used).machine.would_copy_too_much(&purge());
     assert_eq!([60, 69].map(is_rejected), [false, true]);
+}
+
+#[test]
+fn a_removal_is_rejected_behind_many_terminations_in_flight_but_not_behind_a_few() {
+    let is_rejected = |terminated: u64| {
+        let (mut rig, mut batch, id) = (Rig::in_group(0).delivering(9, 0), OpsBatch::default(), ConsumerId::new(1));
+        let token = rig.machine.wake_pump(id).unwrap().await_reset(NOW);
+        let runs = vec![SeqRun { seq: StreamSeq::FIRST, len: terminated }];
+        rig.machine.batch_ops(id, token, vec![ConsumerOp::Term { id, runs }], &mut batch);
+        rig.machine.propose_ops(batch, NOW, &mut rig.fx);
+        rig.machine.would_copy_too_much(&purge())
+    };
+    assert_eq!([2, 9].map(is_rejected), [false, true]);
 }
 
 #[tokio::test]

@@ -147,11 +147,9 @@ fn a_transient_read_error_during_a_removal_does_not_cost_a_letter_its_message() 
 }
 
 #[test]
-fn only_a_removal_that_touches_a_large_backlog_would_copy_too_much() {
+fn only_a_removal_that_touches_a_held_message_needs_a_copy() {
     let mut w = source(&limited(Limits::default()));
-    terminate(&mut w, &["s.a"], PAYLOAD);
-    assert!(!w.leader.state.would_copy_too_much(&purge(">"), false));
-    terminate(&mut w, &["s.b"], &vec![7; 8 << 20]);
+    terminate(&mut w, &["s.a", "s.b"], PAYLOAD);
     fill(&mut w, &["t.a"]);
     let below_first = Command::Purge(Purge { seq: Some(StreamSeq::FIRST), ..Purge::default() });
     for (command, expected) in [
@@ -163,25 +161,27 @@ fn only_a_removal_that_touches_a_large_backlog_would_copy_too_much() {
         (delete(2, true), false),
         (delete(3, false), false),
     ] {
-        assert_eq!(w.leader.state.would_copy_too_much(&command, false), expected, "{command:?}");
+        assert_eq!(w.leader.state.removes_held_message(&command), expected, "{command:?}");
     }
 }
 
 #[test]
-fn below_level_5_no_rollup_follows_letters_in_flight_or_removes_a_large_backlog() {
-    for level in [FormatLevel::FOUR, FormatLevel::FIVE] {
+fn below_level_5_only_a_large_backlog_in_flight_holds_up_a_stream_with_rollups() {
+    let (four, five) = (FormatLevel::FOUR, FormatLevel::FIVE);
+    for (level, bytes, is_guarded) in [(four, 8 << 20, true), (four, 1 << 20, false), (five, 8 << 20, false)] {
         let mut w = source(&limited(Limits::default()));
         w.admission.set_format_level(level);
-        w.publish("s.a", &[], &vec![7; 8 << 20]).unwrap();
+        w.publish("s.a", &[], &vec![7; bytes]).unwrap();
         operate(&mut w, &[deliver(id(), 1, 1)]);
-        let mut body = Vec::new();
-        encode_ops(&[ConsumerOp::Term { id: id(), runs: runs(1, 1) }], &mut body);
-        w.admission.propose(&w.leader.state, Command::Consumers(body.into()), Timestamp::new(w.now)).unwrap();
-        let is_guarded = level == FormatLevel::FOUR;
-        assert_eq!(w.admission.waits_for_letters(&w.leader.state), is_guarded);
-        w.drain();
-        assert!(!w.admission.has_letters_in_flight());
+        let (ops, mut body) = ([ConsumerOp::Term { id: id(), runs: runs(1, 1) }], Vec::new());
+        encode_ops(&ops, &mut body);
+        let World { leader, admission, .. } = &mut w;
+        let proposed = admission.propose(&leader.state, Command::Consumers(body.into()), Timestamp::ZERO).unwrap();
+        admission.expect_letters(proposed.ordinal, admission.estimate_letters(&leader.state, &leader.store, &ops));
+        assert_eq!(admission.waits_for_letters(&leader.state), is_guarded);
         assert_eq!(w.publish("s.a", &[("Nats-Rollup", "all")], b"x").is_err(), is_guarded);
+        w.drain();
+        assert_eq!(w.admission.letter_bytes_in_flight(), 0);
     }
 }
 
