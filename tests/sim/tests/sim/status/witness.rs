@@ -59,12 +59,22 @@ pub(super) struct Member {
     at_risk: Option<SyncMode>,
     pub(super) has_restarted: bool,
     is_open: bool,
+    /// It has been `Failed` since it was last healthy.
+    has_failed: bool,
 }
 
 impl Facts {
     fn member(&mut self, host: usize, spec: &ReplicaSpec) -> &mut Member {
         let mode = SyncMode::Always;
-        let new = Member { host, mode, has_tightened: false, at_risk: None, has_restarted: false, is_open: false };
+        let new = Member {
+            host,
+            mode,
+            has_tightened: false,
+            at_risk: None,
+            has_restarted: false,
+            is_open: false,
+            has_failed: false,
+        };
         self.streams.entry(spec.stream).or_default().members.entry(spec.raft_id).or_insert(new)
     }
 
@@ -80,6 +90,16 @@ impl Facts {
             }
             world.stream(*id).inspect(|stream| facts.note_exposure(stream));
         }
+    }
+
+    /// Whether the member is a voter of a pair that corruption or a disk fault has hit. It keeps its id when it discards
+    /// its files, and is then quarantined.
+    fn may_be_refilled(&self, stream: &Stream, host: usize, spec: &ReplicaSpec) -> bool {
+        let (entry, Some(facts)) = (stream.entry(), self.streams.get(&stream.id)) else { return false };
+        let is_harmed = self.hosts.get(&host).is_some_and(|host| host.is_harmed);
+        let has_failed = facts.members.get(&spec.raft_id).is_some_and(|member| member.has_failed);
+        entry.members().filter(|member| entry.votes(member.raft_id)).count() == 2
+            && (facts.corrupted.contains(&host) || (is_harmed && has_failed))
     }
 
     /// Whether anything explains the repair of the host's replica.
@@ -138,12 +158,7 @@ impl Witness {
         if is_damaged {
             facts.expose(world, host, SyncMode::Interval);
         }
-        // The corrupt voter of a pair keeps its id when it discards its files.
-        let is_refilled = world.stream(spec.stream).is_some_and(|stream| {
-            let entry = stream.entry();
-            entry.members().filter(|member| entry.votes(member.raft_id)).count() == 2
-                && facts.may_need_repair(world, Some(&stream), host)
-        });
+        let is_refilled = world.stream(spec.stream).is_some_and(|stream| facts.may_be_refilled(&stream, host, spec));
         let member = facts.member(host, spec);
         let is_quarantined = report.phase == ReplicaPhase::Quarantined;
         let unexplained = (is_quarantined && member.at_risk.is_none() && !is_refilled).then_some(member.mode);
@@ -273,6 +288,11 @@ fn sample_replica(facts: &mut StreamFacts, stream: &Stream, host: usize, replica
         facts.reported.entry(host).or_default().extend(replica.report().losses.iter().map(|loss| loss.first_seq));
     }
     let Some(member) = facts.members.get_mut(&id) else { return };
+    if replica.is_stopped() {
+        member.has_failed |= replica.report().phase == ReplicaPhase::Failed;
+    } else if member.has_failed && replica.is_healthy() {
+        member.has_failed = false;
+    }
     if replica.read(|view| view.state.durability().effective(id).sync) < member.mode && replica.is_healthy() {
         // As for `DurabilityInSync`, a switch is finished once the replica itself says so.
         let mode = sync_mode(replica.report().effective);
