@@ -51,7 +51,12 @@ const EFFECTS: &[&str] = &[
 const RARE: &[&str] = &[
     "batch-incomplete",
     "in-memory-drained",
+    "interval-lost",
     "kv-deposed-leader-asked",
+    "letter-expired",
+    "letter-max-bytes",
+    "letter-max-msgs",
+    "letter-max-msgs-per-subject",
     "loss-reported",
     "outage-swapped",
     "stale-step-refused",
