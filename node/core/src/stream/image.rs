@@ -142,7 +142,7 @@ pub struct Lost {
     pub messages: u64,
     /// The first lost sequence.
     pub first: StreamSeq,
-    /// The end of the last missing range that held a live message.
+    /// The last lost sequence.
     pub last: StreamSeq,
 }
 
@@ -469,7 +469,8 @@ impl StreamState {
             let len = last.checked_sub(first)? + 1;
             let messages = len - (self.deleted.rank(last) - self.deleted.rank(first - 1));
             let first = self.live_from(range.first).next().unwrap_or(range.first);
-            (messages > 0).then_some(Lost { messages, first, last: range.last })
+            let last = self.last_live_up_to(range.last)?;
+            (messages > 0).then_some(Lost { messages, first, last })
         };
         let mut lost: Vec<Lost> = counts.missing.iter().filter_map(lost_in).collect();
         (self.messages, self.bytes, self.digest) = (counts.messages, counts.bytes, counts.digest);

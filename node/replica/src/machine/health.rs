@@ -48,15 +48,21 @@ impl Health {
         self.losses.since(state.first_seq()).find(|loss| loss.kind == LossKind::Damaged).map(|loss| &*loss.why)
     }
 
-    /// Whether the stream still has unreadable messages whose loss is accepted.
+    /// Whether the stream still has unreadable messages whose loss is accepted. A loss may also span intact messages,
+    /// so one that has changed since it was recorded counts only while a block is known to be corrupt.
     pub(crate) fn holds_accepted_loss(&self, state: &StreamState) -> bool {
-        self.losses.iter().any(|loss| loss.accepted && is_held(loss, state))
+        let is_corrupt = self.integrity.corruption().is_some();
+        let mut accepted = self.losses.iter().filter(|loss| loss.accepted && loss.kind == LossKind::Damaged);
+        accepted.any(|loss| is_held(loss, state) || (is_corrupt && state.live_count(loss.first..=loss.last) > 0))
     }
 
     /// Records the live messages in these ranges as unreadable.
     fn record_unreadable(&mut self, state: &StreamState, ranges: &[(StreamSeq, StreamSeq)], why: &str, now: Timestamp) {
         for &(first, last) in ranges {
-            if let live @ 1.. = state.live_count(first..=last) {
+            // Each search must name the same range, or it would undo the acceptance of the last.
+            if let live @ 1.. = state.live_count(first..=last)
+                && let Some((first, last)) = state.live_from(first).next().zip(state.last_live_up_to(last))
+            {
                 self.record(state, LossKind::Damaged, (first, last), live, why, now);
             }
         }
@@ -140,6 +146,7 @@ impl Machine {
     /// Records all that an R1 stream has lost in a block. `error` is the first that a read of the block meets.
     pub(crate) fn report_block(&mut self, corrupt: &CorruptBlock, error: &FileError, now: Timestamp) {
         self.health.record_unreadable(&self.state, &self.store.ranges_missing(corrupt), &failure_of(error).why, now);
+        self.store.close_if_unreadable(corrupt);
     }
 
     /// All blocks of an R1 stream have been read without an error, so the messages that it still has are not lost.

@@ -200,11 +200,12 @@ impl Replicas {
         let mut corrupt = Vec::new();
         for (extent, error) in self.find_corrupt_blocks(replica, usize::MAX).await? {
             let found = examine(replica, extent).await?;
-            let has_recovered = error.is_failed_read() && found.unreadable.is_empty();
-            if !has_recovered {
-                replica.0.turn(|machine, _| machine.report_block(&found, &error, replica.0.now()));
-                corrupt.push(found);
+            if error.is_failed_read() && found.unreadable.is_empty() {
+                // The error has passed, but the rest of the block has not been verified.
+                return None;
             }
+            replica.0.turn(|machine, _| machine.report_block(&found, &error, replica.0.now()));
+            corrupt.push(found);
         }
         Some(corrupt)
     }

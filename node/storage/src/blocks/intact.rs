@@ -104,7 +104,7 @@ pub(super) fn read_pieces(
 /// Verified frames with the intact messages of a corrupt block of the stream in `dir`, ascending.
 ///
 /// # Errors
-/// If the block's file exists but cannot be opened, or its index exists but cannot be read.
+/// If the block's file exists but cannot be opened, or after a transient error.
 pub fn intact_frames(disk: &dyn Disk, dir: &Path, stream: StreamId, extent: BlockExtent) -> io::Result<Vec<Frame>> {
     let (pieces, _) = read_pieces(disk, &dir.join("blocks"), stream, extent)?;
     Ok(pieces.into_iter().map(|piece| piece.frame).collect())

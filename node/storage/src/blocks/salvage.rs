@@ -38,7 +38,7 @@ impl CorruptBlock {
     /// Reads a block of the stream in `dir`.
     ///
     /// # Errors
-    /// If the block's file exists but cannot be opened, or its index exists but cannot be read.
+    /// If the block's file exists but cannot be opened, or after a transient error.
     pub fn examine(disk: &dyn Disk, dir: &Path, stream: StreamId, extent: BlockExtent) -> io::Result<Self> {
         let (pieces, unreadable) = read_pieces(disk, &dir.join("blocks"), stream, extent)?;
         Ok(Self { extent, intact: pieces.iter().map(|piece| seqs_of(&piece.frame)).collect(), unreadable })
@@ -89,6 +89,15 @@ impl Block {
 }
 
 impl StreamStore {
+    /// Has the next checkpoint close this block if it is the newest and has unreadable pages, so that it can be salvaged.
+    #[doc(hidden)]
+    pub fn close_if_unreadable(&mut self, corrupt: &CorruptBlock) {
+        let newest = self.blocks.back_mut().filter(|block| block.number == corrupt.extent.block);
+        if let Some(block) = newest.filter(|_| !corrupt.unreadable.is_empty()) {
+            (block.sealed, self.sparse) = (true, true);
+        }
+    }
+
     /// Has the next checkpoints replace these blocks. Call it right after the open that follows [`prepare_salvage`].
     #[doc(hidden)]
     pub fn salvage(&mut self, corrupt: &[CorruptBlock]) {

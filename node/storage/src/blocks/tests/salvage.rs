@@ -118,6 +118,14 @@ fn every_corrupt_message_of_a_block_is_reported_by_itself() {
 }
 
 #[test]
+fn an_unreadable_index_does_not_hold_up_a_salvage() {
+    let disk = batched();
+    disk.flip_bit(&corrupt_path(), HEADER_PAGE + 100, 0);
+    disk.fail_reads(&format::index_path(&dir().join("blocks"), BlockNumber::FIRST), 0..1);
+    assert_salvage_loses(&disk, &examine(&disk, 0), &[1]);
+}
+
+#[test]
 fn an_unreadable_page_costs_its_messages_and_only_if_it_was_given_up() {
     let disk = batched();
     disk.fail_reads(&corrupt_path(), 8192..8193);

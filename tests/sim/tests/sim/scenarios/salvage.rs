@@ -102,11 +102,11 @@ fn corrupt(stream: &Stream, damage: Damage) -> Result<usize> {
     })
 }
 
-/// Makes the device fail to read these bytes of the second block, which has the messages 6 to 10.
-fn fail_reads(stream: &Stream, bytes: Range<u64>) -> Result<()> {
+/// Makes the device fail to read these bytes of a block.
+fn fail_reads(stream: &Stream, nth: usize, bytes: Range<u64>) -> Result<()> {
     let (disk, dir) = (stream.world.host(0).disk.clone(), store_path(&format!("streams/{}", stream.id)));
     let blocks = Checkpoint::load(&disk, &dir)?.context("no checkpoint")?.blocks;
-    disk.fail_reads(&dir.join(blocks[1].block.file_name()), bytes);
+    disk.fail_reads(&dir.join(blocks[nth].block.file_name()), bytes);
     stream.world.witness.on_corrupted(0, stream.id);
     Ok(())
 }
@@ -116,6 +116,12 @@ async fn accept_losses(stream: &Stream) -> Result<()> {
     let answer = crate::client::http::request(0, "DELETE", &path, &Value::Null).await;
     ensure!(answer.as_ref().is_some_and(|answer| answer.status == 200), "{answer:?}");
     Ok(())
+}
+
+async fn remove(stream: &Stream, seq: u64, no_erase: bool) -> Result<()> {
+    let subject = format!("STREAM.MSG.DELETE.{}", stream.name);
+    stream.client.api_until_done(&subject, &json!({"seq": seq, "no_erase": no_erase})).await?;
+    stream.world.run_for(5000).await
 }
 
 /// Whether a backup gets to its end.
@@ -330,12 +336,50 @@ fn a_backup_has_the_intact_messages_as_soon_as_no_lost_one_is_left() {
     });
 }
 
+/// The corrupt block has the messages 16 to 20.
+#[test]
+fn one_acceptance_drops_a_loss_beside_or_around_removed_messages() {
+    each(1, [Damage::Closed, Damage::Missing], async |world, damage| {
+        let stream = filled(world).await?;
+        // Erasing a message compacts its block.
+        remove(&stream, 17, false).await?;
+        corrupt(&stream, damage)?;
+        ensure!(!backs_up(&stream).await? && reports_loss(&stream), "a backup hides the loss");
+        if damage == Damage::Missing {
+            remove(&stream, 18, true).await?;
+        }
+        accept_losses(&stream).await?;
+        world.run_for(REJOINED_MS).await?;
+        ensure!(!reports_loss(&stream) && backs_up(&stream).await?);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_salvage_that_meets_read_errors_in_the_newest_block_keeps_the_stream_up() {
+    each(1, [()], async |world, ()| {
+        let stream = filled(world).await?;
+        corrupt(&stream, Damage::Closed)?;
+        fail_reads(&stream, 4, 8192..8193)?;
+        ensure!(!backs_up(&stream).await?);
+        // The search that follows the first acceptance finds the read errors.
+        for _ in 0..2 {
+            ensure!(reports_loss(&stream), "no loss is reported");
+            accept_losses(&stream).await?;
+            world.run_for(SEARCHED_MS).await?;
+        }
+        ensure!(!reports_loss(&stream) && backs_up(&stream).await?);
+        ensure!(readable(&stream).await?.into_keys().take(19).eq((1..=20).filter(|seq| *seq != 16)));
+        Ok(())
+    });
+}
+
 #[test]
 fn a_drain_that_meets_read_errors_ends_when_they_do_or_their_loss_is_accepted() {
     each(3, [true, false], async |world, recovers| {
         let stream = filled(world).await?;
         let mut expected = readable(&stream).await?;
-        fail_reads(&stream, 8192..8193)?;
+        fail_reads(&stream, 1, 8192..8193)?;
         set_state(world, NodeState::Draining).await?;
         let waits = || is_r1_on(&stream, |host| host == 0) && reports_loss(&stream);
         world.until(REJOINED_MS, "it is an R1 stream that reports its loss", waits).await?;
@@ -345,7 +389,7 @@ fn a_drain_that_meets_read_errors_ends_when_they_do_or_their_loss_is_accepted() 
         ensure!(losses.iter().map(|loss| (loss.first_seq, loss.last_seq)).eq([(7, 9)]), "{losses:?}");
         ensure!(stream.store_now(&format!("{}.a.0", stream.name), "next").await? == MESSAGES + 1);
         if recovers {
-            fail_reads(&stream, 0..0)?;
+            fail_reads(&stream, 1, 0..0)?;
         } else {
             accept_losses(&stream).await?;
             expected.retain(|seq, _| !(7..=9).contains(seq));
