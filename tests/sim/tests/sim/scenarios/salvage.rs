@@ -54,11 +54,11 @@ fn throttled() -> Settings {
 /// An R1 stream on the first host, whose messages are all in checkpointed blocks.
 async fn filled(world: &Arc<World>) -> Result<Arc<Stream>> {
     let stream = Stream::create(world, StreamConfig { allow_atomic: true, ..config(ALWAYS) }, [0]).await?;
+    stream.publish_now("a.0", 2000).await?;
     {
         let mut audit = stream.audit.lock();
         (audit.has_ledger, audit.history.has_corrupt_only_copy) = (false, true);
     }
-    stream.publish_now("a.0", 2000).await?;
     // An atomic batch is one frame.
     let (connection, subject) = (stream.leader_connection().await?, format!("{}.a.0", stream.name));
     for seq in 2..=MESSAGES {
