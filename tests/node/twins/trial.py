@@ -73,6 +73,9 @@ class Trial:
         if step["op"] == "direct_get" and self.traveller.replicas > 1 and LINEARIZABLE not in config["metadata"]:
             # A follower may answer with older data.
             return None
+        if "ack_index" in step and self.traveller.replicas > 1:
+            # An R1 stream frees an order key only once the ack is durable, and serves other keys meanwhile (ADR 76).
+            step["confirms_ack"] = ORDER_KEY in self.ledger.config(step["consumer"]).get("metadata", {})
         if step.get("config", {}).get("opt_start_time") == "now":
             step["config"]["opt_start_time"] = datetime.now(UTC).isoformat()
         for name in set(ID_HEADERS) & step.get("headers", {}).keys():

@@ -80,6 +80,8 @@ class Twin(Session):
         return super().put_consumer(name, action, config)
 
     def do_pull(self, step: Json) -> Json:
+        if step.get("confirms_ack"):
+            self.request_all([(self.deliveries[step["consumer"]][step["ack_index"]].ack_subject, "+ACK", None)])
         reply = super().do_pull(step)
         # The status for an incomplete batch depends on the number of replicas.
         return reply | {"end": [end["status"] for end in reply["end"] if end["status"][:3] not in ("404", "408")]}
