@@ -1,12 +1,13 @@
 //! A node is stopped for good as soon as it is reported to have left.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use headwater_admin::wire::NodeReport;
-use headwater_core::catalog::{CatalogCommand, NodeState};
+use headwater_core::catalog::{CatalogCommand, NodeState, StreamEntry};
 
 use super::*;
 use crate::client::http;
 use crate::stream::NO_WAIT;
+use crate::world::host_of;
 
 async fn set_state(world: &World, host: usize, state: NodeState) -> Result<()> {
     world.commit(CatalogCommand::SetNodeState { name: name_of(host), state }).await.map(drop)
@@ -26,6 +27,16 @@ async fn until_left(world: &World, host: usize, via: usize) -> Result<()> {
     }
 }
 
+/// Looks every millisecond, because a step of a move can take one round trip.
+async fn until_entry(stream: &Stream, is_done: fn(&StreamEntry) -> bool) -> Result<()> {
+    let deadline_ms = stream.world.now_ms() + REJOINED_MS;
+    while !is_done(&stream.entry()) {
+        ensure!(stream.world.now_ms() < deadline_ms, "the stream does not move");
+        stream.world.run_for(1).await?;
+    }
+    Ok(())
+}
+
 /// Until the last node has synced the membership without the other, a power cut brings back the one with both.
 #[test]
 fn a_node_has_left_only_once_the_removal_of_its_vote_is_committed() {
@@ -41,20 +52,22 @@ fn a_node_has_left_only_once_the_removal_of_its_vote_is_committed() {
     });
 }
 
-/// The move can be over before the record's next periodic copy. The old node is cut off before it can pass it on.
+/// The new replica opens too late for one periodic copy of the record, and the move is over before the next. The old
+/// node is stopped before it can pass the record on.
 #[test]
 fn a_loss_report_outlives_the_node_of_an_r1_stream() {
-    each(3, 0..4, async |world, _| {
+    each(3, [50, 150, 300, 450, 1100, 1300], async |world, late_ms| {
         let stream = loaded(world, NO_WAIT, 1).await?;
         stream.stop_load();
         crash_and_restart(world, 0, Crash::Kill).await?;
         world.until(RECOVERED_MS, "it reports a loss", || stream.is_healthy() && reports_loss(&stream)).await?;
         set_state(world, 0, NodeState::Draining).await?;
-        let deadline_ms = world.now_ms() + REJOINED_MS;
-        while stream.entry().replica_on("n0").is_some() {
-            ensure!(world.now_ms() < deadline_ms, "the stream does not move");
-            world.run_for(1).await?;
-        }
+        until_entry(&stream, StreamEntry::is_replicated).await?;
+        let new = stream.entry().members().map(|member| host_of(&member.node)).max().context("no replica")?;
+        world.node(new).context("it runs")?.process.pause();
+        world.run_for(late_ms).await?;
+        world.heal();
+        until_entry(&stream, |entry| entry.replica_on("n0").is_none()).await?;
         world.remove_host(0);
         world.until_healthy(REJOINED_MS).await?;
         ensure!(reports_loss(&stream), "the report is gone");
