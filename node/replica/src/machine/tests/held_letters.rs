@@ -4,7 +4,6 @@ use headwater_core::consumer::{
     AckPolicy, ConsumerConfig, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, encode_ops,
 };
 use headwater_core::ids::ConsumerSeq;
-use headwater_core::stream::Records as _;
 use headwater_protocol::headers::HeaderBlock;
 use headwater_storage::checkpoint::Checkpoint;
 
@@ -20,9 +19,10 @@ impl Rig {
 
     fn apply_proposed(&mut self) {
         if self.machine.log.has_peers() {
-            return self.replicate();
+            self.replicate();
         }
-        while let Some((at, frame)) = self.machine.seal_local() {
+        // An entry pauses at each message that it has to read.
+        while let Some((at, frame)) = self.machine.unfinished().cloned().or_else(|| self.machine.seal_local()) {
             self.machine.apply(at, Committed::Command(&frame), &mut Budget::unlimited(), NOW, &mut self.fx);
         }
     }
@@ -71,20 +71,16 @@ impl Rig {
         self.flush();
     }
 
-    /// Polls often enough for every copy, and loads the messages for that.
-    async fn settle(&mut self) {
+    /// Polls often enough for every copy.
+    fn settle(&mut self) {
         for _ in 0..40 {
-            let Machine { state, store, .. } = &self.machine;
-            while state.next_kept(StreamSeq::FIRST).is_some_and(|seq| !store.is_ready(seq)) {
-                store.take_pending_read().unwrap().await;
-            }
             self.commit_and_flush();
         }
     }
 
-    async fn checkpoint(&mut self) -> bool {
+    fn checkpoint(&mut self) -> bool {
         self.machine.persist_applied();
-        self.settle().await;
+        self.settle();
         self.machine.persist_applied()
     }
 
@@ -97,19 +93,19 @@ fn purge() -> Command {
     Command::Purge(Purge::default())
 }
 
-#[tokio::test]
-async fn letters_just_beyond_their_limit_get_a_checkpoint_at_high_pressure() {
+#[test]
+fn letters_just_beyond_their_limit_get_a_checkpoint_at_high_pressure() {
     let mut rig = Rig::in_group(0).holding(9, 75);
     rig.run(purge());
-    assert!(rig.checkpoint().await && !rig.retains());
+    assert!(rig.checkpoint() && !rig.retains());
 }
 
-#[tokio::test]
-async fn copies_count_as_used_memory_before_a_checkpoint_is_due() {
+#[test]
+fn copies_count_as_used_memory_before_a_checkpoint_is_due() {
     let mut rig = Rig::in_group(0).holding(1, 10);
-    assert!(rig.checkpoint().await);
+    assert!(rig.checkpoint());
     rig.run(purge());
-    rig.settle().await;
+    rig.settle();
     assert!(!rig.retains() && rig.machine.budget.node().used() >= 11 * MIB);
 }
 
@@ -132,8 +128,8 @@ fn a_removal_is_rejected_behind_many_terminations_in_flight_but_not_behind_a_few
     assert_eq!([2, 9].map(is_rejected), [false, true]);
 }
 
-#[tokio::test]
-async fn a_replica_without_memory_for_the_copies_recovers_and_stops_without_a_checkpoint() {
+#[test]
+fn a_replica_without_memory_for_the_copies_recovers_and_stops_without_a_checkpoint() {
     for rig in [Rig::in_group(0), Rig::leader(StoreLog::Own)] {
         let mut rig = rig.holding(2, 91);
         let desired = Durability { sync: SyncMode::NoWait, ..Durability::default() };
@@ -144,24 +140,24 @@ async fn a_replica_without_memory_for_the_copies_recovers_and_stops_without_a_ch
         rig.run(purge());
         let is_r1 = !rig.machine.log.has_peers();
         assert_eq!(rig.machine.persist_for_stop(), !is_r1, "an R1 stream must fsync first");
-        assert!(!rig.checkpoint().await && rig.retains() && rig.machine.persist_for_stop());
+        assert!(!rig.checkpoint() && rig.retains() && rig.machine.persist_for_stop());
         if is_r1 {
             rig.machine.health.phase.loaded();
             rig.machine.observe_recovery(None);
             assert!(rig.machine.health.phase.is_recovered());
         }
         rig.machine.set_format_level(FormatLevel::FIVE);
-        assert!(rig.checkpoint().await);
+        assert!(rig.checkpoint());
     }
 }
 
-#[tokio::test]
-async fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
+#[test]
+fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
     let (mut rig, dir) = (Rig::in_group(0).holding(1, 0), Path::new("/s"));
     // At level 5 the message stays on disk, and a reload empties the cache.
     rig.machine.set_format_level(FormatLevel::FIVE);
     rig.run(purge());
-    assert!(rig.checkpoint().await);
+    assert!(rig.checkpoint());
     let store = StoreOptions::new(StoreLog::Wal);
     let options = LoadOptions { store, allows_cold: true, accepts_holes: false, wal: None };
     let loaded = load(&rig.disk, options, &rig.machine.spec, dir, NOW).unwrap();
@@ -172,10 +168,10 @@ async fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() 
     rig.machine.set_format_level(FormatLevel::FOUR);
 
     rig.append(TERM, Committed::Blank);
-    assert!(!rig.checkpoint().await && rig.retains(), "a peer has the message");
+    assert!(!rig.checkpoint() && rig.retains(), "a peer has the message");
     let nodes = BTreeSet::from([RaftNodeId::new(1)]);
     rig.append(TERM, Committed::Members(&Members { at: None, configs: vec![nodes.clone()], nodes }));
-    assert!(rig.checkpoint().await && !rig.retains());
+    assert!(rig.checkpoint() && !rig.retains());
     let batch = rig.machine.view().stream_view().dead_letter_batch("D").unwrap().unwrap();
     assert_eq!(HeaderBlock(&batch.messages[0].headers).get("Headwater-Dead-Letter-Damaged"), Some(&b"true"[..]));
 }
