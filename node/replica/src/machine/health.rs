@@ -36,11 +36,20 @@ pub(crate) struct Health {
     pub(super) has_unsaved_losses: bool,
     /// The store of an R1 stream is replacing its corrupt blocks.
     pub(super) is_salvaging: bool,
+    /// An R1 stream has met corruption that costs no live message, so there may be no loss to accept.
+    has_harmless_corruption: bool,
 }
 
 impl Health {
     pub(crate) fn new(phase: PhaseLatch, losses: Losses) -> Self {
-        Self { phase, integrity: Integrity::Intact, losses, has_unsaved_losses: false, is_salvaging: false }
+        Self {
+            phase,
+            integrity: Integrity::Intact,
+            losses,
+            has_unsaved_losses: false,
+            is_salvaging: false,
+            has_harmless_corruption: false,
+        }
     }
 
     /// Why messages of an R1 stream are unreadable, unless the stream has moved past them or the loss is accepted.
@@ -48,12 +57,13 @@ impl Health {
         self.losses.since(state.first_seq()).find(|loss| loss.kind == LossKind::Damaged).map(|loss| &*loss.why)
     }
 
-    /// Whether the stream still has unreadable messages whose loss is accepted. A loss may also span intact messages,
-    /// so one that has changed since it was recorded counts only while a block is known to be corrupt.
-    pub(crate) fn holds_accepted_loss(&self, state: &StreamState) -> bool {
+    /// Whether an R1 stream has harmless corruption, or still has unreadable messages whose loss is accepted. A loss may
+    /// also span intact messages, so one that has changed since counts only while a block is known to be corrupt.
+    pub(crate) fn wants_salvage(&self, state: &StreamState) -> bool {
         let is_corrupt = self.integrity.corruption().is_some();
         let mut accepted = self.losses.iter().filter(|loss| loss.accepted && loss.kind == LossKind::Damaged);
-        accepted.any(|loss| is_held(loss, state) || (is_corrupt && state.live_count(loss.first..=loss.last) > 0))
+        (is_corrupt && self.has_harmless_corruption)
+            || accepted.any(|loss| is_held(loss, state) || (is_corrupt && state.live_count(loss.first..=loss.last) > 0))
     }
 
     /// Records the live messages in these ranges as unreadable.
@@ -138,7 +148,15 @@ impl Machine {
         }
         match log {
             Log::Raft(_) => health.phase.repairing(),
-            Log::Local(_) => health.record_unreadable(state, &store.ranges_at(error), &why, now),
+            Log::Local(_) => {
+                let ranges = store.ranges_at(error);
+                health.record_unreadable(state, &ranges, &why, now);
+                // A block that the stream is moving past is deleted soon.
+                health.has_harmless_corruption |= matches!(error, FileError::Damaged { .. })
+                    && ranges
+                        .iter()
+                        .all(|&(first, last)| last >= state.first_seq() && state.live_count(first..=last) == 0);
+            }
         }
         health.integrity.report(why);
     }
@@ -179,7 +197,7 @@ impl Machine {
 
     /// The corrupt blocks of an R1 stream are gone. Its losses are still reported.
     pub(crate) fn forget_corruption(&mut self) {
-        self.health.integrity = Integrity::Intact;
+        (self.health.integrity, self.health.has_harmless_corruption) = (Integrity::Intact, false);
     }
 
     /// Records what loading the files found: messages `lost` to corruption, and whether the end may be missing.

@@ -50,7 +50,7 @@ impl Replicas {
             return;
         }
         if !spec.is_replicated {
-            salvage::drop_accepted_losses(replica);
+            salvage::step_if_wanted(replica);
             return self.search_if_suspected(replica);
         }
         let Some(group) = replica.raft() else { return };

@@ -46,7 +46,7 @@ enum Stage {
     Due(Vec<CorruptBlock>),
 }
 
-/// What is known about an R1 stream that has a new placement to go to, or an accepted loss to drop.
+/// What is known about an R1 stream that has a new placement to go to, or wants a salvage anyway.
 #[derive(Clone, Copy, Default)]
 struct Facts {
     /// Its node is leaving, or no longer matches its tags.
@@ -130,10 +130,10 @@ pub(super) fn prepare_copy(replica: &Replica, entry: &StreamEntry) -> bool {
     take_step(replica, must_move) == Step::Copy
 }
 
-/// Takes a step towards dropping the unreadable messages of an R1 stream whose loss is accepted. While the stream has
-/// them, no backup of it succeeds, and their blocks are not compacted.
-pub(super) fn drop_accepted_losses(replica: &Replica) {
-    if replica.0.read(|machine| machine.health().holds_accepted_loss(machine.state())) {
+/// Takes a step towards salvaging an R1 stream whose loss is accepted, or that has lost nothing. Until then it is not
+/// healthy, and while it has unreadable messages no backup of it succeeds.
+pub(super) fn step_if_wanted(replica: &Replica) {
+    if replica.0.read(|machine| machine.health().wants_salvage(machine.state())) {
         take_step(replica, false);
     }
 }
@@ -146,7 +146,7 @@ fn take_step(replica: &Replica, must_move: bool) -> Step {
         Facts {
             must_move,
             reports_loss: health.corruption_loss(state).is_some(),
-            has_corrupt_block: health.integrity.corruption().is_some() || health.holds_accepted_loss(state),
+            has_corrupt_block: health.integrity.corruption().is_some() || health.wants_salvage(state),
             is_salvaging: machine.is_salvaging(),
         }
     }));

@@ -328,8 +328,11 @@ fn a_backup_has_the_intact_messages_as_soon_as_no_lost_one_is_left() {
         if destroyed > 0 {
             ensure!(!backs_up(&stream).await? && reports_loss(&stream), "a backup hides the loss");
             accept_losses(&stream).await?;
-            world.run_for(REJOINED_MS).await?;
+        } else {
+            ensure!(backs_up(&stream).await? && !reports_loss(&stream));
         }
+        world.run_for(REJOINED_MS).await?;
+        ensure!(stream.replica(0).is_some_and(|replica| replica.is_healthy()), "it has not been salvaged");
         ensure!(backs_up(&stream).await? && !reports_loss(&stream));
         ensure!(readable(&stream).await?.len() == MESSAGES as usize - destroyed);
         Ok(())
