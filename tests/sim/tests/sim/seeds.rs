@@ -85,13 +85,13 @@ fn named(names: &str) -> Vec<Workload> {
     names.split(',').map(find).collect()
 }
 
-/// The seeds take the pairs of workloads in turn, so that each gets its share of any hundred. Half of the runs have
-/// `messages` too.
+/// The seeds take the pairs of workloads in turn, so that each gets its share of any hundred. The third one is random,
+/// and often `messages`.
 fn workloads_of(seed: u64) -> Vec<Workload> {
     let count = WORKLOADS.len() as u64;
     let pair = [seed % count, (seed % count + seed / count) % count];
     let mut names = Vec::from(pair.map(|at| WORKLOADS[at as usize].name));
-    names.extend(random::one_in(2).then_some("messages"));
+    names.push(if random::one_in(2) { "messages" } else { random::pick(WORKLOADS).name });
     WORKLOADS.iter().copied().filter(|workload| names.contains(&workload.name)).collect()
 }
 

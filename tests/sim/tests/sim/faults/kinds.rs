@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use headwater_core::durability::SYNC_INTERVAL_KEY;
 use headwater_protocol::api::stream_config::{Retention, StreamConfig};
 use headwater_sim::random;
 use headwater_storage::disk::Fault as DiskFault;
 use serde_json::{Value, json};
 
 use super::{Fault, Inject, Nemesis, Target, partition};
-use crate::stream::{MODES, set_mode};
+use crate::stream::{MODES, Stream, set_mode};
 use crate::world::{Crash, name_of};
 
 /// An fsync of several sync intervals, as when a storage service that all nodes share is overloaded.
@@ -65,7 +66,7 @@ pub(crate) const FAULTS: &[Fault] = &[
         nemesis.world.faulty_disk(at.host).fail_op(random::below(30), DiskFault::Eio)
     }),
     always("disk-slow", 1, |nemesis, at| nemesis.world.host(at.host).sync_ms = random::pick(&[10, 40, 150, 1500])),
-    always("all-disks-slow", 1, |nemesis, _| nemesis.set_all_fsyncs(|_| STALLED_FSYNC_MS)),
+    maybe("all-disks-slow", 4, |nemesis, _| nemesis.stall_disks()),
     maybe("disk-hung", 2, |nemesis, at| nemesis.world.node(at.host).map(|node| node.process.set_disk_hung(true))),
     maybe("wiped", 2, |nemesis, at| nemesis.damage.aim_at(at.host).wipe()),
     maybe("block-bit-flipped", 3, Nemesis::flip_block_bit),
@@ -108,6 +109,15 @@ impl Nemesis {
         self.world.heal();
         self.world.hosts().for_each(|host| self.world.host(host).is_low_on_space = false);
         self.set_all_fsyncs(|ms| if ms == STALLED_FSYNC_MS { 0 } else { ms });
+    }
+
+    /// Mostly while a stream is in `interval`. The next fault waits until that stream's writes are overdue.
+    fn stall_disks(&mut self) -> Option<()> {
+        let has_interval = |stream: &Arc<Stream>| stream.config().metadata.contains_key(SYNC_INTERVAL_KEY);
+        (self.world.streams().iter().any(has_interval) || random::one_in(5)).then_some(())?;
+        self.set_all_fsyncs(|_| STALLED_FSYNC_MS);
+        self.next_fault_ms = self.world.now_ms() + STALLED_FSYNC_MS - 500;
+        Some(())
     }
 
     fn set_all_fsyncs(&self, change: fn(u64) -> u64) {
