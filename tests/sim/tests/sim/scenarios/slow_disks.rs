@@ -114,7 +114,7 @@ fn a_power_cut_takes_at_most_one_interval_however_slow_the_disks_are() {
     });
 }
 
-/// Publishes five messages a second, once each, and waits for their answers until the time is over. Returns when each
+/// Publishes four messages a second, once each, and waits for their answers until the time is over. Returns when each
 /// acknowledged one was sent, when it was acknowledged, and its sequence.
 async fn publish_patiently_for(stream: &Stream, ms: u64) -> Vec<(u64, u64, u64)> {
     let (world, connection) = (&stream.world, stream.connection().await);
@@ -126,7 +126,7 @@ async fn publish_patiently_for(stream: &Stream, ms: u64) -> Vec<(u64, u64, u64)>
         let seq = inbox.next(ms - after_ms).await?.acked_seq()?;
         Some((sent_ms, world.now_ms(), seq))
     };
-    join_all((0..ms).step_by(200).map(publish)).await.into_iter().flatten().collect()
+    join_all((0..ms).step_by(250).map(publish)).await.into_iter().flatten().collect()
 }
 
 /// An append waits for the running fsync and its own. That outlasts the usual timeout of a replication stream.
@@ -144,7 +144,7 @@ fn a_stream_keeps_acknowledging_at_the_pace_of_very_slow_disks() {
         let times = Vec::from_iter([began_ms].into_iter().chain(acks.iter().map(|ack| ack.1)).chain([world.now_ms()]));
         let gap_ms = times.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or(u64::MAX);
         ensure!(gap_ms <= 2 * sync_ms + SYNC_INTERVAL_MS, "nothing was acknowledged for {gap_ms} ms");
-        let due = (2 * sync_ms / 200) as usize;
+        let due = (2 * sync_ms / 250) as usize;
         ensure!(acks.len() >= due, "only {} messages were acknowledged, not {due}", acks.len());
         ensure!(terms() == terms_before, "there was an election");
 
@@ -153,8 +153,8 @@ fn a_stream_keeps_acknowledging_at_the_pace_of_very_slow_disks() {
         world.start_all();
         world.until_healthy(REJOINED_MS).await?;
         let kept = stream.replica(stream.leader()?).context("it runs")?.read(|view| view.state.last_seq().get());
-        // The interval counts from the write. A group writes a message on arrival, and an R1 stream that has waited
-        // just before it acknowledges.
+        // The interval counts from the write. At this rate a group writes each message on arrival. An R1 stream that
+        // has waited writes its backlog just before it acknowledges it.
         let written_ms = |&(sent_ms, acked_ms, _): &(u64, u64, u64)| if replicas == 1 { acked_ms } else { sent_ms };
         let lost = Vec::from_iter(acks.iter().filter(|ack| ack.2 > kept).map(written_ms));
         let lost_ms = lost.last().zip(lost.first()).map_or(0, |(last, first)| last - first);
