@@ -222,8 +222,13 @@ fn a_file_that_a_restart_has_read_survives_a_power_cut() {
         world.start(0);
         // Saving any file would sync its directory too.
         let is_catalog = name.starts_with("meta");
-        let dir = if is_catalog { "meta" } else { "replicas" };
-        world.set_rule(0, Some(Rule(Op::Write, dir, Effect::Fail(Fault::Enospc))));
+        let unwritable: &'static str = match name.split('/').next() {
+            Some("meta") => "meta",
+            Some("replicas") => "replicas",
+            // The open may write to the blocks below the stream's directory.
+            _ => format!("{name}.tmp").leak(),
+        };
+        world.set_rule(0, Some(Rule(Op::Write, unwritable, Effect::Fail(Fault::Enospc))));
         let has_catalog = || world.node(0).is_some_and(|node| node.parts().is_some());
         world.until(RECOVERED_MS, "it opens", || stream.replica(0).is_some() || (is_catalog && has_catalog())).await?;
         world.crash_losing_all_unsynced(0);
