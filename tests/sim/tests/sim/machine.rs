@@ -155,6 +155,10 @@ impl Node {
         self.io.wal()
     }
 
+    pub(crate) fn is_in_slow_fsync(&self) -> bool {
+        self.io.is_in_slow_fsync()
+    }
+
     pub(crate) fn replica(&self, stream: StreamId) -> Option<Replica> {
         self.replicas.lock().get(&stream).cloned()
     }

@@ -1,6 +1,7 @@
 //! Tasks in place of the threads that wait for the disk: the WAL's, the flusher's lanes and the read pool.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use headwater_sim::{Process, random, sleep_ms};
@@ -12,7 +13,7 @@ use tokio::sim::OnThread;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use crate::invariants::check_synced_logs;
+use crate::invariants::{PROMPT_FSYNC_MS, check_synced_logs};
 use crate::world::World;
 
 /// The `syncInterval` of every stream, and the period of the simulated WAL's timer.
@@ -32,6 +33,8 @@ pub(super) struct IoThreads {
     write_queued: Notify,
     commit_queued: Notify,
     checkpoint_queued: Notify,
+    /// The running fsyncs that began on a slow disk. They take their time even if it has become fast since.
+    slow_fsyncs: AtomicUsize,
 }
 
 impl IoThreads {
@@ -47,6 +50,7 @@ impl IoThreads {
             write_queued: Notify::new(),
             commit_queued: Notify::new(),
             checkpoint_queued: Notify::new(),
+            slow_fsyncs: AtomicUsize::new(0),
         });
         process.spawn(Arc::clone(&this).write_wal());
         process.spawn(Arc::clone(&this).sync_wal());
@@ -105,8 +109,15 @@ impl IoThreads {
     async fn fsync(&self, ms: u64, end: impl FnOnce()) {
         let disk = self.world.host(self.process.host()).disk.clone();
         let start = disk.ops();
+        let slow = usize::from(self.world.host(self.process.host()).sync_ms > PROMPT_FSYNC_MS);
+        self.slow_fsyncs.fetch_add(slow, Ordering::Relaxed);
         self.wait_for_disk(ms).await;
+        self.slow_fsyncs.fetch_sub(slow, Ordering::Relaxed);
         disk.syncing_since(start, end);
+    }
+
+    pub(super) fn is_in_slow_fsync(&self) -> bool {
+        self.slow_fsyncs.load(Ordering::Relaxed) > 0
     }
 
     async fn write_wal(self: Arc<Self>) {

@@ -88,7 +88,8 @@ impl Stream {
             Some(replica.watermarks().synced.get())
         };
         let keeps_up = |host: &usize| {
-            let runs = |node: Arc<Node>| node.process.is_running() && !node.process.is_disk_hung();
+            let runs =
+                |node: Arc<Node>| node.process.is_running() && !node.process.is_disk_hung() && !node.is_in_slow_fsync();
             self.world.node(*host).is_some_and(runs) && self.world.host(*host).sync_ms <= PROMPT_FSYNC_MS
         };
         // A replica that has not recovered may have synced more than it shows.
