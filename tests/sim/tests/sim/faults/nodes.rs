@@ -39,11 +39,16 @@ impl Nemesis {
             world.journal.event("node-added", name_of(host));
             self.restart_at_ms.insert(host, 0);
         }
-        if !adds || !random::one_in(5) {
+        if !adds || !random::one_in(5) || !may_grow(world) {
             self.drain = Some(tokio::spawn(drain(Arc::clone(world), at.host)));
         }
         Some(())
     }
+}
+
+/// A single node is only ever replaced. Two are no size that the operator accepts, and it would not roll them.
+fn may_grow(world: &World) -> bool {
+    world.settings.hosts > 1
 }
 
 /// Removes the node on `host`, or begins to and then lets it stay.
@@ -54,7 +59,7 @@ async fn drain(world: Arc<World>, host: usize) {
     }
     let mut hosted = Vec::from_iter(world.streams().iter().map(|stream| stream.entry()));
     hosted.retain(|entry| entry.replica_on(name.as_str()).is_some());
-    if random::one_in(4) {
+    if random::one_in(4) && may_grow(&world) {
         command(&world, "POST", host, "/leave").await;
         sleep_ms(random::below(2000)).await;
         command(&world, "POST", host, "/stay").await;
