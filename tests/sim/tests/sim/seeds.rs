@@ -47,9 +47,10 @@ const EFFECTS: &[&str] = &[
     "rival-struck",
     "outage-swapped",
 ];
-/// What only a long run is sure to exercise. `tests/sim/run` checks that it has.
+/// What fewer than 6 seeds of 100 have, so that only a long run is sure to exercise it. `tests/sim/run` checks that.
 const RARE: &[&str] = &[
     "batch-incomplete",
+    "block-bit-flipped",
     "in-memory-drained",
     "interval-lost",
     "kv-deposed-leader-asked",
@@ -57,8 +58,12 @@ const RARE: &[&str] = &[
     "letter-max-bytes",
     "letter-max-msgs",
     "letter-max-msgs-per-subject",
+    "letters-stopped-publish",
     "loss-reported",
+    "memory-regrouped",
     "outage-swapped",
+    "removed-by-subject-limit",
+    "retention-change",
     "stale-step-refused",
 ];
 
