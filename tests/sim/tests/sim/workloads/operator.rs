@@ -169,12 +169,10 @@ impl Deployment {
             || world.streams().iter().all(|stream| stream.is_healthy()) && availability::has_stable_leader(owned);
         world.until(HEAL_MS, "every stream is healthy, and no election is under way", is_quiet).await?;
         unowned.update(|config| set_mode(config, random::pick(&MODES))).await?;
-        // A StreamCluster has two nodes only while it scales, and a roll then waits to keep the catalog available.
-        let is_pair = world.hosts().len() == 2;
         {
             let mut kubernetes = self.kubernetes.lock();
             kubernetes.set_mode(random::pick(&MODES));
-            (kubernetes.revision, kubernetes.is_frozen) = (kubernetes.revision + 1, is_pair);
+            (kubernetes.revision, kubernetes.is_frozen) = (kubernetes.revision + 1, false);
         }
         world.journal.event("quiet-roll", "");
         let publisher = is_replicated.then(|| tokio::spawn(availability::publish_strictly(Arc::clone(owned))));
@@ -187,8 +185,7 @@ impl Deployment {
                 world.start_all();
             }
             let kubernetes = self.kubernetes.lock();
-            (is_pair || !kubernetes.is_rolling())
-                && kubernetes.in_sync_generation == Some(kubernetes.manifest.generation)
+            !kubernetes.is_rolling() && kubernetes.in_sync_generation == Some(kubernetes.manifest.generation)
         };
         let limit_ms = self.fence_ttl_ms + ROLL_MS_PER_NODE * world.hosts().len() as u64;
         let finished = world.until(limit_ms, "the change and the roll finish", is_done).await;
