@@ -128,7 +128,8 @@ fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
         world.crash(down, Crash::Kill);
         stream.publish_now("a.1", 100).await?;
         world.crash(hit, Crash::Kill);
-        harm_last_entry(&stream, hit, Harm::Flip(140))?;
+        // The leader may know that the mark after the entry is fsynced, so a WAL without it would be a stale store.
+        harm_last_entry(&stream, hit, Harm::FlipOnly(140))?;
         if is_leader_killed {
             world.crash(leader, Crash::Kill);
         }
