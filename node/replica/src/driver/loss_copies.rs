@@ -40,12 +40,15 @@ impl Driver {
         if copies.tried_at.is_none_or(|at| at.elapsed() >= RETRY) {
             copies.tried_at = Some(Instant::now());
             let this = Arc::clone(self);
-            self.spawn(async move { this.copy_losses().await });
+            self.spawn(async move {
+                this.copy_losses().await;
+            });
         }
     }
 
-    /// Sends the record once to each member that lacks it, and adopts the records that they answer with.
-    pub(crate) async fn copy_losses(self: &Arc<Self>) {
+    /// Sends the record once to each member that lacks it, and adopts the records that they answer with. False
+    /// while this replica may have the only copy.
+    pub(crate) async fn copy_losses(self: &Arc<Self>) -> bool {
         let (env, stream) = (&*self.env, self.spec.stream);
         let mut copies = self.loss_copies.lock().await;
         let losses = self.read(Machine::current_losses);
@@ -56,7 +59,7 @@ impl Driver {
         let mut lacking = other_members(env, stream);
         // A later group of an in-memory stream may have started empty, and the record would not apply to it.
         if env.is_in_memory() && env.entry(stream).is_none_or(|entry| entry.group != self.spec.group) {
-            return;
+            return true;
         }
         lacking.retain(|(_, member)| !copies.losses.is_empty() && !copies.saved_by.contains(member));
         let answers = join_all(lacking.iter().map(|to| send(env, stream, *to, &copies.losses))).await;
@@ -66,6 +69,7 @@ impl Driver {
                 self.adopt_losses(theirs).await;
             }
         }
+        copies.losses.is_empty() || !copies.saved_by.is_empty()
     }
 
     /// Adopts the records of the members that answer, without waiting for them to send their copies.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::catalog::{self, CatalogCommand, CatalogRefusal, CatalogResponse, Rejoined, StreamEntry};
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId};
 use headwater_raft::{GroupState, RaftGroup};
 use headwater_storage::replica_file::ReplicaFile;
@@ -81,7 +82,14 @@ impl Replicas {
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
                 // This node may have the only record of a loss, and be stopped for good as soon as it is removed.
-                Box::pin(replica.0.copy_losses()).await;
+                // Below level 4, a member may run a release that saves no copy.
+                if !Box::pin(replica.0.copy_losses()).await && env.catalog.format_level() >= FormatLevel::FOUR {
+                    tracing::warn!(
+                        stream = spec.name,
+                        "the leader must leave, but no other replica has saved its loss report"
+                    );
+                    return;
+                }
                 let staying = wanted.iter().map(|member| env.node_of(*member)).collect();
                 if let Err(error) = env.transfer_leadership(replica.clone(), staying).await {
                     tracing::warn!(stream = spec.name, %error, "the leader must leave, but no remaining voter took over");
