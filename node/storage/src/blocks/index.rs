@@ -14,7 +14,7 @@ use super::intact::read_pieces;
 use super::scrub::{check_block, read_frames};
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, ignore_missing, publish, read_exact_at, read_file};
-use crate::envelope::{FileError, is_device_error};
+use crate::envelope::FileError;
 
 /// The block length in a *retired* index. No block is that short, so the index no longer stands in for its block, but
 /// its checksums still help to find the block's intact messages.
@@ -85,8 +85,8 @@ pub(super) fn retire(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, exten
     publish(disk, &index_path(blocks_dir, extent.block), &index.with_valid_bytes(RETIRED).encode())
 }
 
-/// As [`load_of`], even if the index is retired. Without the index more of a corrupt block may be lost, so it counts as
-/// missing only if the device fails to read it twice.
+/// As [`load_of`], even if the index is retired. Without the index more of a corrupt block may be lost, so a read that
+/// fails is repeated once, and its error is left to the caller.
 pub(super) fn load_retired_too(
     disk: &dyn Disk,
     blocks_dir: &Path,
@@ -95,7 +95,7 @@ pub(super) fn load_retired_too(
 ) -> io::Result<Option<BlockIndex>> {
     let path = index_path(blocks_dir, extent.block);
     let bytes = match read_file(disk, &path).or_else(|_| read_file(disk, &path)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound || is_device_error(&error) => return Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
     let is_of = |index: &BlockIndex, len| index.is_of(stream, extent.block.get(), len);

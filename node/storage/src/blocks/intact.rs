@@ -87,6 +87,9 @@ pub(super) fn pieces(bytes: &Bytes, mut at: u64, stream: StreamId, index: Option
     pieces
 }
 
+/// Stands for a block's index among its unreadable pages. More may be found once the index can be read again.
+const INDEX_PAGE: u64 = u64::MAX;
+
 /// Reads a whole block into memory. Returns what is intact, and the pages that are [unreadable](Contents::unreadable).
 pub(super) fn read_pieces(
     disk: &dyn Disk,
@@ -94,10 +97,16 @@ pub(super) fn read_pieces(
     stream: StreamId,
     extent: BlockExtent,
 ) -> io::Result<(Vec<Piece>, Vec<u64>)> {
-    let Contents { mut bytes, unreadable } = Contents::read(disk, &path(blocks_dir, extent.block))?;
+    let Contents { mut bytes, mut unreadable } = Contents::read(disk, &path(blocks_dir, extent.block))?;
     // A frame that is cut off may still begin with intact records.
     bytes.resize(extent.valid_bytes.min(BLOCK_LEN_MAX.max(bytes.len() as u64)) as usize, 0);
-    let index = load_retired_too(disk, blocks_dir, stream, extent)?;
+    let index = match load_retired_too(disk, blocks_dir, stream, extent) {
+        Err(error) if is_device_error(&error) => {
+            unreadable.push(INDEX_PAGE);
+            None
+        }
+        loaded => loaded?,
+    };
     Ok((pieces(&bytes.into(), HEADER_PAGE, stream, index.as_ref()), unreadable))
 }
 

@@ -30,7 +30,7 @@ pub struct CorruptBlock {
     pub extent: BlockExtent,
     /// The sequences of its intact messages, ascending.
     pub intact: Vec<Range<u64>>,
-    /// The offsets of the pages that the device failed to read, ascending.
+    /// The offsets of the pages that the device failed to read, ascending. `u64::MAX` stands for the block's index.
     pub unreadable: Vec<u64>,
 }
 

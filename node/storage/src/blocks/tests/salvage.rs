@@ -118,11 +118,13 @@ fn every_corrupt_message_of_a_block_is_reported_by_itself() {
 }
 
 #[test]
-fn an_unreadable_index_does_not_hold_up_a_salvage() {
+fn an_unreadable_index_leaves_a_loss_in_doubt_and_does_not_hold_up_its_salvage() {
     let disk = batched();
     disk.flip_bit(&corrupt_path(), HEADER_PAGE + 100, 0);
     disk.fail_reads(&format::index_path(&dir().join("blocks"), BlockNumber::FIRST), 0..1);
-    assert_salvage_loses(&disk, &examine(&disk, 0), &[1]);
+    let corrupt = examine(&disk, 0);
+    assert_eq!(corrupt[0].unreadable, [u64::MAX]);
+    assert_salvage_loses(&disk, &corrupt, &[1]);
 }
 
 #[test]
