@@ -14,6 +14,7 @@ use headwater_core::frame::FrameKind;
 use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::stream::{Command, Retention, StreamView};
 
+use super::health::failure_of;
 use super::{Answers, Effect, Effects, Log, Machine};
 use crate::ports::Reach;
 
@@ -192,7 +193,7 @@ impl Machine {
 
     /// A message cannot be read. After a transient error it is delivered later. If it is corrupt, a replica with peers
     /// stops, so that the next leader delivers it. In an R1 stream the consumer skips it, with the advisory of a
-    /// terminated message.
+    /// terminated message, unless the device has failed to read it: that may pass, and a work queue would delete it.
     pub(crate) fn delivery_unreadable(
         &mut self,
         id: ConsumerId,
@@ -201,7 +202,8 @@ impl Machine {
         fx: &mut Effects,
     ) {
         let acks_all = self.consumer(id).is_some_and(|(_, consumer)| consumer.config().ack_policy == AckPolicy::All);
-        let verb = match (self.take_read_error(now).filter(|failure| !failure.is_transient), &self.log) {
+        let error = self.take_file_error(now).filter(|error| self.log.has_peers() || !error.is_failed_read());
+        let verb = match (error.as_ref().map(failure_of).filter(|failure| !failure.is_transient), &self.log) {
             (None, _) => AckVerb::Nak { delay_ns: Some(READ_AGAIN_NS) },
             // It is about to become an R1 stream, or to transfer leadership to a learner that has the message.
             (Some(_), Log::Raft(_)) if self.is_sole_voter() => AckVerb::Nak { delay_ns: Some(READ_AGAIN_NS) },

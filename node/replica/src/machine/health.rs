@@ -7,7 +7,7 @@ use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::loss::{Loss, LossKind, Losses};
 use headwater_core::recovery::PhaseLatch;
 use headwater_core::replica::lifecycle::{Failure, Integrity};
-use headwater_core::stream::{Live as _, Lost, StreamState};
+use headwater_core::stream::{Kept, Live as _, Lost, StreamState};
 use headwater_storage::FileError;
 use headwater_storage::blocks::{CorruptBlock, passes};
 
@@ -36,8 +36,8 @@ pub(crate) struct Health {
     pub(super) has_unsaved_losses: bool,
     /// The store of an R1 stream is replacing its corrupt blocks.
     pub(super) is_salvaging: bool,
-    /// An R1 stream has met corruption that costs no live message, so there may be no loss to accept.
-    has_harmless_corruption: bool,
+    /// An R1 stream has met a read error, or corruption that costs no message, so there may be no loss to accept.
+    needs_search: bool,
 }
 
 impl Health {
@@ -48,7 +48,7 @@ impl Health {
             losses,
             has_unsaved_losses: false,
             is_salvaging: false,
-            has_harmless_corruption: false,
+            needs_search: false,
         }
     }
 
@@ -57,12 +57,12 @@ impl Health {
         self.losses.since(state.first_seq()).find(|loss| loss.kind == LossKind::Damaged).map(|loss| &*loss.why)
     }
 
-    /// Whether an R1 stream has harmless corruption, or still has unreadable messages whose loss is accepted. A loss may
+    /// Whether an R1 stream needs a search, or still has unreadable messages whose loss is accepted. A loss may
     /// also span intact messages, so one that has changed since counts only while a block is known to be corrupt.
     pub(crate) fn wants_salvage(&self, state: &StreamState) -> bool {
         let is_corrupt = self.integrity.corruption().is_some();
         let mut accepted = self.losses.iter().filter(|loss| loss.accepted && loss.kind == LossKind::Damaged);
-        (is_corrupt && self.has_harmless_corruption)
+        (is_corrupt && self.needs_search)
             || accepted.any(|loss| is_held(loss, state) || (is_corrupt && state.live_count(loss.first..=loss.last) > 0))
     }
 
@@ -130,12 +130,16 @@ impl Health {
 impl Machine {
     /// Takes the store's last read error and records it. An unreadable message must not pass for an absent one.
     pub(crate) fn take_read_error(&mut self, now: Timestamp) -> Option<Failure> {
+        self.take_file_error(now).as_ref().map(failure_of)
+    }
+
+    /// As [`take_read_error`](Self::take_read_error), for a caller that needs the cause.
+    pub(super) fn take_file_error(&mut self, now: Timestamp) -> Option<FileError> {
         let error = self.store.take_damage()?;
-        let failure = failure_of(&error);
-        if !failure.is_transient {
+        if !failure_of(&error).is_transient {
             self.report_corruption(&error, now);
         }
-        Some(failure)
+        Some(error)
     }
 
     /// Records corruption. An R1 stream continues without the corrupt messages. Any other replica continues until its
@@ -151,11 +155,10 @@ impl Machine {
             Log::Local(_) => {
                 let ranges = store.ranges_at(error);
                 health.record_unreadable(state, &ranges, &why, now);
-                // A block that the stream is moving past is deleted soon.
-                health.has_harmless_corruption |= matches!(error, FileError::Damaged { .. })
-                    && ranges
-                        .iter()
-                        .all(|&(first, last)| last >= state.first_seq() && state.live_count(first..=last) == 0);
+                let is_harmless = matches!(error, FileError::Damaged { .. })
+                    && ranges.iter().all(|&(first, last)| Kept(&*state).live_count(first..=last) == 0);
+                // Only a search shows which messages a read error costs.
+                health.needs_search |= is_harmless || error.is_failed_read();
             }
         }
         health.integrity.report(why);
@@ -197,7 +200,7 @@ impl Machine {
 
     /// The corrupt blocks of an R1 stream are gone. Its losses are still reported.
     pub(crate) fn forget_corruption(&mut self) {
-        (self.health.integrity, self.health.has_harmless_corruption) = (Integrity::Intact, false);
+        (self.health.integrity, self.health.needs_search) = (Integrity::Intact, false);
     }
 
     /// Records what loading the files found: messages `lost` to corruption, and whether the end may be missing.

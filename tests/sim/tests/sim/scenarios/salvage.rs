@@ -1,6 +1,6 @@
 //! An R1 stream that has to move meets a corrupt block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use anyhow::{Context as _, ensure};
@@ -401,4 +401,46 @@ fn a_drain_that_meets_read_errors_ends_when_they_do_or_their_loss_is_accepted() 
         ensure!(readable(&stream).await? == expected && !reports_loss(&stream));
         Ok(())
     });
+}
+
+#[test]
+fn a_consumer_gets_the_messages_that_a_device_failed_to_read_for_a_while() {
+    each(1, [()], async |world, ()| {
+        let stream = filled(world).await?;
+        fail_reads(&stream, 1, 8192..8193)?;
+        stream.put_consumer(&json!({"durable_name": "c", "ack_policy": "explicit"})).await?;
+        let mut delivered = stream.fetch("c", MESSAGES as usize).await?;
+        ensure!(delivered.iter().all(|delivery| delivery.seq != 8), "the fault has missed");
+        for delivery in &delivered {
+            stream.settle(delivery, "+ACK").await?;
+        }
+        world.until(REJOINED_MS, "the unreadable messages are reported", || reports_loss(&stream)).await?;
+        fail_reads(&stream, 1, 0..0)?;
+        world.until(SEARCHED_MS, "the report is withdrawn", || !reports_loss(&stream)).await?;
+        delivered.extend(stream.fetch("c", MESSAGES as usize).await?);
+        let seqs = BTreeSet::from_iter(delivered.iter().map(|delivery| delivery.seq));
+        ensure!(seqs.iter().copied().eq(1..=MESSAGES), "the consumer got only {seqs:?}");
+        Ok(())
+    });
+}
+
+/// The corrupt message is the first of its block, which keeps four others.
+#[test]
+fn corruption_of_a_purged_message_is_salvaged_without_a_report() {
+    each_with(
+        || Settings { scrub_every_s: 10, ..Settings::quiet(1) },
+        [()],
+        async |world, ()| {
+            let stream = filled(world).await?;
+            stream.client.api_until_done(&format!("STREAM.PURGE.{}", stream.name), &json!({"seq": 17})).await?;
+            corrupt(&stream, Damage::Closed)?;
+            let is_healthy = || stream.replica(0).is_some_and(|replica| replica.is_healthy());
+            world.until(SEARCHED_MS, "the scrub finds the corruption", || !is_healthy()).await?;
+            world.until(SEARCHED_MS, "the stream is salvaged", is_healthy).await?;
+            world.run_for(30_000).await?;
+            ensure!(is_healthy() && !reports_loss(&stream), "the corrupt block is still there");
+            ensure!(readable(&stream).await?.into_keys().eq(17..=MESSAGES));
+            Ok(())
+        },
+    );
 }
