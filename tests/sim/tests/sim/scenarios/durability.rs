@@ -25,6 +25,8 @@ fn every_change_takes_effect_although_the_leader_is_killed() {
         let stream = loaded(world, from, 3).await?;
         stream.update(|config| set_mode(config, to)).await?;
         world.run_for(random::below(1000)).await?;
+        // The change itself transfers the leadership.
+        world.until(RESUMED_MS, "it has a leader", || stream.leader().is_ok()).await?;
         crash_and_restart(world, stream.leader()?, Crash::Kill).await?;
         until_in_force(&stream, to).await?;
         world.crash_all(Crash::Power);
@@ -38,8 +40,9 @@ fn every_change_takes_effect_although_the_leader_is_killed() {
 fn changes_take_effect_on_slow_and_failing_disks() {
     const SYNC_MS: u64 = 150;
     let strictest = (SyncMode::Always, FlushMode::Sync);
-    each(
-        3,
+    // The WAL fsyncs a sideloaded block itself, and its failure would end the node.
+    each_with(
+        || Settings { sideloads: false, ..Settings::quiet(3) },
         [[INTERVAL, strictest, NO_WAIT, (SyncMode::Interval, FlushMode::Sync), strictest]],
         async |world, modes| {
             let stream = loaded(world, ALWAYS, 3).await?;
