@@ -1,5 +1,7 @@
 //! How long clients of the other nodes wait when a leader's node fails, and that a slow network is no failure.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use anyhow::{Context as _, ensure};
 use headwater_core::cluster::liveness::CONTACT_PROMISE_MS;
 use headwater_core::format_level::FormatLevel;
@@ -69,6 +71,8 @@ async fn settled(world: &Arc<World>) -> Result<Arc<Stream>> {
 fn a_failed_leader_is_replaced_within_a_second_and_never_overlaps_its_successor() {
     use Fault::*;
     let faults = [Kill, KillAndRestart, Power, Pause, Isolation, SendsNothing, HearsNothing];
+    // Four survivors can still split their votes evenly, which costs an election timeout. That must stay rare.
+    let splits = AtomicUsize::new(0);
     for hosts in [3, 5] {
         each(hosts, sample(hosts - 2, pairs(faults, [false, true])), async |world, (fault, is_idle)| {
             let stream = if is_idle { sleeping(world).await? } else { settled(world).await? };
@@ -78,11 +82,15 @@ fn a_failed_leader_is_replaced_within_a_second_and_never_overlaps_its_successor(
                 load.start();
             }
             world.run_for(500 + random::below(400)).await?;
+            let term = || terms(&stream).into_iter().flatten().max().map_or(0, Term::get);
+            let before = term();
             fault.inject(world, leader);
             load.start();
             watch_leases(&stream, 2_500).await?;
             let outcome = load.stop().await?;
-            ensure!(outcome.longest_gap_ms <= fault.limit_ms(is_idle), "{outcome:?}");
+            let is_first_split = hosts == 5 && term() > before + 1 && splits.fetch_add(1, Ordering::Relaxed) == 0;
+            let limit_ms = fault.limit_ms(is_idle) + if is_first_split { 1_400 } else { 0 };
+            ensure!(outcome.longest_gap_ms <= limit_ms, "{outcome:?}");
             world.heal();
             world.start_all();
             watch_leases(&stream, 1_000).await
