@@ -127,8 +127,9 @@ fn a_replica_that_cut_a_corrupt_record_follows_a_leader_that_has_it() {
         let (stream, [leader, hit, down]) = quiet(world).await?;
         world.crash(down, Crash::Kill);
         stream.publish_now("a.1", 100).await?;
-        world.crash(hit, Crash::Kill);
-        // The leader may know that the mark after the entry is fsynced, so a WAL without it would be a stale store.
+        world.run_for(300).await?;
+        world.crash(hit, Crash::Power);
+        // The leader knows that the next record is fsynced too, so a WAL without it would be a stale store.
         harm_last_entry(&stream, hit, Harm::FlipOnly(140))?;
         if is_leader_killed {
             world.crash(leader, Crash::Kill);
