@@ -12,6 +12,7 @@ use headwater_core::consumer::{
 };
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::{StreamSeq, Timestamp};
+use headwater_core::loss::Loss;
 use headwater_core::stream::{Command, Retention, StreamView};
 
 use super::health::failure_of;
@@ -24,6 +25,9 @@ const TURN_BYTES: u64 = 1 << 20;
 const CROWDED_PAUSE_NS: u64 = 5_000_000;
 /// The delay before a message is read again after a transient failure, such as too many open files.
 const READ_AGAIN_NS: u64 = 1_000_000_000;
+/// How long after its report a read error may still pass. Each retry uses up a message of a pull request, so retries
+/// without end would starve the consumer.
+const READ_ERROR_PATIENCE_NS: u64 = 60_000_000_000;
 /// The operations of all consumers in a turn share one entry, up to about this size.
 const ENTRY_BYTES: usize = 64 << 10;
 
@@ -193,7 +197,7 @@ impl Machine {
 
     /// A message cannot be read. After a transient error it is delivered later. If it is corrupt, a replica with peers
     /// stops, so that the next leader delivers it. In an R1 stream the consumer skips it, with the advisory of a
-    /// terminated message, unless the device has failed to read it: that may pass, and a work queue would delete it.
+    /// terminated message, but not while a read error may still pass, because a work queue would then delete it.
     pub(crate) fn delivery_unreadable(
         &mut self,
         id: ConsumerId,
@@ -202,7 +206,11 @@ impl Machine {
         fx: &mut Effects,
     ) {
         let acks_all = self.consumer(id).is_some_and(|(_, consumer)| consumer.config().ack_policy == AckPolicy::All);
-        let error = self.take_file_error(now).filter(|error| self.log.has_peers() || !error.is_failed_read());
+        let is_given_up = |loss: &Loss| {
+            (loss.first..=loss.last).contains(&delivery.seq) && loss.since.plus_ns(READ_ERROR_PATIENCE_NS) <= now
+        };
+        let is_final = self.log.has_peers() || self.health.losses.iter().any(is_given_up);
+        let error = self.take_file_error(now).filter(|error| is_final || !error.is_failed_read());
         let verb = match (error.as_ref().map(failure_of).filter(|failure| !failure.is_transient), &self.log) {
             (None, _) => AckVerb::Nak { delay_ns: Some(READ_AGAIN_NS) },
             // It is about to become an R1 stream, or to transfer leadership to a learner that has the message.

@@ -288,7 +288,7 @@ fn a_short_stall_of_the_only_follower_delays_a_duplicate_but_does_not_fail_it() 
         world.crash((leader + 1) % 3, Crash::Kill);
         let load = SteadyLoad::through(&stream, leader).await?;
         let (subject, headers) = (format!("{}.a.0", stream.name), [("Nats-Msg-Id", "once")]);
-        let payload = format!("{}-", stream.next_message.fetch_add(1, std::sync::atomic::Ordering::Relaxed));
+        let payload = format!("{}-", stream.next_message.fetch_add(1, Ordering::Relaxed));
         let publish = async || load.connection.request(&subject, &headers, payload.as_bytes()).await?.acked_seq();
         let first = publish().await;
         let follower = world.node((leader + 2) % 3).expect("it runs");

@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::*;
 use crate::client::TIMEOUT_MS;
 use crate::disk::store_path;
-use crate::stream::ALWAYS;
+use crate::stream::{ALWAYS, Pull};
 
 /// Four full blocks and a part of the fifth. A copy takes several seconds.
 const MESSAGES: u64 = 23;
@@ -403,24 +403,41 @@ fn a_drain_that_meets_read_errors_ends_when_they_do_or_their_loss_is_accepted() 
     });
 }
 
+/// A message that is not sent still counts against its pull request, which then ends without a status.
+async fn pull_and_ack(stream: &Stream, delivered: &mut BTreeSet<u64>) -> Result<bool> {
+    let mut pull = Pull::send(stream.leader_connection().await?, stream, "c", MESSAGES - delivered.len() as u64);
+    while let Some(delivery) = pull.next().await {
+        delivered.insert(delivery.seq);
+        delivery.tell("+ACK");
+    }
+    Ok(pull.has_expired)
+}
+
 #[test]
-fn a_consumer_gets_the_messages_that_a_device_failed_to_read_for_a_while() {
-    each(1, [()], async |world, ()| {
+fn a_consumer_gets_the_messages_that_a_device_failed_to_read_unless_that_lasts() {
+    each(1, [true, false], async |world, recovers| {
         let stream = filled(world).await?;
         fail_reads(&stream, 1, 8192..8193)?;
         stream.put_consumer(&json!({"durable_name": "c", "ack_policy": "explicit"})).await?;
-        let mut delivered = stream.fetch("c", MESSAGES as usize).await?;
-        ensure!(delivered.iter().all(|delivery| delivery.seq != 8), "the fault has missed");
-        for delivery in &delivered {
-            stream.settle(delivery, "+ACK").await?;
-        }
+        let mut delivered = BTreeSet::new();
+        pull_and_ack(&stream, &mut delivered).await?;
+        ensure!(!delivered.contains(&8), "the fault has missed");
         world.until(REJOINED_MS, "the unreadable messages are reported", || reports_loss(&stream)).await?;
-        fail_reads(&stream, 1, 0..0)?;
-        world.until(SEARCHED_MS, "the report is withdrawn", || !reports_loss(&stream)).await?;
-        delivered.extend(stream.fetch("c", MESSAGES as usize).await?);
-        let seqs = BTreeSet::from_iter(delivered.iter().map(|delivery| delivery.seq));
-        ensure!(seqs.iter().copied().eq(1..=MESSAGES), "the consumer got only {seqs:?}");
-        Ok(())
+        if recovers {
+            fail_reads(&stream, 1, 0..0)?;
+        }
+        world.run_for(2 * SEARCHED_MS).await?;
+        pull_and_ack(&stream, &mut delivered).await?;
+        let expected = (1..=MESSAGES).filter(|seq| recovers || !(7..=9).contains(seq));
+        ensure!(delivered.iter().copied().eq(expected), "the consumer got {delivered:?}");
+        ensure!(reports_loss(&stream) != recovers, "the report is wrong");
+        if recovers {
+            return Ok(());
+        }
+        world.run_for(3000).await?;
+        ensure!(pull_and_ack(&stream, &mut delivered).await?, "retries still use up the pull requests");
+        // The audit would read the unreadable messages.
+        stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
     });
 }
 
