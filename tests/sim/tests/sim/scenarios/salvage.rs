@@ -417,7 +417,7 @@ async fn pull_and_ack(stream: &Stream, delivered: &mut BTreeSet<u64>) -> Result<
 fn a_consumer_gets_the_messages_that_a_device_failed_to_read_unless_that_lasts() {
     each(1, [true, false], async |world, recovers| {
         let stream = filled(world).await?;
-        fail_reads(&stream, 1, 8192..8193)?;
+        fail_reads(&stream, 1, 8192..12_288)?;
         stream.put_consumer(&json!({"durable_name": "c", "ack_policy": "explicit"})).await?;
         let mut delivered = BTreeSet::new();
         pull_and_ack(&stream, &mut delivered).await?;
