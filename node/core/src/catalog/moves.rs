@@ -94,7 +94,7 @@ pub fn next_move(
 
 impl Catalog {
     /// Whether a node may get a replica. Its placement may have been chosen before the node began to leave. Once the
-    /// node is empty it may be stopped for good at any moment, so from format level 5 on it stays empty.
+    /// node is empty it may be stopped permanently at any moment, so from format level 5 on it stays empty.
     pub(super) fn takes_replicas(&self, node: &NodeEntry) -> bool {
         node.state != NodeState::Removed && (self.format_level < FormatLevel::FIVE || !has_left(self, &node.name))
     }

@@ -50,7 +50,7 @@ impl Machine {
         if self.format_level < FormatLevel::FIVE { held.retained_letter_bytes() } else { 0 }
     }
 
-    /// Whether more is uncopied than a leader of this release admits, with room for a message that passes the limit.
+    /// Whether more is uncopied than a leader of this release admits, plus a message that passes the limit.
     /// That takes a removal that release 0.2.0 admitted, or one message that a limit has taken from many consumers.
     fn has_excess_letters(&self) -> bool {
         self.uncopied_bytes() > 2 * self.state.max_copied_bytes()

@@ -81,7 +81,7 @@ impl Replicas {
             // This guard starts its check, and holds the change back until the check has passed.
             Some(Change::SetVoters(voters)) if voters.len() == 1 && !may_be_sole_voter() => {}
             Some(Change::HandOver) => {
-                // This node may have the only record of a loss, and be stopped for good as soon as it is removed.
+                // This node may have the only record of a loss, and be stopped permanently as soon as it is removed.
                 // Below level 4, a member may run a release that saves no copy.
                 if !Box::pin(replica.0.copy_losses()).await && env.catalog.format_level() >= FormatLevel::FOUR {
                     tracing::warn!(

@@ -183,7 +183,7 @@ impl World {
         occupied.sort_unstable();
     }
 
-    /// Switches a host off for good, and discards its disk. Unlike a wipe, that excuses no loss.
+    /// Switches a host off permanently, and discards its disk. Unlike a wipe, that excuses no loss.
     pub(crate) fn remove_host(&self, host: usize) {
         self.crash(host, Crash::Power);
         self.occupied.lock().retain(|other| *other != host);

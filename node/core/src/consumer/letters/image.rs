@@ -80,7 +80,7 @@ impl HeldLetters {
             }
             held.insert(number, read_letter(from, number, &mut copies)?);
         }
-        // A node that starts has no room to hold the messages twice, but a few must not keep a large image alive.
+        // A node that starts has no space to hold the messages twice, but a few must not keep a large image alive.
         if owner.is_some_and(|image| 2 * copies.bytes < image.len()) {
             held.detach_from_image();
         }

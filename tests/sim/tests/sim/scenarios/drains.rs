@@ -1,4 +1,4 @@
-//! A node is stopped for good as soon as it is reported to have left.
+//! A node is stopped permanently as soon as it is reported to have left.
 
 use anyhow::ensure;
 use headwater_admin::wire::NodeReport;
