@@ -25,7 +25,8 @@ pub(super) fn check(
     check_figures(&record)?;
     let has_lost = stream.is_some_and(|stream| stream.audit.lock().history.losses > 0);
     let facts = world.witness.facts();
-    let may_be_repaired = facts.may_need_repair(world, stream, host);
+    let reuses_name = facts.hosts.get(&host).is_some_and(|host| host.reuses_name);
+    let may_be_repaired = reuses_name || facts.may_need_repair(world, stream, host);
     if is_recovered && !has_lost && !may_be_repaired {
         // Without a checkpoint, the replay includes entry 0.
         let first = record.persisted_index + u64::from(record.persisted_index > 0);

@@ -33,6 +33,8 @@ pub(super) struct HostFacts {
     pub(super) down_at_ms: u64,
     /// Whether its disk has ever failed, or has been damaged or replaced.
     pub(super) is_harmed: bool,
+    /// Whether its node has the name of a former one. Its first recoveries are repairs, as those of a replaced store are.
+    pub(super) reuses_name: bool,
 }
 
 #[derive(Default)]
@@ -240,9 +242,9 @@ impl Witness {
         }
     }
 
-    /// A new node is about to start. Under the name of a former one, it counts as a replaced store.
+    /// A new node is about to start.
     pub(crate) fn on_added(&self, host: usize, reuses_name: bool) {
-        self.facts().hosts.insert(host, HostFacts { is_harmed: reuses_name, ..HostFacts::default() });
+        self.facts().hosts.insert(host, HostFacts { reuses_name, ..HostFacts::default() });
     }
 
     /// A node has left the cluster, so the others must have its loss reports.
