@@ -72,8 +72,7 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<ExitCode> {
     }
     let mut nodes = client.nodes(&url).await?;
     if let Some(Change::Leave { name, wait: true }) = &args.change {
-        let has_left = |nodes: &NodesReport| nodes.nodes.iter().all(|node| node.name != *name || node.has_left());
-        while !has_left(&nodes) {
+        while !has_left(&nodes, name)? {
             tokio::time::sleep(RETRY).await;
             // This fails if `--url` is the leaving node, and that node has been stopped.
             nodes = client.nodes(&url).await?;
@@ -86,6 +85,18 @@ pub(crate) async fn run(args: NodesArgs) -> anyhow::Result<ExitCode> {
         false => print!("{}", render(&nodes, &memory)),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails if the node is not listed. That is no proof that it has left: a node that has restarted or lost its disk
+/// answers from a catalog that may be older than the leaving node.
+fn has_left(report: &NodesReport, name: &str) -> anyhow::Result<bool> {
+    let node = report.nodes.iter().find(|node| node.name == name).with_context(|| {
+        format!(
+            "cannot tell whether {name} has left: the node at --url does not list it. Either that node's catalog is \
+             behind, or {name} was forgotten. Keep its data, and repeat the command"
+        )
+    })?;
+    Ok(node.has_left())
 }
 
 /// Acquires the fence, makes the change, and releases the fence.
@@ -199,6 +210,13 @@ mod tests {
     use headwater_plan::wire::{MemoryPressure, NodeReport, StreamWait};
 
     use super::*;
+
+    #[test]
+    fn a_node_that_is_not_listed_does_not_count_as_having_left() {
+        for current in [false, true] {
+            assert!(has_left(&NodesReport { nodes: Vec::new(), current, format_level: 1 }, "n4").is_err());
+        }
+    }
 
     #[test]
     fn a_leaving_node_lists_the_streams_that_it_waits_for() {
