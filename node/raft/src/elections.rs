@@ -6,7 +6,8 @@
 //! times as long as the fsync took, or until it hears a leader, it neither starts another nor grants a pre-vote.
 //!
 //! The followers of a failed node all start a `takeover` at the same moment, and would split the vote. Each therefore
-//! *backs* only the best candidate that it knows of, which may be itself.
+//! *backs* only the best candidate that it knows of, which may be itself. A rival that it has just backed may already be
+//! saving its own vote, so the member *yields* to it for a moment, even if its own claim is better.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,28 +24,46 @@ const SLOW_SYNC_MAX: Duration = Duration::from_secs(5);
 
 /// How long a member backs a candidate: time for a slow round trip, in which the vote request arrives.
 const BACKING: Duration = Duration::from_millis(500);
+/// How long a member yields: time for the rival's fsync and vote request. A rival that cannot win costs no more.
+const YIELDING: Duration = Duration::from_millis(100);
 
 /// The end of a candidate's log, and a number that breaks ties. The greater claim is the better one.
 pub(super) type Claim = (Option<LogId>, u64);
 
-/// The candidate that a member backs, and since when.
+/// The candidate that a member backs.
 #[derive(Default)]
-pub(super) struct Backing(Mutex<Option<(Claim, Instant)>>);
+pub(super) struct Backing(Mutex<Option<Backed>>);
+
+#[derive(Clone, Copy)]
+struct Backed {
+    claim: Claim,
+    since: Instant,
+    renewed: Instant,
+}
 
 impl Backing {
     /// Backs `claim`, unless a better one is backed already.
     pub(super) fn offer(&self, claim: Claim) -> bool {
         let mut backed = self.0.lock();
-        let is_best = backed.is_none_or(|(rival, since)| claim >= rival || since.elapsed() >= BACKING);
+        let rival = backed.filter(|rival| rival.renewed.elapsed() < BACKING);
+        let is_best = rival.is_none_or(|rival| claim >= rival.claim);
         if is_best {
-            *backed = Some((claim, Instant::now()));
+            let now = Instant::now();
+            let since = rival.filter(|rival| rival.claim == claim).map_or(now, |same| same.since);
+            *backed = Some(Backed { claim, since, renewed: now });
         }
         is_best
     }
 
+    /// Offers the member's own `claim`, unless it yields to a rival.
+    pub(super) fn offer_own(&self, claim: Claim) -> bool {
+        let yields = self.0.lock().is_some_and(|rival| rival.claim != claim && rival.since.elapsed() < YIELDING);
+        !yields && self.offer(claim)
+    }
+
     /// Stops backing `claim`. Returns false if a better one has replaced it.
     pub(super) fn release(&self, claim: Claim) -> bool {
-        self.0.lock().take_if(|(backed, _)| *backed == claim).is_some()
+        self.0.lock().take_if(|backed| backed.claim == claim).is_some()
     }
 }
 
@@ -134,6 +153,18 @@ impl Drop for Syncing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_yields_briefly_to_a_worse_rival_that_it_has_backed() {
+        let (backing, rival, own) = (Backing::default(), (None, 1), (None, 2));
+        assert!(backing.offer(rival));
+        assert!(!backing.offer_own(own));
+        tokio::time::sleep(YIELDING).await;
+        // The rival's further attempts do not prolong it.
+        assert!(backing.offer(rival));
+        assert!(backing.offer_own(own));
+        assert!(!backing.offer(rival));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_does_not_return_to_the_term_that_it_left_while_its_disk_hung() {

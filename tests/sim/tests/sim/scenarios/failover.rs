@@ -1,10 +1,11 @@
 //! How long clients of the other nodes wait when a leader's node fails, and that a slow network is no failure.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, ensure};
 use headwater_core::cluster::liveness::CONTACT_PROMISE_MS;
 use headwater_core::format_level::FormatLevel;
+use headwater_core::hash::mix64;
 use headwater_core::ids::Term;
 
 use super::sleep::{sleeping, watch_leases};
@@ -71,8 +72,6 @@ async fn settled(world: &Arc<World>) -> Result<Arc<Stream>> {
 fn a_failed_leader_is_replaced_within_a_second_and_never_overlaps_its_successor() {
     use Fault::*;
     let faults = [Kill, KillAndRestart, Power, Pause, Isolation, SendsNothing, HearsNothing];
-    // Four survivors can still split their votes evenly, which costs an election timeout. That must stay rare.
-    let splits = AtomicUsize::new(0);
     for hosts in [3, 5] {
         each(hosts, sample(hosts - 2, pairs(faults, [false, true])), async |world, (fault, is_idle)| {
             let stream = if is_idle { sleeping(world).await? } else { settled(world).await? };
@@ -82,20 +81,73 @@ fn a_failed_leader_is_replaced_within_a_second_and_never_overlaps_its_successor(
                 load.start();
             }
             world.run_for(500 + random::below(400)).await?;
-            let term = || terms(&stream).into_iter().flatten().max().map_or(0, Term::get);
-            let before = term();
             fault.inject(world, leader);
             load.start();
             watch_leases(&stream, 2_500).await?;
             let outcome = load.stop().await?;
-            let is_first_split = hosts == 5 && term() > before + 1 && splits.fetch_add(1, Ordering::Relaxed) == 0;
-            let limit_ms = fault.limit_ms(is_idle) + if is_first_split { 1_400 } else { 0 };
-            ensure!(outcome.longest_gap_ms <= limit_ms, "{outcome:?}");
+            ensure!(outcome.longest_gap_ms <= fault.limit_ms(is_idle), "{outcome:?}");
             world.heal();
             world.start_all();
             watch_leases(&stream, 1_000).await
         });
     }
+}
+
+#[test]
+fn a_split_vote_is_retried_before_the_election_timeout() {
+    each(5, [()], async |world, ()| {
+        let stream = settled(world).await?;
+        let (leader, entry) = (stream.leader()?, stream.entry());
+        let raft = |host| stream.replica(host).and_then(|replica| replica.raft()).context("it runs");
+        let term = raft(leader)?.state().term;
+        // The logs are equal, so the tie-break orders the claims. Voters back a second candidate only if it is better.
+        let mut followers = [1, 2, 3, 4].map(|offset| (leader + offset) % 5);
+        followers.sort_by_key(|host| {
+            entry.replica_on(name_of(*host).as_str()).map(|replica| mix64(entry.group.get(), replica.raft_id.get()))
+        });
+        let [first, second, first_voter, second_voter] = followers;
+        let until_voted = async |host: usize| -> Result<()> {
+            let (member, deadline) = (raft(host)?, world.now_ms() + 1_000);
+            while !member.has_given_up_lease(term) {
+                ensure!(world.now_ms() < deadline, "n{host} does not vote");
+                world.run_for(1).await?;
+            }
+            Ok(())
+        };
+        for host in [second, first_voter, second_voter] {
+            raft(host)?.stand_for_election(false);
+        }
+        // The links are cut while a candidate saves its vote, before it sends its requests.
+        for host in [first, second] {
+            world.host(host).sync_ms = 10;
+        }
+        world.crash(leader, Crash::Kill);
+
+        until_voted(first).await?;
+        let timeout_at = world.now_ms() + 1_000;
+        for host in [second, first_voter, second_voter] {
+            world.net.cut(first, host);
+        }
+        raft(second)?.stand_for_election(true);
+        until_voted(second).await?;
+        world.net.cut(second, first_voter);
+        world.net.uncut(first, first_voter);
+        until_voted(first_voter).await?;
+        until_voted(second_voter).await?;
+        world.net.heal();
+
+        while stream.leader().is_err() {
+            ensure!(world.now_ms() < timeout_at, "the stream waits for an election timeout");
+            world.run_for(5).await?;
+        }
+        ensure!(raft(stream.leader()?)?.state().term.get() == term.get() + 2, "{:?}", terms(&stream));
+        for host in followers {
+            raft(host)?.stand_for_election(true);
+            world.host(host).sync_ms = 0;
+        }
+        world.start(leader);
+        watch_leases(&stream, 500).await
+    });
 }
 
 #[test]
