@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use headwater_core::catalog::{CatalogCommand, StreamEntry};
+use headwater_core::catalog::{CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::ids::RaftNodeId;
 use headwater_core::rejoin::{Next, Standing, decide};
 use headwater_core::replica::lifecycle::Failure;
@@ -62,16 +62,21 @@ impl Driver {
     }
 
     /// Asks the catalog to replace this replica of a pair with one on the node that a third would get. False if
-    /// there is none.
+    /// there is none, or if the catalog rejects the move. A request without an answer may have succeeded.
     async fn move_away(&self, mut entry: StreamEntry) -> bool {
         let (catalog, stream) = (&self.env.catalog, &self.spec.name);
         entry.config["num_replicas"] = 3.into();
         let three = catalog.next_replicas(&entry).ok().flatten().filter(|replicas| replicas.len() == 3);
         let Some(mut replicas) = three else { return false };
         replicas.retain(|replica| replica.raft_id != self.spec.raft_id);
-        tracing::warn!(stream, "this replica of an R2 stream is corrupt, so another node takes its place");
-        let _retried =
-            catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await;
+        match catalog.propose(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await {
+            Ok(CatalogResponse::Refused(why)) => {
+                tracing::debug!(stream, ?why, "the catalog rejects the move of this corrupt replica");
+                return false;
+            }
+            Ok(_) => tracing::warn!(stream, "this replica of an R2 stream is corrupt, so another node takes its place"),
+            Err(error) => tracing::debug!(stream, %error, "the move of this corrupt replica is in doubt"),
+        }
         true
     }
 }

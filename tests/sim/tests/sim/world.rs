@@ -131,6 +131,8 @@ pub(crate) struct World {
     pub(crate) catalog: Mutex<Catalog>,
     /// Selects proposals of replicas that never reach the catalog.
     pub(crate) is_proposal_lost: Mutex<Option<CommandFilter>>,
+    /// Selects proposals of replicas that are answered with a rejection.
+    pub(crate) is_proposal_rejected: Mutex<Option<CommandFilter>>,
     /// Every stream that the catalog has ever had.
     streams: Mutex<BTreeMap<StreamId, Arc<Stream>>>,
     /// Includes the vacant ones.
@@ -155,6 +157,7 @@ impl World {
             phase: Mutex::new(Phase::Setup),
             catalog: Mutex::default(),
             is_proposal_lost: Mutex::default(),
+            is_proposal_rejected: Mutex::default(),
             streams: Mutex::default(),
             polled_at: Mutex::default(),
         })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use headwater_core::budget::Budget;
-use headwater_core::catalog::{self, Catalog, CatalogCommand, CatalogResponse, StreamEntry};
+use headwater_core::catalog::{self, Catalog, CatalogCommand, CatalogRefusal, CatalogResponse, StreamEntry};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{StreamId, Term, Timestamp};
 use headwater_core::memory::Pressure;
@@ -209,6 +209,9 @@ impl CatalogAccess for Tap<dyn CatalogAccess> {
             if world.is_proposal_lost.lock().is_some_and(|is_lost| is_lost(&command)) {
                 sleep_ms(30).await;
                 return Err("the proposal was lost".into());
+            }
+            if world.is_proposal_rejected.lock().is_some_and(|is_rejected| is_rejected(&command)) {
+                return Ok(CatalogResponse::Refused(CatalogRefusal::NoReplicas));
             }
             if let CatalogCommand::RejoinReplica { id, from, .. } = &command
                 && !self.node.is_in_memory(*id)

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use headwater_admin::ReplicaPhase;
+use headwater_core::catalog::CatalogCommand;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_storage::blocks::check_received;
 use headwater_storage::checkpoint::Checkpoint;
@@ -91,6 +92,22 @@ fn a_corrupt_replica_is_refilled_without_a_third_node() {
             corrupt_block(&stream, (stream.leader()? + offset) % 2);
             until_repaired(&stream).await?;
             ensure!(!reports_loss(&stream), "a loss is reported");
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn a_corrupt_replica_is_refilled_if_the_catalog_rejects_its_move() {
+    each_with(
+        || scrubbed(3),
+        [()],
+        async |world, ()| {
+            let stream = filled(world, ALWAYS).await?;
+            *world.is_proposal_rejected.lock() = Some(|command| matches!(command, CatalogCommand::ResizeStream { .. }));
+            corrupt_block(&stream, 1);
+            until_repaired(&stream).await?;
+            ensure!(stream.replica(2).is_none(), "it has moved");
             Ok(())
         },
     );
