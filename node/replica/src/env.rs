@@ -12,7 +12,8 @@ use headwater_core::ids::{RaftNodeId, StreamId};
 use headwater_core::rejoin::Standing;
 use tokio::sync::oneshot;
 
-use crate::ports::{Env, PeerRequest};
+use crate::inquiry::Inquiry;
+use crate::ports::Env;
 
 pub(crate) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -86,8 +87,7 @@ impl Env {
     ) -> BTreeMap<RaftNodeId, Option<Standing>> {
         let others = entry.members().filter(|replica| replica.raft_id != own);
         let answers = join_all(others.map(|replica| async {
-            let (node, body) = (entry.node_of(replica), encode_numbers([entry.id.get(), replica.raft_id.get()]));
-            let answer = self.request(node, PeerRequest::Standing, body, PEER_TIMEOUT).await.ok();
+            let answer = self.inquire(entry.node_of(replica), entry.id, replica.raft_id, Inquiry::Standing).await;
             (replica.raft_id, answer.and_then(|json| serde_json::from_slice::<Option<Standing>>(&json).ok()?))
         }));
         answers.await.into_iter().collect()

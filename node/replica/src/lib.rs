@@ -41,6 +41,7 @@ mod files;
 pub mod forward;
 mod handle;
 mod histories;
+mod inquiry;
 mod machine;
 pub mod membership;
 mod meter;

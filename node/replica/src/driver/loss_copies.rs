@@ -18,9 +18,9 @@ use headwater_storage::{FileError, loss_file};
 use tokio::time::Instant;
 
 use super::Driver;
-use crate::env::{PEER_TIMEOUT, encode_numbers};
+use crate::inquiry::Inquiry;
 use crate::machine::Machine;
-use crate::ports::{Env, PeerRequest};
+use crate::ports::Env;
 
 /// The least time between two attempts to reach the members that lack the record.
 const RETRY: Duration = Duration::from_secs(1);
@@ -122,8 +122,6 @@ fn other_members(env: &Env, stream: StreamId) -> Vec<(NodeId, RaftNodeId)> {
 
 /// Returns the member's record once it has saved `losses`. An older build answers with its standing, which is no list.
 async fn send(env: &Env, stream: StreamId, (node, member): (NodeId, RaftNodeId), losses: &Losses) -> Option<Losses> {
-    let mut body = encode_numbers([stream.get(), member.get()]).to_vec();
-    body.extend(serde_json::to_vec(losses).expect("plain data"));
-    let answer = env.request(node, PeerRequest::Standing, body.into(), PEER_TIMEOUT).await.ok()?;
+    let answer = env.inquire(node, stream, member, Inquiry::Losses(losses.clone())).await?;
     serde_json::from_slice(&answer).ok()
 }

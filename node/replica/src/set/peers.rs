@@ -10,15 +10,12 @@ use headwater_core::read_lease;
 use headwater_core::rejoin::Standing;
 use headwater_raft::{GroupError, GroupState};
 
-use super::refill::REFILL;
-use super::shrink::{Finding, VERIFY};
+use super::shrink::Finding;
 use crate::env::{decode_numbers, encode_numbers};
 use crate::forward::read_batch;
+use crate::inquiry::Inquiry;
 use crate::ports::PeerRequest;
 use crate::{Replica, Replicas};
-
-/// Where the losses begin in a [`PeerRequest::Standing`] that carries some.
-const LOSSES_AT: usize = 2 * size_of::<u64>();
 
 /// Why a peer's request was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -40,31 +37,14 @@ impl Replicas {
         let [stream] = decode_numbers(&body).ok_or_else(malformed)?.map(StreamId::new);
         let leader = || self.get(stream).filter(Replica::leads).ok_or(ServeError::NotLeader);
         match request {
-            PeerRequest::Standing if body.get(LOSSES_AT..) == Some(VERIFY) => {
-                let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
-                let asked =
-                    self.get(stream).filter(|replica| replica.spec().raft_id == member && !replica.is_stopped());
-                Ok(vec![asked.map_or(Finding::Unknown, |follower| self.poll_follower(&follower)) as u8].into())
-            }
-            PeerRequest::Standing if body.get(LOSSES_AT..) == Some(REFILL) => {
-                let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
-                Ok(serde_json::to_vec(&self.offer(stream, member).await).expect("plain data").into())
-            }
-            PeerRequest::Standing if body.len() > LOSSES_AT => {
-                let [_, member] = decode_numbers(&body).ok_or_else(malformed)?.map(RaftNodeId::new);
-                let theirs = serde_json::from_slice(&body[LOSSES_AT..]).map_err(|_| malformed())?;
-                let saved = match self.get(stream).filter(|replica| replica.spec().raft_id == member) {
-                    Some(replica) => replica.0.adopt_losses(theirs).await,
-                    None => None,
-                };
-                Ok(serde_json::to_vec(&saved).expect("plain data").into())
-            }
             PeerRequest::Standing => {
                 // A peer whose catalog is ahead must not mistake this member's log for its successor's, so the request
                 // names a member. Release 0.1.0 (format level 2) names none.
-                let asked = decode_numbers(&body).map(|[_, member]| RaftNodeId::new(member));
-                let standing = asked.map_or_else(|| self.standing(stream), |asked| self.standing_as(stream, asked));
-                Ok(serde_json::to_vec(&standing).expect("plain data").into())
+                let Some([_, member]) = decode_numbers(&body) else {
+                    return Ok(serde_json::to_vec(&self.standing(stream)).expect("plain data").into());
+                };
+                let inquiry = Inquiry::decode(&body).ok_or_else(malformed)?;
+                Ok(self.answer_inquiry(stream, RaftNodeId::new(member), inquiry).await.into())
             }
             PeerRequest::ReadIndex => read_index(&leader()?).ok_or(ServeError::NotLeader),
             PeerRequest::RemoveLearner => {
@@ -75,6 +55,25 @@ impl Replicas {
                 let (_, kind, parts) = read_batch(body).map_err(|_| malformed())?;
                 leader()?.import(kind, &parts).ok_or_else(malformed)
             }
+        }
+    }
+
+    async fn answer_inquiry(&self, stream: StreamId, member: RaftNodeId, inquiry: Inquiry) -> Vec<u8> {
+        let asked = || self.get(stream).filter(|replica| replica.spec().raft_id == member);
+        match inquiry {
+            Inquiry::Standing => serde_json::to_vec(&self.standing_as(stream, member)).expect("plain data"),
+            Inquiry::Losses(theirs) => {
+                let saved = match asked() {
+                    Some(replica) => replica.0.adopt_losses(theirs).await,
+                    None => None,
+                };
+                serde_json::to_vec(&saved).expect("plain data")
+            }
+            Inquiry::Verify => {
+                let running = asked().filter(|replica| !replica.is_stopped());
+                vec![running.map_or(Finding::Unknown, |follower| self.poll_follower(&follower)) as u8]
+            }
+            Inquiry::Refill => serde_json::to_vec(&self.offer(stream, member).await).expect("plain data"),
         }
     }
 

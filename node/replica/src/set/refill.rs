@@ -12,11 +12,8 @@ use headwater_core::refill::{Corrupt, Offer, is_in_every_quorum};
 
 use super::rejoin::logged_members;
 use crate::Replicas;
-use crate::env::{PEER_TIMEOUT, encode_numbers};
-use crate::ports::{Env, PeerRequest};
-
-/// Follows the ids in a [`PeerRequest::Standing`] that asks the member for an [`Offer`].
-pub(super) const REFILL: &[u8] = b"refill";
+use crate::inquiry::Inquiry;
+use crate::ports::Env;
 
 /// Whether the corrupt member `own` may discard its data, because its only peer can refill it. Otherwise has that peer
 /// verify its blocks. `applied` is the last entry that the member is known to have applied.
@@ -27,9 +24,8 @@ pub(crate) async fn has_offer(env: &Env, entry: &StreamEntry, own: RaftNodeId, a
     if env.is_in_memory() || !entry.votes(own) {
         return false;
     }
-    let body = [&encode_numbers([entry.id.get(), peer.raft_id.get()])[..], REFILL].concat();
-    let answer = env.request(entry.node_of(peer), PeerRequest::Standing, body.into(), PEER_TIMEOUT).await;
-    let Some(offer) = answer.ok().and_then(|json| serde_json::from_slice::<Offer>(&json).ok()) else { return false };
+    let answer = env.inquire(entry.node_of(peer), entry.id, peer.raft_id, Inquiry::Refill).await;
+    let Some(offer) = answer.and_then(|json| serde_json::from_slice::<Offer>(&json).ok()) else { return false };
     let (committed, last) =
         env.wal.group(entry.group).map_or((None, None), |log| (log.committed.max(log.purged), log.last));
     let corrupt =

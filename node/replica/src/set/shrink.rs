@@ -20,15 +20,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::driver::Driver;
-use crate::env::{PEER_TIMEOUT, encode_numbers};
+use crate::inquiry::Inquiry;
 use crate::machine::Machine;
-use crate::ports::{Env, PeerRequest};
+use crate::ports::Env;
 use crate::{Replica, Replicas};
 
 /// Replicas of a node that are verified at a time.
 pub(super) const VERIFYING_MAX: usize = 2;
-/// Follows the ids in a [`PeerRequest::Standing`] that asks the member to verify its blocks.
-pub(super) const VERIFY: &[u8] = b"verify";
 const PERSIST_POLL: Duration = Duration::from_millis(20);
 /// How long a verification counts while something else holds up the change.
 const VALID_FOR: Duration = Duration::from_secs(60);
@@ -208,9 +206,8 @@ async fn verify(replica: &Replica, count_max: usize) -> Result<Option<Vec<(Block
 }
 
 async fn ask_to_verify(env: &Env, entry: &StreamEntry, follower: &catalog::Replica) -> Finding {
-    let body = [&encode_numbers([entry.id.get(), follower.raft_id.get()])[..], VERIFY].concat();
-    let answer = env.request(entry.node_of(follower), PeerRequest::Standing, body.into(), PEER_TIMEOUT).await;
-    Finding::of(answer.ok().as_deref())
+    let answer = env.inquire(entry.node_of(follower), entry.id, follower.raft_id, Inquiry::Verify).await;
+    Finding::of(answer.as_deref())
 }
 
 /// For each replica that is `staying`, whether it is known to be corrupt. `None` if it does not answer, which includes
