@@ -10,7 +10,7 @@
 
 use thiserror::Error;
 
-use crate::catalog::NodeName;
+use crate::catalog::{NodeName, StreamEntry};
 use crate::ids::{LogIndex, LogPosition, RaftNodeId};
 use crate::rejoin::Standing;
 
@@ -128,6 +128,20 @@ pub fn decide(members: &[Member], order: &Order) -> Result<(RaftNodeId, LogPosit
         }
     }
     Ok((source, best))
+}
+
+/// Checks that a stream may be recovered from the replica on `source`, whose log ends at `last`.
+///
+/// # Errors
+/// The replica of a pair has an empty log while it waits to be refilled. Its peer has the only copy, which the recovery
+/// would discard.
+#[doc(hidden)]
+pub fn check_source(stream: &StreamEntry, source: &NodeName, last: LogPosition) -> Result<(), RegroupRefusal> {
+    let is_pair = stream.members().filter(|member| stream.votes(member.raft_id)).count() == 2;
+    if is_pair && !stream.is_in_memory() && last.index.get() == 0 {
+        return Err(RegroupRefusal::Empty(source.clone()));
+    }
+    Ok(())
 }
 
 /// What the chosen member knows about the entries that it may lack.

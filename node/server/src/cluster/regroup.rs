@@ -25,7 +25,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use headwater_core::catalog::{CatalogCommand, CatalogRefusal, CatalogResponse, NodeName, StreamEntry};
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, NodeId, RaftNodeId};
-use headwater_core::regroup::{Known, Member, Order, RegroupRefusal, decide};
+use headwater_core::regroup::{Known, Member, Order, RegroupRefusal, check_source, decide};
 use headwater_core::rejoin::Standing;
 use headwater_raft::{GroupState, RaftGroup, Role, force_recovery};
 use headwater_storage::identity::IdentityError;
@@ -141,12 +141,7 @@ impl ForcedRecovery {
         }
         let members: Vec<_> = entry.members().map(|r| (r.node.clone(), r.raft_id, entry.node_of(r))).collect();
         let plan = self.plan(group, &members, order).await?;
-        // The replica of a pair has an empty log while it waits to be refilled. Its peer has the only copy, which the
-        // recovery would discard.
-        let is_pair = entry.members().filter(|member| entry.votes(member.raft_id)).count() == 2;
-        if is_pair && !entry.is_in_memory() && plan.known.last.index.get() == 0 {
-            return Err(RegroupRefusal::Empty(plan.source).into());
-        }
+        check_source(&entry, &plan.source, plan.known.last)?;
         Ok((entry, plan))
     }
 
