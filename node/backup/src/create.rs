@@ -15,7 +15,6 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Span, StreamState};
 use headwater_protocol::api::backup::{DeadLetterRoute, Inventory, InventoryEntry, LinkedInventory, PinnedStream};
-use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::stream_config::Retention;
 use headwater_protocol::rfc3339::ApiTime;
 use tokio::sync::Semaphore;
@@ -132,11 +131,7 @@ async fn find_routes(cluster: &Cluster, targets: &[StreamName]) -> Vec<DeadLette
         (Vec::new(), stream::iter(targets).map(|it| cluster.config(it)).buffered(IN_PROGRESS_MAX));
     for target in targets {
         match configs.next().await {
-            Some(Ok(config)) => routes.extend(dead_letters::sources(&config).map(|source| DeadLetterRoute {
-                account: target.account.clone(),
-                source: source.to_owned(),
-                target: target.name.clone(),
-            })),
+            Some(Ok(config)) => routes.extend(DeadLetterRoute::all_into(&target.account, &target.name, &config)),
             Some(Err(error)) if error.reason != Reason::NotFound => {
                 tracing::warn!("the backup may miss dead letters that reach stream {target} while it runs: {error}");
             }

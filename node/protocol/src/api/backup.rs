@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use serde::{Deserialize, Serialize};
 
+use super::dead_letters;
 use super::error::ApiError;
 use super::stream::StreamState;
 use super::stream_config::{Retention, StreamConfig};
@@ -113,6 +114,15 @@ pub struct DeadLetterRoute {
     pub target: String,
 }
 
+impl DeadLetterRoute {
+    /// The routes into the stream `target`, whose configuration is `config`.
+    pub fn all_into(account: &str, target: &str, config: &StreamConfig) -> Vec<Self> {
+        let route =
+            |source: &str| Self { account: account.to_owned(), source: source.to_owned(), target: target.to_owned() };
+        dead_letters::sources(config).map(route).collect()
+    }
+}
+
 /// One stream of an [`Inventory`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct InventoryEntry {
@@ -174,6 +184,7 @@ pub struct RestoreStatus {
     /// Their bytes.
     pub bytes: u64,
     /// It lives in memory, and a restart has taken what was restored. Known once it is ready.
+    #[doc(hidden)]
     #[serde(default)]
     pub is_emptied: bool,
 }

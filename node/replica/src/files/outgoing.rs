@@ -92,7 +92,7 @@ fn try_pin(disk: &Arc<dyn Disk>, resources: &Resources, dir: &Path, allows_missi
 
 /// A block that is gone although the checkpoint still lists it afterwards, so that the stream has not removed it.
 fn find_missing_block(disk: &dyn Disk, dir: &Path) -> Option<FileError> {
-    let Checkpoint { stream, blocks, .. } = Checkpoint::load(disk, dir).ok()??;
+    let Checkpoint { stream, blocks, .. } = Checkpoint::load_without_image(disk, dir).ok()??;
     let missing = blocks.into_iter().find(|extent| disk.open_read(&dir.join(extent.block.file_name())).is_err())?;
     let scrubbed = scrub_block(disk, dir, stream, missing, &mut |_| false);
     scrubbed.err().filter(|error| matches!(error, FileError::Damaged { .. }))

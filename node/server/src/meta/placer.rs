@@ -55,7 +55,7 @@ impl Placer {
         need: Need,
         is_reserved: bool,
     ) -> Result<Vec<Replica>, ApiError> {
-        self.choose_nodes(replicas, need, is_reserved, |catalog, avoid| {
+        self.choose(replicas, need, is_reserved, |catalog, avoid| {
             place(catalog, key, &PlacementRequest { replicas, avoid, tags: tags.clone(), ..Default::default() })
         })
     }
@@ -79,7 +79,7 @@ impl Placer {
     pub(crate) fn check_resize(&self, stream: &StreamEntry, next: &StreamConfig) -> Result<(), ApiError> {
         let replicas = usize::try_from(next.num_replicas).unwrap_or(1);
         let need = Need::of(next).at_most(self.smallest_limit(stream, next.storage));
-        self.choose(replicas, need, |catalog, avoid| resized(catalog, stream, replicas, avoid, None)).map(drop)
+        self.choose(replicas, need, false, |catalog, avoid| resized(catalog, stream, replicas, avoid, None)).map(drop)
     }
 
     /// The node that would get an additional replica of a stream.
@@ -137,22 +137,15 @@ impl Placer {
         choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
     ) -> Result<T, ApiError> {
         let need = self.need_of(stream);
-        match self.choose(replicas, need, &choose) {
-            Err(why) if need.bytes > 1 && why != NO_MEMORY_FOR_STREAM => self.choose(replicas, need.at_most(1), choose),
+        match self.choose(replicas, need, false, &choose) {
+            Err(why) if need.bytes > 1 && why != NO_MEMORY_FOR_STREAM => {
+                self.choose(replicas, need.at_most(1), false, choose)
+            }
             chosen => chosen,
         }
     }
 
     fn choose<T>(
-        &self,
-        replicas: usize,
-        need: Need,
-        choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
-    ) -> Result<T, ApiError> {
-        self.choose_nodes(replicas, need, false, choose)
-    }
-
-    fn choose_nodes<T>(
         &self,
         replicas: usize,
         need: Need,

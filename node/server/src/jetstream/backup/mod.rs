@@ -18,7 +18,6 @@ use headwater_core::catalog::UnreadableConfig;
 use headwater_core::ids::{Account, NodeId, StreamSeq};
 use headwater_core::memory::MemoryBudget;
 use headwater_protocol::api::backup::{DeadLetterRoute, Inventory, InventoryEntry, LinkedInventory, RestoreOptions};
-use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::error::ApiError;
 use headwater_transport::NodeTransport;
 use serde::{Deserialize, Serialize};
@@ -137,11 +136,7 @@ impl Backups {
     async fn inventory(&self) -> Result<LinkedInventory, UnreadableConfig> {
         let streams = self.meta.scan_streams(|catalog, entry| {
             Some(catalog.config_in(entry).map(|config| {
-                let routes = dead_letters::sources(&config.api).map(|source| DeadLetterRoute {
-                    account: entry.key.account.clone(),
-                    source: source.to_owned(),
-                    target: entry.key.name.clone(),
-                });
+                let routes = DeadLetterRoute::all_into(&entry.key.account, &entry.key.name, &config.api);
                 let stream = InventoryEntry {
                     account: entry.key.account.clone(),
                     name: entry.key.name.clone(),
@@ -154,7 +149,7 @@ impl Backups {
                     retention: config.api.retention,
                     restore_id: config.api.metadata.get(META_RESTORE).cloned(),
                 };
-                (stream, routes.collect::<Vec<_>>())
+                (stream, routes)
             }))
         });
         // The nodes of a new cluster may not all have registered yet.

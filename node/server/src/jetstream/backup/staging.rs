@@ -167,10 +167,10 @@ impl Staging {
             consumers.drop_consumers();
         }
         rules.check_consumers(consumers.len(), consumers.has_backfill() || consumers.letters().was_used())?;
-        if consumers.letters().has_retained() && rules.limits.format_level < FormatLevel::FIVE {
-            return Err(rejected("held dead letters whose messages were removed need format level 5"));
-        }
         if rules.limits.format_level < FormatLevel::FIVE {
+            if consumers.letters().has_retained() {
+                return Err(rejected("held dead letters whose messages were removed need format level 5"));
+            }
             consumers.forget_superseded();
         }
         consumers.reconfigure(|consumer| {
