@@ -538,9 +538,9 @@ where
     fn timeout(&self) -> Duration {
         let Some((_, bytes)) = self.asked.front() else { return STREAM_IDLE };
         let has_slow_disk = self.shared.liveness.condition_of(self.node).is_some_and(Condition::has_slow_disk);
-        let is_patient = has_slow_disk && self.net.keeps_log_for(self.group, self.matched);
+        let waits_longer = has_slow_disk && self.net.keeps_log_for(self.group, self.matched);
         let crossing = Duration::from_secs((bytes / SLOW_LINK_BYTES_PER_SECOND) as u64);
-        crossing + if is_patient { SLOW_DISK_IDLE } else { STREAM_IDLE }
+        crossing + if waits_longer { SLOW_DISK_IDLE } else { STREAM_IDLE }
     }
 
     fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RequestError>>> {

@@ -71,7 +71,7 @@ impl Machine {
         if self.is_in_memory && self.budget.pressure() == Pressure::Critical {
             return Err(IN_MEMORY_AND_CRITICAL);
         }
-        // What the source keeps for its letters must not keep out the letters that release it.
+        // What the source keeps for its letters must not block the letters that release it.
         let account_space =
             |storage: StorageKind| (facts.account_space)(storage).map(|space| space.saturating_add(batch.pending));
         let (leader, state, store) = self.prepare_copy(PublishFacts { account_space: &account_space, ..facts })?;

@@ -16,13 +16,13 @@ const ROUNDS_MAX: u8 = 2;
 
 /// How long a request has waited for proposals. Other clients keep making new ones, so that has a limit.
 #[derive(Debug, Default)]
-pub(super) struct Patience {
+pub(super) struct ProposalWait {
     rounds: u8,
     /// The newest proposal that the current round waits for.
     through: Option<Token>,
 }
 
-impl Patience {
+impl ProposalWait {
     /// Whether to wait for the proposals from `first` to `last`.
     fn awaits(&mut self, first: Token, last: Token) -> bool {
         if self.through < Some(first) && self.rounds < ROUNDS_MAX {
@@ -67,7 +67,7 @@ impl ConsumerPump {
             Tracking::LoggedAfter | Tracking::Local => Ending::NoMessages,
         };
         let (first, last) = (self.first_freeing(decided, now), self.in_flight.next_token());
-        self.requests.end_no_wait(partly, |patience| first.is_some_and(|first| patience.awaits(first, last)), out);
+        self.requests.end_no_wait(partly, |wait| first.is_some_and(|first| wait.awaits(first, last)), out);
     }
 
     /// Whether a later turn may find messages without further input from clients.

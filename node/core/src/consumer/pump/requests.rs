@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 
 use super::super::config::ConsumerConfig;
 use super::super::status::{Status, Unserved};
-use super::no_wait::Patience;
+use super::no_wait::ProposalWait;
 use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
@@ -20,7 +20,7 @@ pub(super) struct Waiting {
     /// Bytes not assigned yet.
     pub(super) bytes_left: Option<u64>,
     pub(super) no_wait: bool,
-    patience: Patience,
+    proposal_wait: ProposalWait,
     pub(super) expires: Option<Timestamp>,
     pub(super) heartbeat_ns: Option<u64>,
     pub(super) last_sent: Timestamp,
@@ -51,7 +51,7 @@ impl Waiting {
             remaining: request.batch.max(1),
             bytes_left: request.max_bytes.filter(|bytes| *bytes > 0),
             no_wait: request.no_wait,
-            patience: Patience::default(),
+            proposal_wait: ProposalWait::default(),
             expires: request.expires_ns.filter(|ns| *ns > 0).map(|ns| now.plus_ns(ns)),
             heartbeat_ns: request.heartbeat_ns.filter(|ns| *ns > 0),
             last_sent: now,
@@ -306,7 +306,7 @@ impl Requests {
     pub(super) fn end_no_wait(
         &mut self,
         partly: Ending,
-        waits: impl Fn(&mut Patience) -> bool,
+        waits: impl Fn(&mut ProposalWait) -> bool,
         out: &mut Vec<PumpAction>,
     ) {
         let ids: Vec<u64> =
@@ -315,7 +315,7 @@ impl Requests {
             let Some(waiting) = self.open.get_mut(&id) else {
                 continue;
             };
-            if waits(&mut waiting.patience) {
+            if waits(&mut waiting.proposal_wait) {
                 continue;
             }
             if waiting.sent_any || waiting.unsent > 0 {
