@@ -218,7 +218,7 @@ async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> 
     report.borrow_mut().missing.clone_from(&missing);
     upload_all(repository, restoration, uploads).await?;
     let (uploaded, mut restored) = (Instant::now(), Restored { id, streams: targets.len(), messages: 0, bytes: 0 });
-    let (mut emptied, mut skipped_emptied) = (Vec::new(), Vec::new());
+    let mut emptied = Vec::new();
     for name in &targets {
         let status = until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
         restored.messages += status.messages;
@@ -231,15 +231,9 @@ async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> 
     // The skipped streams may come from an interrupted restore, so they may not be fully replicated yet, or may have
     // lost their only copy.
     for name in &skipped {
-        let status = until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?;
-        skipped_emptied.extend(status.is_emptied.then_some(name));
-    }
-    if !skipped_emptied.is_empty() {
-        return Err(Reason::Rejected.error(format_args!(
-            "{}: this in-memory stream exists and was skipped, but a restart has emptied it; \
-             delete it and restore it again, or keep it and leave it out with --exclude",
-            names(skipped_emptied.into_iter())
-        )));
+        if until_ready(cluster, name, || uploaded.elapsed() >= plan.wait).await?.is_emptied {
+            tracing::warn!("stream {name} was skipped, but a restart has emptied it; to restore it, delete it first");
+        }
     }
     if !missing.is_empty() {
         return Err(Reason::NotFound.error(format_args!(

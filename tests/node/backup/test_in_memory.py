@@ -43,8 +43,8 @@ class InMemory(unittest.TestCase):
             self.assertTrue(any("created stream" in line for line in process.stderr))
             self.crash_during_the_copy(other)
             self.assertIn("lost all that was restored", outcome(process, "Rejected"))
-        again = "restore", site.admin(other), "--skip-existing"
-        self.assertIn("a restart has emptied it", backup(*again, fails="Rejected"))
+        _, log = backup.run("restore", site.admin(other), "--skip-existing")
+        self.assertIn("a restart has emptied it", log)
 
         self.delete()
         with site.client(other) as client:
