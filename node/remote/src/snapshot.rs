@@ -12,11 +12,12 @@ use crate::{Connection, Error};
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Connection {
-    /// Passes the chunks of an archive without consumers to `read` until that has a result, and abandons the rest.
+    /// Passes the chunks of an archive to `read` until that has a result, and abandons the rest.
     #[doc(hidden)]
     pub async fn read_snapshot<T>(
         &self,
         stream: &str,
+        with_consumers: bool,
         mut read: impl FnMut(&[u8]) -> Option<Result<T, Error>>,
     ) -> Result<T, Error> {
         let api = format!("STREAM.SNAPSHOT.{stream}");
@@ -24,7 +25,8 @@ impl Connection {
         let client = self.client().await?;
         let inbox = client.new_inbox();
         let mut chunks = client.subscribe(inbox.clone()).await.map_err(|_| interrupted())?;
-        self.request::<IgnoredAny>(&api, json!({"deliver_subject": inbox, "no_consumers": true}).to_string()).await?;
+        let request = json!({"deliver_subject": inbox, "no_consumers": !with_consumers}).to_string();
+        self.request::<IgnoredAny>(&api, request).await?;
         loop {
             let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.next()).await.ok().flatten();
             // Only the status that ends a transfer has no reply subject.

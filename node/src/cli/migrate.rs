@@ -19,6 +19,7 @@ mod report;
 mod side;
 mod split;
 mod survey;
+mod unmatched;
 
 use std::process::ExitCode;
 

@@ -73,7 +73,7 @@ class Features(unittest.TestCase):
         blockers = self.migrate("--cut-over", code=1)["S"]["blockers"]
         self.assertIn("consumer c has 1 unacknowledged message that its filter no longer matches", str(blockers))
         with proxy(self.source.client_ports[0], as_release_0_2_0) as older:
-            self.assertIn("consumer c skips any", str(migrate(older, self.target.urls, "--dry-run")["S"]["notes"]))
+            self.assertEqual(migrate(older, self.target.urls, "--cut-over", code=1)["S"]["blockers"], blockers)
         old.ack([taken[2]])
         self.assertNotIn("skip", str(self.migrate("--cut-over")["S"]["notes"]))
         self.assertEqual(list(self.new.fetch("S", "c", 1)), [1])

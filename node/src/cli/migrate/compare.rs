@@ -136,7 +136,7 @@ impl Migration {
             match (&source, &copy) {
                 (Some(original), Some(copied)) if original.seq == copied.seq => {
                     tally.add_pair(original, copied)?;
-                    unclaimed.observe(plan, original);
+                    unclaimed.observe(plan, original)?;
                     bar.inc(1);
                     (source, copy) = tokio::try_join!(sources.try_next(), copies.try_next())?;
                 }

@@ -86,9 +86,18 @@ impl Consumer {
         self.config["metadata"][DEAD_LETTER_STREAM].as_str()
     }
 
+    pub(super) fn filters(&self) -> impl Iterator<Item = &str> {
+        let listed = self.config["filter_subjects"].as_array().into_iter().flatten();
+        listed.chain([&self.config["filter_subject"]]).filter_map(Value::as_str).filter(|filter| !filter.is_empty())
+    }
+
     fn is_filtered(&self) -> bool {
-        self.config["filter_subject"].as_str().is_some_and(|filter| !matches!(filter, "" | ">"))
-            || self.config["filter_subjects"].as_array().is_some_and(|filters| !filters.is_empty())
+        self.filters().any(|filter| filter != ">")
+    }
+
+    /// Whether it may wait for the acknowledgement of this message, whatever its filters are now.
+    pub(super) fn may_have_unmatched(&self, seq: u64) -> bool {
+        self.num_unmatched.is_none() && self.position().stream_seq < seq && seq <= self.delivered.stream_seq
     }
 
     /// The source's mirrors and sources read through such consumers.

@@ -73,7 +73,7 @@ impl Migration {
             let queues = state.consumers().letters().queues().filter(|(_, queue)| queue.messages() > 0);
             Ok(Some(queues.map(|(target, queue)| (target.to_owned(), queue.messages())).collect()))
         };
-        let reading = self.source.connection.read_snapshot(stream, |chunk| match read(chunk) {
+        let reading = self.source.connection.read_snapshot(stream, false, |chunk| match read(chunk) {
             Err(ArchiveError::Foreign) => Some(Ok(Held::new())),
             outcome => outcome.map_err(|why| Error::Invalid(why.to_string())).transpose(),
         });

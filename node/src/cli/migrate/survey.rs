@@ -27,7 +27,8 @@ impl Migration {
         };
         let plan = async |name: &str| {
             let existing = if taken.contains(name) { Some(self.target.info(name).await?) } else { None };
-            let (info, consumers) = (self.source.info(name).await?, self.consumers(args, name).await?);
+            let (info, mut consumers) = (self.source.info(name).await?, self.consumers(args, name).await?);
+            Box::pin(self.find_unmatched(name, &mut consumers)).await;
             let existing = match &existing {
                 Some(existing) => Some((existing, self.is_copy(name, existing, &info).await?)),
                 None => None,
