@@ -225,6 +225,9 @@ impl Catalog {
         if let Some(other) = members.find(|node| !ready.contains(&node.incarnation)) {
             return Err(CatalogRefusal::NotReadyForLevel { node: other.name.clone(), level: to });
         }
+        if self.format_level < FormatLevel::FIVE && to >= FormatLevel::FIVE {
+            self.record_empty_starts();
+        }
         self.format_level = self.format_level.max(to);
         Ok(CatalogResponse::Done)
     }

@@ -33,11 +33,17 @@ impl StreamEntry {
 }
 
 impl Catalog {
-    /// Whether an in-memory stream has ever started empty in a new group. Below format level 5, only the last change
-    /// of its group is known.
+    /// Whether an in-memory stream has ever started empty in a new group. Below format level 5 that is not always
+    /// known, and a doubt counts as yes.
     #[doc(hidden)]
     pub fn has_started_empty(&self, stream: &StreamEntry) -> bool {
-        self.emptied.contains(&stream.id) || stream.regrouped.is_some_and(|regrouped| regrouped.starts_empty())
+        self.emptied.contains(&stream.id) || (self.format_level < FormatLevel::FIVE && may_have_started_empty(stream))
+    }
+
+    /// Carries what is known of empty starts into format level 5, before the catalog rises to it.
+    pub(super) fn record_empty_starts(&mut self) {
+        let emptied = self.streams.values().filter(|stream| may_have_started_empty(stream));
+        self.emptied.extend(emptied.map(|stream| stream.id));
     }
 
     /// Only the replica `source` starts as a voter, so the others cannot outvote its log. The group
@@ -96,4 +102,11 @@ impl Catalog {
         }
         Ok(CatalogResponse::Regrouped { group })
     }
+}
+
+/// An entry describes only the last change of its group. A restored stream begins as an R1 stream, so its first change
+/// is a resize. Any change between those two may have been an empty start.
+fn may_have_started_empty(stream: &StreamEntry) -> bool {
+    let has_unknown_change = stream.past_groups.len() > 2;
+    stream.is_in_memory() && (has_unknown_change || stream.regrouped.is_some_and(|last| last.starts_empty()))
 }

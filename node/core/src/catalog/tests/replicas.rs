@@ -209,7 +209,7 @@ fn only_an_in_memory_stream_whose_logs_are_all_empty_starts_again_with_a_new_cre
 }
 
 #[test]
-fn from_level_5_an_empty_start_is_remembered_until_the_stream_is_removed() {
+fn an_empty_start_is_remembered_until_the_stream_is_removed() {
     for level in [FormatLevel::FOUR, FormatLevel::FIVE] {
         let (mut log, _) = replicated_at(level);
         let config = json!({"storage": "memory", "metadata": {"headwater.in_memory": "true"}});
@@ -226,7 +226,12 @@ fn from_level_5_an_empty_start_is_remembered_until_the_stream_is_removed() {
             let restarted = Catalog::from_image(&log.catalog.deferred_image()()).unwrap();
             restarted.has_started_empty(restarted.stream(id).unwrap())
         });
-        assert_eq!(remembered, [false, true, level == FormatLevel::FIVE]);
+        assert_eq!(remembered, [false, true, true]);
+        assert_eq!(log.catalog.emptied.is_empty(), level == FormatLevel::FOUR, "release 0.2.0 has no such record");
+        let ready = log.catalog.nodes().map(|node| node.incarnation).collect();
+        log.run(CatalogCommand::RaiseFormatLevel { to: FormatLevel::FIVE, ready });
+        assert_eq!(log.catalog.format_level(), FormatLevel::FIVE);
+        assert!(log.catalog.has_started_empty(log.catalog.stream(id).unwrap()));
         log.run(CatalogCommand::RemoveStream { id, expected_owner: None });
         assert!(log.catalog.emptied.is_empty());
     }
