@@ -1,8 +1,9 @@
 //! Which consumers a message concerns, so that storing or removing it costs nothing for the others. Derived from the
 //! consumers' state and never stored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use roaring::RoaringTreemap;
 use smallvec::SmallVec;
 
 use super::config::Filters;
@@ -40,6 +41,8 @@ pub(super) struct Lookup {
     pub(super) abandoned: Vec<(ConsumerId, Pending)>,
     /// How many more it removed.
     pub(super) abandoned_unlisted: usize,
+    /// The superseded messages of entries below format level 5, whose images have no place for them.
+    pub(super) superseded: BTreeMap<ConsumerId, RoaringTreemap>,
 }
 
 impl Eq for Lookup {}

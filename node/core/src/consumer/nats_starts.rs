@@ -50,9 +50,7 @@ impl NatsStarts {
                 Selection::new(config.filters.as_slice(), delivered.next()..=through, PerSubject::LastUpTo(through))
             });
             let Some(mut due) = stream.select(selection, budget) else { return false };
-            if let Some(state) = stream.consumers().get(id) {
-                due -= &state.superseded;
-            }
+            stream.consumers().drop_superseded(id, &mut due);
             let position = due.min().map_or(through, |first| before(StreamSeq::new(first)));
             self.selection = None;
             self.found.extend(left.pop().map(|start| (start.id, (start, position))));

@@ -258,12 +258,32 @@ impl ConsumerSet {
         spans.reduce(|all, own| *all.start().min(own.start())..=*all.end().max(own.end()))
     }
 
-    /// `later` is about to be removed, and `earlier` is the message before it on its subject.
-    pub(crate) fn supersede(&mut self, earlier: StreamSeq, later: StreamSeq) {
-        for state in self.consumers.values_mut() {
+    /// `later` is about to be removed, and `earlier` is the message before it on its subject. Unless that
+    /// `is_replicated`, only this replica's memory keeps it.
+    pub(crate) fn supersede(&mut self, earlier: StreamSeq, later: StreamSeq, is_replicated: bool) {
+        for (id, state) in &mut self.consumers {
             if state.initial_span().is_some_and(|span| span.contains(&earlier) && span.contains(&later)) {
-                state.superseded.insert(earlier.get());
+                let superseded =
+                    if is_replicated { &mut state.superseded } else { self.lookup.superseded.entry(*id).or_default() };
+                superseded.insert(earlier.get());
             }
+        }
+    }
+
+    /// Forgets the superseded messages that have left the stream: those before `first`, and the `deleted` ones.
+    pub(crate) fn prune_superseded(&mut self, first: StreamSeq, deleted: &RoaringTreemap) {
+        let replicated = self.consumers.values_mut().map(|state| &mut state.superseded);
+        for superseded in replicated.chain(self.lookup.superseded.values_mut()).filter(|seqs| !seqs.is_empty()) {
+            superseded.remove_range(..first.get());
+            *superseded -= deleted;
+        }
+    }
+
+    /// Removes a consumer's superseded messages from `seqs`.
+    pub(super) fn drop_superseded(&self, id: ConsumerId, seqs: &mut RoaringTreemap) {
+        let replicated = self.consumers.get(&id).map(|state| &state.superseded);
+        for superseded in replicated.into_iter().chain(self.lookup.superseded.get(&id)) {
+            *seqs -= superseded;
         }
     }
 
@@ -291,6 +311,9 @@ impl ConsumerSet {
     pub fn clamp(&mut self, next_seq: StreamSeq) -> Vec<String> {
         self.messages_removed(next_seq, StreamSeq::new(u64::MAX));
         self.letters.truncate(next_seq);
+        for superseded in self.lookup.superseded.values_mut() {
+            superseded.remove_range(next_seq.get()..);
+        }
         self.consumers
             .values_mut()
             .filter_map(|state| state.clamp(next_seq).then(|| state.config.name.clone()))
@@ -325,6 +348,7 @@ impl ConsumerSet {
     fn delete(&mut self, id: ConsumerId, effects: &mut ConsumerEffects) {
         if let Some(state) = self.consumers.remove(&id) {
             self.lookup.remove(id, &state);
+            self.lookup.superseded.remove(&id);
             self.names.remove(&state.config.name);
             effects.deleted.push((id, state.config.name.clone()));
         }

@@ -3,6 +3,8 @@
 //! That set is not stored: each leader selects it from the stream. If a subject's last message is deleted or expires, a
 //! later selection would find the message before it. The consumer therefore records that one as *superseded*. Every
 //! other removal takes a subject's oldest messages first, or takes only what no consumer needs.
+//!
+//! Below format level 5, each replica keeps the record in its memory only. It affects nothing but what a leader delivers.
 
 use std::iter::Peekable;
 use std::ops::RangeInclusive;
@@ -22,16 +24,24 @@ pub(super) struct Predecessors {
     leaving: RoaringTreemap,
     /// No initial set has an earlier message left.
     from: StreamSeq,
+    /// Whether the result becomes part of the replicated state.
+    is_replicated: bool,
     /// The subject of the first of `seqs`, and the search on it.
     current: Option<(Box<[u8]>, Selection)>,
 }
 
 impl Predecessors {
     /// Only messages within `span` matter.
-    pub(super) fn of(mut seqs: RoaringTreemap, span: RangeInclusive<StreamSeq>) -> Self {
+    pub(super) fn of(mut seqs: RoaringTreemap, span: RangeInclusive<StreamSeq>, is_replicated: bool) -> Self {
         seqs.remove_range(..span.start().get());
         seqs.remove_range(span.end().next().get()..);
-        Self { seqs: seqs.clone().into_iter().peekable(), leaving: seqs, from: *span.start(), current: None }
+        Self {
+            seqs: seqs.clone().into_iter().peekable(),
+            leaving: seqs,
+            from: *span.start(),
+            is_replicated,
+            current: None,
+        }
     }
 }
 
@@ -45,7 +55,7 @@ impl StreamState {
             source.check()?;
             match self.predecessor(seq, search, source) {
                 Ok(Some(earlier)) if !search.leaving.contains(earlier.get()) => {
-                    self.consumers.supersede(earlier, seq);
+                    self.consumers.supersede(earlier, seq, search.is_replicated);
                     source.spend(self.consumers.len() as u64 / 4);
                 }
                 // Corruption must not keep an R1 stream from removing the message.
@@ -56,6 +66,8 @@ impl StreamState {
             search.current = None;
             search.seqs.next();
         }
+        // The ack floor of a local consumer never moves, so nothing else would shrink its record.
+        self.consumers.prune_superseded(self.first_seq, &self.deleted);
         Ok(())
     }
 

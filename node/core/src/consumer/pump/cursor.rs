@@ -325,7 +325,9 @@ impl Cursor {
 
 /// It asks the stream, because the `state` of a local consumer is a copy that no entry updates.
 fn drop_superseded(seqs: &mut RoaringTreemap, state: &ConsumerState, view: &dyn MessageView) {
-    if let Some((_, replicated)) = view.stream().and_then(|stream| stream.consumers().by_name(&state.config().name)) {
-        *seqs -= &replicated.superseded;
+    if let Some(consumers) = view.stream().map(StreamState::consumers)
+        && let Some(id) = consumers.id_of(&state.config().name)
+    {
+        consumers.drop_superseded(id, seqs);
     }
 }

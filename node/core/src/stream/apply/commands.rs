@@ -77,8 +77,9 @@ impl StreamState {
     /// Removes messages that need not be the oldest of their subjects.
     fn plan_removal(&self, seqs: RoaringTreemap, which: Which, frame: &Frame) -> Steps {
         let has_predecessors = self.messages > self.subjects.subject_count();
-        let span = (frame.has_level_5_rules() && has_predecessors).then(|| self.consumers.initial_span()).flatten();
-        let search = span.map(|span| Step::Supersede(Box::new(Predecessors::of(seqs.clone(), span))));
+        let span = has_predecessors.then(|| self.consumers.initial_span()).flatten();
+        let search = span.map(|span| Predecessors::of(seqs.clone(), span, frame.has_level_5_rules()));
+        let search = search.map(|search| Step::Supersede(Box::new(search)));
         search.into_iter().chain([Step::remove(seqs, which)]).collect()
     }
 

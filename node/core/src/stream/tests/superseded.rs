@@ -115,9 +115,25 @@ fn a_message_stays_superseded_until_the_ack_floor_has_passed_it() {
 }
 
 #[test]
-fn below_level_5_the_image_stays_readable_for_older_nodes() {
-    let mut world = world(FormatLevel::FOUR, &["a", "a"]);
+fn superseded_messages_are_forgotten_once_the_stream_has_removed_them() {
+    let mut world = world(FormatLevel::FIVE, &["a", "a", "b", "c", "c", "b", "d"]);
     add_consumer(&mut world, "c");
-    delete(&mut world, 2);
+    for seq in [2, 5] {
+        delete(&mut world, seq);
+    }
+    assert_eq!(world.leader.state.consumers().image()[0], 129);
+    for seq in [1, 4, 7] {
+        delete(&mut world, seq);
+    }
+    assert_eq!(world.leader.state.consumers().image()[0], 1);
+    world.check_replicas(&settings());
+}
+
+#[test]
+fn below_level_5_a_superseded_message_is_skipped_without_a_trace_in_the_image() {
+    let mut world = world(FormatLevel::FOUR, &["a", "b", "a"]);
+    let id = add_consumer(&mut world, "c");
+    delete(&mut world, 3);
+    assert_eq!(deliveries(&world, start(&world, id, Tracking::LoggedAfter)), [2]);
     assert_eq!(world.leader.state.consumers().image()[0], 1);
 }
