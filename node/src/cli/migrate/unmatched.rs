@@ -29,7 +29,7 @@ impl Migration {
     }
 
     async fn count_unmatched(&self, stream: &str, consumers: &mut [Consumer]) -> anyhow::Result<()> {
-        let saved = self.source.retry(async || self.consumers_in_snapshot(stream).await).await?;
+        let saved = self.source.retry(async || Box::pin(self.consumers_in_snapshot(stream)).await).await?;
         let api = format!("STREAM.MSG.GET.{stream}");
         for consumer in consumers.iter_mut().filter(|consumer| consumer.num_unmatched.is_none()) {
             // The backup comes from the stream's leader, whose replica of the consumer may be behind or missing.

@@ -18,11 +18,10 @@ const LAST: &str = "LAST";
 
 /// Retries a request that is safe to repeat.
 async fn request(cluster: &mut Cluster, subject: &str, body: Value) -> anyhow::Result<()> {
-    cluster
-        .until(RECOVERED, subject, async |cluster: &mut Cluster| {
-            call(&cluster.any_client().await?, subject, body.clone()).await.map(drop)
-        })
-        .await
+    Box::pin(cluster.until(RECOVERED, subject, async |cluster: &mut Cluster| {
+        call(&cluster.any_client().await?, subject, body.clone()).await.map(drop)
+    }))
+    .await
 }
 
 async fn create_target(cluster: &mut Cluster, source: &str) -> anyhow::Result<()> {
@@ -40,15 +39,14 @@ async fn create_consumer(cluster: &mut Cluster, stream: &str, name: &str, mut co
 
 /// Stores message `seq`, whose payload is that number.
 async fn publish(cluster: &mut Cluster, stream: &'static str, seq: u64) -> anyhow::Result<()> {
-    cluster
-        .until(RECOVERED, "a publish is acknowledged", async |cluster: &mut Cluster| {
-            let (jetstream, mut headers) = (cluster.jetstream().await?, HeaderMap::new());
-            headers.insert("Nats-Msg-Id", seq.to_string().as_str());
-            let ack = jetstream.publish_with_headers(stream, headers, seq.to_string().into()).await?.await?;
-            ensure!(ack.sequence == seq, "{stream} stores message {seq} as {}", ack.sequence);
-            Ok(())
-        })
-        .await
+    Box::pin(cluster.until(RECOVERED, "a publish is acknowledged", async |cluster: &mut Cluster| {
+        let (jetstream, mut headers) = (cluster.jetstream().await?, HeaderMap::new());
+        headers.insert("Nats-Msg-Id", seq.to_string().as_str());
+        let ack = jetstream.publish_with_headers(stream, headers, seq.to_string().into()).await?.await?;
+        ensure!(ack.sequence == seq, "{stream} stores message {seq} as {}", ack.sequence);
+        Ok(())
+    }))
+    .await
 }
 
 /// Makes dead letters and a superseded message with `node` as the leader. `last` is every stream's last sequence.
@@ -67,18 +65,17 @@ async fn work(cluster: &mut Cluster, node: usize, last: &mut u64) -> anyhow::Res
 
 /// Waits until the target has each of the source's messages before `last`, once and in order.
 async fn expect_letters(cluster: &mut Cluster, source: &str, last: u64) -> anyhow::Result<()> {
-    cluster
-        .until(RECOVERED, &format!("the letters of {source} arrive"), async |cluster: &mut Cluster| {
-            let target = cluster.jetstream().await?.get_stream(format!("{source}_DEAD")).await?;
-            let stored = target.cached_info().state.messages;
-            ensure!(stored == last - 1, "the target has {stored} of {}", last - 1);
-            for seq in 1..last {
-                let letter = target.get_raw_message(seq).await?;
-                ensure!(letter.payload == seq.to_string(), "letter {seq} is {:?}", letter.payload);
-            }
-            Ok(())
-        })
-        .await
+    Box::pin(cluster.until(RECOVERED, &format!("the letters of {source} arrive"), async |cluster: &mut Cluster| {
+        let target = cluster.jetstream().await?.get_stream(format!("{source}_DEAD")).await?;
+        let stored = target.cached_info().state.messages;
+        ensure!(stored == last - 1, "the target has {stored} of {}", last - 1);
+        for seq in 1..last {
+            let letter = target.get_raw_message(seq).await?;
+            ensure!(letter.payload == seq.to_string(), "letter {seq} is {:?}", letter.payload);
+        }
+        Ok(())
+    }))
+    .await
 }
 
 #[test]
