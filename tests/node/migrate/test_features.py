@@ -27,6 +27,14 @@ def as_release_0_2_0(message):
     return b"%s %d\r\n%s\r\n" % (message.split(b"\r\n")[0].rsplit(b" ", 1)[0], len(body), body)
 
 
+def without_backups(message):
+    """For `proxy`: also rejects `STREAM.SNAPSHOT`."""
+    if b"stream_snapshot_response" not in message:
+        return as_release_0_2_0(message)
+    body = b'{"error":{"code":500,"err_code":10064,"description":"snapshot failed"}}'
+    return b"%s %d\r\n%s\r\n" % (message.split(b"\r\n")[0].rsplit(b" ", 1)[0], len(body), body)
+
+
 class Features(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -77,6 +85,24 @@ class Features(unittest.TestCase):
         old.ack([taken[2]])
         self.assertNotIn("skip", str(self.migrate("--cut-over")["S"]["notes"]))
         self.assertEqual(list(self.new.fetch("S", "c", 1)), [1])
+
+    def test_an_unmatched_message_that_no_backup_shows_is_not_removed(self):
+        old, new = self.old, self.new
+        for name, retention in {"Q": "workqueue", "I": "interest"}.items():
+            old.create(name, retention=retention)
+            old.durable(name, "c", filter_subject=f"{name.lower()}.*")
+            old.store(Record(f"{name.lower()}.{key}") for key in "aba")
+            old.ack([old.fetch(name, "c", 3)[3]])
+            old.durable(name, "c", filter_subject=f"{name.lower()}.a")
+        with proxy(self.source.client_ports[0], without_backups) as source:
+            notes = str(migrate(source, self.target.urls, "--cut-over", "--stream=Q")["Q"]["notes"])
+            self.assertIn("consumer c skips any", notes)
+            self.assertIn("snapshot failed", notes)
+            new.ack(new.fetch("Q", "c", 1).values())
+            eventually(lambda: new.stream("Q")["state"]["first_seq"] == 2)
+            self.assertEqual(new.stream("Q")["state"]["messages"], 1)
+            error = migrate(source, self.target.urls, "--cut-over", "--stream=I", code=1)["error"]
+            self.assertIn("would remove message 2, which consumer c may have got", error)
 
     def test_a_consumer_that_has_delivered_nothing_starts_where_it_would_have(self):
         old, new = self.old, self.new

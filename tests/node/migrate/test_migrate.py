@@ -57,44 +57,19 @@ class Pair(unittest.TestCase):
         return migrate(self.source.urls, self.target.urls, *flags, code=code)
 
 
-def without_backups(message):
-    """For `proxy`: rejects `STREAM.SNAPSHOT`."""
-    if b"stream_snapshot_response" not in message:
-        return True
-    body = b'{"error":{"code":500,"err_code":10064,"description":"snapshot failed"}}'
-    return b"%s %d\r\n%s\r\n" % (message.split(b"\r\n")[0].rsplit(b" ", 1)[0], len(body), body)
-
-
 class FromNats(Pair):
-    def narrowed(self, name, retention):
-        """A stream whose consumer waits for the acks of 1 and 2, and no longer matches 2. Returns the deliveries."""
-        old, prefix = self.old, name.lower()
-        old.create(name, retention=retention)
-        old.durable(name, "c", filter_subject=f"{prefix}.*")
-        old.store(Record(f"{prefix}.{key}") for key in "aba")
-        taken = old.fetch(name, "c", 3)
-        old.ack([taken[3]])
-        old.durable(name, "c", filter_subject=f"{prefix}.a")
-        return taken
-
     def test_an_unmatched_message_in_the_backup_blocks_the_cut_over(self):
-        taken = self.narrowed("S", "limits")
+        old = self.old
+        old.create("S")
+        old.durable("S", "c", filter_subject="s.*")
+        old.store(Record(f"s.{key}") for key in "aba")
+        taken = old.fetch("S", "c", 3)
+        old.ack([taken[3]])
+        old.durable("S", "c", filter_subject="s.a")
         blockers = self.migrate("--cut-over", code=1)["S"]["blockers"]
         self.assertIn("consumer c has 1 unacknowledged message that its filter no longer matches", str(blockers))
-        self.old.ack([taken[2]])
+        old.ack([taken[2]])
         self.assertNotIn("skip", str(self.migrate("--cut-over")["S"]["notes"]))
-
-    def test_an_unmatched_message_that_no_backup_shows_is_not_removed(self):
-        self.narrowed("Q", "workqueue")
-        self.narrowed("S", "interest")
-        with proxy(self.source.client_ports[0], without_backups) as source:
-            queue = migrate(source, self.target.urls, "--cut-over", "--stream=Q")["Q"]
-            self.assertIn("consumer c skips any", str(queue["notes"]))
-            self.new.ack(self.new.fetch("Q", "c", 1).values())
-            eventually(lambda: self.new.stream("Q")["state"]["first_seq"] == 2)
-            self.assertEqual(self.new.stream("Q")["state"]["messages"], 1)
-            error = migrate(source, self.target.urls, "--cut-over", "--stream=S", code=1)["error"]
-            self.assertIn("would remove message 2, which consumer c may have got", error)
 
     def test_bytes_and_settings(self):
         old, new = self.old, self.new
