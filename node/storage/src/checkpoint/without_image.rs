@@ -24,19 +24,27 @@ impl Checkpoint {
     #[doc(hidden)]
     pub fn load_without_image(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, FileError> {
         let path = Self::path(dir);
-        let bytes = disk.open_read(&path).and_then(|file| {
-            let len = file.len()?;
+        match disk.open_read(&path) {
+            Ok(file) => Self::read_without_image(&*file, &path).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(FileError::io("read", &path, error)),
+        }
+    }
+
+    /// As [`load_without_image`](Self::load_without_image), from an open file; `path` is for error messages.
+    ///
+    /// # Errors
+    /// If the disk fails or the file is damaged.
+    #[doc(hidden)]
+    pub fn read_without_image(file: &dyn DiskFile, path: &Path) -> Result<Self, FileError> {
+        let bytes = file.len().and_then(|len| {
             // Decoding the whole file says what is wrong with it.
-            let stripped = if len > PIECE_BYTES { strip_image(&*file, len) } else { None };
-            stripped.map_or_else(|| read(&*file, 0, len), Ok)
+            let stripped = if len > PIECE_BYTES { strip_image(file, len) } else { None };
+            stripped.map_or_else(|| read(file, 0, len), Ok)
         });
-        let mut checkpoint = match bytes {
-            Ok(bytes) => Self::decode(&path, bytes)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(FileError::io("read", &path, error)),
-        };
+        let mut checkpoint = Self::decode(path, bytes.map_err(|error| FileError::io("read", path, error))?)?;
         checkpoint.state.image = Bytes::new();
-        Ok(Some(checkpoint))
+        Ok(checkpoint)
     }
 }
 
