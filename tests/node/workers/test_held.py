@@ -109,6 +109,20 @@ class Held(unittest.TestCase):
             accepted(put_consumer(app, "DEAD", "reader", {}))
             self.assert_arrive(site, 2)
 
+    def test_letters_that_fill_the_memory_move_from_many_in_memory_sources_to_an_in_memory_target(self):
+        sources, in_memory = [f"S{number}" for number in range(14)], {"headwater.in_memory": "true"}
+        with nodes(1, "--memory-limit", "128MiB", level=5) as site, site.client(0) as app:
+            for name in sources:
+                accepted(put_stream(app, "CREATE", name, in_memory, storage="memory", num_replicas=1, max_msgs=2))
+                accepted(put_consumer(app, name, "c", {TARGET: "DEAD"}))
+            noise = base64.b64encode(random.Random(1).randbytes(96 << 10)).decode()
+            replies = enumerate(app.request(f"{name}.x", noise) for name in sources * 100)
+            stored, error = next((number, reply["error"]) for number, reply in replies if "error" in reply)
+            self.assertEqual(error["err_code"], 10023)
+            metadata = {FROM: ",".join(sources), **in_memory}
+            accepted(put_stream(app, "CREATE", "DEAD", metadata, storage="memory", num_replicas=1))
+            eventually(lambda: app.api("STREAM.INFO.DEAD")["state"]["messages"] == stored - 2 * len(sources), 60)
+
     def test_messages_that_wait_for_their_letters_leave_the_target_their_share_of_the_account(self):
         auth = AUTH.replace("[accounts.SHOP]", f"[accounts.SHOP]\nmax_memory = {9 * JOB_BYTES // 2}")
         with nodes(1, level=5, auth=auth) as site, site.client(0, "shop") as app:

@@ -27,6 +27,8 @@ use crate::ports::Env;
 const CACHE_BYTES: usize = 8 << 20;
 /// The block size of an in-memory stream. Memory is freed a block at a time.
 const MEMORY_BLOCK_BYTES: u64 = 4 << 20;
+/// On a small node, such a block takes this fraction of the memory limit, so that several can be compacted near it.
+const MEMORY_BLOCK_PART: u64 = 128;
 
 pub(crate) struct Loaded {
     pub(crate) state: StreamState,
@@ -105,7 +107,8 @@ fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> LoadOptions {
     let last_stop = if unsynced_lost { LastStop::PowerLost } else { LastStop::PageCacheKept };
     let store = StoreOptions { last_stop, ..StoreOptions::new(log) };
     let store = if env.is_in_memory() {
-        StoreOptions { block_bytes_max: MEMORY_BLOCK_BYTES, ..store }
+        let share = env.budget.limit() / MEMORY_BLOCK_PART;
+        StoreOptions { block_bytes_max: share.clamp(MEMORY_BLOCK_BYTES / 4, MEMORY_BLOCK_BYTES), ..store }
     } else {
         StoreOptions { cache_bytes_max: CACHE_BYTES, ..store }
     };

@@ -88,6 +88,7 @@ impl Machine {
         let Progress::Done(applied) = self.apply_to_state(at, &frame, budget, now)? else {
             self.slices.unfinished = Some((at, bytes.clone()));
             self.slices.pauses += 1;
+            self.flush.removed(bytes_before.saturating_sub(self.state.kept_bytes()));
             return Ok(());
         };
         if self.slices.unfinished.take().is_some() {

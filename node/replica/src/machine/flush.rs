@@ -26,7 +26,7 @@ use headwater_core::durability::{FlushMode, SyncMode};
 use headwater_core::flush_policy::{self, FlushWant, IDLE_POLL_NS, IdleWatch};
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::LogIndex;
-use headwater_core::memory::{Charge, Pool};
+use headwater_core::memory::{Charge, Pool, Pressure};
 use headwater_core::recovery::Phase;
 use headwater_core::replica::ack_gate::Need;
 use headwater_core::replica::lifecycle::Failure;
@@ -208,6 +208,10 @@ impl FlushState {
         self.backlog.removed_bytes += bytes;
     }
 
+    pub(super) fn removed_bytes(&self) -> u64 {
+        self.backlog.removed_bytes
+    }
+
     /// No job starts until a snapshot is [`installed`](Self::installed).
     pub(super) fn suspend(&mut self) {
         self.backlog.is_suspended = true;
@@ -306,8 +310,13 @@ impl Machine {
         }
     }
 
-    /// Lets the store of an idle stream search for disk space to free.
+    /// Lets the store of an idle stream search for disk space to free. At critical pressure, so does any store in memory:
+    /// an in-memory target takes no dead letters then, and their sources must give back what they have already sent.
     fn survey_if_idle(&mut self, now: Instant) {
+        let node = self.budget.node();
+        let is_tight = self.is_in_memory && node.pressure() == Pressure::Critical;
+        // A block exists twice while it is compacted, and the previous one may not be deleted yet.
+        let copy_bytes_max = node.limit().saturating_sub(node.used()) / 2;
         let Self { flush, state, store, health, .. } = self;
         // Until a later entry is applied, the log may end before an installed snapshot. The checkpoint that follows a
         // survey would then remove the install marker too early.
@@ -319,7 +328,9 @@ impl Machine {
             && *health.phase.phase() == Phase::Recovered;
         if can_checkpoint && now - flush.last_idle_poll >= Duration::from_nanos(IDLE_POLL_NS) {
             flush.last_idle_poll = now;
-            if flush.idle.poll() {
+            if is_tight {
+                store.survey_tightly(&*state, copy_bytes_max);
+            } else if flush.idle.poll() {
                 store.survey_idle(&*state);
             }
         }

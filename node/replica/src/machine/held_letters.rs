@@ -56,10 +56,20 @@ impl Machine {
         self.uncopied_bytes() > 2 * self.state.max_copied_bytes()
     }
 
+    /// Whether the checkpoint of an in-memory stream would free more than `bytes` of letters add to it, and those fit
+    /// under the limit both as copies and in the file. To wait would be to wait for the memory that only it frees.
+    fn checkpoint_frees_memory(&self, bytes: u64) -> bool {
+        let (node, copies) = (self.budget.node(), self.state.consumers().letters().retained_bytes());
+        self.is_in_memory
+            && self.flush.removed_bytes() >= bytes
+            && node.used().saturating_add(copies + bytes) < node.limit()
+    }
+
     /// Whether no checkpoint can be written, because it or the next start, which loads it, would endanger the node.
     pub(crate) fn lacks_memory_for_letters(&self) -> bool {
         match self.uncopied_bytes() {
             0..=NEGLIGIBLE_BYTES => false,
+            bytes if self.checkpoint_frees_memory(bytes) => false,
             bytes if self.has_excess_letters() => !self.budget.node().has_headroom(Growth::Message, 2 * bytes),
             bytes => !Reading::of(self.budget.node()).has_reserve(bytes),
         }

@@ -21,6 +21,8 @@ use crate::envelope::FileError;
 const GAIN_PART: u64 = 16;
 /// The same for an idle stream.
 const IDLE_GAIN_PART: u64 = 64;
+/// While memory is short, compaction in RAM must free only this fraction of the block that it copies.
+const TIGHT_GAIN_PART: u64 = 16;
 /// Adjacent blocks are merged if each would be smaller than this fraction of a full block.
 const SMALL_PART: u64 = 8;
 /// Blocks merged by one checkpoint.
@@ -50,6 +52,12 @@ impl Block {
     fn is_sparse(&self, gain_min: u64) -> bool {
         let gain = self.len.saturating_sub(self.usage.compacted_len);
         gain >= gain_min && gain + HEADER_PAGE > self.usage.compacted_len && !self.compaction_failed
+    }
+
+    /// Whether compaction would free a small share of it, and at least `gain_min` bytes.
+    fn has_slack(&self, gain_min: u64) -> bool {
+        let gain = self.len.saturating_sub(self.usage.compacted_len);
+        gain >= gain_min.max(self.len / TIGHT_GAIN_PART) && !self.compaction_failed
     }
 
     /// Whether its live messages are all near its end, as when they are removed roughly in order.
@@ -88,13 +96,24 @@ impl StreamStore {
     /// Called for an idle stream, whose newest block will not fill up and whose oldest will not drain. Searches all
     /// blocks for space to free, and sets [`is_sparse`](Self::is_sparse). Does nothing during a checkpoint.
     pub fn survey_idle(&mut self, live: &dyn Live) {
+        self.survey(live, Block::is_sparse);
+    }
+
+    /// As [`survey_idle`](Self::survey_idle), for a store in RAM whose node is short of memory. It also compacts blocks
+    /// that are mostly live, but none whose copy would exceed `copy_bytes_max`.
+    #[doc(hidden)]
+    pub fn survey_tightly(&mut self, live: &dyn Live, copy_bytes_max: u64) {
+        self.survey(live, |block, gain_min| block.has_slack(gain_min) && block.usage.compacted_len <= copy_bytes_max);
+    }
+
+    fn survey(&mut self, live: &dyn Live, is_worth_it: impl Fn(&Block, u64) -> bool) {
         if self.checkpointing {
             return;
         }
         let (live, gain_min) = (&Kept(live), self.options.block_bytes_max / IDLE_GAIN_PART);
         for (age, block) in self.blocks.iter_mut().rev().enumerate() {
             block.measure(live);
-            block.compaction_due = block.is_being_erased() || block.is_being_salvaged() || block.is_sparse(gain_min);
+            block.compaction_due = block.is_being_erased() || block.is_being_salvaged() || is_worth_it(block, gain_min);
             block.sealed |= block.compaction_due;
             self.sparse |= block.compaction_due || (age > 0 && block.usage.messages == 0);
         }
