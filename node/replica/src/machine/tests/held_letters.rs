@@ -1,10 +1,11 @@
-//! Held dead letters below format level 5, where a checkpoint needs copies of their removed messages.
+//! Held dead letters and memory. Below format level 5, a checkpoint needs copies of their removed messages.
 
 use headwater_core::consumer::{
     AckPolicy, ConsumerConfig, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, encode_ops,
 };
 use headwater_core::ids::ConsumerSeq;
 use headwater_protocol::headers::HeaderBlock;
+use headwater_storage::FileError;
 use headwater_storage::checkpoint::Checkpoint;
 
 use super::*;
@@ -174,4 +175,58 @@ fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
     assert!(rig.checkpoint() && !rig.retains());
     let batch = rig.machine.view().stream_view().dead_letter_batch("D").unwrap().unwrap();
     assert_eq!(HeaderBlock(&batch.messages[0].headers).get("Headwater-Dead-Letter-Damaged"), Some(&b"true"[..]));
+}
+
+#[test]
+fn corruption_of_a_removed_message_is_not_harmless_while_a_letter_needs_it() {
+    let is_harmless = |mut rig: Rig| {
+        let dir = Path::new("/s");
+        rig.machine.set_format_level(FormatLevel::FIVE);
+        assert!(rig.checkpoint());
+        let block = Checkpoint::load(&*rig.disk, dir).unwrap().unwrap().blocks[0];
+        rig.run(purge());
+        assert_eq!(rig.machine.state.messages(), 0);
+        let path = dir.join(block.block.file_name());
+        rig.disk.open(&path).unwrap().write_at(MIB / 2, b"corrupt").unwrap();
+        let error = FileError::Damaged { path, offset: MIB / 2, expected: String::new(), found: String::new() };
+        rig.machine.report_corruption(&error, NOW);
+        rig.machine.health.wants_salvage(&rig.machine.state)
+    };
+    let rigs = [Rig::leader(StoreLog::Own).delivering(1, 0), Rig::leader(StoreLog::Own).holding(1, 0)];
+    assert_eq!(rigs.map(is_harmless), [true, false]);
+}
+
+#[test]
+fn a_checkpoint_that_frees_memory_does_not_wait_for_it() {
+    let gets_checkpoint = |(is_in_memory, used): (bool, u64)| {
+        let mut rig = Rig::in_group(0).delivering(9, used);
+        let runs = vec![SeqRun { seq: StreamSeq::FIRST, len: 2 }];
+        rig.operate(&[ConsumerOp::Term { id: ConsumerId::new(1), runs }]);
+        rig.machine.is_in_memory = is_in_memory;
+        rig.run(purge());
+        rig.checkpoint()
+    };
+    assert_eq!([(true, 93), (true, 97), (false, 93)].map(gets_checkpoint), [true, false, false]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_critical_pressure_a_mostly_live_block_in_memory_is_compacted_if_its_copy_fits() {
+    for (is_in_memory, used, expected_mib) in [(true, 86, 5), (true, 75, 9), (true, 95, 9), (false, 86, 9)] {
+        let mut rig = Rig::leader(StoreLog::Own).delivering(9, used);
+        rig.run(Command::Purge(Purge { seq: Some(StreamSeq::new(5)), ..Purge::default() }));
+        assert!(rig.checkpoint());
+        rig.machine.health.phase.loaded();
+        rig.machine.observe_recovery(None);
+        assert!(rig.machine.health.phase.is_recovered());
+        rig.machine.is_in_memory = is_in_memory;
+        // The second poll finds the stream idle.
+        for _ in 0..2 {
+            tokio::time::advance(std::time::Duration::from_secs(3)).await;
+            rig.machine.tick_flush(FlushFacts { now: Instant::now(), is_stopping: &|| false }, None, &mut rig.fx);
+            rig.settle();
+        }
+        let blocks = Checkpoint::load(&*rig.disk, Path::new("/s")).unwrap().unwrap().blocks;
+        let bytes: u64 = blocks.iter().map(|block| block.valid_bytes).sum();
+        assert_eq!(bytes / MIB, expected_mib, "in memory: {is_in_memory}, {used} % used");
+    }
 }
