@@ -310,7 +310,7 @@ impl Machine {
         }
     }
 
-    /// Lets the store of an idle stream search for disk space to free. At critical pressure, so does any store in memory:
+    /// Lets the store of an idle stream search for disk space to free. At critical pressure, so does any store in RAM:
     /// an in-memory target takes no dead letters then, and their sources must give back what they have already sent.
     fn survey_if_idle(&mut self, now: Instant) {
         let node = self.budget.node();
