@@ -35,6 +35,9 @@ pub trait Rebuild {
     /// block's frames instead. `readable` is false for a corrupt block, whose index is used even though it lacks
     /// message ids.
     fn block(&mut self, index: &BlockIndex, readable: bool) -> bool;
+    /// Adds the message ids in an intact frame of the corrupt block that was just added from its index.
+    #[doc(hidden)]
+    fn ids(&mut self, _frame: &Frame) {}
     /// Reports a *hole*: unreadable frames in an R1 stream. Live messages that the rebuild does not receive are then
     /// treated as lost.
     fn hole(&mut self);
@@ -511,6 +514,10 @@ impl Rebuild for StreamState {
         counts.next = last.end();
         self.rebuild = Some(counts);
         true
+    }
+
+    fn ids(&mut self, frame: &Frame) {
+        self.rebuild_ids(frame);
     }
 
     fn hole(&mut self) {

@@ -49,7 +49,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::consumer::letters::Body;
 use crate::crc::{crc32c, crc32c_append};
 use crate::durability::DurabilityState;
-use crate::frame::{Frame, FrameKind, RecordFlags};
+use crate::frame::{Frame, FrameKind, Record, RecordFlags};
 use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
 use crate::runs;
 use crate::subject_index::SubjectIndex;
@@ -403,17 +403,7 @@ impl StreamState {
             }
             counts.skip_to(record.seq);
             counts.next = record.seq.next();
-            // A message that was removed before the stream's time was set back may carry a time in the future. Its id
-            // is taken only from the image, which has the corrected time.
-            if record.flags.has(RecordFlags::HAS_MSG_ID)
-                && self.log_time.since_ns(record.ts) < self.settings.duplicate_window_ns
-                && (record.seq > self.rewound_at || self.is_live(record.seq))
-                && let Some(id) = headers::msg_id(record.headers())
-            {
-                counts.restore_ids(record.seq, &mut self.dedup);
-                counts.ids.pop_front_if(|entry| entry.seq == record.seq);
-                self.dedup.insert(id, record.seq, record.ts);
-            }
+            self.rebuild_id(&mut counts, &record);
             if self.is_live(record.seq) {
                 counts.messages += 1;
                 counts.bytes += self.len_of(&record);
@@ -422,6 +412,29 @@ impl StreamState {
             }
         }
         self.rebuild = Some(counts);
+    }
+
+    /// See [`Rebuild::ids`](super::Rebuild::ids).
+    pub(super) fn rebuild_ids(&mut self, frame: &Frame) {
+        let Some(mut counts) = self.rebuild.take() else { return };
+        for record in frame.records() {
+            self.rebuild_id(&mut counts, &record);
+        }
+        self.rebuild = Some(counts);
+    }
+
+    fn rebuild_id(&mut self, counts: &mut RebuildCounts, record: &Record<'_>) {
+        // A message that was removed before the stream's time was set back may carry a time in the future. Its id
+        // is taken only from the image, which has the corrected time.
+        if record.flags.has(RecordFlags::HAS_MSG_ID)
+            && self.log_time.since_ns(record.ts) < self.settings.duplicate_window_ns
+            && (record.seq > self.rewound_at || self.is_live(record.seq))
+            && let Some(id) = headers::msg_id(record.headers())
+        {
+            counts.restore_ids(record.seq, &mut self.dedup);
+            counts.ids.pop_front_if(|entry| entry.seq == record.seq);
+            self.dedup.insert(id, record.seq, record.ts);
+        }
     }
 
     /// Ends the rebuild and verifies it against the image. Returns the lost messages, which only

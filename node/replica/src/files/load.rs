@@ -83,6 +83,10 @@ impl Rebuild for TimedRebuild<'_> {
         is_enough
     }
 
+    fn ids(&mut self, frame: &Frame) {
+        Rebuild::ids(&mut *self.state, frame);
+    }
+
     fn hole(&mut self) {
         Rebuild::hole(&mut *self.state);
     }

@@ -28,7 +28,7 @@ use super::format::{
     HEADER_PAGE, check_header, header, index_path, marked, parse_index_name, parse_name, parse_temporary_name, path,
     temporary_path,
 };
-use super::intact::{Piece, pieces};
+use super::intact::{Piece, pieces, read_pieces};
 use super::job::SyncMark;
 use super::roll::Recovery;
 use super::scrub::{read_frames, scrub_block};
@@ -174,7 +174,11 @@ impl StreamStore {
         rebuild: &mut dyn Rebuild,
     ) -> Result<(), FileError> {
         let has_index = index.is_some();
-        match index.filter(|index| rebuild.block(index, true)).or_else(|| self.index_of_damaged(extent, rebuild)) {
+        let index = match index.filter(|index| rebuild.block(index, true)) {
+            None => self.index_of_damaged(extent, rebuild)?,
+            taken => taken,
+        };
+        match index {
             Some(index) => {
                 self.add_block(extent.block, extent.valid_bytes, extent.valid_bytes);
                 for messages in index.frame_messages() {
@@ -205,18 +209,28 @@ impl StreamStore {
     }
 
     /// For an R1 stream: the index of a corrupt block, so that the stream still knows which messages the block held.
-    /// `false` tells `rebuild` that the block itself is unreadable.
-    fn index_of_damaged(&mut self, extent: BlockExtent, rebuild: &mut dyn Rebuild) -> Option<BlockIndex> {
-        let BlockExtent { block, valid_bytes } = extent;
+    /// `rebuild` gets that index, and the ids of the intact messages.
+    fn index_of_damaged(
+        &mut self,
+        extent: BlockExtent,
+        rebuild: &mut dyn Rebuild,
+    ) -> Result<Option<BlockIndex>, FileError> {
         if !self.accepts_holes {
-            return None;
+            return Ok(None);
         }
-        let index = super::index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block);
-        let index = index.filter(|index| index.valid_bytes() == valid_bytes)?;
-        let read = scrub_block(self.disk.as_ref(), &self.dir, self.stream, extent, &mut |_| true);
-        let damage = read.err().filter(|error| error.is_failed_read() || matches!(error, FileError::Damaged { .. }))?;
+        let disk = self.disk.as_ref();
+        let Some(index) = super::index::load_of(disk, &self.blocks_dir, self.stream, extent) else { return Ok(None) };
+        let read = scrub_block(disk, &self.dir, self.stream, extent, &mut |_| true);
+        let damage = read.err().filter(|error| error.is_failed_read() || matches!(error, FileError::Damaged { .. }));
+        let Some(damage) = damage else { return Ok(None) };
+        let (intact, _) = read_pieces(disk, &self.blocks_dir, self.stream, extent)
+            .map_err(|error| FileError::io("read", &path(&self.blocks_dir, extent.block), error))?;
         self.note(damage);
-        rebuild.block(&index, false).then_some(index)
+        if !rebuild.block(&index, false) {
+            return Ok(None);
+        }
+        intact.iter().for_each(|piece| rebuild.ids(&piece.frame));
+        Ok(Some(index))
     }
 
     fn note(&mut self, damage: FileError) {

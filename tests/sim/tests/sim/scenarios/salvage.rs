@@ -461,3 +461,34 @@ fn corruption_of_a_purged_message_is_salvaged_without_a_report() {
         },
     );
 }
+
+/// Publishes twelve messages, with the same ids at each call. Returns the sequences of their acks.
+async fn publish_with_ids(stream: &Stream) -> Result<Vec<u64>> {
+    let (connection, subject) = (stream.leader_connection().await?, format!("{}.a.0", stream.name));
+    let mut seqs = Vec::new();
+    for nth in 0..12 {
+        let (id, payload) = (format!("id{nth}"), Vec::from_iter((0..250).flat_map(|_| random::next().to_le_bytes())));
+        let ack = connection.request(&subject, &[("Nats-Msg-Id", &*id)], &payload).await;
+        seqs.push(ack.as_ref().and_then(|ack| ack.acked_seq()).context("no ack")?);
+    }
+    Ok(seqs)
+}
+
+#[test]
+fn the_intact_messages_of_a_corrupt_block_are_still_deduplicated_after_a_restart() {
+    each(1, [()], async |world, ()| {
+        let stream = filled(world).await?;
+        let stored = publish_with_ids(&stream).await?;
+        stream.replica(0).context("it runs")?.persist_all().await;
+        let destroyed = corrupt(&stream, Damage::Closed)?;
+        crash_and_restart(world, 0, Crash::Kill).await?;
+        world.until(RECOVERED_MS, "it runs again", || world.is_member(0) && stream.leader().is_ok()).await?;
+        let retried = publish_with_ids(&stream).await?;
+        ensure!(
+            retried.iter().filter(|seq| !stored.contains(seq)).count() <= destroyed,
+            "{stored:?}, then {retried:?}"
+        );
+        // The audit would read the corrupt message.
+        stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
+    });
+}
