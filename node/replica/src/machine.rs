@@ -11,6 +11,7 @@ mod copies;
 mod durability;
 mod effect;
 mod flush;
+mod given_up;
 mod health;
 mod held_letters;
 mod leader;

@@ -321,6 +321,8 @@ pub struct StreamStore {
     damage: RefCell<Option<FileError>>,
     /// The last frame that was found to be corrupt.
     hole: RefCell<Option<Hole>>,
+    /// The message whose read has just failed for a reason that may pass.
+    failed_for_now: Cell<Option<StreamSeq>>,
     /// The index of the block with that frame, which still describes the unreadable messages.
     outlines: RefCell<Option<(BlockNumber, BlockIndex)>>,
 }
@@ -374,6 +376,7 @@ impl StreamStore {
             has_large_messages: false,
             damage: RefCell::new(None),
             hole: RefCell::new(None),
+            failed_for_now: Cell::new(None),
             outlines: RefCell::new(None),
         }
     }

@@ -20,7 +20,7 @@ pub enum Readable {
     /// Delivery may proceed for this message and all up to the given sequence. If a read fails after all, the reader
     /// handles the error.
     UpTo(StreamSeq),
-    /// This replica cannot read it, and another replica is about to take over as leader.
+    /// This replica cannot read it now. Another one is about to take over as leader, or the error may pass.
     Elsewhere,
     /// It is permanently unreadable: it is damaged, and the stream has no other replica.
     Nowhere,

@@ -179,11 +179,8 @@ impl MessageView for StreamView<'_> {
         match self.records.readable_up_to(seq) {
             Ok(last) => Readable::UpTo(last),
             Err(_) if self.has_peers => Readable::Elsewhere,
-            // Only a limits stream can skip a corrupt message. Under interest or work queue retention a consumer must
-            // settle it, or it would stay in the stream.
-            Err(_) if self.state.settings.retention == Retention::Limits && self.records.is_damaged(seq) => {
-                Readable::Nowhere
-            }
+            Err(_) if self.records.is_damaged(seq) => Readable::Nowhere,
+            Err(_) if self.records.may_become_readable(seq) => Readable::Elsewhere,
             Err(_) => Readable::UpTo(seq),
         }
     }

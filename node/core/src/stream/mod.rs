@@ -123,6 +123,13 @@ pub trait Records {
         false
     }
 
+    /// Whether the read of this message has just failed for a reason that may pass, such as an error of the device.
+    #[doc(hidden)]
+    fn may_become_readable(&self, seq: StreamSeq) -> bool {
+        let _ = seq;
+        false
+    }
+
     /// The [`Outline`] of an unreadable message, taken from its block's index.
     fn outline(&self, seq: StreamSeq) -> Option<Outline> {
         let _ = seq;

@@ -12,9 +12,9 @@ use headwater_core::consumer::{
 };
 use headwater_core::frame::FrameKind;
 use headwater_core::ids::{StreamSeq, Timestamp};
-use headwater_core::loss::Loss;
 use headwater_core::stream::{Command, Retention, StreamView};
 
+use super::given_up::{ConsumerRecords, is_given_up};
 use super::health::failure_of;
 use super::{Answers, Effect, Effects, Log, Machine};
 use crate::ports::Reach;
@@ -25,9 +25,6 @@ const TURN_BYTES: u64 = 1 << 20;
 const CROWDED_PAUSE_NS: u64 = 5_000_000;
 /// The delay before a message is read again after a transient failure, such as too many open files.
 const READ_AGAIN_NS: u64 = 1_000_000_000;
-/// How long after its report a read error may still pass. Each retry uses up a message of a pull request, so retries
-/// without end would starve the consumer.
-const READ_ERROR_PATIENCE_NS: u64 = 60_000_000_000;
 /// The operations of all consumers in a turn share one entry, up to about this size.
 const ENTRY_BYTES: usize = 64 << 10;
 
@@ -98,10 +95,12 @@ impl Machine {
 
     /// Polls the pumps that have work. The caller must hold the leader lease.
     pub(crate) fn poll_consumers(&mut self, listeners: &dyn Listeners, now: Timestamp, fx: &mut Effects) {
-        let Self { state, store, log, leader: Some(leader), .. } = self else { return };
+        let Self { state, store, log, health, leader: Some(leader), .. } = self else { return };
         let mean = (state.bytes() / state.messages().max(1)).max(1);
         let turn_max = usize::try_from(TURN_BYTES / mean).unwrap_or(usize::MAX);
-        let turn = leader.pumps.set.poll(state.consumers(), &log.view(state, store), listeners, turn_max, now);
+        let records = ConsumerRecords { store, losses: &health.losses, now };
+        let view = StreamView { records: &records, ..log.view(state, store) };
+        let turn = leader.pumps.set.poll(state.consumers(), &view, listeners, turn_max, now);
         let has_actions = !turn.actions.is_empty() || !leader.held_actions.is_empty();
         // A read error that a pump ran into must not be blamed on the next delivery.
         self.take_read_error(now);
@@ -195,9 +194,10 @@ impl Machine {
         }
     }
 
-    /// A message cannot be read. After a transient error it is delivered later. If it is corrupt, a replica with peers
-    /// stops, so that the next leader delivers it. In an R1 stream the consumer skips it, with the advisory of a
-    /// terminated message, but not while a read error may still pass, because a work queue would then delete it.
+    /// A message that a pump has assigned cannot be read. After a transient error it is delivered later. If it is
+    /// corrupt, a replica with peers stops, so that the next leader delivers it. In an R1 stream the consumer skips it,
+    /// with the advisory of a terminated message, but not while a read error may still pass, because a work queue would
+    /// then delete it.
     pub(crate) fn delivery_unreadable(
         &mut self,
         id: ConsumerId,
@@ -206,10 +206,7 @@ impl Machine {
         fx: &mut Effects,
     ) {
         let acks_all = self.consumer(id).is_some_and(|(_, consumer)| consumer.config().ack_policy == AckPolicy::All);
-        let is_given_up = |loss: &Loss| {
-            (loss.first..=loss.last).contains(&delivery.seq) && loss.since.plus_ns(READ_ERROR_PATIENCE_NS) <= now
-        };
-        let is_final = self.log.has_peers() || self.health.losses.iter().any(is_given_up);
+        let is_final = self.log.has_peers() || is_given_up(&self.health.losses, delivery.seq, now);
         let error = self.take_file_error(now).filter(|error| is_final || !error.is_failed_read());
         let verb = match (error.as_ref().map(failure_of).filter(|failure| !failure.is_transient), &self.log) {
             (None, _) => AckVerb::Nak { delay_ns: Some(READ_AGAIN_NS) },

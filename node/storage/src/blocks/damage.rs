@@ -8,7 +8,7 @@ use headwater_core::ids::StreamSeq;
 use headwater_core::stream::Load;
 
 use super::salvage::CorruptBlock;
-use super::{Block, FramePlace, IndexedFrame, StreamStore, format, intact, roll};
+use super::{Block, FramePlace, IndexedFrame, StoreLog, StreamStore, format, intact, roll};
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::allow_blocking;
 use crate::envelope::FileError;
@@ -133,10 +133,21 @@ impl StreamStore {
         // The read that found the corruption has left the frame in the page cache.
         let mut bytes = Vec::from(allow_blocking(|| self.reader.read_unverified(place, len))?);
         bytes.resize(len as usize, 0);
+        Ok(self.verified_parts(place, &bytes))
+    }
+
+    /// For an R1 stream: the part with this message of a frame that the device has just failed to read as a whole. No
+    /// search reports such a message as lost, so consumers would wait for it.
+    pub(super) fn part_beside_errors(&self, place: FramePlace, seq: StreamSeq) -> Option<Frame> {
+        let bytes = self.reader.take_partly_read(place).filter(|_| self.options.log == StoreLog::Own)?;
+        self.verified_parts(place, &bytes).into_iter().find(|part| seqs_of(part).contains(&seq.get()))
+    }
+
+    fn verified_parts(&self, place: FramePlace, bytes: &[u8]) -> Vec<Frame> {
         let parts = self.with_index(place.block, |index| {
             let listed = index.and_then(|index| index.frame_messages().find(|it| it.entry().offset == place.offset));
-            intact::parts(&bytes, self.stream, listed)
+            intact::parts(bytes, self.stream, listed)
         });
-        Ok(parts.map(|(_, parts)| parts).unwrap_or_default())
+        parts.map(|(_, parts)| parts).unwrap_or_default()
     }
 }

@@ -16,7 +16,7 @@ use crate::disk::{Disk, read_exact_at};
 use crate::envelope::is_device_error;
 
 /// The unit in which the kernel fails reads.
-const PAGE_BYTES: usize = 4096;
+pub(super) const PAGE_BYTES: usize = 4096;
 
 /// A valid frame with messages, or a verified part of a corrupt one.
 pub(super) struct Piece {

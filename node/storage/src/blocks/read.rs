@@ -212,6 +212,9 @@ impl StreamStore {
         read: impl FnOnce() -> Result<Loaded, FileError>,
     ) -> Option<Loaded> {
         let report = |error: FileError| {
+            let may_pass =
+                error.is_failed_read() || matches!(&error, FileError::Io { source, .. } if super::passes(source));
+            self.failed_for_now.set(may_pass.then_some(seq));
             self.damage.borrow_mut().get_or_insert(error);
         };
         // A frame of thousands of messages is not read again for each of them.
@@ -222,6 +225,9 @@ impl StreamStore {
                 Err(error) => error,
             };
             let Some(copy) = error.clone_if_permanent() else {
+                if let Some(part) = self.part_beside_errors(place, seq) {
+                    return Some(Loaded::Frame(part));
+                }
                 report(error);
                 return None;
             };
@@ -325,7 +331,12 @@ impl Records for StreamStore {
     }
 
     fn readable_up_to(&self, seq: StreamSeq) -> Result<StreamSeq, Damaged> {
+        self.failed_for_now.set(None);
         Ok(self.find(seq)?.map_or(seq, |(_, last)| last))
+    }
+
+    fn may_become_readable(&self, seq: StreamSeq) -> bool {
+        self.failed_for_now.get() == Some(seq)
     }
 
     fn is_damaged(&self, seq: StreamSeq) -> bool {

@@ -15,6 +15,7 @@ use headwater_core::memory::Pool;
 use parking_lot::Mutex;
 
 use super::cache::Caches;
+use super::intact::PAGE_BYTES;
 use super::loads::{Loads, Target};
 use super::{FramePlace, IndexedFrame, format, roll};
 use crate::checkpoint::BlockNumber;
@@ -34,6 +35,8 @@ pub(crate) struct Reader {
     caches: Mutex<Caches>,
     pub(super) loads: Arc<Mutex<Loads>>,
     pub(super) reads: AtomicU64,
+    /// The last frame that had unreadable pages, with zeros in their place.
+    partly_read: Mutex<Option<(FramePlace, Vec<u8>)>>,
 }
 
 /// How to serve a cache miss.
@@ -71,7 +74,8 @@ impl Reader {
     ) -> Arc<Self> {
         let caches = Mutex::new(Caches::new(bytes_max, resources.budget.charge(Pool::ReadCache)));
         let id = resources.next_store_id();
-        Arc::new(Self { id, disk, blocks_dir, resources, caches, loads: Arc::default(), reads: AtomicU64::new(0) })
+        let (loads, reads, partly_read) = (Arc::default(), AtomicU64::new(0), Mutex::new(None));
+        Arc::new(Self { id, disk, blocks_dir, resources, caches, loads, reads, partly_read })
     }
 
     pub(super) fn cached(&self, place: FramePlace, nth: u32) -> Option<Loaded> {
@@ -120,7 +124,35 @@ impl Reader {
 
     /// Waits for the disk.
     pub(super) fn read(self: &Arc<Self>, read: &Read) -> Result<Loaded, FileError> {
-        self.read_scope(read, Wait::ForDisk).map_or_else(|| self.read_frame(read, Wait::ForDisk), Ok)
+        let loaded = self.read_scope(read, Wait::ForDisk).map_or_else(|| self.read_frame(read, Wait::ForDisk), Ok);
+        if loaded.as_ref().is_err_and(FileError::is_failed_read)
+            && let Some(bytes) = self.read_by_page(read)
+        {
+            *self.partly_read.lock() = Some((read.place, bytes));
+        }
+        loaded
+    }
+
+    /// A frame with zeros for the pages that the device fails to read. `None` if there are none, or after another error.
+    fn read_by_page(&self, read: &Read) -> Option<Vec<u8>> {
+        let (start, end) = (read.place.offset as usize, read.frame.end() as usize);
+        let (mut bytes, mut has_gap) = (Vec::new(), false);
+        while start + bytes.len() < end {
+            let at = start + bytes.len();
+            let next = end.min((at + 1).next_multiple_of(PAGE_BYTES));
+            match self.read_bytes(read.place.block, at as u32, next - at, Wait::ForDisk) {
+                Ok(page) => bytes.extend_from_slice(&page),
+                Err(error) if error.is_failed_read() => has_gap = true,
+                Err(_) => return None,
+            }
+            bytes.resize(next - start, 0);
+        }
+        has_gap.then_some(bytes)
+    }
+
+    /// What a [`read`](Self::read) that has just failed could get of this frame, unverified.
+    pub(super) fn take_partly_read(&self, place: FramePlace) -> Option<Vec<u8>> {
+        self.partly_read.lock().take_if(|(of, _)| *of == place).map(|(_, bytes)| bytes)
     }
 
     /// The bytes of a corrupt frame, or as many as the file has. Waits for the disk.

@@ -6,9 +6,9 @@ use super::cursor::Stall;
 use super::key_queues::Key;
 use super::requests::Ending;
 use super::turn::Decided;
-use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction};
+use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction, Tracking};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::stream::StreamState;
+use crate::stream::{Retention, StreamState};
 
 /// The most messages assigned in one turn, so that other work on the thread gets its share.
 pub(super) const TURN_MAX: usize = 1024;
@@ -18,7 +18,7 @@ const LOST_MAX: usize = 64;
 const PUSH_TURN_BYTES: u64 = 1 << 20;
 /// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
-/// The delay before an unreadable message is tried again. Meanwhile this replica gives up leadership.
+/// The delay before an unreadable message is tried again. Meanwhile a replica with peers gives up leadership.
 pub(super) const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
 
 /// Where the next message comes from, in the order of precedence.
@@ -46,6 +46,7 @@ impl ConsumerPump {
         let (is_push, allowance) = (self.is_bound(), self.flow_allowance());
         // One check covers all messages that were written together.
         let mut readable = StreamSeq::ZERO..=StreamSeq::ZERO;
+        let mut unsendable = None;
         let acked = if self.requests.wants() { self.acked_by_all(state) } else { 0 };
         while self.requests.wants() && turn_bytes < allowance {
             if decided.deliveries.len() >= self.turn_max
@@ -75,8 +76,11 @@ impl ConsumerPump {
                     Readable::UpTo(last) => seq..=last,
                     // Assigning it would count as a delivery that no client receives.
                     Readable::Elsewhere => return self.pause(now.plus_ns(UNREADABLE_PAUSE_NS)),
-                    // Its delivery fails and terminates it, which releases its key and makes its dead letter.
-                    Readable::Nowhere if self.order.is_some() || state.config().dead_letter_stream.is_some() => {
+                    // Its delivery fails and terminates it.
+                    Readable::Nowhere if self.must_settle_lost(state, view) => {
+                        // A delivery that waits for its entry may be given back, which refunds it.
+                        unsendable = Some(seq).filter(|_| self.tracking != Tracking::LoggedFirst);
+                        lost += 1;
                         seq..=seq
                     }
                     Readable::Nowhere => {
@@ -107,7 +111,11 @@ impl ConsumerPump {
             }
             self.take_message(seq, source, true);
             self.pin_front(now);
-            self.requests.assign_front(bytes);
+            if unsendable == Some(seq) {
+                self.requests.assign_front_for_free();
+            } else {
+                self.requests.assign_front(bytes);
+            }
             new_in_turn += usize::from(is_new);
             turn_bytes += bytes;
             if !is_new {
@@ -206,6 +214,14 @@ impl ConsumerPump {
     fn ack_pending(&self, state: &ConsumerState, new_in_turn: usize) -> u64 {
         (state.pending_count() + self.in_flight.new_count + new_in_turn).saturating_sub(self.in_flight.settling.len())
             as u64
+    }
+
+    /// Whether skipping a lost message is not enough. Settling it releases its key, makes its dead letter, or removes it
+    /// from an interest or work queue stream.
+    fn must_settle_lost(&self, state: &ConsumerState, view: &dyn MessageView) -> bool {
+        self.order.is_some()
+            || state.config().dead_letter_stream.is_some()
+            || view.stream().is_some_and(|stream| stream.settings().retention != Retention::Limits)
     }
 
     /// Skips a message that is permanently unreadable, without using up a request.

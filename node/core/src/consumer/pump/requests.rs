@@ -231,6 +231,13 @@ impl Requests {
         }
     }
 
+    /// Assigns a message that its client will not get to the front request, whose limits stay as they are.
+    pub(super) fn assign_front_for_free(&mut self) {
+        if let Some((_, waiting)) = self.front() {
+            waiting.unsent += 1;
+        }
+    }
+
     /// Takes back an assigned message that will not be sent.
     pub(super) fn give_back(&mut self, id: u64, bytes: u64) {
         let Some(waiting) = self.open.get_mut(&id) else {

@@ -43,6 +43,17 @@ fn what_cannot_be_read_here_waits_for_another_leader() {
     }
 }
 
+/// The delivery of the second message fails, which terminates it.
+#[test]
+fn a_lost_message_that_makes_a_dead_letter_costs_no_request() {
+    let config = ConsumerConfig { dead_letter_stream: Some("D".into()), ..explicit() };
+    let mut world = World::new(config, Tracking::LoggedAfter);
+    world.publish(5);
+    world.messages.lost.insert(2);
+    world.pull(request("a", 2));
+    assert_eq!(delivered(&world.settle()), [(1, 1), (2, 1), (3, 1)]);
+}
+
 #[test]
 fn lost_messages_cost_no_request() {
     for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter, Tracking::Local] {

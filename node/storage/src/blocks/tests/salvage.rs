@@ -151,6 +151,21 @@ fn an_unreadable_page_costs_its_messages_and_only_if_it_was_given_up() {
     assert_salvage_loses(&disk, &corrupt, &lost);
 }
 
+/// The first page of a frame has its header, without which no single record can be read.
+#[test]
+fn reads_fail_only_for_the_messages_that_a_search_finds_unreadable() {
+    for page in [HEADER_PAGE, 8192] {
+        let disk = batched();
+        let (store, _) = open_by_index(&disk, batched_options()).unwrap();
+        disk.fail_reads(&corrupt_path(), page..page + 4096);
+        let lost = listed(&store.ranges_missing(&examine(&disk, 0)[0]));
+        assert_eq!(unreadable(&store), lost, "page {page}");
+        assert!(store.readable_up_to(seq(lost[0])).is_err() && store.may_become_readable(seq(lost[0])));
+        disk.fail_reads(&corrupt_path(), 0..0);
+        assert!(unreadable(&store).is_empty());
+    }
+}
+
 fn corrupt_path() -> PathBuf {
     format::path(&dir().join("blocks"), BlockNumber::FIRST)
 }

@@ -403,7 +403,7 @@ fn a_drain_that_meets_read_errors_ends_when_they_do_or_their_loss_is_accepted() 
     });
 }
 
-/// A message that is not sent still counts against its pull request, which then ends without a status.
+/// Returns whether the request has expired.
 async fn pull_and_ack(stream: &Stream, delivered: &mut BTreeSet<u64>) -> Result<bool> {
     let mut pull = Pull::send(stream.leader_connection().await?, stream, "c", MESSAGES - delivered.len() as u64);
     while let Some(delivery) = pull.next().await {
@@ -438,6 +438,27 @@ fn a_consumer_gets_the_messages_that_a_device_failed_to_read_unless_that_lasts()
         ensure!(pull_and_ack(&stream, &mut delivered).await?, "retries still use up the pull requests");
         // The audit would read the unreadable messages.
         stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
+    });
+}
+
+#[test]
+fn a_passing_read_error_costs_a_consumer_no_delivery_and_no_order() {
+    each(1, [true, false], async |world, has_acks| {
+        let stream = filled(world).await?;
+        fail_reads(&stream, 1, 8192..12_288)?;
+        let once = json!({"durable_name": "c", "ack_policy": "explicit", "max_deliver": 1});
+        stream.put_consumer(&if has_acks { once } else { json!({"durable_name": "c", "ack_policy": "none"}) }).await?;
+        let mut delivered = stream.fetch("c", MESSAGES as usize).await?;
+        ensure!(delivered.iter().all(|delivery| delivery.seq != 8), "the fault has missed");
+        world.run_for(3000).await?;
+        fail_reads(&stream, 1, 0..0)?;
+        delivered.extend(stream.fetch("c", MESSAGES as usize).await?);
+        let numbers = Vec::from_iter(delivered.iter().map(|it| (it.seq, it.consumer_seq, it.deliveries)));
+        ensure!(numbers.iter().copied().eq((1..=MESSAGES).map(|seq| (seq, seq, 1))), "{numbers:?}");
+        delivered.iter().for_each(|delivery| delivery.tell("+ACK"));
+        world.run_for(SEARCHED_MS).await?;
+        ensure!(!reports_loss(&stream), "the report has stayed");
+        Ok(())
     });
 }
 
