@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 use headwater_core::catalog::StreamEntry;
 use headwater_core::durability::SyncMode;
-use headwater_core::ids::LogIndex;
+use headwater_core::ids::{LogIndex, Timestamp};
 use headwater_core::loss::Losses;
 use headwater_core::memory::Pool;
 use headwater_core::recovery::{
     self, CheckpointFound, LastRun, LogEnd, OpenFacts, PhaseLatch, RecoveryPlan, RejoinReason,
 };
 use headwater_core::replica::lifecycle::Failure;
-use headwater_storage::blocks::prepare_salvage;
+use headwater_storage::blocks::{CorruptBlock, prepare_salvage};
 use headwater_storage::loss_file;
 use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
@@ -67,7 +67,7 @@ pub(super) fn open(
         prepare_salvage(disk, &dir, blocks)?;
     }
     let unsynced_lost = unclean_boots.since(judged, file.weakest).unsynced_lost;
-    let mut loaded = load::recover(env, &spec, created, unsynced_lost, is_last_member(env, &spec))?;
+    let mut loaded = load_files(env, &spec, &recovery, created, unsynced_lost)?;
     stale_mode::correct(env, &spec, &loaded.state, &mut file)?;
     let last_run = unclean_boots.since(judged, file.weakest);
     if is_renewed && created > entry.created && loaded.state.created() == created && loaded.head.is_none() {
@@ -128,6 +128,35 @@ pub(super) fn open(
         driver.fail(Failure::permanent(why));
     }
     Ok(Opened { replica: Replica(driver), needs_quarantine })
+}
+
+/// Loads the files. Without a peer, notes the pages that keep them from loading, and gives those up once that is accepted.
+fn load_files(
+    env: &Env,
+    spec: &ReplicaSpec,
+    recovery: &Recovery,
+    created: Timestamp,
+    unsynced_lost: bool,
+) -> Result<load::Loaded, OpenError> {
+    let (disk, dir, is_last) = (&*env.disk, env.dir_of(spec.stream), is_last_member(env, spec));
+    let is_alone = is_last || !spec.is_replicated;
+    let given_up = recovery.salvage.lock().given_up(Instant::now());
+    if let Some(block) = given_up.filter(|_| is_alone) {
+        prepare_salvage(disk, &dir, &[block])?;
+    }
+    let loaded = load::recover(env, spec, created, unsynced_lost, is_last);
+    let failing = match &loaded {
+        Err(OpenError::File(error)) if is_alone => CorruptBlock::failing_open(disk, &dir, error),
+        _ => None,
+    };
+    if failing.is_some() {
+        tracing::error!(
+            stream = spec.name,
+            "the stream opens when the device can read it, or its data loss is accepted"
+        );
+    }
+    recovery.salvage.lock().note_open(failing, Instant::now());
+    loaded
 }
 
 /// Whether the stream has no other member. An outdated catalog cannot tell.

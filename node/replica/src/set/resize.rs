@@ -129,6 +129,9 @@ async fn propose_placement(env: &Env, replica: &Replica, entry: &StreamEntry) ->
     if entry.replicas.len() == entry.wanted_replicas() && moving_streams(env) >= MOVES_MAX {
         return false;
     }
+    if !entry.is_replicated() && !salvage::can_reopen(replica).await {
+        return false;
+    }
     if replicas.len() < entry.replicas.len()
         && shrink::corruption(replica, entry, &replicas).await.iter().any(|is_corrupt| *is_corrupt != Some(false))
     {

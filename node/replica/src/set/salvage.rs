@@ -7,7 +7,8 @@
 //! A move then starts over.
 //!
 //! A page that the device fails to read may be readable later. It is given up only after two searches have failed to
-//! read it, and an administrator has accepted what is lost with it.
+//! read it, and an administrator has accepted what is lost with it. The same holds for a page that keeps the stream from
+//! opening, which is the case in a block without an index.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use std::time::Duration;
 use headwater_core::catalog::{self, CatalogCommand, CatalogResponse, StreamEntry};
 use headwater_core::ids::RaftNodeId;
 use headwater_raft::force_recovery::last_members;
-use headwater_storage::blocks::CorruptBlock;
+use headwater_storage::FileError;
+use headwater_storage::blocks::{CorruptBlock, scrub_block};
 use headwater_storage::checkpoint::{BlockExtent, Checkpoint};
 use tokio::time::Instant;
 
@@ -32,6 +34,16 @@ pub(crate) struct Salvage {
     searched_at: Option<Instant>,
     /// What the last search found, if the device failed to read some of it.
     doubtful: Vec<CorruptBlock>,
+    failed_open: Option<FailedOpen>,
+}
+
+/// The block whose read errors keep the stream from opening.
+#[derive(Debug)]
+struct FailedOpen {
+    block: CorruptBlock,
+    /// Every open since has found the same.
+    since: Instant,
+    is_accepted: bool,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -110,6 +122,26 @@ impl Salvage {
         self.stage = if blocks.is_empty() { Stage::Idle } else { Stage::Found(blocks) };
     }
 
+    /// Records the block that has just failed an open, or that none has.
+    pub(super) fn note_open(&mut self, failing: Option<CorruptBlock>, now: Instant) {
+        if self.failed_open.as_ref().map(|known| &known.block) != failing.as_ref() {
+            self.failed_open = failing.map(|block| FailedOpen { block, since: now, is_accepted: false });
+        }
+    }
+
+    /// Accepts the loss of the pages that keep the stream from opening. False if there are none.
+    pub(super) fn accept_failed_open(&mut self) -> bool {
+        let Some(failed) = &mut self.failed_open else { return false };
+        failed.is_accepted = true;
+        true
+    }
+
+    /// The block whose unreadable pages the next open gives up.
+    pub(super) fn given_up(&self, now: Instant) -> Option<CorruptBlock> {
+        let failed = self.failed_open.as_ref()?;
+        (failed.is_accepted && now - failed.since >= SEARCH_PAUSE).then(|| failed.block.clone())
+    }
+
     pub(super) fn is_due(&self) -> bool {
         matches!(self.stage, Stage::Due(_))
     }
@@ -128,6 +160,22 @@ pub(super) fn prepare_copy(replica: &Replica, entry: &StreamEntry) -> bool {
     let env = &replica.0.env;
     let must_move = env.read_catalog(|catalog| entry.replicas.iter().any(|own| catalog.must_move(entry, own)));
     take_step(replica, must_move) == Step::Copy
+}
+
+/// Whether the device can read the newest block of an R1 stream, which has no index. If not, the stream could not reopen
+/// for a new placement, so it keeps serving and reports the error.
+pub(super) async fn can_reopen(replica: &Replica) -> bool {
+    if replica.0.env.is_in_memory() {
+        return true;
+    }
+    let (stream, dir) = (replica.spec().stream, replica.dir().to_owned());
+    let read = replica.0.env.blocking(move |env| {
+        let newest = *Checkpoint::load_without_image(&*env.disk, &dir).ok()??.blocks.last()?;
+        scrub_block(&*env.disk, &dir, stream, newest, &mut |_| true).err()
+    });
+    let Some(error) = read.await.filter(FileError::is_failed_read) else { return true };
+    replica.report_corruption(&error);
+    false
 }
 
 /// Takes a step towards salvaging an R1 stream whose loss is accepted, or that has lost nothing. Until then it is not

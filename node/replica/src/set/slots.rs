@@ -87,6 +87,14 @@ impl Replicas {
         unopened.map(|(stream, slot)| (*stream, slot.open_error.clone())).collect()
     }
 
+    /// Records that an administrator accepts the loss of the unreadable pages that keep this R1 stream from opening.
+    /// False if there are none.
+    #[doc(hidden)]
+    pub fn accept_unreadable(&self, stream: StreamId) -> bool {
+        let recovery = self.with_slot(stream, |slot| slot.recovery.clone()).flatten();
+        recovery.is_some_and(|recovery| recovery.salvage.lock().accept_failed_open())
+    }
+
     /// When the files of this R1 stream were found to be gone.
     pub fn lost_since(&self, stream: StreamId) -> Option<Timestamp> {
         self.with_slot(stream, |slot| slot.lost_since)?

@@ -161,6 +161,11 @@ impl LocalStreams {
         self.routes.replica(self.routes.id_of(account, name)?)
     }
 
+    /// See [`Replicas::accept_unreadable`].
+    pub(crate) fn accept_unreadable(&self, account: &Account, name: &str) -> bool {
+        self.routes.id_of(account, name).is_some_and(|stream| self.replicas.accept_unreadable(stream))
+    }
+
     /// The replicas that lead their streams.
     pub(crate) fn leaders(&self) -> Vec<Replica> {
         let mut all = self.replicas.all();

@@ -88,7 +88,7 @@ pub(super) fn pieces(bytes: &Bytes, mut at: u64, stream: StreamId, index: Option
 }
 
 /// Stands for a block's index among its unreadable pages. More may be found once the index can be read again.
-const INDEX_PAGE: u64 = u64::MAX;
+pub(super) const INDEX_PAGE: u64 = u64::MAX;
 
 /// Reads a whole block into memory. Returns what is intact, and the pages that are [unreadable](Contents::unreadable).
 pub(super) fn read_pieces(

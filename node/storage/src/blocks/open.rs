@@ -36,7 +36,7 @@ use super::summaries::Group;
 use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, DiskEntry, read_exact_at, read_file};
-use crate::envelope::{FileError, is_device_error};
+use crate::envelope::FileError;
 use crate::wal::LastStop;
 use crate::wal::record::{u32_at, u64_at};
 
@@ -281,7 +281,6 @@ impl StreamStore {
             self.note(damage);
             visit(offset as u32, Scanned::Hole);
             let index = super::index::load_retired_too(self.disk.as_ref(), &self.blocks_dir, self.stream, extent);
-            let index = index.or_else(|error| if is_device_error(&error) { Ok(None) } else { Err(error) });
             let index = index.map_err(|error| FileError::io("read", &index_path(&self.blocks_dir, block), error))?;
             for Piece { offset, stored_len, frame } in pieces(&valid, offset, self.stream, index.as_ref()) {
                 self.index(FramePlace { block, offset }, &frame);

@@ -15,13 +15,13 @@ use std::path::Path;
 use headwater_core::ids::StreamId;
 
 use super::damage::seqs_of;
-use super::format::path;
-use super::intact::{Contents, read_pieces};
+use super::format::{index_path, parse_index_name, parse_name, path};
+use super::intact::{Contents, INDEX_PAGE, PAGE_BYTES, read_pieces};
 use super::summaries::{self, Group};
 use super::{Block, StreamStore, index};
 use crate::checkpoint::{BlockExtent, Checkpoint};
 use crate::disk::{Disk, publish};
-use crate::envelope::FileError;
+use crate::envelope::{FileError, is_device_error};
 
 /// What reading all of a corrupt block has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,10 +43,33 @@ impl CorruptBlock {
         let (pieces, unreadable) = read_pieces(disk, &dir.join("blocks"), stream, extent)?;
         Ok(Self { extent, intact: pieces.iter().map(|piece| seqs_of(&piece.frame)).collect(), unreadable })
     }
+
+    /// The block whose read `error` has failed the open of the store in `dir`, if [`prepare_salvage`] can help.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn failing_open(disk: &dyn Disk, dir: &Path, error: &FileError) -> Option<Self> {
+        let FileError::Io { path: failed, .. } = error else { return None };
+        let name = failed.file_name()?.to_str().filter(|_| error.is_failed_read())?;
+        let block = parse_name(name).or_else(|| parse_index_name(name))?;
+        let Checkpoint { stream, blocks, .. } = Checkpoint::load_without_image(disk, dir).ok()??;
+        let extent = *blocks.iter().find(|extent| extent.block == block)?;
+        let found = Self::examine(disk, dir, stream, extent).ok()?;
+        let len = || disk.open_read(&path(&dir.join("blocks"), block))?.len();
+        let hides_log = blocks.last() == Some(&extent) && may_hide_log(extent, len().ok()?, &found.unreadable);
+        (!hides_log && !found.unreadable.is_empty()).then_some(found)
+    }
+}
+
+/// Whether zeros in these pages of the newest block, whose file has `len` bytes, could pass for the end of the log. The
+/// first page has the sync mark.
+fn may_hide_log(extent: BlockExtent, len: u64, pages: &[u64]) -> bool {
+    let matters = |&page: &u64| page == 0 || (page != INDEX_PAGE && page + PAGE_BYTES as u64 > extent.valid_bytes);
+    len > extent.valid_bytes && pages.iter().any(matters)
 }
 
 /// Makes the next open of the closed store in `dir` read these blocks. Pages that are still unreadable are replaced by
-/// zeros. A block is left as it is if the device fails to read any other page, because that may be transient.
+/// zeros, and such an index is removed. A block is left as it is if the device fails to read anything else of it, because
+/// that may be transient.
 ///
 /// # Errors
 /// If the checkpoint cannot be read, or a file cannot be written or removed.
@@ -56,11 +79,15 @@ pub fn prepare_salvage(disk: &dyn Disk, dir: &Path, corrupt: &[CorruptBlock]) ->
     let prepare = |extent: BlockExtent, given_up: &[u64]| -> io::Result<()> {
         let path = path(&blocks_dir, extent.block);
         let Contents { bytes, unreadable } = Contents::read(disk, &path)?;
+        let lacks_index =
+            index::load_retired_too(disk, &blocks_dir, stream, extent).is_err_and(|error| is_device_error(&error));
+        if (lacks_index && !given_up.contains(&INDEX_PAGE))
+            || unreadable.iter().any(|page| given_up.binary_search(page).is_err())
+            || (blocks.last() == Some(&extent) && may_hide_log(extent, bytes.len() as u64, &unreadable))
+        {
+            return Ok(());
+        }
         if !unreadable.is_empty() {
-            // Zeros in the newest block could pass for the end of the log.
-            if blocks.last() == Some(&extent) || unreadable.iter().any(|page| given_up.binary_search(page).is_err()) {
-                return Ok(());
-            }
             publish(disk, &path, &bytes)?;
         }
         // A block without an index must exist. An empty one reads as a hole.
@@ -71,6 +98,9 @@ pub fn prepare_salvage(disk: &dyn Disk, dir: &Path, corrupt: &[CorruptBlock]) ->
         // A power loss must not keep the retired index and undo that creation, or the store would not open.
         disk.sync_dir(&blocks_dir)?;
         summaries::remove(disk, &blocks_dir, Group::of(extent.block))?;
+        if lacks_index {
+            return index::remove(disk, &index_path(&blocks_dir, extent.block));
+        }
         index::retire(disk, &blocks_dir, stream, extent)
     };
     for extent in &blocks {

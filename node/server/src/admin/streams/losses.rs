@@ -17,6 +17,13 @@ pub(crate) async fn delete(
     _call: Call,
 ) -> Result<Json<Value>, Refusal> {
     let account = &super::catalog::check_account(&account, &name)?;
+    if streams.accept_unreadable(account, &name) {
+        tracing::warn!(
+            stream = name,
+            "an administrator gave up the unreadable pages that keep the stream from opening"
+        );
+        return Ok(Json(json!({ "accepted": 1 })));
+    }
     let here = streams.replica_named(account, &name);
     let replica = here.ok_or_else(|| Refusal::not_found(format!("this node has no replica of {name}")))?;
     let accepted =

@@ -128,6 +128,40 @@ fn an_unreadable_index_leaves_a_loss_in_doubt_and_does_not_hold_up_its_salvage()
 }
 
 #[test]
+fn an_index_that_fails_only_after_the_search_is_waited_for() {
+    for fails_before_preparing in [true, false] {
+        let (disk, index) = (batched(), format::index_path(&dir().join("blocks"), BlockNumber::FIRST));
+        disk.flip_bit(&corrupt_path(), HEADER_PAGE + 100, 0);
+        let corrupt = examine(&disk, 0);
+        disk.fail_reads(&index, 0..u64::from(fails_before_preparing));
+        prepare_salvage(&disk, &dir(), &corrupt).unwrap();
+        disk.fail_reads(&index, 0..1);
+        let error = open_by_index(&disk, batched_options()).map(drop).unwrap_err();
+        assert_eq!(CorruptBlock::failing_open(&disk, &dir(), &error).unwrap().unreadable, [u64::MAX]);
+        disk.fail_reads(&index, 0..0);
+        assert_salvage_loses(&disk, &corrupt, &[1]);
+    }
+}
+
+#[test]
+fn an_unreadable_page_of_the_newest_block_can_be_given_up_unless_it_may_hide_later_frames() {
+    for has_later_frame in [false, true] {
+        let disk = batched();
+        let (mut store, ..) = open(&disk, batched_options()).unwrap();
+        let extent = store.blocks.back().unwrap().extent();
+        if has_later_frame {
+            store.push(index(6), messages(5, MESSAGES + 1, 1, 20));
+            assert!(run(&mut store, &disk, FlushWant::Sync, None));
+        }
+        disk.fail_reads(&dir().join(extent.block.file_name()), extent.valid_bytes - 1..extent.valid_bytes + 1);
+        let error = open_by_index(&disk, batched_options()).map(drop).unwrap_err();
+        assert_eq!(CorruptBlock::failing_open(&disk, &dir(), &error).is_none(), has_later_frame);
+        prepare_salvage(&disk, &dir(), &examine(&disk, 2)).unwrap();
+        assert_eq!(open_by_index(&disk, batched_options()).is_err(), has_later_frame);
+    }
+}
+
+#[test]
 fn an_unreadable_page_costs_its_messages_and_only_if_it_was_given_up() {
     let disk = batched();
     disk.fail_reads(&corrupt_path(), 8192..8193);

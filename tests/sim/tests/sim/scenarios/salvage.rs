@@ -403,6 +403,44 @@ fn a_drain_that_meets_read_errors_ends_when_they_do_or_their_loss_is_accepted() 
     });
 }
 
+#[test]
+fn a_drain_that_meets_read_errors_in_the_newest_block_keeps_the_stream_up() {
+    each(3, [()], async |world, ()| {
+        let stream = filled(world).await?;
+        let expected = readable(&stream).await?;
+        fail_reads(&stream, 4, 8192..8193)?;
+        set_state(world, NodeState::Draining).await?;
+        let waits = || is_r1_on(&stream, |host| host == 0) && reports_loss(&stream);
+        world.until(REJOINED_MS, "it is an R1 stream that reports its loss", waits).await?;
+        fail_reads(&stream, 4, 0..0)?;
+        world.until(2 * SEARCHED_MS, "the stream has moved", || is_r1_on(&stream, |host| host != 0)).await?;
+        ensure!(readable(&stream).await? == expected && !reports_loss(&stream));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_start_that_meets_read_errors_in_the_newest_block_ends_when_they_do_or_their_loss_is_accepted() {
+    each(1, [true, false], async |world, recovers| {
+        let stream = filled(world).await?;
+        fail_reads(&stream, 4, 8192..8193)?;
+        crash_and_restart(world, 0, Crash::Kill).await?;
+        world.run_for(SEARCHED_MS).await?;
+        ensure!(stream.leader().is_err(), "it has not waited for an administrator");
+        if recovers {
+            fail_reads(&stream, 4, 0..0)?;
+        } else {
+            accept_losses(&stream).await?;
+        }
+        world.until(REJOINED_MS, "it runs again", || stream.leader().is_ok()).await?;
+        let found = Vec::from_iter(readable(&stream).await?.into_keys());
+        ensure!(found.iter().copied().take(20).eq(1..=20) && found.contains(&MESSAGES) == recovers, "{found:?}");
+        ensure!(reports_loss(&stream) != recovers, "the report is wrong");
+        ensure!(stream.store_now(&format!("{}.a.0", stream.name), "next").await? == MESSAGES + 1);
+        Ok(())
+    });
+}
+
 /// Returns whether the request has expired.
 async fn pull_and_ack(stream: &Stream, delivered: &mut BTreeSet<u64>) -> Result<bool> {
     let mut pull = Pull::send(stream.leader_connection().await?, stream, "c", MESSAGES - delivered.len() as u64);
