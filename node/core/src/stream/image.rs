@@ -286,7 +286,8 @@ impl StreamState {
         Self::from_image_within(image, u64::MAX, None)
     }
 
-    /// As [`from_image`](Self::from_image). If the image holds many copies of dead letters, the state shares its memory.
+    /// As [`from_image`](Self::from_image). If the image holds many copies of dead letters, the state shares its
+    /// memory.
     #[doc(hidden)]
     pub fn from_shared_image(image: &Bytes) -> Result<Self, DecodeError> {
         Self::from_image_within(image, u64::MAX, Some(image))

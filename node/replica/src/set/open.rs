@@ -130,7 +130,8 @@ pub(super) fn open(
     Ok(Opened { replica: Replica(driver), needs_quarantine })
 }
 
-/// Loads the files. Without a peer, notes the pages that keep them from loading, and gives those up once that is accepted.
+/// Loads the files. Without a peer, notes the pages that keep them from loading, and gives those up once that is
+/// accepted.
 fn load_files(
     env: &Env,
     spec: &ReplicaSpec,

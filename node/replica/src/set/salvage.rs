@@ -7,8 +7,8 @@
 //! A move then starts over.
 //!
 //! A page that the device fails to read may be readable later. It is given up only after two searches have failed to
-//! read it, and an administrator has accepted what is lost with it. The same holds for a page that keeps the stream from
-//! opening, which is the case in a block without an index.
+//! read it, and an administrator has accepted what is lost with it. The same holds for a page that keeps the stream
+//! from opening, which is the case in a block without an index.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -162,8 +162,8 @@ pub(super) fn prepare_copy(replica: &Replica, entry: &StreamEntry) -> bool {
     take_step(replica, must_move) == Step::Copy
 }
 
-/// Whether the device can read the newest block of an R1 stream, which has no index. If not, the stream could not reopen
-/// for a new placement, so it keeps serving and reports the error.
+/// Whether the device can read the newest block of an R1 stream, which has no index. If not, the stream could not
+/// reopen for a new placement, so it keeps serving and reports the error.
 pub(super) async fn can_reopen(replica: &Replica) -> bool {
     if replica.0.env.is_in_memory() {
         return true;

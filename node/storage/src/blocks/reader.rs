@@ -133,7 +133,8 @@ impl Reader {
         loaded
     }
 
-    /// A frame with zeros for the pages that the device fails to read. `None` if there are none, or after another error.
+    /// A frame with zeros for the pages that the device fails to read. `None` if there are none, or after another
+    /// error.
     fn read_by_page(&self, read: &Read) -> Option<Vec<u8>> {
         let (start, end) = (read.place.offset as usize, read.frame.end() as usize);
         let (mut bytes, mut has_gap) = (Vec::new(), false);

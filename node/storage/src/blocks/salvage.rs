@@ -68,8 +68,8 @@ fn may_hide_log(extent: BlockExtent, len: u64, pages: &[u64]) -> bool {
 }
 
 /// Makes the next open of the closed store in `dir` read these blocks. Pages that are still unreadable are replaced by
-/// zeros, and such an index is removed. A block is left as it is if the device fails to read anything else of it, because
-/// that may be transient.
+/// zeros, and such an index is removed. A block is left as it is if the device fails to read anything else of it,
+/// because that may be transient.
 ///
 /// # Errors
 /// If the checkpoint cannot be read, or a file cannot be written or removed.
@@ -119,7 +119,8 @@ impl Block {
 }
 
 impl StreamStore {
-    /// Has the next checkpoint close this block if it is the newest and has unreadable pages, so that it can be salvaged.
+    /// Has the next checkpoint close this block if it is the newest and has unreadable pages, so that it can be
+    /// salvaged.
     #[doc(hidden)]
     pub fn close_if_unreadable(&mut self, corrupt: &CorruptBlock) {
         let newest = self.blocks.back_mut().filter(|block| block.number == corrupt.extent.block);

@@ -79,7 +79,7 @@ impl ConsumerPump {
                     // Its delivery fails and terminates it.
                     Readable::Nowhere if self.must_settle_lost(state, view) => {
                         // A delivery that waits for its entry may be given back, which refunds it.
-                        unsendable = Some(seq).filter(|_| self.tracking != Tracking::LoggedFirst);
+                        unsendable = Some(seq).filter(|_| self.tracking == Tracking::LoggedAfter);
                         lost += 1;
                         seq..=seq
                     }
@@ -216,8 +216,8 @@ impl ConsumerPump {
             as u64
     }
 
-    /// Whether skipping a lost message is not enough. Settling it releases its key, makes its dead letter, or removes it
-    /// from an interest or work queue stream.
+    /// Whether skipping a lost message is not enough. Settling it releases its key, makes its dead letter, or removes
+    /// it from an interest or work queue stream.
     fn must_settle_lost(&self, state: &ConsumerState, view: &dyn MessageView) -> bool {
         self.order.is_some()
             || state.config().dead_letter_stream.is_some()

@@ -125,6 +125,25 @@ fn a_search_of_a_replicated_stream_waits_at_a_block_that_it_cannot_read() {
 }
 
 #[test]
+fn a_search_of_an_r1_stream_waits_until_a_read_error_has_passed() {
+    let mut stream = Stream::filled(StoreLog::Own, 4_000);
+    let paths = ["blk", "idx"].map(|extension| files(&stream.disk, extension)[2].0.clone());
+    let from = BlockIndex::decode(&read_file(&stream.disk, &paths[1]).unwrap()).unwrap().frames()[0].base_seq;
+    stream.idle();
+    paths.iter().for_each(|path| stream.disk.fail_reads(path, 0..u64::MAX));
+    let (mut search, filters) = (Search::default(), ["s.1.*"]);
+    for _ in 0..4 {
+        assert_eq!(search.first(&stream.state, &filters, from, &mut Budget::slice()), None);
+        stream.finish_reads();
+    }
+    assert!(stream.store.take_damage().unwrap().is_failed_read());
+    paths.iter().for_each(|path| stream.disk.fail_reads(path, 0..0));
+    stream.idle();
+    let found = stream.in_slices(1000, |budget| search.first(&stream.state, &filters, from, budget));
+    assert_eq!(found, Some(seq(stream.expected(&filters, from.get())[0])));
+}
+
+#[test]
 fn blocks_that_are_being_deleted_are_not_loaded_for_the_whole_index() {
     let mut stream = Stream::filled(StoreLog::Wal, 4_000);
     stream.configure(|settings| settings.limits.max_msgs_per_subject = Some(1));
