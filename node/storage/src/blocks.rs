@@ -323,8 +323,9 @@ pub struct StreamStore {
     hole: RefCell<Option<Hole>>,
     /// The message whose read has just failed for a reason that may pass.
     failed_for_now: Cell<Option<StreamSeq>>,
-    /// The index of the block with that frame, which still describes the unreadable messages.
-    outlines: RefCell<Option<(BlockNumber, BlockIndex)>>,
+    /// The index of the block with that frame, which still describes the unreadable messages. One that could not be
+    /// loaded is tried again after a tick.
+    outlines: RefCell<Option<(BlockNumber, Option<BlockIndex>)>>,
 }
 
 impl StreamStore {
@@ -398,6 +399,7 @@ impl StreamStore {
         }
         self.current.take();
         self.hole.get_mut().take_if(|hole| !hole.intact.is_empty());
+        self.outlines.get_mut().take_if(|(_, index)| index.is_none());
         self.reader.loads.lock().expire(now);
         self.closed.tick(now);
         self.tick_sideloading(now);

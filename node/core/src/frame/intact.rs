@@ -42,8 +42,8 @@ impl Frame {
         let tries = if len == table + 4 * count { 1 } else { shapes.len() };
         shapes.into_iter().take(tries).find_map(|(count, table)| {
             let len = usize::try_from(table + 4 * count).ok().filter(|len| *len <= FRAME_LEN_MAX)?;
-            let has_room = count > 0 && table >= HEADER_LEN as u64 + count * RECORD_HEADER_LEN as u64;
-            let (frame, table) = (bytes.get(..len).filter(|_| has_room)?, table as usize);
+            let fits = count > 0 && table >= HEADER_LEN as u64 + count * RECORD_HEADER_LEN as u64;
+            let (frame, table) = (bytes.get(..len).filter(|_| fits)?, table as usize);
             let mut slots = find_records(frame, table, indexed);
             let restored = restore(frame, table, &mut slots)?;
             let records = slots.iter().zip(0..).map(|(slot, nth)| restored.get(nth).filter(|_| slot.is_intact()));

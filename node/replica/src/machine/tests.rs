@@ -1,6 +1,7 @@
 //! The machine on its own: each test plays the driver, and decides when jobs run.
 
 mod held_letters;
+mod salvage;
 
 use std::collections::BTreeSet;
 use std::path::Path;

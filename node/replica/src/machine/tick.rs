@@ -102,10 +102,14 @@ impl Machine {
             }
             Log::Local(log) => {
                 log.unsettled.shrink_to(16);
-                let is_salvaged = self.health.is_salvaging && !self.store.is_salvaging();
-                self.health.is_salvaging &= !is_salvaged;
-                // An empty R1 stream has no corrupt message left either.
-                if is_salvaged || self.state.messages() == 0 {
+                let has_ended = self.health.is_salvaging && !self.store.is_salvaging();
+                self.health.is_salvaging &= !has_ended;
+                if has_ended && self.store.has_corrupt_block() {
+                    // More of the block is unreadable than the last search found.
+                    self.health.integrity.report("a corrupt block could not be replaced".to_owned());
+                    self.health.needs_search = true;
+                } else if has_ended || self.state.messages() == 0 {
+                    // An empty R1 stream has no corrupt message left either.
                     self.forget_corruption();
                 }
             }

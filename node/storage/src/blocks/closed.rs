@@ -342,7 +342,7 @@ impl ClosedBlocks {
             Err(damage @ FileError::Damaged { .. }) => {
                 // Without the summary, the next open reads the block and finds which messages are lost.
                 let _best_effort = summaries::remove(disk, dir, Group::of(extent.block));
-                match (self.options.log == StoreLog::Own).then(|| index::salvage(disk, dir, stream, extent)) {
+                match (self.options.log == StoreLog::Own).then(|| index::of_intact(disk, dir, stream, extent)) {
                     Some(Some(index)) => (index, Some(damage)),
                     _ => return Err(damage),
                 }

@@ -72,7 +72,12 @@ pub(super) fn read_block(
 }
 
 /// The index of the intact messages of a corrupt block. `None` if the disk fails.
-pub(super) fn salvage(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<BlockIndex> {
+pub(super) fn of_intact(
+    disk: &dyn Disk,
+    blocks_dir: &Path,
+    stream: StreamId,
+    extent: BlockExtent,
+) -> Option<BlockIndex> {
     let (pieces, unreadable) = read_pieces(disk, blocks_dir, stream, extent).ok()?;
     let mut index = BlockIndexBuilder::new(stream, extent.block.get());
     pieces.iter().for_each(|piece| index.add_part(piece.offset, piece.stored_len, &piece.frame));

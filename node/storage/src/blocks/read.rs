@@ -250,9 +250,9 @@ impl StreamStore {
         if outlines.as_ref().is_none_or(|(known, _)| *known != block) {
             // The pool read this file when it found the damage.
             let index = allow_blocking(|| index::load_any(self.disk.as_ref(), &self.blocks_dir, self.stream, block));
-            *outlines = index.map(|index| (block, index));
+            *outlines = Some((block, index));
         }
-        read(outlines.as_ref().map(|(_, index)| index))
+        read(outlines.as_ref().and_then(|(_, index)| index.as_ref()))
     }
 
     /// As [`Records::is_ready`].

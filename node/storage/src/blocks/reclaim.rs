@@ -150,7 +150,7 @@ impl StreamStore {
         let source = |block: &Block| Source {
             extent: block.extent(),
             live: self.live_in(block, live),
-            is_only_copy: self.options.log == StoreLog::Own,
+            is_r1: self.options.log == StoreLog::Own,
         };
         let sources: Vec<Source> = self.next_rewrite().into_iter().map(source).collect();
         self.sparse = !sources.is_empty();

@@ -33,7 +33,7 @@ pub(super) struct Source {
     /// Its messages that are live in the state of the checkpoint.
     pub(super) live: SeqSet,
     /// No peer can repair it, so corruption that has hit no live message is left behind.
-    pub(super) is_only_copy: bool,
+    pub(super) is_r1: bool,
 }
 
 /// A compaction to carry out.
@@ -156,7 +156,7 @@ impl NewBlock {
         });
         copied?;
         let Err(error) = read else { return Ok(()) };
-        if source.is_only_copy && (error.is_failed_read() || matches!(error, FileError::Damaged { .. })) {
+        if source.is_r1 && (error.is_failed_read() || matches!(error, FileError::Damaged { .. })) {
             let (pieces, _) = read_pieces(disk, blocks_dir, stream, source.extent)?;
             for piece in pieces.iter().filter(|piece| u64::from(piece.offset) >= read_up_to) {
                 self.push_live(&piece.frame, source)?;

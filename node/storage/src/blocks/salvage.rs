@@ -145,4 +145,11 @@ impl StreamStore {
     pub fn is_salvaging(&self) -> bool {
         self.blocks.iter().any(Block::is_being_salvaged)
     }
+
+    /// Whether one of those blocks is still there.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_corrupt_block(&self) -> bool {
+        self.blocks.iter().any(|block| block.is_corrupt)
+    }
 }
