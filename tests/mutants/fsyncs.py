@@ -9,11 +9,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-# System calls, the methods of `Disk`, `DiskFile` and `File`, and the helpers whose callers each need a witness.
+# System calls, the methods of `Disk`, `DiskFile` and `File`, the helpers whose callers each need a witness, and the
+# option of `object_store`.
 CALL = re.compile(
     r"(?<!fn )\b(f?sync|fdatasync|syncfs|sync_file_range|fcntl_fullfsync|full_sync|sync_data|sync_dir|sync_all"
-    r"|sync_blocks|sync_names|sync_tree)\("
+    r"|sync_blocks|sync_names|sync_tree|with_fsync)\("
 )
+# Flags that make a write durable without any such call.
+FLAG = re.compile(r"\b(?:O_|RWF_|MS_|Flags::|OFlags::|ReadWriteFlags::)D?SYNC\b")
 FUNCTION = re.compile(r"\bfn (\w+)")
 COMMENT_OR_LITERAL = re.compile(r"""//[^\n]*|\br(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'""", re.DOTALL)
 TEST_MODULE = re.compile(r"^#\[cfg\((?:all\()?test\b.*\n(?:pub\(\w+\) )?mod \w+ \{\n(?:.*\n)*?\}$", re.MULTILINE)
@@ -41,6 +44,13 @@ def in_tree(root: Path) -> Iterator[Fsync]:
         yield from in_file(path.relative_to(root).as_posix(), path.read_text())
 
 
+def flags_in_tree(root: Path) -> Iterator[tuple[str, str]]:
+    for path in sorted((root / "node").rglob("*.rs")):
+        file = path.relative_to(root).as_posix()
+        if is_shipped(file) and FLAG.search(text := path.read_text()):
+            yield from ((file, flag) for flag in FLAG.findall(COMMENT_OR_LITERAL.sub(blank, text)))
+
+
 def in_file(file: str, text: str) -> Iterator[Fsync]:
     if not is_shipped(file) or not CALL.search(text):
         return
@@ -63,6 +73,9 @@ def with_switches(file: str, text: str) -> str:
     edits = []
     for fsync in in_file(file, text):
         is_on = f'std::env::var_os("HEADWATER_MUTANT").is_some_and(|on| on == "{fsync.name}")'
+        if ":with_fsync" in fsync.name:
+            edits.append((fsync.end - 1, f" && !{is_on}"))
+            continue
         edits += [(fsync.start, f"std::convert::identity(if {is_on} {{ Ok(()) }} else {{ "), (fsync.end, " })")]
     for at, inserted in sorted(edits, reverse=True):
         text = text[:at] + inserted + text[at:]

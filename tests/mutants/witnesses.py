@@ -137,6 +137,7 @@ EXPLAINED = {
     "storage::wal::segment_files::sync_size:sync_data": "has to commit this allocation",
     # A backup's repository is not on a `Disk`, and an ext4 journal commits names in order.
     "backup::location::create_durably:sync_all": "must not take a new repository",
+    "backup::location::directory:with_fsync": "could take a finished backup",
     "backup::prune::clean_up_directory:sync_all": "could revive a manifest",
 }
 
@@ -151,6 +152,8 @@ def problems(root: Path) -> Iterator[str]:
     found = {fsync.name: fsync for fsync in fsyncs.in_tree(root)}
     explained = {f"fsync:{name}": words for name, words in EXPLAINED.items()}
     listed = [name for name, _ in omissions()] + list(explained)
+    for file, flag in fsyncs.flags_in_tree(root):
+        yield f"{file} syncs with {flag}, which tests/mutants/fsyncs.py cannot omit"
     for name in sorted({*found, *listed}):
         if name not in listed:
             yield f"{name} has no witness: add the test that notices its omission to tests/mutants/witnesses.py"

@@ -78,7 +78,9 @@ fn directory(dir: &Path, may_create: bool) -> Result<Repository> {
         };
         reason.error(format_args!("{}: {error}", dir.display()))
     })?;
-    Ok(Repository { store: Store::Directory(LocalFileSystem::new_with_prefix(dir)?.with_fsync(true), dir.to_owned()) })
+    // The library then fsyncs each object and its directory. Otherwise a power loss could take a finished backup.
+    let files = LocalFileSystem::new_with_prefix(dir)?.with_fsync(true);
+    Ok(Repository { store: Store::Directory(files, dir.to_owned()) })
 }
 
 fn create_durably(dir: &Path) -> io::Result<()> {
