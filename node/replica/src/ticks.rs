@@ -6,7 +6,7 @@ use std::time::Duration;
 use headwater_core::ids::StreamId;
 use parking_lot::Mutex;
 
-/// The period of ticks. Without traffic a sync interval is checked only that often, so no shorter one is promised.
+/// The period of ticks.
 pub const TICK: Duration = Duration::from_millis(100);
 /// A replica that requests no tick still gets one in this many, which is enough for upkeep that is due every 2 s.
 const IDLE_TICKS: u64 = 21;

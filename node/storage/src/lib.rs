@@ -26,6 +26,8 @@ pub mod replica_file;
 pub mod resources;
 pub mod set_aside;
 mod signed_json;
+#[doc(hidden)]
+pub mod sync_waits;
 mod tear;
 pub mod wal;
 #[doc(hidden)]

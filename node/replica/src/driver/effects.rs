@@ -38,6 +38,7 @@ impl Driver {
                 Effect::Advise(advisory) => self.send_advisory(advisory),
                 Effect::Abandoned { messages, unlisted } => self.advise_abandoned(machine, &messages, unlisted),
                 Effect::Flush(job) => self.submit_flush(*job),
+                Effect::PollFlushAt(at) => self.poll_flush_at(at),
                 Effect::WriteMark => self.write_mark(machine),
                 Effect::EraseLog => self.erase_log(machine),
                 Effect::CountOverdue(entries) => self.env.wal.count_overdue_appends(entries),

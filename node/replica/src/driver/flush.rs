@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use headwater_raft::SnapshotHead;
 use headwater_storage::blocks::{FlushDone, FlushStage};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Driver;
 use crate::log_check;
@@ -21,6 +21,17 @@ impl Driver {
     pub(super) fn poll_flush(&self, machine: &mut Machine, fx: &mut Effects) {
         machine.set_format_level(self.env.catalog.format_level());
         machine.poll_flush(FlushFacts { now: Instant::now(), is_stopping: &|| self.env.stopping.is_cancelled() }, fx);
+    }
+
+    /// The task does not keep a removed replica in memory while it sleeps.
+    pub(super) fn poll_flush_at(self: &Arc<Self>, at: Instant) {
+        let driver = Arc::downgrade(self);
+        self.spawn(async move {
+            sleep_until(at).await;
+            if let Some(driver) = driver.upgrade() {
+                driver.turn(|machine, fx| driver.poll_flush(machine, fx));
+            }
+        });
     }
 
     /// A turn for a handler that may request a checkpoint.

@@ -110,11 +110,11 @@ impl Driver {
         self.env.wal.set_interval(self.spec.group, interval);
     }
 
-    /// For how long this replica's acknowledgements have had to wait, because its disk is too slow for its interval.
-    pub(crate) fn sync_overdue(&self, machine: &Machine) -> Option<Duration> {
+    /// Whether this replica's acknowledgements have lately had to wait, because its disk is too slow for its interval.
+    pub(crate) fn has_slow_syncs(&self, machine: &Machine) -> bool {
         match self.log {
-            LogDriver::Raft(_) => self.env.wal.overdue(self.spec.group),
-            LogDriver::Local => machine.store_sync_overdue(Instant::now()),
+            LogDriver::Raft(_) => self.env.wal.has_slow_syncs(self.spec.group),
+            LogDriver::Local => machine.has_slow_store_syncs(Instant::now()),
         }
     }
 

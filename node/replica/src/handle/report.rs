@@ -1,7 +1,6 @@
 //! What a replica reports to the admin API.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use headwater_admin::ReplicaPhase;
 use headwater_admin::ReplicaRole;
@@ -16,9 +15,8 @@ use tokio::time::Instant;
 use crate::machine::{LOCAL_TERM, Log, Machine};
 use crate::{Replica, report};
 
-/// A shorter wait for an overdue fsync is not reported, or the status would change with every hiccup of the disk.
-const OVERDUE_REPORTED: Duration = Duration::from_millis(500);
-const OVERDUE: &str = "acknowledgements wait for fsync: the disk is too slow for the sync interval";
+const OVERDUE: &str =
+    "acknowledgements wait for fsync: the disk is too slow for the sync interval (seen in the last 5 s)";
 
 impl Replica {
     pub fn watermarks(&self) -> Watermarks {
@@ -132,7 +130,6 @@ impl Replica {
             ((ReplicaPhase::Recovered, _), Some(why)) => (ReplicaPhase::Damaged, Some(why.to_owned())),
             (other, _) => other,
         };
-        let is_overdue = self.0.sync_overdue(machine) >= Some(OVERDUE_REPORTED);
         let ahead = machine.log().mark().filter(|mark| mark.is_async(marks.persisted));
         let own = wire::GroupReport {
             group: spec.group.get(),
@@ -155,8 +152,8 @@ impl Replica {
             phase_why: why
                 .or_else(|| health.integrity.corruption().map(str::to_owned))
                 .or_else(|| self.0.unreadable_config.lock().as_ref().map(ToString::to_string))
-                .or_else(|| is_overdue.then(|| OVERDUE.to_owned()))
-                .or_else(|| self.raft()?.transfer_failure(name)),
+                .or_else(|| self.raft()?.transfer_failure(name))
+                .or_else(|| self.0.has_slow_syncs(machine).then(|| OVERDUE.to_owned())),
             losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
             effective: report::durability(machine.promised_mode()),
             desired: report::durability(modes.desired()),

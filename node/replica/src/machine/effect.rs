@@ -9,6 +9,7 @@ use headwater_core::durability::{Durability, SyncMode};
 use headwater_core::fast_batch::Told;
 use headwater_core::ids::Timestamp;
 use headwater_storage::blocks::PendingRead;
+use tokio::time::Instant;
 
 use super::flush::Job;
 use super::leader::{CommandResult, CommandWaiter};
@@ -48,6 +49,8 @@ pub(crate) enum Effect {
         unlisted: usize,
     },
     Flush(Box<Job>),
+    /// Poll for a job at this time, when the sync of an R1 stream in `interval` is due.
+    PollFlushAt(Instant),
     /// Write a snapshot mark: the state's digest at an entry that the WAL has fsynced.
     WriteMark,
     /// Have the WAL remove the bytes of all entries up to the last one that erased (securely deleted) a message.

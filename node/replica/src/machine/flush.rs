@@ -35,12 +35,12 @@ use headwater_core::stream::{Live, StorageKind};
 use headwater_raft::SnapshotHead;
 use headwater_storage::blocks::{self, FlushDone, FlushJob, FlushStage, Replaced};
 use headwater_storage::checkpoint::CheckpointImage;
+use headwater_storage::sync_waits::SyncWaits;
 use headwater_storage::wal::{self, Sideloads, Wal, WalEntry};
 use tokio::time::Instant;
 
 use super::sync_timer::SyncTimer;
 use super::{Effect, Effects, Log, Machine};
-use crate::TICK;
 use crate::files::snapshot::SnapshotMark;
 
 /// No job starts while this many results of [`FlushState::use_files`] are held, which bounds the flusher's queues
@@ -115,6 +115,7 @@ pub(crate) struct FlushState {
     /// harmless: the node repeats the request every second while this stream pins WAL segments.
     has_wal_pressure: bool,
     sync_timer: SyncTimer,
+    sync_waits: SyncWaits,
     /// The last entry that a job has taken, or that was counted as waiting for an overdue sync.
     counted: LogIndex,
     /// The size of the last checkpoint's state image.
@@ -146,6 +147,7 @@ impl FlushState {
             barrier: None,
             has_wal_pressure: false,
             sync_timer: SyncTimer::new(now),
+            sync_waits: SyncWaits::default(),
             counted: LogIndex::default(),
             image_bytes: Arc::default(),
             idle: IdleWatch::default(),
@@ -267,6 +269,12 @@ impl Machine {
             }
             self.start_job(want, facts.now, fx);
         }
+        // Ticks are too far apart for a short interval, and no further write may come.
+        if let Some(interval) = self.interval_of_next_sync()
+            && let Some(at) = self.flush.sync_timer.set_alarm(interval, facts.now)
+        {
+            fx.push(Effect::PollFlushAt(at));
+        }
     }
 
     /// As [`poll_flush`](Self::poll_flush), with the work that only a tick starts.
@@ -275,10 +283,6 @@ impl Machine {
             self.survey_if_idle(facts.now);
         }
         self.poll_flush(facts, fx);
-        // The next tick would be too late for this sync.
-        if self.can_start_job() && self.is_sync_due(facts.now + TICK) {
-            self.start_job(FlushWant::Sync, facts.now, fx);
-        }
         // No WAL holds what an R1 stream acknowledged with `noWait`, so even a few bytes are written on each tick.
         if matches!(self.log, Log::Local(_)) && self.can_start_job() && self.flush.backlog.unwritten_bytes > 0 {
             self.start_job(FlushWant::Write, facts.now, fx);
@@ -396,22 +400,28 @@ impl Machine {
         matches!(self.log, Log::Local(_)) && self.store_progress().synced < self.applied()
     }
 
-    fn is_sync_due(&self, at: Instant) -> bool {
-        self.store_sync_interval().is_some_and(|interval| self.flush.sync_timer.is_due(interval, at))
-            && !self.store.is_syncing()
-            && self.store_progress().synced < self.applied()
+    fn is_sync_due(&self, now: Instant) -> bool {
+        self.interval_of_next_sync().is_some_and(|interval| self.flush.sync_timer.is_due(interval, now))
     }
 
-    /// For how long the acks of an R1 stream in `interval` have had to wait for a sync.
-    pub(crate) fn store_sync_overdue(&self, now: Instant) -> Option<Duration> {
-        let interval = self.store_sync_interval().filter(|_| self.store_progress().synced < self.applied())?;
-        self.flush.sync_timer.overdue(interval, now)
+    /// The interval of an R1 stream that has something to sync, and no sync running.
+    fn interval_of_next_sync(&self) -> Option<Duration> {
+        self.store_sync_interval().filter(|_| !self.store.is_syncing() && self.store_progress().synced < self.applied())
+    }
+
+    /// Whether the acks of an R1 stream in `interval` have lately waited for syncs long enough to report it.
+    pub(crate) fn has_slow_store_syncs(&self, now: Instant) -> bool {
+        self.store_sync_interval().is_some() && self.flush.sync_waits.are_notable(now.into_std())
     }
 
     /// Reports the new entries of an R1 stream that will wait for an overdue sync. The WAL counts those of a group.
     fn count_overdue(&mut self, now: Instant, fx: &mut Effects) {
-        let applied = self.applied();
-        if applied > self.flush.counted && self.store_sync_overdue(now).is_some() {
+        let (applied, synced) = (self.applied(), self.store_progress().synced);
+        self.flush.sync_waits.synced(synced.get(), now.into_std());
+        if applied > self.flush.counted.max(synced)
+            && self.store_sync_interval().is_some_and(|interval| self.flush.sync_timer.is_overdue(interval, now))
+        {
+            self.flush.sync_waits.wait_for(applied.get(), now.into_std());
             let counted = std::mem::replace(&mut self.flush.counted, applied);
             fx.push(Effect::CountOverdue(applied.get() - counted.get()));
         }

@@ -73,6 +73,7 @@ pub(crate) struct GroupLog {
     /// The longest time that the group's written records may stay unsynced.
     pub(crate) interval: Option<Duration>,
     pub(super) deadlines: Deadlines,
+    pub(super) sync_waits: crate::sync_waits::SyncWaits,
     /// The group's last enqueued record, which may be written by now.
     pub(crate) newest: Lsn,
 }

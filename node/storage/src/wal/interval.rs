@@ -48,6 +48,25 @@ impl State {
         self.groups.get(&group)?.deadlines.overdue(self.synced, now)
     }
 
+    /// The group's append at `lsn` has to wait for its fsync.
+    pub(super) fn note_overdue_append(&mut self, group: Option<GroupId>, lsn: Lsn) {
+        self.counters.overdue_appends += 1;
+        let Some(log) = group.and_then(|group| self.groups.get_mut(&group)) else { return };
+        if !log.sync_waits.is_waiting() {
+            self.waiting_groups.extend(group);
+        }
+        log.sync_waits.wait_for(lsn.0, Instant::now());
+    }
+
+    pub(super) fn end_sync_waits(&mut self) {
+        let Self { waiting_groups, groups, synced, .. } = self;
+        waiting_groups.retain(|group| {
+            let Some(log) = groups.get_mut(group) else { return false };
+            log.sync_waits.synced(synced.0, Instant::now());
+            log.sync_waits.is_waiting()
+        });
+    }
+
     /// Has the sync thread sync what is written within `interval` from `now`.
     pub(super) fn start_timer(&mut self, now: Instant, interval: Duration) {
         let (start, deadline) = (now + interval * 3 / 4, now + interval);
@@ -86,11 +105,17 @@ impl Wal {
         self.shared.sync.notify_one();
     }
 
-    /// For how long the group's appends have had to wait for their fsync, because an unsynced entry is older than its
-    /// [interval](Self::set_interval).
+    /// Whether the group's appends have lately waited for their fsync long enough to report it, because an unsynced
+    /// entry was older than its [interval](Self::set_interval).
     #[doc(hidden)]
     #[must_use]
-    pub fn overdue(&self, group: GroupId) -> Option<Duration> {
+    pub fn has_slow_syncs(&self, group: GroupId) -> bool {
+        let state = self.shared.state.lock();
+        state.groups.get(&group).is_some_and(|log| log.interval.is_some() && log.sync_waits.are_notable(Instant::now()))
+    }
+
+    #[cfg(test)]
+    pub(super) fn overdue(&self, group: GroupId) -> Option<Duration> {
         self.shared.state.lock().overdue(group, Instant::now())
     }
 
@@ -100,7 +125,7 @@ impl Wal {
         self.shared.state.lock().counters.overdue_appends += count;
     }
 
-    /// How many appends have had to wait because their stream was [overdue](Self::overdue).
+    /// How many appends have had to wait because their stream was overdue.
     #[doc(hidden)]
     #[must_use]
     pub fn overdue_append_count(&self) -> u64 {

@@ -121,6 +121,8 @@ pub(crate) struct State {
     pub(crate) syncing_deadline: Option<Instant>,
     /// How many groups sync on an interval.
     interval_groups: usize,
+    /// The groups that have an append which waits for an overdue fsync.
+    pub(super) waiting_groups: Vec<GroupId>,
     pub(crate) groups: HashMap<GroupId, GroupLog>,
     dirty_committed: Vec<GroupId>,
     /// Oldest first, with contiguous numbers. The last one is active. Never empty once the WAL is open.
@@ -187,6 +189,7 @@ impl State {
             interval_start: None,
             syncing_deadline: None,
             interval_groups: 0,
+            waiting_groups: Vec::new(),
             groups: HashMap::new(),
             dirty_committed: Vec::new(),
             segments: VecDeque::new(),
@@ -523,7 +526,7 @@ impl State {
         let mut ready = Ready::default();
         while let Some((lsn, group, done)) = self.on_written.pop_front_if(|(lsn, ..)| *lsn <= upto) {
             if group.is_some_and(|group| self.overdue(group, *now.get_or_insert_with(Instant::now)).is_some()) {
-                self.counters.overdue_appends += 1;
+                self.note_overdue_append(group, lsn);
                 self.when_synced(lsn, done);
             } else {
                 ready.ok.push(done);
@@ -539,6 +542,7 @@ impl State {
     pub(crate) fn note_synced(&mut self, upto: Lsn) -> Ready {
         assert!(upto <= self.written, "only written records are reported as synced");
         self.synced = self.synced.max(upto);
+        self.end_sync_waits();
         let later = self.on_synced.split_off(&(Lsn(self.synced.0 + 1), 0));
         let now = std::mem::replace(&mut self.on_synced, later);
         Ready { ok: now.into_values().collect(), ..Ready::default() }

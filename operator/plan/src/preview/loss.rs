@@ -6,9 +6,6 @@ use headwater_crds::{GoDuration, SyncMode};
 
 use crate::wire::Durability;
 
-/// An R1 stream checks its sync timer this often (ms).
-const R1_TIMER_MS: u64 = 100;
-
 /// What decides a stream's losses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -70,8 +67,7 @@ impl Guarantee {
         let text = match (self.durability.sync_mode, fault) {
             (SyncMode::Always, _) | (SyncMode::Interval, Fault::ProcessCrash) => "nothing",
             (SyncMode::Interval, Fault::PowerLoss) => {
-                let shortest = if self.replicas == 1 { R1_TIMER_MS } else { 0 };
-                let interval = self.durability.sync_interval_ms.map(|ms| GoDuration::from_millis(ms.max(shortest)));
+                let interval = self.durability.sync_interval_ms.map(GoDuration::from_millis);
                 return format!("at most the last {}", interval.map_or("syncInterval".into(), |t| t.to_string()));
             }
             (SyncMode::NoWait, Fault::PowerLoss) => "what arrived after the last checkpoint",
@@ -152,9 +148,9 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_is_named_and_is_at_least_the_timer_of_a_single_replica() {
+    fn an_interval_is_named_for_any_number_of_replicas() {
         let loss =
             |replicas| guarantee(SyncMode::Interval, Some(10), replicas).loss(Fault::PowerLoss, Extent::AllNodes);
-        assert_eq!([loss(3), loss(1)], ["at most the last 10ms", "at most the last 100ms"]);
+        assert_eq!([loss(3), loss(1)], ["at most the last 10ms"; 2]);
     }
 }

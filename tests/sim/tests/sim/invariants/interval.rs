@@ -9,8 +9,6 @@ use anyhow::{Result, ensure};
 
 use crate::machine::SYNC_INTERVAL_MS;
 
-/// An R1 stream checks its timer every 100 ms.
-const SPAN_MS: u64 = SYNC_INTERVAL_MS + 100;
 /// The simulated timer of the WAL is up to 200 ms late, and its fsync can wait for an earlier one.
 const SYNCED_MS: u64 = SYNC_INTERVAL_MS + 400;
 /// A disk keeps up if its fsyncs take no longer.
@@ -58,7 +56,7 @@ impl IntervalBound {
         let publishes = || self.publishes.range(from..).map(|(_, publish)| publish);
         let Some(first_ms) = publishes().map(|publish| publish.acked_ms).min() else { return Ok(false) };
         let span_ms = publishes().map(|publish| publish.sent_ms.saturating_sub(first_ms)).max().unwrap_or(0);
-        ensure!(span_ms <= SPAN_MS, "they hold {span_ms} ms of acknowledged messages");
+        ensure!(span_ms <= SYNC_INTERVAL_MS, "they hold {span_ms} ms of acknowledged messages");
         ensure!(first_ms >= self.synced_until_ms, "the disks have kept up for {SYNCED_MS} ms since an acknowledgement");
         Ok(true)
     }

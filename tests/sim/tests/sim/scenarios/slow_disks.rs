@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::future::join_all;
-use headwater_core::durability::FlushMode;
+use headwater_core::durability::{FlushMode, SYNC_INTERVAL_KEY};
 use headwater_core::ids::LogIndex;
 use headwater_sim::sleep_ms;
 use parking_lot::Mutex;
@@ -110,6 +110,56 @@ fn a_power_cut_takes_at_most_one_interval_however_slow_the_disks_are() {
         ensure!(waiting.len() == replicas, "only {waiting:?} said that acknowledgements wait");
         ensure!(counts.len() == replicas, "the nodes counted {counts:?} appends that wait");
         ensure!(hosts_that_wait_for_fsync(&stream).is_empty());
+        Ok(())
+    });
+}
+
+async fn with_interval(world: &Arc<World>, interval: &str, replicas: usize) -> anyhow::Result<Arc<Stream>> {
+    let mut config = config(INTERVAL);
+    config.metadata.insert(SYNC_INTERVAL_KEY.into(), interval.into());
+    let stream = Stream::create(world, config, 0..replicas).await?;
+    world.until_healthy(RECOVERED_MS).await?;
+    Ok(stream)
+}
+
+#[test]
+fn an_r1_stream_that_goes_idle_syncs_without_waiting_for_a_tick() {
+    each(3, 0..1, async |world, _| {
+        let stream = with_interval(world, "40ms", 1).await?;
+        let mut late = 0;
+        for round in 0..40 {
+            // The first message starts an fsync, which does not cover the second.
+            for _ in 0..2 {
+                ensure!(stream.publish_now("a.1", 0).await.is_ok(), "a publish failed");
+            }
+            // The simulated disk needs the rest of this time.
+            sleep_ms(60).await;
+            let marks = stream.replica(0).context("it runs")?.watermarks();
+            late += usize::from(marks.synced < marks.applied);
+            world.run_for(round).await?;
+        }
+        // A checkpoint may delay an fsync.
+        ensure!(late <= 2, "{late} fsyncs were late");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_status_says_steadily_that_acknowledgements_wait_for_a_slightly_slow_disk() {
+    each(3, [1, 3], async |world, replicas: usize| {
+        let stream = with_interval(world, "100ms", replicas).await?;
+        publish_for(&stream, 1_000).await;
+        ensure!(hosts_that_wait_for_fsync(&stream).is_empty(), "a healthy disk is reported");
+        world.hosts().for_each(|host| world.host(host).sync_ms = 250);
+        publish_for(&stream, 3_000).await;
+        for _ in 0..5 {
+            publish_for(&stream, 330).await;
+            let waiting = hosts_that_wait_for_fsync(&stream);
+            ensure!(waiting.len() == replicas, "only {waiting:?} said that acknowledgements wait");
+        }
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        world.run_for(7_000).await?;
+        ensure!(hosts_that_wait_for_fsync(&stream).is_empty(), "the report remains");
         Ok(())
     });
 }
