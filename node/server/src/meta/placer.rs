@@ -9,6 +9,7 @@ use headwater_core::catalog::{Catalog, NodeName, Replica, StreamEntry, StreamKey
 use headwater_core::cluster::placement::{Conditions, no_peers, replicas_on};
 use headwater_core::ids::StreamId;
 use headwater_core::memory::{Growth, NO_MEMORY_FOR_STREAM};
+use headwater_protocol::api::dead_letters;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 
@@ -137,9 +138,13 @@ impl Placer {
         choose: impl Fn(&Catalog, BTreeSet<NodeName>) -> Result<T, NoSuitableNodes>,
     ) -> Result<T, ApiError> {
         let need = self.need_of(stream);
-        match self.choose(replicas, need, false, &choose) {
+        // A restored target of dead letters starts with one replica, and needs the reserve of memory for the others too.
+        let is_reserved = stream.replicas.len() < stream.wanted_replicas()
+            && self.meta.config_in(stream).is_ok_and(|config| dead_letters::sources(&config.api).next().is_some())
+            && self.has_reserve_for_target(0);
+        match self.choose(replicas, need, is_reserved, &choose) {
             Err(why) if need.bytes > 1 && why != NO_MEMORY_FOR_STREAM => {
-                self.choose(replicas, need.at_most(1), false, choose)
+                self.choose(replicas, need.at_most(1), is_reserved, choose)
             }
             chosen => chosen,
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use headwater_core::catalog::{CatalogCommand, CatalogResponse, NodeName, Replica, RestoreCommand, StreamKey};
 use headwater_core::ids::{Account, GroupId, StreamId};
-use headwater_core::memory::{Growth, Limit, NO_MEMORY_FOR_STREAM};
+use headwater_core::memory::{Growth, Limit, NO_MEMORY_FOR_STREAM, Reading};
 use headwater_core::message_size::PAYLOAD_BYTES_MAX;
 use headwater_core::stream::BATCH_BYTES_MAX;
 use headwater_protocol::api::backup::{RestoreOptions, Transfer, rejected, unavailable};
@@ -17,6 +17,7 @@ use headwater_protocol::rfc3339::ApiTime;
 use super::staging::{Limits, Staging};
 use super::transfers::Work;
 use super::{Backups, Caller, META_RESTORE, Operation};
+use crate::jetstream::dead_letters::is_reserved_target;
 
 /// The share of the memory limit that an archive's image, or one of its frames, may take.
 const ADMIN_MEMORY_DIVISOR: u64 = 4;
@@ -79,7 +80,7 @@ impl Backups {
         let this = Arc::clone(self);
         let write = move |work: &mut Work| {
             let Work::Restore(staging) = work else { return Err(not_a_restore()) };
-            if !this.budget.admit(Growth::Stream) {
+            if !this.fits_reserve(staging, data.len() as u64) && !this.budget.admit(Growth::Stream) {
                 return Err(NO_MEMORY_FOR_STREAM);
             }
             staging.write(offset, &data)?;
@@ -89,6 +90,14 @@ impl Backups {
             this.stream_catalog.check_account_limit(&staging.size())
         };
         self.transfers.with(id, write).await
+    }
+
+    /// Whether the stream may be the missing target of held letters, and the node can take `bytes` more of it.
+    fn fits_reserve(&self, staging: &Staging, bytes: u64) -> bool {
+        let has_reserve = Reading::of(&self.budget).has_reserve(bytes);
+        // An in-memory target takes no letters at `critical`, so its messages must not bring the node there.
+        let is_useful = !staging.is_in_memory() || self.budget.has_headroom(Growth::Reader, bytes);
+        has_reserve && is_useful && is_reserved_target(&self.meta, &staging.account(), staging.config(), has_reserve)
     }
 
     /// Measures the volume itself, because a restore can fill it between two of the node's measurements. Blocking.

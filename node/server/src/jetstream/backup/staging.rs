@@ -12,11 +12,12 @@ use headwater_core::account::storage::StreamSize;
 use headwater_core::archive::{ArchiveError, Decoder, Item};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::Frame;
-use headwater_core::ids::{GroupId, StreamId, StreamSeq, Timestamp};
+use headwater_core::ids::{Account, GroupId, StreamId, StreamSeq, Timestamp};
 use headwater_core::stream::{Restoration, RestorePoint};
 use headwater_protocol::api::backup::{RestoreOptions, WRITE_BYTES_MAX, bad_archive, rejected, unavailable};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::in_memory;
+use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_raft::Members;
 use headwater_replica::folders;
 use headwater_storage::blocks::bulk::BlockWriter;
@@ -108,6 +109,14 @@ impl Staging {
             Some(nats) => nats.bytes(),
             None => self.restoration.as_ref().map_or(0, Restoration::bytes),
         }
+    }
+
+    pub(super) fn account(&self) -> Account {
+        self.rules.caller.account()
+    }
+
+    pub(super) fn config(&self) -> &StreamConfig {
+        &self.rules.options.config
     }
 
     pub(super) fn is_in_memory(&self) -> bool {

@@ -9,7 +9,7 @@ use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 use headwater_protocol::api::stream_rules;
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, StreamCatalog, account_limits, required_tags};
+use super::{ChangeError, StreamCatalog, account_limits, is_reserved_target, required_tags};
 use crate::store::limits::Need;
 
 /// A stream whose files are complete and durable on one node.
@@ -32,12 +32,17 @@ impl StreamCatalog {
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), &config.name);
-        self.admit_restore(&key, &config).await?;
+        let is_reserved = self.admit_restore(&key, &config).await?;
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
         // A backup's messages must fit the node, but its `max_bytes` need not.
         let need = Need::of(&config).at_most(1);
-        let replicas =
-            self.placer.new_stream(&key, usize::try_from(config.num_replicas).unwrap_or(1), &tags, need, false)?;
+        let replicas = self.placer.new_stream(
+            &key,
+            usize::try_from(config.num_replicas).unwrap_or(1),
+            &tags,
+            need,
+            is_reserved,
+        )?;
         let node =
             replicas.iter().map(|replica| self.nodes.node_of(replica.raft_id)).find(|node| self.nodes.is_up(*node));
         Ok((config, node.ok_or(error::CLUSTER_NO_PEERS)?))
@@ -77,20 +82,29 @@ impl StreamCatalog {
         }
     }
 
-    async fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<(), ApiError> {
+    /// Returns whether the stream [may use the reserve of memory](is_reserved_target).
+    async fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<bool, ApiError> {
         self.check_lease().await.map_err(ChangeError::from)?;
         let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
         let limits = limits
             .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;
         let account = Account::new(&key.account);
-        self.admit_replication(config)?;
+        let has_reserve = self.placer.has_reserve_for_target(self.groups.group_count());
+        let is_reserved = is_reserved_target(&self.meta, &account, config, has_reserve);
+        if !is_reserved {
+            self.admit_replication(config)?;
+        }
         self.check_origin_access(&account, config)?;
         self.check_letter_cycle(&account, config)?;
         self.check_with_others(&account, |find| stream_rules::check_restored_origins(config, find))?;
         self.meta.read(|catalog| {
             catalog.check_vacant(key, &config.subjects).map_err(refusal)?;
-            self.budget.admit_stream(catalog.stream_count())?;
-            account_limits::check(catalog, key, &limits, None, config)
+            if is_reserved {
+                self.budget.admit_stream_count(catalog.stream_count())?;
+            } else {
+                self.budget.admit_stream(catalog.stream_count())?;
+            }
+            account_limits::check(catalog, key, &limits, None, config).map(|()| is_reserved)
         })
     }
 }
