@@ -6,6 +6,7 @@ mod backup;
 mod cluster;
 mod create;
 mod error;
+mod letter_routes;
 mod location;
 mod lock;
 mod manifest;

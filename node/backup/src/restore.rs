@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::names;
 use crate::cluster::Session;
+use crate::letter_routes::{Routes, targets_in, warn_if_renamed_target};
 use crate::lock::{Purpose, locked};
 use crate::manifest::StreamBackup;
 use crate::order::waves;
@@ -258,7 +259,7 @@ async fn upload_all(
         let origins = options.config.origins().filter(|origin| origin.external.is_none());
         pairs.extend(origins.map(|origin| (name.clone(), StreamName::new(&name.account, &origin.name))));
     }
-    let (mut first_failure, mut failed) = (None, BTreeSet::new());
+    let (mut first_failure, mut failed, mut routes) = (None, BTreeSet::new(), Routes::default());
     for wave in waves(uploads, |(_, name, _)| name, &pairs) {
         let orphaned: &BTreeSet<_> =
             &pairs.iter().filter(|(copier, _)| failed.contains(copier)).map(|(_, origin)| origin).collect();
@@ -270,10 +271,12 @@ async fn upload_all(
                 }
                 let transfer = restoration.cluster.begin_restore(name, options).await?;
                 let sent = restoration.cluster.with_transfer(&transfer, async |session| {
-                    upload(repository, session, backup).await?;
-                    restoration.commit(session, name).await
+                    let image = upload(repository, session, backup).await?;
+                    restoration.commit(session, name).await.map(|()| image)
                 });
-                sent.await
+                let image = sent.await?;
+                warn_if_renamed_target(backup, name);
+                Ok(targets_in(image, !options.no_consumers).await)
             };
             (name, sending.await.map_err(|error| error.about(format_args!("stream {name}"))))
         });
@@ -281,17 +284,22 @@ async fn upload_all(
         while let Some((name, result)) = results.next().await {
             failed.extend(result.is_err().then(|| name.clone()));
             match result {
-                Ok(()) => tracing::info!("created stream {name}"),
+                Ok(targets) => {
+                    tracing::info!("created stream {name}");
+                    routes.add(name, targets);
+                }
                 Err(error) if error.reason.is_transient() => return Err(error),
                 Err(error) if first_failure.is_some() => tracing::error!("{error}"),
                 Err(error) => first_failure = Some(error),
             }
         }
     }
+    routes.warn_of_broken(restoration.cluster).await;
     first_failure.map_or(Ok(()), Err)
 }
 
-async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamBackup) -> Result<()> {
+/// Returns the parts of the stream's image.
+async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamBackup) -> Result<Vec<Bytes>> {
     // The channel keeps the downloads going during a write.
     let (sender, mut downloaded) = tokio::sync::mpsc::channel(2 * CONCURRENCY);
     let reading = async move {
@@ -299,12 +307,17 @@ async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamB
         let objects =
             stream::iter(backup.objects()).map(|object| read_or_mark(repository, object)).buffered(CONCURRENCY);
         let mut archive = stream::iter([Ok(Bytes::from(header))]).chain(objects);
+        let mut start = Vec::new();
         while let Some(bytes) = archive.try_next().await? {
+            if start.len() <= backup.image.len() {
+                start.push(bytes.clone());
+            }
             for part in bytes.chunks(WRITE_BYTES_MAX) {
                 let _write_failed = sender.send(bytes.slice_ref(part)).await;
             }
         }
-        Result::<()>::Ok(())
+        // The header comes before the image.
+        Result::<Vec<Bytes>>::Ok(start.split_off(1))
     };
     let mut end = 0;
     let writes = stream::poll_fn(|context| downloaded.poll_recv(context)).map(|part: Bytes| {
@@ -313,7 +326,7 @@ async fn upload(repository: &Repository, session: &Session<'_>, backup: &StreamB
     });
     // Two writes are in flight, so that one is sent while the node stores the previous one.
     let writing = writes.buffered(2).try_collect::<()>();
-    tokio::try_join!(reading, writing).map(drop)
+    tokio::try_join!(reading, writing).map(|(image, ())| image)
 }
 
 async fn until_ready(cluster: &Cluster, name: &StreamName, is_late: impl Fn() -> bool) -> Result<RestoreStatus> {

@@ -1,7 +1,9 @@
 """Dead letters that move from one stream to another while a backup runs."""
 
+import base64
 import http.server
 import json
+import random
 import threading
 import unittest
 import urllib.request
@@ -72,3 +74,45 @@ class DeadLetters(unittest.TestCase):
             client.api(f"STREAM.DELETE.{name}")
         backup("restore", site.admin())
         self.assertEqual(messages(), [0, 1])
+
+    def test_a_restore_names_the_letters_that_will_not_reach_their_target(self):
+        site = self.enterContext(cluster(1))
+        client, backup = self.enterContext(site.client(0)), Storage(self.enterContext(scratch()))
+        create(client, "J", 1)
+        config = {"durable_name": "c", "ack_policy": "explicit", "metadata": {"headwater.dead_letter_stream": "JD"}}
+        eventually(lambda: client.api("CONSUMER.CREATE.J.c", {"stream_name": "J", "config": config}))
+        sid = client.subscribe("_INBOX.job")
+        client.publish("$JS.API.CONSUMER.MSG.NEXT.J.c", "1", "_INBOX.job")
+        client.request(client.next(sid).reply, "+TERM")
+        backup("create", site.admin())
+        create(client, "JD", metadata={"headwater.dead_letters_from": "J"})
+
+        def log(*args):
+            return backup.run("restore", site.admin(), *args)[1].replace('\\"', '"')
+
+        renamed = log("--as=J2", "--subject=other.>")
+        self.assertIn('J2 holds 1 dead letter, and stream "JD" takes no dead letters from "J2"', renamed)
+        self.assertIn("J2 will hold the dead letters of consumer c", renamed)
+        self.assertIn("SHOP/J holds 1 dead letter, and stream SHOP/JD does not exist", log("--as=SHOP/J"))
+        client.api("STREAM.DELETE.J2")
+        backup("create", site.admin())
+        self.assertIn("sends to JD will not reach stream JD2", log("--stream=JD", "--as=JD2", "--subject=other.>"))
+        for name in "J", "JD":
+            client.api(f"STREAM.DELETE.{name}")
+        self.assertNotIn("dead letter", log("--stream=J", "--stream=JD"))
+
+    def test_a_node_that_is_short_of_memory_restores_only_a_target(self):
+        site = self.enterContext(cluster(1, "--memory-limit", "192MiB"))
+        client, backup = self.enterContext(site.client(0)), Storage(self.enterContext(scratch()))
+        eventually(lambda: site.page(0, "/v1/nodes")["format_level"] >= 4)
+        create(client, "DEAD", 1, metadata={"headwater.dead_letters_from": "QUEUE"})
+        create(client, "OTHER", 1)
+        backup("create", site.admin())
+        for name in names(client):
+            client.api(f"STREAM.DELETE.{name}")
+        create(client, "QUEUE", storage="memory", metadata={"headwater.in_memory": "true"})
+        noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
+        replies = (client.request("QUEUE.x", noise) for _ in range(1000))
+        self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10023)
+        self.assertIn("memory", backup("restore", site.admin(), "--stream=OTHER", fails="Rejected"))
+        self.assertEqual(backup("restore", site.admin(), "--stream=DEAD")["messages"], 1)
