@@ -52,6 +52,15 @@ class Features(unittest.TestCase):
     def update(self, stream, **changes):
         self.old.api(f"STREAM.UPDATE.{stream}", self.old.stream(stream)["config"] | changes)
 
+    def test_a_note_counts_the_resent_letters_that_will_not_expire(self):
+        with cluster("nats-server") as source, Streams(source.client_ports[0]) as old:
+            old.create("T", allow_msg_ttl=True)
+            ttl, position = "Nats-TTL: 1h\r\n", "Headwater-Dead-Letter-Position: 1-1\r\n"
+            blocks = (ttl, ttl + position, position, position + ttl, ttl + position)
+            old.store(Record("t.a", headers=f"NATS/1.0\r\n{block}\r\n".encode()) for block in blocks)
+            report = migrate(source.urls, self.target.urls, "--cut-over")
+        self.assertIn("2 messages with the header Headwater-Dead-Letter-Position, starting at sequence 2", str(report))
+
     def test_messages_that_were_passed_and_not_delivered_are_delivered(self):
         old, new = self.old, self.new
         for name, retention in {"L": "limits", "I": "interest", "Q": "workqueue"}.items():

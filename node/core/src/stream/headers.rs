@@ -161,7 +161,7 @@ impl<'a> FeatureHeaders<'a> {
 
 /// Whether a stored message is a dead letter, whose own headers have no effect. A target adds the position last, and only
 /// a source adds a header after it. nats-server and earlier releases also store that header from publishers.
-pub(super) fn is_dead_letter(block: &[u8]) -> bool {
+pub fn is_dead_letter(block: &[u8]) -> bool {
     let last = HeaderBlock(block).iter().filter(|(name, _)| *name != STREAM_SOURCE.as_bytes()).last();
     last.is_some_and(|(name, value)| name == POSITION.as_bytes() && Position::from_header(value).is_some())
 }

@@ -64,6 +64,8 @@ pub use consumers::StreamView;
 pub use dead_letters::Kept;
 pub use dedup::DedupWindow;
 #[doc(hidden)]
+pub use headers::is_dead_letter;
+#[doc(hidden)]
 pub use history::{ClosedBlock, History, Load, Unavailable};
 pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, RestorePoint, Span};
 #[doc(hidden)]

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use anyhow::{bail, ensure};
 use futures::{Stream, StreamExt, TryStreamExt};
+use headwater_core::stream::is_dead_letter;
+use headwater_protocol::api::dead_letters::header::POSITION;
 use headwater_protocol::api::error::{self, NO_MESSAGE_FOUND};
 use headwater_protocol::copy::Message;
 use headwater_protocol::count::counted;
@@ -29,6 +31,8 @@ struct Tally {
     /// The sequence and time of the copy's last message so far.
     previous: (u64, u64),
     replaced_subjects: u64,
+    /// The first sequence and the count of the messages with a TTL that the copy takes for dead letters.
+    ignored_ttls: Option<(u64, u64)>,
     /// Sequences that only the copy has.
     surplus: Vec<Range<u64>>,
 }
@@ -43,6 +47,7 @@ impl Tally {
             later_times: 0,
             previous: (0, 0),
             replaced_subjects: 0,
+            ignored_ttls: None,
             surplus: Vec::new(),
         }
     }
@@ -73,6 +78,9 @@ impl Tally {
         self.equal += 1;
         self.later_times += u64::from(source.time_ns < copy.time_ns);
         self.replaced_subjects += u64::from(String::from_utf8_lossy(&copy.subject).contains('\u{fffd}'));
+        if is_dead_letter(&copy.headers) && has_ttl(copy) {
+            self.ignored_ttls.get_or_insert((copy.seq, 0)).1 += 1;
+        }
         Ok(())
     }
 
@@ -120,6 +128,13 @@ impl Migration {
         report
             .notes
             .extend(notes.iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}")));
+        if let Some((first, count)) = tally.ignored_ttls.filter(|_| plan.config.allow_msg_ttl) {
+            report.notes.push(format!(
+                "Nats-TTL has no effect in the copy for {} with the header {POSITION}, starting at sequence {first}; \
+                 any that a client published expire only at the source, so delete those after the cut-over",
+                counted(count, "message")
+            ));
+        }
         report.digest = Some(tally.digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect());
         (report.messages, report.stage) = (tally.equal, Stage::Verified);
         Ok(())
@@ -159,7 +174,7 @@ impl Migration {
     /// A message may be missing from the copy only if its TTL ends at the source too.
     async fn check_removed(&self, plan: &Plan, message: &Message) -> anyhow::Result<()> {
         let missing = format!("message {} is missing from the copy", message.seq);
-        if !plan.config.allow_msg_ttl || !String::from_utf8_lossy(&message.headers).contains("\nNats-TTL:") {
+        if !plan.config.allow_msg_ttl || !has_ttl(message) {
             self.check_not_written(plan).await?;
             bail!("{missing}; {START_AGAIN}");
         }
@@ -178,6 +193,10 @@ impl Migration {
         let gone = [NO_MESSAGE_FOUND, error::sequence_not_found(seq), error::stream_msg_delete_failed("")];
         self.target.attempt(&format!("STREAM.MSG.DELETE.{stream}"), body.as_bytes(), &gone).await.map(drop)
     }
+}
+
+fn has_ttl(message: &Message) -> bool {
+    String::from_utf8_lossy(&message.headers).contains("\nNats-TTL:")
 }
 
 /// A stream's messages up to sequence `last`.
