@@ -12,7 +12,7 @@ use headwater_core::watermark::Watermarks;
 use headwater_raft::{GroupState, Role};
 use tokio::time::Instant;
 
-use crate::machine::{LOCAL_TERM, Log, Machine};
+use crate::machine::{LOCAL_TERM, Log, Machine, NO_MEMORY_FOR_LETTERS};
 use crate::{Replica, report};
 
 const OVERDUE: &str =
@@ -153,6 +153,7 @@ impl Replica {
                 .or_else(|| health.integrity.corruption().map(str::to_owned))
                 .or_else(|| self.0.unreadable_config.lock().as_ref().map(ToString::to_string))
                 .or_else(|| self.raft()?.transfer_failure(name))
+                .or_else(|| machine.awaits_memory_for_letters().then(|| NO_MEMORY_FOR_LETTERS.to_owned()))
                 .or_else(|| self.0.has_slow_syncs(machine).then(|| OVERDUE.to_owned())),
             losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
             effective: report::durability(machine.promised_mode()),

@@ -75,6 +75,11 @@ impl Machine {
         }
     }
 
+    /// Whether a checkpoint is due and cannot be written for that reason.
+    pub(crate) fn awaits_memory_for_letters(&self) -> bool {
+        self.has_warned_of_letters && self.lacks_memory_for_letters()
+    }
+
     /// Gives the letters the form that a checkpoint needs at the cluster's format level, and returns whether they have
     /// it. This starts before a checkpoint `is_due`, so that the copies raise the memory pressure while it can still stop
     /// the publishers.

@@ -142,13 +142,14 @@ fn a_replica_without_memory_for_the_copies_recovers_and_stops_without_a_checkpoi
         let is_r1 = !rig.machine.log.has_peers();
         assert_eq!(rig.machine.persist_for_stop(), !is_r1, "an R1 stream must fsync first");
         assert!(!rig.checkpoint() && rig.retains() && rig.machine.persist_for_stop());
+        assert!(rig.machine.awaits_memory_for_letters());
         if is_r1 {
             rig.machine.health.phase.loaded();
             rig.machine.observe_recovery(None);
             assert!(rig.machine.health.phase.is_recovered());
         }
         rig.machine.set_format_level(FormatLevel::FIVE);
-        assert!(rig.checkpoint());
+        assert!(rig.checkpoint() && !rig.machine.awaits_memory_for_letters());
     }
 }
 
