@@ -37,7 +37,9 @@ pub(crate) struct Health {
     /// The store of an R1 stream is replacing its corrupt blocks.
     pub(super) is_salvaging: bool,
     /// An R1 stream has met a read error, or corruption that costs no message, so there may be no loss to accept.
-    needs_search: bool,
+    pub(super) needs_search: bool,
+    /// An R1 stream has failed to read a message that it does not report. Consumers wait there until a search does.
+    has_unreported_error: bool,
 }
 
 impl Health {
@@ -49,7 +51,12 @@ impl Health {
             has_unsaved_losses: false,
             is_salvaging: false,
             needs_search: false,
+            has_unreported_error: false,
         }
+    }
+
+    pub(crate) fn has_unreported_error(&self) -> bool {
+        self.has_unreported_error
     }
 
     /// Why messages of an R1 stream are unreadable, unless the stream has moved past them or the loss is accepted.
@@ -139,7 +146,17 @@ impl Machine {
         if !failure_of(&error).is_transient {
             self.report_corruption(&error, now);
         }
+        let Self { store, health, log, .. } = self;
+        if let Some(seq) = store.failed_for_now().filter(|_| error.is_failed_read() && !log.has_peers()) {
+            let covers = |loss: &Loss| loss.kind == LossKind::Damaged && (loss.first..=loss.last).contains(&seq);
+            health.has_unreported_error |= !health.losses.iter().any(covers);
+        }
         Some(error)
+    }
+
+    /// A search has reported all that it could not read.
+    pub(crate) fn forget_unreported_error(&mut self) {
+        self.health.has_unreported_error = false;
     }
 
     /// Records corruption. An R1 stream continues without the corrupt messages. Any other replica continues until its

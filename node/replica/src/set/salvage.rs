@@ -97,6 +97,13 @@ impl Salvage {
         Step::Wait
     }
 
+    /// A read has failed that no search has explained, whether or not an earlier loss is accepted.
+    fn suspect(&mut self) {
+        if matches!(self.stage, Stage::Idle | Stage::Found(_)) {
+            self.stage = Stage::Suspected;
+        }
+    }
+
     /// True for the one caller that must search the blocks.
     fn begin_search(&mut self, now: Instant) -> bool {
         let may_recover = matches!(self.stage, Stage::Found(_)) && !self.doubtful.is_empty();
@@ -221,6 +228,9 @@ pub(super) fn is_corrupt_sole_voter(replica: &Replica) -> bool {
 impl Replicas {
     /// Reads all blocks of an R1 stream in the background, if that is due. This reports what is lost.
     pub(super) fn search_if_suspected(&self, replica: &Replica) {
+        if replica.0.read(|machine| machine.health().has_unreported_error()) {
+            replica.0.recovery.salvage.lock().suspect();
+        }
         if !replica.0.recovery.salvage.lock().begin_search(Instant::now()) {
             return;
         }
@@ -238,7 +248,8 @@ impl Replicas {
     async fn search(&self, replica: &Replica) -> Option<Vec<CorruptBlock>> {
         // While a device keeps failing in the same way, the other blocks are not read again.
         let doubtful = replica.0.recovery.salvage.lock().doubtful.clone();
-        let mut is_unchanged = !doubtful.is_empty();
+        let has_new_error = replica.0.read(|machine| machine.health().has_unreported_error());
+        let mut is_unchanged = !doubtful.is_empty() && !has_new_error;
         for known in &doubtful {
             is_unchanged = is_unchanged && examine(replica, known.extent).await.as_ref() == Some(known);
         }
@@ -255,6 +266,7 @@ impl Replicas {
             replica.0.turn(|machine, _| machine.report_block(&found, &error, replica.0.now()));
             corrupt.push(found);
         }
+        replica.0.turn(|machine, _| machine.forget_unreported_error());
         Some(corrupt)
     }
 

@@ -192,6 +192,11 @@ impl ClosedBlocks {
         self.state.lock().damage.take()
     }
 
+    /// Whether [`take_damage`](Self::take_damage) would return such an error.
+    pub(super) fn has_error(&self, is_such: impl FnOnce(&FileError) -> bool) -> bool {
+        self.state.lock().damage.as_ref().is_some_and(is_such)
+    }
+
     pub(super) fn take_missed(&self) -> Option<u64> {
         let is_missed = self.missed_after.load(Relaxed) != u64::MAX;
         is_missed.then(|| self.missed_after.swap(u64::MAX, Relaxed))

@@ -120,7 +120,11 @@ impl StreamStore {
         if let Some(found) = self.current.borrow().as_ref().and_then(|loaded| loaded.find(seq)) {
             return Ok(Some(found));
         }
-        let Some(address) = &self.address_of(seq, Load::Wait).map_err(|_| Damaged { seq })? else { return Ok(None) };
+        let Ok(address) = self.address_of(seq, Load::Wait) else {
+            self.failed_for_now.set(self.closed.has_error(may_pass).then_some(seq));
+            return Err(Damaged { seq });
+        };
+        let Some(address) = &address else { return Ok(None) };
         let loaded = self.in_memory(address).or_else(|| self.or_report(address, seq, || self.read_now(address, seq)));
         let loaded = loaded.ok_or(Damaged { seq })?;
         let found = loaded.find(seq).ok_or(Damaged { seq })?;
@@ -212,9 +216,7 @@ impl StreamStore {
         read: impl FnOnce() -> Result<Loaded, FileError>,
     ) -> Option<Loaded> {
         let report = |error: FileError| {
-            let may_pass =
-                error.is_failed_read() || matches!(&error, FileError::Io { source, .. } if super::passes(source));
-            self.failed_for_now.set(may_pass.then_some(seq));
+            self.failed_for_now.set(may_pass(&error).then_some(seq));
             self.damage.borrow_mut().get_or_insert(error);
         };
         // A frame of thousands of messages is not read again for each of them.
@@ -242,6 +244,12 @@ impl StreamStore {
             report(hole.error.clone_if_permanent()?);
         }
         part.map(Loaded::Frame)
+    }
+
+    /// The message whose read has last failed for a reason that may pass.
+    #[doc(hidden)]
+    pub fn failed_for_now(&self) -> Option<StreamSeq> {
+        self.failed_for_now.get()
     }
 
     /// Calls `read` with the index file of a block in which corruption was found.
@@ -302,6 +310,11 @@ impl StreamStore {
         let from_disk = || self.or_report(address, frame.base_seq, || self.reader.read(&read));
         whole(self.in_memory(address)).or_else(|| whole(from_disk()))
     }
+}
+
+/// Whether a read that failed in this way may succeed later.
+fn may_pass(error: &FileError) -> bool {
+    error.is_failed_read() || matches!(error, FileError::Io { source, .. } if super::passes(source))
 }
 
 impl Records for StreamStore {

@@ -481,6 +481,31 @@ fn a_consumer_gets_the_messages_that_a_device_failed_to_read_unless_that_lasts()
 }
 
 #[test]
+fn a_consumer_gets_past_a_lasting_read_error_while_an_earlier_loss_is_not_accepted() {
+    each(1, [true, false], async |world, is_corrupt| {
+        let stream = filled(world).await?;
+        if is_corrupt {
+            corrupt(&stream, Damage::Closed)?;
+        } else {
+            fail_reads(&stream, 3, 8192..12_288)?;
+        }
+        ensure!(!backs_up(&stream).await?);
+        world.run_for(2 * SEARCHED_MS).await?;
+        ensure!(reports_loss(&stream), "the first fault is not reported");
+        fail_reads(&stream, 1, 8192..12_288)?;
+        stream.put_consumer(&json!({"durable_name": "c", "ack_policy": "explicit"})).await?;
+        let mut delivered = BTreeSet::new();
+        pull_and_ack(&stream, &mut delivered).await?;
+        ensure!(!delivered.contains(&8), "the fault has missed");
+        world.run_for(2 * SEARCHED_MS).await?;
+        pull_and_ack(&stream, &mut delivered).await?;
+        ensure!(delivered.contains(&MESSAGES), "the consumer got only {delivered:?}");
+        // The audit would read the unreadable messages.
+        stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
+    });
+}
+
+#[test]
 fn a_passing_read_error_costs_a_consumer_no_delivery_and_no_order() {
     each(1, [true, false], async |world, has_acks| {
         let stream = filled(world).await?;

@@ -1,5 +1,7 @@
 //! Summaries and indexes are derived: losing them costs time, and they never hide a lost block or an erased subject.
 
+use headwater_core::stream::Records as _;
+
 use super::*;
 use crate::disk::read_file;
 
@@ -141,6 +143,17 @@ fn a_search_of_an_r1_stream_waits_until_a_read_error_has_passed() {
     stream.idle();
     let found = stream.in_slices(1000, |budget| search.first(&stream.state, &filters, from, budget));
     assert_eq!(found, Some(seq(stream.expected(&filters, from.get())[0])));
+}
+
+#[test]
+fn a_message_may_become_readable_if_the_device_fails_for_its_block_and_its_index() {
+    let mut stream = Stream::filled(StoreLog::Own, 4_000);
+    let paths = ["blk", "idx"].map(|extension| files(&stream.disk, extension)[2].0.clone());
+    let first = BlockIndex::decode(&read_file(&stream.disk, &paths[1]).unwrap()).unwrap().frames()[0].base_seq;
+    stream.idle();
+    paths.iter().for_each(|path| stream.disk.fail_reads(path, 0..u64::MAX));
+    assert!(stream.store.readable_up_to(first).is_err() && !stream.store.is_damaged(first));
+    assert!(stream.store.may_become_readable(first));
 }
 
 #[test]
