@@ -140,13 +140,17 @@ async fn retry_split_votes(sleepers: &Sleepers, group: GroupId, member: &Member,
     }
 }
 
+/// Whether it is worth asking this voter. A request to a failed node could take its whole timeout.
+fn is_up(group: GroupId, member: &Member, voter: RaftNodeId) -> bool {
+    member.net.node_of(group, voter).is_some_and(|node| !member.shared.liveness.has_withdrawn(node, BootInstant::now()))
+}
+
 /// The best candidate of the member's term, if the voters that answer can elect none. `own` is the member's answer.
 async fn best_of_split_vote(group: GroupId, member: &Member, own: VoteResponse<TypeConfig>) -> Option<RaftNodeId> {
     let members = from_stored(&member.raft.metrics().borrow_watched().membership_config);
-    let (term, now, request) = (own.vote.leader_id().term, BootInstant::now(), &inquiry());
-    // A request to a failed node could take its whole timeout.
-    let is_up = |id| member.net.node_of(group, id).is_some_and(|node| !member.shared.liveness.has_withdrawn(node, now));
-    let others: Vec<_> = members.voters().into_iter().filter(|id| *id != member.id && is_up(*id)).collect();
+    let (term, request) = (own.vote.leader_id().term, &inquiry());
+    let others: Vec<_> =
+        members.voters().into_iter().filter(|id| *id != member.id && is_up(group, member, *id)).collect();
     let asked = others.into_iter().map(|id| async move { Some((id, member.ask_pre_vote(group, id, request).await?)) });
     let mut answers: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
     answers.push((member.id, own));
@@ -181,7 +185,10 @@ async fn wins_pre_vote(group: GroupId, member: &Member, from: Vote) -> bool {
     if !voters.contains(&member.id) || !member.shared.floor.admits(&request) || !backing.offer_own(claim) {
         return false;
     }
-    let others = voters.into_iter().filter(|id| *id != member.id && id.get() != from.leader_id().voted_for);
+    let is_asked = |id: RaftNodeId| {
+        if from.is_committed() { id.get() != from.leader_id().voted_for } else { is_up(group, member, id) }
+    };
+    let others = voters.into_iter().filter(|id| *id != member.id && is_asked(*id));
     let request = &request;
     let mut answers: FuturesUnordered<_> =
         others.map(|id| async move { (id, member.ask_pre_vote(group, id, request).await) }).collect();

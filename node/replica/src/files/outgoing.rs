@@ -24,7 +24,10 @@ const COPIED_BYTES_MAX: u64 = 64 << 10;
 enum Source {
     Memory(Vec<u8>),
     /// A large checkpoint, which stays readable after the next one has replaced it.
-    File(Arc<dyn DiskFile>),
+    File {
+        open: Arc<dyn DiskFile>,
+        _permit: Option<FilePermit>,
+    },
     /// If no file descriptor can be spared, the file is opened for each read. If it is deleted before then, the
     /// transfer starts again.
     Block(Option<(Arc<dyn DiskFile>, FilePermit)>, BlockExtent),
@@ -81,7 +84,7 @@ fn try_pin(disk: &Arc<dyn Disk>, resources: &Resources, dir: &Path, allows_missi
     let len = opened.len()?;
     let checkpoint = Checkpoint::read_without_image(&*opened, &path).map_err(io::Error::other)?;
     let source = if len > COPIED_BYTES_MAX {
-        Source::File(opened)
+        Source::File { open: opened, _permit: resources.pin_permit() }
     } else {
         let mut bytes = vec![0; len as usize];
         read_exact_at(&*opened, 0, &mut bytes)?;
@@ -120,7 +123,7 @@ impl Outgoing for PinnedFiles {
     fn read(&self, file: usize, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         match self.files.get(file).map(|(_, source)| source) {
             Some(Source::Block(..)) => read_exact_at(&*self.open(file)?, offset, buf),
-            Some(Source::File(open)) => read_exact_at(&**open, offset, buf),
+            Some(Source::File { open, .. }) => read_exact_at(&**open, offset, buf),
             Some(Source::Memory(bytes)) => {
                 let start = usize::try_from(offset).map_err(io::Error::other)?;
                 let part = bytes.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;

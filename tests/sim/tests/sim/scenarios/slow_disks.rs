@@ -158,7 +158,9 @@ fn the_status_says_steadily_that_acknowledgements_wait_for_a_slightly_slow_disk(
             ensure!(waiting.len() == replicas, "only {waiting:?} said that acknowledgements wait");
         }
         world.hosts().for_each(|host| world.host(host).sync_ms = 0);
-        world.run_for(7_000).await?;
+        world.run_for(2_000).await?;
+        ensure!(hosts_that_wait_for_fsync(&stream).len() == replicas, "the report ends with the wait");
+        world.run_for(5_000).await?;
         ensure!(hosts_that_wait_for_fsync(&stream).is_empty(), "the report remains");
         Ok(())
     });
