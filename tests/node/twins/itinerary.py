@@ -5,6 +5,7 @@ These steps are added. A program still depends only on its seed.
   target    creates or updates DEAD, the stream for dead letters, so that it takes or rejects them
   expire    lowers `max_age` until the messages have expired
   precopy   runs `headwater migrate` without the cut-over
+  lag       stops a follower, which misses the steps until the journey `catch-up`
   travel    sends one twin on its journey
   drain     delivers and acknowledges all that is left
 """
@@ -21,18 +22,60 @@ MAX_HELD = "headwater.dead_letter_max_held_bytes"
 MAX_REPLAY = "headwater.max_replay_bytes"
 
 # Consecutive seeds take these in turn. Those that translate a stream's state come more often.
-JOURNEYS = [
+TURNS = [
     *("migrate", "restart", "nats-server", "snapshot", "migrate", "backup"),
     *("nats-backup", "resize", "migrate", "nats-server", "move", "migrate"),
 ]
+JOURNEYS = sorted({*TURNS, "catch-up"})
 # The numbers of replicas that a journey can start with, in a cluster of three.
 REPLICAS = {"restart": [1, 3], "snapshot": [1], "resize": [1, 2, 3], "move": [1, 2]}
+# The same for the targets. A move needs a free node, and every stream must serve while a follower lags.
+TARGET_REPLICAS = {"move": [1, 2], "catch-up": [3]}
 LENGTH = 30
 
 
+def journey_of(seed: int) -> str:
+    """`catch-up` takes every other turn of `snapshot`."""
+    rounds, turn = divmod(seed, len(TURNS))
+    return "catch-up" if TURNS[turn] == "snapshot" and rounds % 2 else TURNS[turn]
+
+
 def plan(seed: int) -> Program:
+    """The placement has a generator of its own, so that a change to it leaves the seed's steps as they are."""
+    program, random, journey = steps_of(seed), Random(f"placement {seed}"), journey_of(seed)
+    # The `nats` CLI refuses to back up a memory stream.
+    in_memory = random.random() < 0.35 and not journey.startswith("nats")
+    # A single replica in memory does not promise to survive a restart.
+    counts = [2, 3] if in_memory and journey == "restart" else TARGET_REPLICAS.get(journey, [1, 2, 3, 3])
+    added: dict[str, Json] = {
+        "target": {"replicas": random.choice(counts), "in_memory": in_memory},
+        # Whether a restart takes the leader of DEAD along with that of S.
+        "travel": {"journey": journey, "with_target": random.random() < 0.7},
+    }
+    program = [step | added.get(step["op"], {}) for step in program]
+    return with_lag(program, random) if journey == "catch-up" else program
+
+
+def with_lag(program: Program, random: Random) -> Program:
+    """Stops a follower at some step before the journey."""
+    # A replica in memory would return without its old state, and the journey fills the log with empty purges.
+    unfit = ("storage", IN_MEMORY, "deny_purge", "sealed")
+
+    def fit(config: Json) -> Json:
+        return {key: fit(item) if key == "metadata" else item for key, item in config.items() if key not in unfit}
+
+    create, *steps = (step | {"config": fit(step["config"])} if "_stream" in step["op"] else step for step in program)
+    ops = [step["op"] for step in steps]
+    last = ops.index("travel")
+    # The creation of a target needs all three nodes.
+    first = ops.index("target") + 1 if "target" in ops[:last] else 0
+    steps.insert(random.randint(first, max(first, last - 3)), {"op": "lag"})
+    return [create | {"replicas": 3}, *steps]
+
+
+def steps_of(seed: int) -> Program:
     random = Random(f"twins {seed}")
-    journey = JOURNEYS[seed % len(JOURNEYS)]
+    journey = TURNS[seed % len(TURNS)]
     create, *steps, read_all = generate(seed, LENGTH)
     features = Features(random)
     create = features.create_stream(create, journey)

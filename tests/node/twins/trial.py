@@ -45,6 +45,8 @@ class Trial:
                 self.length += 1
                 if step["op"] == "travel":
                     self.travel(step)
+                elif step["op"] == "lag":
+                    self.world.lag(self.traveller)
                 elif step["op"] == "precopy":
                     self.world.migrate()
                 else:

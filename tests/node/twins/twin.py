@@ -5,7 +5,7 @@ import json
 import re
 from collections.abc import Callable
 
-from itinerary import DEAD_LETTER_STREAM
+from itinerary import DEAD_LETTER_STREAM, IN_MEMORY
 from lib.cluster import Cluster
 from lib.waiting import expect, wait_until
 from programs import HOUR, Json
@@ -23,6 +23,8 @@ class Twin(Session):
         super().__init__(site.client_ports[0], "S", replicas, False)
         self.site = site
         self.streams = ["S"]
+        # Of DEAD and DEAD2.
+        self.target_replicas = 1
         self.takes_letters = self.makes_letters = False
 
     def connect(self, site: Cluster, node: int = 0) -> None:
@@ -30,6 +32,9 @@ class Twin(Session):
         self.conn.close()
         super().__init__(site.client_ports[node], "S", self.replicas, False)
         self.site, self.deliveries, self.published = site, deliveries, published
+
+    def replicas_of(self, stream: str) -> int:
+        return self.replicas if stream == "S" else self.target_replicas
 
     def decode(self, message: Message) -> Json:
         if status(message):
@@ -99,22 +104,26 @@ class Twin(Session):
         return found
 
     def do_target(self, step: Json) -> None:
+        self.target_replicas = min(step.get("replicas", 1), len(self.site.ports))
         if step["chain"] and "DEAD" not in self.streams:
-            self.put_target("CREATE", "DEAD2", "DEAD")
+            self.put_target(step, "CREATE", "DEAD2", "DEAD")
             # Its consumer must exist before the first letter arrives.
-            self.put_target("CREATE", "DEAD", "OTHER", max_msgs=2)
+            self.put_target(step, "CREATE", "DEAD", "OTHER", max_msgs=2)
             config = {"durable_name": "chain", "ack_policy": "explicit", "metadata": {DEAD_LETTER_STREAM: "DEAD2"}}
             self.ask("CONSUMER.CREATE.DEAD.chain", {"stream_name": "DEAD", "config": config})
             self.streams += ["DEAD", "DEAD2"]
         verb, limit = "UPDATE" if "DEAD" in self.streams else "CREATE", 2 if "DEAD2" in self.streams else -1
-        self.put_target(verb, "DEAD", "S" if step["open"] else "OTHER", max_msgs=limit)
+        self.put_target(step, verb, "DEAD", "S" if step["open"] else "OTHER", max_msgs=limit)
         self.streams += ["DEAD"] if verb == "CREATE" else []
         self.takes_letters = step["open"]
 
-    def put_target(self, verb: str, name: str, source: str, **limits: int) -> None:
+    def put_target(self, step: Json, verb: str, name: str, source: str, **limits: int) -> None:
         # The headers that a letter inherits must have no effect.
         config = {"name": name, "allow_rollup_hdrs": True, "allow_msg_ttl": True, "duplicate_window": HOUR, **limits}
-        self.ask(f"STREAM.{verb}.{name}", config | {"metadata": {"headwater.dead_letters_from": source}})
+        metadata = {"headwater.dead_letters_from": source}
+        if step.get("in_memory"):
+            config, metadata = config | {"storage": "memory"}, metadata | {IN_MEMORY: "true"}
+        self.ask(f"STREAM.{verb}.{name}", config | {"num_replicas": self.target_replicas, "metadata": metadata})
 
     def do_expire(self, step: Json) -> Json:
         config = step["merged"]
