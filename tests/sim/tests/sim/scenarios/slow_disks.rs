@@ -114,7 +114,7 @@ fn a_power_cut_takes_at_most_one_interval_however_slow_the_disks_are() {
     });
 }
 
-async fn with_interval(world: &Arc<World>, interval: &str, replicas: usize) -> anyhow::Result<Arc<Stream>> {
+async fn with_interval(world: &Arc<World>, interval: &str, replicas: usize) -> Result<Arc<Stream>> {
     let mut config = config(INTERVAL);
     config.metadata.insert(SYNC_INTERVAL_KEY.into(), interval.into());
     let stream = Stream::create(world, config, 0..replicas).await?;
