@@ -15,6 +15,7 @@ use headwater_admin::ReplicaPhase;
 use headwater_admin::qualified_name;
 use headwater_broker::Broker;
 use headwater_core::ids::Account;
+use headwater_raft::Role;
 use headwater_transport::NodeTransport;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -48,6 +49,16 @@ fn ok() -> Health {
 
 fn unavailable(error: &str) -> Health {
     (StatusCode::SERVICE_UNAVAILABLE, Json(json!({"status": "unavailable", "error": error})))
+}
+
+/// Describes a member that knows no leader with a quorum. Its group may have one all the same, which has not reached
+/// a new or restarted member yet, or is cut off from it.
+fn missing_contact(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "this node leads, but has no contact with a quorum",
+        Role::Learner => "this node's replica does not vote yet, and waits to hear from a leader",
+        Role::Follower | Role::Candidate | Role::Stopped => "this node has no contact with a leader",
+    }
 }
 
 /// Checks only that every data thread runs tasks. A restart would not help a node that is recovering or cannot reach
@@ -165,7 +176,6 @@ impl Probes {
 
     /// The account, stream (empty for the catalog) and description of every problem with a local replica.
     async fn failures(&self) -> Vec<(String, String, String)> {
-        const LEADERLESS: &str = "no leader with a quorum";
         let mut failed = Vec::new();
         let mut add = |account: &str, stream: &str, why: &str| {
             let name = qualified_name(account, stream);
@@ -183,16 +193,19 @@ impl Probes {
                 add(&group.account, &group.stream, &format!("{} ({why})", group.phase.as_str()));
             }
         }
-        if self.meta.state().is_none_or(|state| !state.has_leader()) {
-            add("", "", LEADERLESS);
+        let catalog = self.meta.state();
+        if catalog.as_ref().is_none_or(|state| !state.has_leader()) {
+            add("", "", missing_contact(catalog.map_or(Role::Stopped, |state| state.role)));
         } else if !is_catalog_current && self.meta.replica().failure().is_none() {
             add("", "", "this node's copy has not caught up yet");
         }
         let mut slice = TimeSlice::start();
         for replica in self.streams.replicas().all() {
             slice.yield_if_spent().await;
-            if !replica.is_stopped() && replica.raft_state().is_some_and(|state| !state.has_leader()) {
-                add(&replica.spec().account, &replica.spec().name, LEADERLESS);
+            if !replica.is_stopped()
+                && let Some(state) = replica.raft_state().filter(|state| !state.has_leader())
+            {
+                add(&replica.spec().account, &replica.spec().name, missing_contact(state.role));
             }
             if let Some(why) = replica.corruption() {
                 add(&replica.spec().account, &replica.spec().name, &why);
@@ -247,6 +260,15 @@ fn ready(failure: Option<String>, has_leader: bool, joining: Option<String>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_without_a_leader_speaks_only_for_its_own_node() {
+        for role in [Role::Leader, Role::Follower, Role::Candidate, Role::Learner, Role::Stopped] {
+            let why = missing_contact(role);
+            assert!(why.starts_with("this node"), "{why}");
+            assert_eq!(why.contains("quorum"), role == Role::Leader, "only a leader counts answers: {why}");
+        }
+    }
 
     #[test]
     fn a_node_whose_catalog_failed_is_not_ready_even_if_it_knows_a_leader() {
