@@ -103,9 +103,7 @@ pub enum PubRefusal {
 #[non_exhaustive]
 pub enum FeatureError {
     /// The stream holds as many bytes of dead letters as it may.
-    #[error(
-        "maximum bytes of held dead letters exceeded: a consumer's dead-letter stream is missing, full or too slow"
-    )]
+    #[error("maximum bytes of held dead letters exceeded: a consumer's dead-letter stream has not stored them")]
     HeldLetters = 0,
     /// A node that holds a replica has no memory for the message.
     #[error("insufficient resources: a node of this stream is near its memory limit")]

@@ -130,6 +130,8 @@ impl Replica {
             ((ReplicaPhase::Recovered, _), Some(why)) => (ReplicaPhase::Damaged, Some(why.to_owned())),
             (other, _) => other,
         };
+        // The operator presents the text as the cause of any other phase.
+        let is_serving = phase == ReplicaPhase::Recovered && !self.is_stopped();
         let ahead = machine.log().mark().filter(|mark| mark.is_async(marks.persisted));
         let own = wire::GroupReport {
             group: spec.group.get(),
@@ -154,6 +156,7 @@ impl Replica {
                 .or_else(|| self.0.unreadable_config.lock().as_ref().map(ToString::to_string))
                 .or_else(|| self.raft()?.transfer_failure(name))
                 .or_else(|| machine.awaits_memory_for_letters().then(|| NO_MEMORY_FOR_LETTERS.to_owned()))
+                .or_else(|| if is_serving { machine.why_letters_block() } else { None })
                 .or_else(|| self.0.has_slow_syncs(machine).then(|| OVERDUE.to_owned())),
             losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
             effective: report::durability(machine.promised_mode()),

@@ -31,6 +31,17 @@ impl Machine {
         self.leader.as_ref().is_some_and(|leader| leader.admission.waits_for_letters(&self.state))
     }
 
+    /// Why this leader rejects publishes, if held letters are the cause. The text has no sizes and no errors, so that it
+    /// stays the same from one retry to the next.
+    pub(crate) fn why_letters_block(&self) -> Option<String> {
+        let targets = self.leader.as_ref()?.admission.blocking_targets(&self.state);
+        let named = match targets.split_first()? {
+            (only, []) => (*only).to_owned(),
+            (first, others) => format!("{first} and {} more", others.len()),
+        };
+        Some(format!("publishes are rejected: held dead letters are at their limit and cannot be stored in {named}"))
+    }
+
     /// Whether `command` would make the replicas copy too many letters below format level 5.
     pub(crate) fn would_copy_too_much(&self, command: &Command) -> bool {
         let Self { state, budget, leader: Some(leader), .. } = self else { return false };

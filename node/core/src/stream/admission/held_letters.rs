@@ -109,6 +109,17 @@ impl Admission {
         queues.map(LetterQueue::bytes).sum::<u64>() >= state.max_held_bytes()
     }
 
+    /// The failing targets in the order of their names, if their letters make the stream reject publishes. Otherwise
+    /// none.
+    #[doc(hidden)]
+    pub fn blocking_targets(&self, state: &StreamState) -> Vec<&str> {
+        if !self.is_stalled(state) {
+            return Vec::new();
+        }
+        let failing = self.pacing.failing.iter().map(String::as_str);
+        failing.filter(|target| state.consumers().letters().queue(target).is_some()).collect()
+    }
+
     pub(super) fn check_held_letters(&self, state: &StreamState, flags: RecordFlags) -> Result<(), PubRefusal> {
         // A rollup gets here without its wait if too many publishes are waiting.
         let copies_too_much = flags.bits() & RecordFlags::ROLLUPS != 0 && self.is_rollup_unsafe(state);

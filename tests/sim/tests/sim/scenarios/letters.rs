@@ -275,9 +275,17 @@ fn held_bytes_stop_publishes_until_the_target_exists() {
             })
         };
         world.until(RESUMED_MS, "the leader reports why it holds letters", reports_error).await?;
+        let blocked = || {
+            let reasons = stream.replicas().filter_map(|(_, replica)| replica.report().phase_why);
+            reasons.filter(|why| why.starts_with("publishes are rejected")).collect::<Vec<_>>()
+        };
+        world.until(RESUMED_MS, "only the leader's status says so", || blocked().len() == 1).await?;
+        let reasons = blocked();
         ensure!(messages(&stream).all(|count| count == queue.dead.len() as u64), "the queue has removed a held job");
         let target = queue.create_target(replicas).await?;
+        ensure!(reasons.iter().all(|why| why.ends_with(&format!(" in {}", target.name))), "{reasons:?}");
         queue.terminate(1).await?;
+        ensure!(blocked().is_empty(), "the status outlasts the rejections");
         queue.check_arrived(&target).await
     });
 }
