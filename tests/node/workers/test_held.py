@@ -80,6 +80,18 @@ class Held(unittest.TestCase):
             self.assertEqual(site.api("STREAM.INFO.JOBS")["state"]["messages"], 0)
             self.assert_drains(site, 20)
 
+    def test_a_restore_that_does_not_fit_in_memory_says_so(self):
+        with nodes(1, level=5) as site, site.client(0) as app, nodes(1, "--memory-limit", "64MiB", level=5) as small:
+            accepted(put_stream(app, "CREATE", "S", {"headwater.in_memory": "true"}, storage="memory", num_replicas=1))
+            noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
+            for _ in range(100):
+                publish(app, "S.x", noise)
+
+            backup, storage = [find_headwater(), "backup"], f"--storage={site.directory / 'backups'}"
+            run([*backup, "create", storage, f"--url=http://127.0.0.1:{site.ports[0][1]}"])
+            said = run([*backup, "restore", storage, f"--url=http://127.0.0.1:{small.ports[0][1]}"], 3)
+            self.assertIn("with this restore, node n1 is near its memory limit", said)
+
     def test_level_4_copies_a_few_letters_and_refuses_to_purge_many(self):
         with nodes(1, "--format-level", "4", level=4) as site:
             with site.client(0) as app:

@@ -81,7 +81,7 @@ impl Backups {
         let write = move |work: &mut Work| {
             let Work::Restore(staging) = work else { return Err(not_a_restore()) };
             if !this.fits_reserve(staging, data.len() as u64) && !this.budget.admit(Growth::Stream) {
-                return Err(NO_MEMORY_FOR_STREAM);
+                return Err(this.no_memory_for_restore());
             }
             staging.write(offset, &data)?;
             if !staging.is_in_memory() {
@@ -90,6 +90,16 @@ impl Backups {
             this.stream_catalog.check_account_limit(&staging.size())
         };
         self.transfers.with(id, write).await
+    }
+
+    /// The failed restore frees its memory, so the node may look empty by the time that somebody checks.
+    fn no_memory_for_restore(&self) -> ApiError {
+        let (node, used, limit) = (self.nodes.own_name(), self.budget.used() >> 20, self.budget.limit() >> 20);
+        let description = format!(
+            "insufficient memory resources available: with this restore, node {node} is near its memory limit \
+             ({used} of {limit} MiB); raise the limit or free memory"
+        );
+        ApiError { description: description.into(), ..NO_MEMORY_FOR_STREAM }
     }
 
     /// Whether the stream may be the missing target of held letters, and the node can take `bytes` more of it.
