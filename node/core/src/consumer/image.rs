@@ -39,7 +39,7 @@ impl ConsumerSet {
         Self {
             consumers: self.consumers.clone(),
             ids_given: self.ids_given,
-            letters: self.letters.clone(),
+            letters: self.letters.clone_for_image(),
             ..Self::default()
         }
     }

@@ -5,6 +5,8 @@
 //! more, but the store keeps it until its last letter has arrived (ADR 77).
 
 mod image;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -58,7 +60,7 @@ pub(crate) struct Cause {
     pub(crate) deliveries: u32,
     pub(crate) reason: Reason,
     /// The reason that a client gave, or empty.
-    pub(crate) detail: String,
+    pub(crate) detail: Box<str>,
 }
 
 /// The message of a letter.
@@ -66,7 +68,7 @@ pub(crate) struct Cause {
 pub(crate) struct Original {
     pub(crate) seq: StreamSeq,
     pub(crate) stored_at: Timestamp,
-    pub(crate) subject: Bytes,
+    pub(crate) subject: Box<[u8]>,
     /// Bytes of its headers and payload.
     pub(crate) len: u32,
     pub(crate) body: Body,
@@ -88,11 +90,8 @@ pub(crate) enum Body {
     Retained {
         crc: u32,
     },
-    /// In memory, as checkpoints have them below format level 5.
-    Copied {
-        headers: Bytes,
-        payload: Bytes,
-    },
+    /// The headers and the payload in memory, as checkpoints have them below format level 5.
+    Copied(Arc<[Bytes; 2]>),
     /// The only replica could not read them.
     Damaged,
 }
@@ -122,8 +121,9 @@ pub(crate) struct Retained {
 /// The letters for one target. It is never empty.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LetterQueue {
-    /// By number, which is the order in which the target stores them.
-    pub(crate) letters: BTreeMap<u64, Letter>,
+    /// By number, which is the order in which the target stores them. The tree's nodes are half empty, so they hold only
+    /// pointers, and a checkpoint shares the letters.
+    pub(crate) letters: BTreeMap<u64, Arc<Letter>>,
     bytes: u64,
     by_consumer: BTreeMap<Arc<str>, u64>,
 }
@@ -191,7 +191,7 @@ impl HeldLetters {
 
     /// Whether any message is retained. The stream's image then needs format level 5.
     pub fn has_retained(&self) -> bool {
-        !self.retained.is_empty()
+        self.retained_letter_bytes > 0
     }
 
     /// Each target that has letters waiting.
@@ -233,7 +233,17 @@ impl HeldLetters {
         }
     }
 
-    fn insert(&mut self, number: u64, letter: Letter) {
+    /// Makes a cause share its names with the letters that are already held.
+    fn share_names(&self, cause: &mut Cause) {
+        let Some((target, queue)) = self.queues.get_key_value(&*cause.target) else { return };
+        cause.target = Arc::clone(target);
+        if let Some((consumer, _)) = queue.by_consumer.get_key_value(&*cause.consumer) {
+            cause.consumer = Arc::clone(consumer);
+        }
+    }
+
+    fn insert(&mut self, number: u64, mut letter: Letter) {
+        self.share_names(&mut letter.cause);
         let Cause { target, consumer, .. } = &letter.cause;
         let original = &letter.original;
         if matches!(original.body, Body::InStream | Body::Retained { .. }) {
@@ -254,10 +264,10 @@ impl HeldLetters {
         *queue.by_consumer.entry(Arc::clone(consumer)).or_default() += 1;
         queue.bytes += letter.bytes();
         self.bytes += letter.bytes();
-        queue.letters.insert(number, letter);
+        queue.letters.insert(number, Arc::new(letter));
     }
 
-    fn remove(&mut self, target: &str, number: u64) -> Option<Letter> {
+    fn remove(&mut self, target: &str, number: u64) -> Option<Arc<Letter>> {
         let queue = self.queues.get_mut(target)?;
         let letter = queue.letters.remove(&number)?;
         let seq = letter.original.seq;
@@ -289,7 +299,7 @@ impl HeldLetters {
     }
 
     /// Takes the oldest letter of a target, unless its number is above `through`.
-    pub(crate) fn pop_through(&mut self, target: &str, through: u64) -> Option<Letter> {
+    pub(crate) fn pop_through(&mut self, target: &str, through: u64) -> Option<Arc<Letter>> {
         let number = *self.queues.get(target)?.letters.keys().next().filter(|number| **number <= through)?;
         self.remove(target, number)
     }
@@ -328,8 +338,9 @@ impl HeldLetters {
         let letters = self.references.range((seq, 0)..=(seq, u64::MAX));
         let letters: Vec<_> = letters.map(|((_, number), target)| (*number, Arc::clone(target))).collect();
         for (number, target) in letters {
-            let mut letter = self.remove(&target, number).expect("every reference has its letter");
+            let letter = self.remove(&target, number).expect("every reference has its letter");
             if let Some(body) = body {
+                let mut letter = Arc::unwrap_or_clone(letter);
                 letter.original.body = body.clone();
                 self.insert(number, letter);
             }

@@ -182,7 +182,7 @@ impl ConsumerState {
         let (target, consumer) = (self.config.dead_letter_stream.as_deref()?.into(), self.config.name.as_str().into());
         let exhausted = self.config.max_deliver.filter(|_| self.is_exhausted(seq));
         let deliveries = self.pending(seq).map(|entry| entry.deliveries).or(exhausted).unwrap_or(0);
-        Some(Cause { target, consumer, deliveries, reason, detail: String::new() })
+        Some(Cause { target, consumer, deliveries, reason, detail: Box::default() })
     }
 
     /// The pending messages of a run.

@@ -9,7 +9,6 @@ mod copies;
 mod received;
 mod retained;
 
-use bytes::Bytes;
 use headwater_protocol::api::dead_letters::HELD_BYTES_DEFAULT;
 
 pub(super) use self::received::{Position, Received};
@@ -35,7 +34,7 @@ pub(super) fn given_up(op: &ConsumerOp, entry: &ConsumerEntry, consumers: &Consu
     let Some(state) = consumers.get(id) else { return Vec::new() };
     let letter = |seq| {
         let cause = state.cause(seq, reason)?;
-        Some((seq, Cause { detail: entry.reasons.get(&(id, seq)).cloned().unwrap_or_default(), ..cause }))
+        Some((seq, Cause { detail: entry.reasons.get(&(id, seq)).map_or("", String::as_str).into(), ..cause }))
     };
     runs.iter().flat_map(|run| state.pending_in(*run)).map_while(letter).collect()
 }
@@ -46,7 +45,7 @@ impl StreamState {
         let read = source.with(seq, |record| Original {
             seq,
             stored_at: record.ts,
-            subject: Bytes::copy_from_slice(record.subject()),
+            subject: record.subject().into(),
             len: (record.headers().len() + record.payload_len()) as u32,
             body: Body::Retained { crc: record.crc },
         });
@@ -55,7 +54,7 @@ impl StreamState {
             Err(stop @ Stop::Damaged(_)) if source.records.is_damaged(seq) => {
                 let Outline { subject, .. } = source.records.outline(seq).ok_or(stop)?;
                 let stored_at = self.time_of_unreadable(seq, source)?;
-                Ok(Original { seq, stored_at, subject: subject.into(), len: 0, body: Body::Damaged })
+                Ok(Original { seq, stored_at, subject, len: 0, body: Body::Damaged })
             }
             read => read,
         }

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -17,8 +18,15 @@ use crate::ids::{StreamSeq, Timestamp};
 
 /// Headers or a payload of this size are a part of their own in an encoded image.
 const PART_BYTES_MIN: usize = 256;
+/// A part ends with the letter that reaches this size, because a buffer that grows is held twice for a moment.
+const PART_BYTES: usize = 60 << 10;
 
 impl HeldLetters {
+    /// A copy that shares the letters and lacks the indexes, which is only good for an image.
+    pub(in crate::consumer) fn clone_for_image(&self) -> Self {
+        Self { queues: self.queues.clone(), references: BTreeMap::new(), retained: BTreeMap::new(), ..*self }
+    }
+
     /// The encoding, in parts that share the memory of copied messages. Empty if there has never been a letter.
     pub(crate) fn image_parts(&self) -> Vec<Bytes> {
         let (mut parts, out) = (Vec::new(), &mut Vec::new());
@@ -29,7 +37,11 @@ impl HeldLetters {
         put_u64(out, self.last_number);
         out.push(u8::from(self.has_paused_limit));
         put_u64(out, self.queues.values().map(LetterQueue::messages).sum());
-        for (number, Letter { cause, original }) in self.queues.values().flat_map(|queue| &queue.letters) {
+        for (number, letter) in self.queues.values().flat_map(|queue| &queue.letters) {
+            let Letter { cause, original } = &**letter;
+            if out.len() >= PART_BYTES {
+                parts.push(take(out).into());
+            }
             put_u64(out, *number);
             put_bytes(out, cause.target.as_bytes());
             put_bytes(out, cause.consumer.as_bytes());
@@ -42,9 +54,9 @@ impl HeldLetters {
             put_u64(out, u64::from(original.len));
             match &original.body {
                 Body::InStream => out.push(0),
-                Body::Copied { headers, payload } => {
+                Body::Copied(copy) => {
                     out.push(1);
-                    for bytes in [headers, payload] {
+                    for bytes in copy.iter() {
                         if bytes.len() < PART_BYTES_MIN {
                             put_bytes(out, bytes);
                         } else {
@@ -90,12 +102,11 @@ impl HeldLetters {
     fn detach_from_image(&mut self) {
         let mut detached = BTreeMap::new();
         for letter in self.queues.values_mut().flat_map(|queue| queue.letters.values_mut()) {
-            let Body::Copied { headers, payload } = &mut letter.original.body else { continue };
-            for part in [headers, payload] {
-                let place = (part.as_ptr().addr(), part.len());
-                let own: &Bytes = detached.entry(place).or_insert_with(|| Bytes::copy_from_slice(&part[..]));
-                *part = own.clone();
-            }
+            let Body::Copied(copy) = &mut Arc::make_mut(letter).original.body else { continue };
+            let own: &Arc<[Bytes; 2]> = detached
+                .entry(Arc::as_ptr(copy).addr())
+                .or_insert_with(|| Arc::new([Bytes::copy_from_slice(&copy[0]), Bytes::copy_from_slice(&copy[1])]));
+            *copy = Arc::clone(own);
         }
     }
 }
@@ -103,21 +114,21 @@ impl HeldLetters {
 /// The messages that an image holds copies of. It has one for each letter, and memory has one for all.
 struct Copies<'a> {
     owner: Option<&'a Bytes>,
-    bodies: BTreeMap<StreamSeq, [Bytes; 2]>,
+    bodies: BTreeMap<StreamSeq, Arc<[Bytes; 2]>>,
     bytes: usize,
 }
 
 impl Copies<'_> {
     fn body(&mut self, seq: StreamSeq, read: [&[u8]; 2]) -> Body {
         let known = self.bodies.get(&seq).filter(|known| [&known[0][..], &known[1][..]] == read).cloned();
-        let [headers, payload] = known.unwrap_or_else(|| {
+        Body::Copied(known.unwrap_or_else(|| {
             let owner = self.owner;
             let body = read.map(|part| owner.map_or_else(|| Bytes::copy_from_slice(part), |all| all.slice_ref(part)));
+            let body = Arc::new(body);
             self.bytes += read[0].len() + read[1].len();
-            self.bodies.insert(seq, body.clone());
+            self.bodies.insert(seq, Arc::clone(&body));
             body
-        });
-        Body::Copied { headers, payload }
+        }))
     }
 }
 
@@ -127,14 +138,14 @@ fn read_letter(from: &mut Reader<'_>, number: u64, copies: &mut Copies<'_>) -> R
         consumer: from.text("letter consumer")?.into(),
         deliveries: from.u32("letter deliveries")?,
         reason: *Reason::ALL.get(usize::from(from.u8("letter reason")?)).ok_or_else(|| from.fail("letter reason"))?,
-        detail: from.text("letter detail")?.to_owned(),
+        detail: from.text("letter detail")?.into(),
     };
     let seq = StreamSeq::new(from.u64("letter seq")?);
     let original = Original {
         seq,
         // Release 0.2.0 gave an unreadable message no time. A letter's number is about the time at which it was made.
         stored_at: Timestamp::new(Some(from.u64("letter time")?).filter(|time| *time > 0).unwrap_or(number)),
-        subject: Bytes::copy_from_slice(from.bytes("letter subject")?),
+        subject: from.bytes("letter subject")?.into(),
         len: from.u32("letter length")?,
         body: match from.u8("letter body")? {
             0 => Body::InStream,

@@ -1,5 +1,7 @@
 //! The batches in which a leader sends its held dead letters to a target.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use headwater_protocol::api::dead_letters::header;
 use headwater_protocol::copy::{Batch, Message};
@@ -52,7 +54,7 @@ impl StreamView<'_> {
         self.records.is_ready(seq).then(|| match self.records.record(seq) {
             Ok(Some(record)) => {
                 let Message { headers, payload, .. } = record.to_message();
-                Ok(Body::Copied { headers, payload })
+                Ok(Body::Copied(Arc::new([headers, payload])))
             }
             read if !self.has_peers && (read.is_ok() || self.records.is_damaged(seq)) => Ok(Body::Damaged),
             _ => Err(Damaged { seq }),
@@ -61,7 +63,7 @@ impl StreamView<'_> {
 
     fn message_of(&self, number: u64, Letter { cause, original }: &Letter, body: Body) -> Message {
         let (mut headers, payload) = match &body {
-            Body::Copied { headers, payload } => (own_headers(headers), payload.clone()),
+            Body::Copied(copy) => (own_headers(&copy[0]), copy[1].clone()),
             Body::InStream | Body::Retained { .. } | Body::Damaged => (HeaderBuilder::new(), Bytes::new()),
         };
         headers
@@ -72,12 +74,12 @@ impl StreamView<'_> {
             .add_number(header::DELIVERIES, cause.deliveries.into())
             .add(header::REASON, cause.reason.as_str());
         if !cause.detail.is_empty() {
-            headers.add(header::DETAIL, &cause.detail);
+            headers.add(header::DETAIL, &*cause.detail);
         }
         if body == Body::Damaged {
             headers.add(header::DAMAGED, "true");
         }
-        let (subject, headers) = (original.subject.clone(), headers.finish().into());
+        let (subject, headers) = (Bytes::copy_from_slice(&original.subject), headers.finish().into());
         Message { seq: number, time_ns: original.stored_at.get(), subject, headers, payload }
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! A replica therefore copies its retained messages into their letters, and the leader bounds what is retained.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use headwater_protocol::api::dead_letters::HELD_BYTES_DEFAULT;
 use headwater_protocol::subject;
@@ -51,9 +53,8 @@ impl StreamState {
             }
             let body = match records.stored_record(seq) {
                 // A slice of the record would keep its whole frame in memory.
-                Ok(Some(stored)) => stored.published().map_or(Body::Damaged, |record| Body::Copied {
-                    headers: Bytes::copy_from_slice(record.headers()),
-                    payload: Bytes::copy_from_slice(record.payload()),
+                Ok(Some(stored)) => stored.published().map_or(Body::Damaged, |record| {
+                    Body::Copied(Arc::new([record.headers(), record.payload()].map(Bytes::copy_from_slice)))
                 }),
                 read if !has_peers && (read.is_ok() || records.is_damaged(seq)) => Body::Damaged,
                 _ => return false,
