@@ -209,6 +209,26 @@ class FromNatsServer(Case):
         eventually(lambda: "will not fire: 2" in self.ours.log(0))
         eventually(lambda: subjects() == ["T.a", "T.b", "T.a", "T.b", "T.yes"])
 
+    def test_consumers_that_may_get_too_many_messages_are_named(self):
+        def consumer(name, policy, delivered, floor):
+            config = {"durable_name": name, "ack_policy": "explicit", "deliver_policy": policy, "filter_subject": "S.>"}
+            at = {"delivered": delivered, "ack_floor": floor}
+            position = {key: {"consumer_seq": 0, "stream_seq": seq} for key, seq in at.items()}
+            return entry(f"consumers/{name}".encode(), json.dumps({"config": config, "state": position}).encode())
+
+        create(self.nats, "S")
+        path = self.back_up(self.theirs, "S")
+        # As a cluster writes them. The first two had unacknowledged messages.
+        entries = [consumer("lost", "new", 0, 0), consumer("floor", "new", 1, 1), consumer("unused", "new", 2, 0)]
+        entries += [consumer("lasts", "last_per_subject", 1, 0), consumer("done", "all", 3, 3)]
+        entries += [entry(b"S.a", seq=seq) for seq in (1, 2, 3)]
+        next(path.glob("*.s2")).write_bytes(s2(content(*entries, END, first_seq=1, last_seq=3, consumer_count=5)))
+        self.restore(self.ours, path)
+        self.assertEqual([fetch(self.client, "S", name, "+ACK")[0] for name in ("lost", "floor", "unused")], [1, 2, 3])
+        for warning in "before their start: lost", "above it again: lost, floor", "superseded messages: lasts":
+            eventually(lambda warning=warning: warning in self.ours.log(0))
+            self.assertNotIn(f"{warning},", self.ours.log(0))
+
     def test_consumers_that_could_not_be_created_here_arrive(self):
         create(self.nats, "S", 1)
         add_consumer(self.nats, "S", "grouped", deliver_group="q")

@@ -22,6 +22,7 @@ mod image;
 pub(crate) mod letters;
 mod lookup;
 mod nats;
+mod nats_replays;
 mod nats_starts;
 mod op;
 mod options;
@@ -42,6 +43,7 @@ pub use from_api::Unsupported;
 pub use headwater_protocol::api::consumer_settings::KeyOrder;
 #[doc(hidden)]
 pub use letters::{HeldLetters, LetterQueue};
+pub(crate) use nats_replays::replay_warnings;
 #[doc(hidden)]
 pub use nats_starts::NatsStarts;
 #[doc(hidden)]

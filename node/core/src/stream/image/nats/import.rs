@@ -7,7 +7,7 @@ use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::rfc3339::ApiTime;
 
 use super::{Carried, id_from_text};
-use crate::consumer::{ConsumerSet, UpdateConsumer};
+use crate::consumer::{ConsumerSet, UpdateConsumer, replay_warnings};
 use crate::durability::Durability;
 use crate::frame::{Compressor, Frame, FrameBuilder, FrameKind, Record, RecordFlags};
 use crate::ids::{Generation, LogIndex, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
@@ -213,6 +213,7 @@ impl NatsImport {
             // It shares no sequence with any stream. Stream info tells it from a new one by this, as nats-server does.
             state.restored_from = Some(Cursor::default());
         }
+        let replays = replay_warnings(&consumers, &state);
         let consumers = ConsumerSet::from_nats(consumers, &state, now);
         // Above zero, so that further replicas start from a snapshot and not from an empty log.
         let applied = LogPosition { term: Term::new(1), index: LogIndex::new(1) };
@@ -224,7 +225,7 @@ impl NatsImport {
         Ok(NatsImported {
             frame,
             state: StreamState { settings, config_json, created, consumers, applied, ..state },
-            warnings: warnings.map(|(count, what)| format!("{what}: {count}")).collect(),
+            warnings: warnings.map(|(count, what)| format!("{what}: {count}")).chain(replays).collect(),
         })
     }
 
