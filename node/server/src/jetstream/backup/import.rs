@@ -14,16 +14,12 @@ use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::stream::StreamInfo;
 use headwater_protocol::rfc3339::ApiTime;
 
+use super::memory_shares::{ADMIN_MEMORY_DIVISOR, CLIENT_MEMORY_DIVISOR, FRAME_MEMORY_DIVISOR};
 use super::staging::{Limits, Staging};
 use super::transfers::Work;
 use super::{Backups, Caller, META_RESTORE, Operation};
 use crate::jetstream::dead_letters::is_reserved_target;
 
-/// The share of the memory limit that an archive's image, or one of its frames, may take.
-const ADMIN_MEMORY_DIVISOR: u64 = 4;
-const CLIENT_MEMORY_DIVISOR: u64 = 64;
-/// A frame with a large message may take this share instead.
-const FRAME_MEMORY_DIVISOR: u64 = 8;
 const FRAME_BYTES_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 const FRAME_BYTES_MAX: u64 = (PAYLOAD_BYTES_MAX + BATCH_BYTES_MAX) as u64;
 

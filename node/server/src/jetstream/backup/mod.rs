@@ -5,6 +5,7 @@
 
 mod export;
 mod import;
+mod memory_shares;
 pub(crate) mod nats;
 mod relay;
 mod staging;

@@ -28,6 +28,7 @@ use headwater_storage::layout;
 
 use self::nats::NatsStaging;
 use self::rules::{Rules, consumer_config};
+use super::memory_shares::Part;
 use super::{Caller, json};
 use crate::jetstream::stream_catalog::restore::{StagedStream, replicated_size};
 use crate::store::Store;
@@ -144,7 +145,7 @@ impl Staging {
             nats.write(data, &self.rules, &mut self.blocks)?;
         } else {
             self.decoder.push(data);
-            while let Some(item) = self.decoder.pop().map_err(unreadable)? {
+            while let Some(item) = self.decoder.pop().map_err(|why| self.explain(why))? {
                 match item {
                     Item::Image(image) => self.restoration = Some(self.read_image(&image)?),
                     Item::Frame(frame) => self.add(frame)?,
@@ -152,6 +153,13 @@ impl Staging {
             }
         }
         self.early.take().map_or(Ok(()), |(offset, data)| self.write(offset, &data))
+    }
+
+    /// Explains why the next item of the archive cannot be read.
+    fn explain(&self, error: ArchiveError) -> ApiError {
+        let ArchiveError::TooLarge(bytes) = error else { return unreadable(error) };
+        let part = if self.restoration.is_none() { Part::State } else { Part::Frame };
+        part.too_large(bytes, self.rules.caller.is_admin)
     }
 
     fn add(&mut self, frame: Frame) -> Result<(), ApiError> {
@@ -169,7 +177,8 @@ impl Staging {
         let rules = &self.rules;
         let RestoreOptions { up_to_seq, up_to_time, no_consumers, .. } = &rules.options;
         let point = RestorePoint { seq: up_to_seq.map(StreamSeq::new), time: up_to_time.map(Timestamp::new) };
-        let mut restoration = Restoration::new(image, point, rules.limits.item_bytes).map_err(unreadable)?;
+        let mut restoration =
+            Restoration::new(image, point, rules.limits.item_bytes).map_err(|why| self.explain(why))?;
         rules.check_stream(Some((restoration.settings(), restoration.config_json())))?;
         let consumers = restoration.consumers_mut();
         if *no_consumers {

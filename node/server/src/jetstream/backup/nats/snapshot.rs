@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Inbox, Session, SnapshotApi, client};
 use crate::jetstream::api::{Answer, ok};
+use crate::jetstream::backup::memory_shares::unrestorable;
 use crate::jetstream::backup::{Operation, Step};
 use crate::runtime::{blocking, spawn};
 
@@ -106,6 +107,10 @@ impl Sender {
                  exhausted or backfill messages for nats-server's, or waiting messages and a max_deliver of 1, or the \
                  stream holds dead letters"
             );
+        }
+        if let Some(why) = unrestorable(pinned.image_bytes as u64, self.session.api.backups.budget.limit()) {
+            let (account, stream) = (&self.session.account, &pinned.stream.config.name);
+            tracing::warn!(%account, %stream, "this node could not restore the backup: {why}");
         }
         self.send_own_format(pinned).await
     }

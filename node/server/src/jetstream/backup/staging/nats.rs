@@ -13,6 +13,7 @@ use headwater_storage::blocks::bulk::BlockWriter;
 
 use super::rules::{Rules, bad_consumer, consumer_config};
 use super::write_frame;
+use crate::jetstream::backup::memory_shares::{ADMIN_MEMORY_DIVISOR, CLIENT_MEMORY_DIVISOR, FRAME_MEMORY_DIVISOR};
 
 /// A state takes up to this many times more bytes as JSON than as an image: about 147 against 22 for a naked message.
 const JSON_FACTOR: u64 = 8;
@@ -131,5 +132,12 @@ fn add_consumer(import: &mut NatsImport, mut consumer: Consumer, rules: &Rules) 
 }
 
 fn unreadable(error: archive::Error) -> ApiError {
-    if matches!(error, archive::Error::TooLarge { .. }) { rejected(error) } else { bad_archive(error) }
+    if !matches!(error, archive::Error::TooLarge { .. }) {
+        return bad_archive(error);
+    }
+    rejected(format_args!(
+        "{error}; `nats stream restore` allows 1/{} of the limit for all consumers, 1/{FRAME_MEMORY_DIVISOR} for a \
+         message and 1/{CLIENT_MEMORY_DIVISOR} for gaps; `headwater backup` allows 1/{ADMIN_MEMORY_DIVISOR}",
+        CLIENT_MEMORY_DIVISOR / JSON_FACTOR
+    ))
 }
