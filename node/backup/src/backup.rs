@@ -17,6 +17,9 @@ pub struct Backup {
     pub summary: Summary,
     /// Empty if the backup is complete.
     pub missing: Vec<Missing>,
+    /// The dead letters that its streams hold. The summary does not count them.
+    #[doc(hidden)]
+    pub dead_letters_held: u64,
     /// The id that the command asked for, which all attempts of a run share.
     pub(crate) run: String,
     pub(crate) streams: Arc<BTreeSet<StreamName>>,

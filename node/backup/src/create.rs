@@ -300,8 +300,19 @@ impl<'a> Uploader<'a> {
             state.check_complete(&total(&blocks)).map_err(bad_data)?;
         }
         let (config, messages, bytes) = (pinned.stream.config.clone(), state.messages(), state.bytes());
-        tracing::info!(messages, bytes, "copied stream {name}");
-        Ok(StreamBackup { stream: name.clone(), incarnation, config, messages, bytes, image, blocks })
+        let held: u64 = state.consumers().letters().queues().map(|(_, queue)| queue.messages()).sum();
+        let dead_letters_held = (held > 0).then_some(held);
+        tracing::info!(messages, bytes, dead_letters_held, "copied stream {name}");
+        Ok(StreamBackup {
+            stream: name.clone(),
+            incarnation,
+            config,
+            messages,
+            bytes,
+            dead_letters_held,
+            image,
+            blocks,
+        })
     }
 
     /// The reused blocks, and new ones for the messages around them.

@@ -13,7 +13,7 @@ use crate::{Cluster, Reason, StreamName, blocking};
 /// The held letters and the consumers of one stream that depend on one target.
 #[derive(Default)]
 pub(crate) struct Senders {
-    held: u64,
+    pub(crate) held: u64,
     consumers: Vec<String>,
 }
 

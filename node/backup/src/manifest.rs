@@ -84,6 +84,9 @@ pub(crate) struct StreamBackup {
     pub(crate) config: StreamConfig,
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
+    /// Absent if there are none, and in the manifests of releases up to 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) dead_letters_held: Option<u64>,
     pub(crate) image: Vec<Object>,
     pub(crate) blocks: Vec<Block>,
 }
@@ -134,6 +137,11 @@ impl Manifest {
         Backup {
             summary: self.summary(id, verified),
             missing: self.missing.clone(),
+            dead_letters_held: self
+                .streams
+                .iter()
+                .filter_map(|copy| copy.dead_letters_held)
+                .fold(0, u64::saturating_add),
             run: self.attempt_of.as_ref().unwrap_or(&id.0).clone(),
             streams: Arc::new(self.streams.iter().map(|copy| copy.stream.clone()).collect()),
         }

@@ -173,6 +173,7 @@ mod tests {
         let missing = |stream| Missing { stream, reason: Reason::ClusterUnavailable, message: String::new() };
         let started = ApiTime::from_ns(second as u64 * SECOND);
         Backup {
+            dead_letters_held: 0,
             summary: Summary {
                 id: BackupId(second.to_string()),
                 cluster: String::new(),

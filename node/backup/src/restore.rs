@@ -68,6 +68,9 @@ pub struct RestoreReport {
     pub missing: Vec<Missing>,
     /// Streams that it left as they are, because they exist.
     pub skipped: BTreeSet<StreamName>,
+    /// The dead letters that the restored streams held when they were backed up.
+    #[doc(hidden)]
+    pub dead_letters_held: u64,
 }
 
 impl RestorePlan {
@@ -191,6 +194,7 @@ async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> 
             None => uploads.push((backup, name.clone(), options)),
             Some(by) if by.is_some() && *by == options.restore_id => {
                 report.borrow_mut().restored.insert(name.clone());
+                report.borrow_mut().dead_letters_held += backup.dead_letters_held.unwrap_or(0);
             }
             Some(_) if plan.skips_existing => {
                 tracing::info!("skipping stream {name}, which exists");
@@ -286,6 +290,8 @@ async fn upload_all(
             match result {
                 Ok(targets) => {
                     tracing::info!("created stream {name}");
+                    let held: u64 = targets.values().map(|senders| senders.held).sum();
+                    restoration.report.borrow_mut().dead_letters_held += held;
                     routes.add(name, targets);
                 }
                 Err(error) if error.reason.is_transient() => return Err(error),

@@ -144,6 +144,7 @@ mod tests {
         let backup = |(position, text): (usize, &str)| {
             let (cluster, streams) = text.split_once(':').unwrap();
             Backup {
+                dead_letters_held: 0,
                 summary: Summary {
                     id: BackupId(position.to_string()),
                     cluster: cluster.to_owned(),

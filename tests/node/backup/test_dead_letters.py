@@ -10,6 +10,8 @@ import urllib.request
 
 from fixtures import Storage, cluster, create, names
 from lib.files import scratch
+from lib.processes import run
+from lib.programs import find_headwater
 from lib.waiting import eventually
 
 
@@ -100,6 +102,47 @@ class DeadLetters(unittest.TestCase):
         for name in "J", "JD":
             client.api(f"STREAM.DELETE.{name}")
         self.assertNotIn("dead letter", log("--stream=J", "--stream=JD"))
+
+    def hold_letter(self, site):
+        """Leaves stream J with a held letter and no message. Returns a client."""
+        client = self.enterContext(site.client(0))
+        create(client, "J", 1, retention="workqueue")
+        config = {"durable_name": "c", "ack_policy": "explicit", "metadata": {"headwater.dead_letter_stream": "JD"}}
+        eventually(lambda: client.api("CONSUMER.CREATE.J.c", {"stream_name": "J", "config": config}))
+        sid = client.subscribe("_INBOX.job")
+        client.publish("$JS.API.CONSUMER.MSG.NEXT.J.c", "1", "_INBOX.job")
+        client.request(client.next(sid).reply, "+TERM")
+        client.api("STREAM.PURGE.J")
+        return client
+
+    def test_a_backup_of_only_held_letters_does_not_look_empty(self):
+        site, directory = self.enterContext(cluster(1)), self.enterContext(scratch())
+        client, backup = self.hold_letter(site), Storage(directory)
+        results = [backup("create", site.admin()), *backup("list")["backups"], backup("verify")]
+        client.api("STREAM.DELETE.J")
+        results.append(backup("restore", site.admin()))
+        self.assertEqual([(each["messages"], each.get("dead_letters_held")) for each in results], [(0, 1)] * 4)
+        self.assertRegex(
+            run([find_headwater(), "backup", "list", f"--storage={directory}"]), r"HELD-LETTERS.*\n.* 0 B +1 "
+        )
+        create(client, "OTHER")
+        self.assertNotIn("dead_letters_held", backup("create", site.admin(), "--stream=OTHER"))
+
+    def test_a_state_above_the_share_of_a_client_is_explained_at_backup_and_restore(self):
+        site, path = self.enterContext(cluster(1, "--memory-limit", "128MiB")), self.enterContext(scratch()) / "J"
+        client = self.hold_letter(site)
+        client.api("CONSUMER.DELETE.J.c")
+        # The letter selects Headwater's own format, and these fill the state faster than more letters would.
+        for number in range(22):
+            config = {"ack_policy": "explicit", "filter_subject": f"J.x{number}", "metadata": {"a": "a" * 100_000}}
+            config["durable_name"] = f"c{number}"
+            client.api(f"CONSUMER.CREATE.J.c{number}", {"stream_name": "J", "config": config})
+        run(site.cli("", "stream", "backup", "J", path, "--no-progress"))
+        client.api("STREAM.DELETE.J")
+        error = run(site.cli("", "stream", "restore", path, "--no-progress"), 1)
+        rule = r"1/64 of the node's memory limit, and needs a limit of 1[34]\dMiB; `headwater backup` allows it 1/4"
+        self.assertRegex(error, rule)
+        eventually(lambda: "could not restore the backup" in site.log(0))
 
     def test_a_node_that_is_short_of_memory_restores_only_a_target(self):
         site = self.enterContext(cluster(1, "--memory-limit", "192MiB"))

@@ -14,6 +14,8 @@ const RESULT_FILE_BYTES_MAX: usize = 4000;
 const MESSAGE_BYTES_MAX: usize = 1500;
 /// The lists of streams. Each has its full length in the field `NAME_count`.
 const LISTS: [&str; 4] = ["missing", "from_earlier", "restored", "skipped"];
+/// Held dead letters follow the size of the messages, if a listed backup has any.
+const LETTERS_COLUMN: usize = 6;
 
 #[derive(Default)]
 pub(super) struct Output {
@@ -56,6 +58,11 @@ impl Output {
         json["no_backup"] = matches!(result, Ok(None)).into();
         json["nothing_restored"] = nothing_restored.into();
         json["partial"] = report.is_partial.into();
+        if report.dead_letters_held > 0 {
+            json["dead_letters_held"] = report.dead_letters_held.into();
+            let letters = counted(report.dead_letters_held, "dead letter");
+            text += &format!("The restored streams also held {letters} when they were backed up.\n");
+        }
         let mut earlier = Vec::new();
         for EarlierCopy { stream, id, started, .. } in &report.from_earlier {
             earlier.push(json!({ "stream": stream.to_string(), "id": id, "started": started }));
@@ -96,6 +103,9 @@ impl Output {
 fn describe(backup: &Backup) -> Value {
     let mut json = json!(backup.summary);
     json["partial"] = backup.is_partial().into();
+    if backup.dead_letters_held > 0 {
+        json["dead_letters_held"] = backup.dead_letters_held.into();
+    }
     add_list(&mut json, "missing", missing(&backup.missing));
     json
 }
@@ -112,10 +122,14 @@ fn add_list(json: &mut Value, name: &str, items: Vec<Value>) {
 }
 
 fn table(backups: &[Backup]) -> String {
-    let mut table =
-        Table::kubectl(&["ID", "CLUSTER", "STARTED", "STREAMS", "MESSAGES", "SIZE", "UPLOADED", "VERIFIED", "STATE"]);
-    for Backup { summary, missing, .. } in backups {
-        table.row(vec![
+    let has_letters = backups.iter().any(|backup| backup.dead_letters_held > 0);
+    let mut columns = vec!["ID", "CLUSTER", "STARTED", "STREAMS", "MESSAGES", "SIZE", "UPLOADED", "VERIFIED", "STATE"];
+    if has_letters {
+        columns.insert(LETTERS_COLUMN, "HELD-LETTERS");
+    }
+    let mut table = Table::kubectl(&columns);
+    for Backup { summary, missing, dead_letters_held, .. } in backups {
+        let mut row = vec![
             summary.id.to_string(),
             summary.cluster.chars().take(8).collect(),
             rfc3339::format(summary.started.ns().map_or(0, |ns| ns - ns % 1_000_000_000)),
@@ -128,7 +142,11 @@ fn table(backups: &[Backup]) -> String {
                 0 => "complete".to_owned(),
                 count => format!("partial, {count} missing"),
             },
-        ]);
+        ];
+        if has_letters {
+            row.insert(LETTERS_COLUMN, dead_letters_held.to_string());
+        }
+        table.row(row);
     }
     table.render()
 }
