@@ -309,15 +309,14 @@ async fn an_r1_stream_that_always_has_something_to_write_still_syncs_on_its_inte
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_tick_before_the_interval_ends_starts_the_sync() {
+async fn an_idle_r1_stream_syncs_after_three_quarters_of_its_interval() {
     let mut rig = r1_in_interval(200);
     rig.publish();
     rig.commit();
     rig.flush();
-    for (elapsed_ms, is_synced) in [(40, false), (100, true)] {
+    for (elapsed_ms, is_synced) in [(149, false), (1, true)] {
         tokio::time::advance(std::time::Duration::from_millis(elapsed_ms)).await;
-        rig.machine.tick_flush(FlushFacts { now: Instant::now(), is_stopping: &|| false }, None, &mut rig.fx);
-        rig.acks();
+        rig.commit();
         rig.flush();
         assert_eq!(rig.machine.store_progress().synced == rig.machine.applied(), is_synced);
     }
