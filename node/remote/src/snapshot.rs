@@ -29,14 +29,17 @@ impl Connection {
         self.request::<IgnoredAny>(&api, request).await?;
         loop {
             let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.next()).await.ok().flatten();
-            // Only the status that ends a transfer has no reply subject.
-            let (ack, payload) = chunk.and_then(|chunk| Some((chunk.reply?, chunk.payload))).ok_or_else(interrupted)?;
-            let result = read(&payload);
+            // Only the status that ends a transfer is empty.
+            let chunk = chunk.filter(|chunk| !chunk.payload.is_empty()).ok_or_else(interrupted)?;
+            let result = read(&chunk.payload);
             // The server ends the transfer when its next chunk has no subscriber, so the ack must come second.
             if result.is_some() {
                 chunks.unsubscribe().await.map_err(|_| interrupted())?;
             }
-            client.publish(ack, Bytes::new()).await.map_err(|_| interrupted())?;
+            // nats-server expects no ack for its last chunk.
+            if let Some(ack) = chunk.reply {
+                client.publish(ack, Bytes::new()).await.map_err(|_| interrupted())?;
+            }
             if let Some(result) = result {
                 return result;
             }
