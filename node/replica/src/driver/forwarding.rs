@@ -37,9 +37,10 @@ impl Driver {
 
     async fn forward(self: Arc<Self>, target: String) {
         let has_letters = |machine: &Machine| machine.state().consumers().letters().queue(&target).is_some();
-        let mut pause = RETRY_MIN;
+        let (mut pause, mut has_failed) = (RETRY_MIN, false);
         while tokio::time::timeout(LINGER, self.until(has_letters)).await.is_ok() && self.status.leads() {
-            let stored = self.forward_batch(&target).await;
+            let stored = self.forward_batch(&target, has_failed).await;
+            has_failed = stored.is_err();
             self.turn(|machine, fx| machine.letters_forwarded(&target, stored.as_ref().ok().copied(), fx));
             let why = stored.err().map(|why| why.description.into_owned());
             let previous = self.forwarding.lock().insert(target.clone(), why.clone()).flatten();
@@ -63,9 +64,10 @@ impl Driver {
     }
 
     /// Has the target store some letters, and logs that. Returns their size.
-    async fn forward_batch(self: &Arc<Self>, target: &str) -> Result<u64, ApiError> {
+    async fn forward_batch(self: &Arc<Self>, target: &str, has_failed: bool) -> Result<u64, ApiError> {
         let replica = Replica(Arc::clone(self));
-        let batch = replica.read_in_slices(|view, _| view.stream_view().dead_letter_batch(target)).await;
+        let bytes_max = self.read(|machine| machine.letter_batch_bytes(has_failed));
+        let batch = replica.read_in_slices(|view, _| view.stream_view().dead_letter_batch(target, bytes_max)).await;
         let mut batch = batch.ok_or(error::CLUSTER_NOT_AVAILABLE)?.map_err(|damaged| {
             error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()))
         })?;

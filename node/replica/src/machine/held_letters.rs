@@ -2,7 +2,7 @@
 
 use headwater_core::budget::Budget;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::memory::{Growth, Reading};
+use headwater_core::memory::{Growth, Pressure, Reading};
 use headwater_core::stream::Command;
 
 use super::{Effect, Effects, Machine};
@@ -13,8 +13,20 @@ pub(crate) const NO_MEMORY_FOR_LETTERS: &str =
 const NEGLIGIBLE_BYTES: u64 = 64 << 10;
 /// The least memory that a subject takes in its stream's index.
 const SUBJECT_BYTES: u64 = 64;
+const BATCH_BYTES: usize = 1 << 20;
+/// All of a node's streams may send a batch at the same moment.
+const BATCH_BYTES_UNDER_PRESSURE: usize = 32 << 10;
 
 impl Machine {
+    /// The size at which the next batch of letters ends. A target that `has_failed` is retried with a single letter.
+    pub(crate) fn letter_batch_bytes(&self, has_failed: bool) -> usize {
+        match self.budget.pressure() {
+            _ if has_failed => 0,
+            Pressure::Normal | Pressure::Elevated => BATCH_BYTES,
+            Pressure::High | Pressure::Critical => BATCH_BYTES_UNDER_PRESSURE,
+        }
+    }
+
     /// Records how many bytes of letters `target` has stored, or `None` if it has failed.
     pub(crate) fn letters_forwarded(&mut self, target: &str, stored_bytes: Option<u64>, fx: &mut Effects) {
         let Some(leader) = &mut self.leader else { return };

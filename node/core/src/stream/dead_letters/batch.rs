@@ -12,16 +12,15 @@ use crate::consumer::letters::{Body, Letter};
 use crate::stream::{Damaged, StreamView};
 
 const BATCH_LETTERS_MAX: usize = 2048;
-/// A batch ends with the letter that reaches this size.
-const BATCH_BYTES: usize = 1 << 20;
 
 impl StreamView<'_> {
-    /// The oldest letters for `target`, with their numbers as sequences. `None` if the store has to finish a read first.
+    /// The oldest letters for `target`, with their numbers as sequences, up to the one that reaches `bytes_max`. `None`
+    /// if the store has to finish a read first.
     ///
     /// # Errors
     /// [`Damaged`] if this replica cannot read the first letter's message for now.
     #[doc(hidden)]
-    pub fn dead_letter_batch(&self, target: &str) -> Option<Result<Batch, Damaged>> {
+    pub fn dead_letter_batch(&self, target: &str, bytes_max: usize) -> Option<Result<Batch, Damaged>> {
         let held = self.state.consumers().letters();
         let (mut batch, mut bytes) = (Batch { incarnation: held.epoch(), ..Batch::default() }, 0);
         for (number, letter) in held.queue(target).into_iter().flat_map(|queue| &queue.letters).take(BATCH_LETTERS_MAX)
@@ -35,7 +34,7 @@ impl StreamView<'_> {
             let message = self.message_of(*number, letter, body);
             (batch.through, bytes) = (*number, bytes + message.encoded_len());
             batch.messages.push(message);
-            if bytes >= BATCH_BYTES {
+            if bytes >= bytes_max {
                 break;
             }
         }

@@ -70,7 +70,7 @@ fn fill(w: &mut World, subjects: &[&str]) {
 fn batch(w: &World) -> Batch {
     let records = Payloads(&w.leader.store);
     let view = StreamView { state: &w.leader.state, records: &records, has_peers: true, unsettled: None };
-    view.dead_letter_batch("D").unwrap().unwrap()
+    view.dead_letter_batch("D", 1 << 20).unwrap().unwrap()
 }
 
 fn offer(target: &mut World, batch: &Batch) -> Result<(), String> {

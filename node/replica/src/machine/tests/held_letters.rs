@@ -154,6 +154,14 @@ fn a_replica_without_memory_for_the_copies_recovers_and_stops_without_a_checkpoi
 }
 
 #[test]
+fn a_batch_has_one_letter_after_a_failure_and_is_small_under_pressure() {
+    let (idle, busy) = (Rig::in_group(0).holding(2, 10).machine, Rig::in_group(0).holding(2, 75).machine);
+    assert!(busy.letter_batch_bytes(false) < idle.letter_batch_bytes(false) / 16);
+    let retry = idle.view().stream_view().dead_letter_batch("D", idle.letter_batch_bytes(true)).unwrap().unwrap();
+    assert_eq!((idle.letter_batch_bytes(true), retry.messages.len()), (0, 1));
+}
+
+#[test]
 fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
     let (mut rig, dir) = (Rig::in_group(0).holding(1, 0), Path::new("/s"));
     // At level 5 the message stays on disk, and a reload empties the cache.
@@ -174,7 +182,7 @@ fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
     let nodes = BTreeSet::from([RaftNodeId::new(1)]);
     rig.append(TERM, Committed::Members(&Members { at: None, configs: vec![nodes.clone()], nodes }));
     assert!(rig.checkpoint() && !rig.retains());
-    let batch = rig.machine.view().stream_view().dead_letter_batch("D").unwrap().unwrap();
+    let batch = rig.machine.view().stream_view().dead_letter_batch("D", 1 << 20).unwrap().unwrap();
     assert_eq!(HeaderBlock(&batch.messages[0].headers).get("Headwater-Dead-Letter-Damaged"), Some(&b"true"[..]));
 }
 
