@@ -144,6 +144,13 @@ fn a_replica_without_memory_for_the_copies_recovers_and_stops_without_a_checkpoi
         assert!(!rig.checkpoint() && rig.retains() && rig.machine.persist_for_stop());
         assert!(rig.machine.awaits_memory_for_letters());
         if is_r1 {
+            // Unlike the purge, this entry needs no fsync of its own.
+            rig.operate(&[ConsumerOp::Term {
+                id: ConsumerId::new(1),
+                runs: vec![SeqRun { seq: StreamSeq::FIRST, len: 1 }],
+            }]);
+            assert!(!rig.machine.persist_for_stop());
+            assert!(!rig.checkpoint() && rig.machine.persist_for_stop(), "an fsync takes the place of the checkpoint");
             rig.machine.health.phase.loaded();
             rig.machine.observe_recovery(None);
             assert!(rig.machine.health.phase.is_recovered());
