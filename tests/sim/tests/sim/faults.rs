@@ -21,6 +21,7 @@ use crate::client::Client;
 use crate::stream::Stream;
 use crate::world::{Crash, HEAL_MS, Phase, World, name_of};
 
+pub(crate) const FAULTS_VARIABLE: &str = "HEADWATER_SIM_FAULTS";
 /// How long an administrator gives a node to repair its store by itself.
 const REPLACE_AFTER_MS: u64 = 15_000;
 /// How much longer a stream then gets to elect a leader by itself.
@@ -75,7 +76,9 @@ pub(crate) struct Nemesis {
 impl Nemesis {
     pub(crate) fn new(world: &Arc<World>) -> Self {
         let share = random::pick(&[2, 2, 4, 6]);
-        let enabled = Vec::from_iter(FAULTS.iter().filter(|fault| fault.name == "heal" || random::one_in(share)));
+        let chosen = chosen_faults();
+        let is_enabled = |name| chosen.as_ref().map_or_else(|| random::one_in(share), |chosen| chosen.contains(&name));
+        let enabled = Vec::from_iter(FAULTS.iter().filter(|fault| fault.name == "heal" || is_enabled(fault.name)));
         world.journal.event("faults", Vec::from_iter(enabled.iter().map(|fault| fault.name)).join(" "));
         world.net.degrade(random::pick(&[0, 0, 0, 2, 15]), is_vote_or_heartbeat);
         Self {
@@ -259,6 +262,17 @@ impl Nemesis {
         let is_drained = || is_healed() && self.drain.as_ref().is_none_or(JoinHandle::is_finished);
         world.until(HEAL_MS, "the node leaves, and the cluster is healthy", is_drained).await
     }
+}
+
+/// The faults that every run has instead of a random share, if the environment lists any.
+fn chosen_faults() -> Option<Vec<&'static str>> {
+    let all = Vec::from_iter(FAULTS.iter().map(|fault| fault.name));
+    let find = |name: &str| {
+        let found = all.iter().find(|known| **known == name);
+        *found
+            .unwrap_or_else(|| panic!("{FAULTS_VARIABLE}: no fault is named {name:?}; choose from {}", all.join(", ")))
+    };
+    Some(std::env::var(FAULTS_VARIABLE).ok()?.split(',').map(find).collect())
 }
 
 /// Crashes nodes while they form a cluster.

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use futures::future::try_join_all;
 use headwater_sim::random;
 
-use crate::faults::{FAULTS, Nemesis, partition};
+use crate::faults::{FAULTS, FAULTS_VARIABLE, Nemesis, partition};
 use crate::journal::{Counts, Report};
 use crate::status::{self, Status};
 use crate::workloads::{WORKLOADS, Workload};
@@ -136,11 +136,12 @@ fn cluster(seed: u64, names: Option<&str>) -> Result<Report> {
 /// Returns in how many of the runs each thing happened, and their failures.
 fn run_seeds(seeds: Range<u64>, names: Option<&str>) -> (Counts, Vec<String>) {
     let (mut total, mut failures) = (Counts::new(), Vec::new());
-    let variable = names.map_or(String::new(), |names| format!("{WORKLOADS_VARIABLE}={names} "));
+    let assignment = |name| Some(format!("{name}={} ", std::env::var(name).ok()?));
+    let variables = String::from_iter([WORKLOADS_VARIABLE, FAULTS_VARIABLE].into_iter().filter_map(assignment));
     for seed in seeds {
         match cluster(seed, names) {
             Ok(report) => report.counts.into_iter().for_each(|(kind, n)| *total.entry(kind).or_default() += n.min(1)),
-            Err(error) => failures.push(format!("seed {seed}: {error}again: {variable}make sim FIRST={seed} SEEDS=1")),
+            Err(error) => failures.push(format!("seed {seed}: {error}again: {variables}make sim FIRST={seed} SEEDS=1")),
         }
     }
     (total, failures)
@@ -168,7 +169,7 @@ fn invariants_hold_under_random_faults() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     // Only the first batch is held to this, because among hundreds of batches one would be unlucky.
-    if first == 1 && count >= SEEDS {
+    if first == 1 && count >= SEEDS && std::env::var_os(FAULTS_VARIABLE).is_none() {
         expected.retain(|kind| !RARE.contains(kind));
         assert_exercised(&total, &expected);
     }
