@@ -1,7 +1,6 @@
 //! Admits messages from other streams, at the leader: those that a mirror or source has copied, and dead letters.
 
 use headwater_core::ids::Timestamp;
-use headwater_core::memory::Pressure;
 use headwater_core::stream::{Copied, CopyError, Origin, OriginId, PubRefusal, StorageKind, StreamState};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::copy::Batch;
@@ -67,8 +66,7 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> Result<(), ApiError> {
-        // Letters pass at any pressure, unless they would stay in memory.
-        if self.is_in_memory && self.budget.pressure() == Pressure::Critical {
+        if !self.claim_memory_for_letters(batch) {
             return Err(IN_MEMORY_AND_CRITICAL);
         }
         // What the source keeps for its letters must not block the letters that release it.

@@ -4,6 +4,7 @@ use headwater_core::budget::Budget;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::memory::{Growth, Pressure, Reading};
 use headwater_core::stream::Command;
+use headwater_protocol::copy::Batch;
 
 use super::{Effect, Effects, Machine};
 
@@ -25,6 +26,26 @@ impl Machine {
             Pressure::Normal | Pressure::Elevated => BATCH_BYTES,
             Pressure::High | Pressure::Critical => BATCH_BYTES_UNDER_PRESSURE,
         }
+    }
+
+    /// Whether this stream has the memory to store these letters. Only an in-memory stream can lack it.
+    ///
+    /// What an in-memory source has sent is free, but the allocator keeps much of it, so it is still measured as used. A
+    /// target that stopped at `critical` would never reuse it, so it may take the node's reserve. With peers it may not,
+    /// because it does not know how much of theirs is left.
+    pub(super) fn claim_memory_for_letters(&self, batch: &Batch) -> bool {
+        if !self.is_in_memory || self.budget.pressure() < Pressure::Critical {
+            return true;
+        }
+        // Only a source with memory storage states the bytes that it will free.
+        let (node, frees_memory) = (self.budget.node(), batch.pending > 0);
+        let bytes: u64 = batch.messages.iter().map(|letter| letter.encoded_len() as u64).sum();
+        // They exist twice until they are in a block.
+        let fits = frees_memory && !self.log.has_peers() && Reading::of(node).has_reserve(2 * bytes);
+        if fits {
+            node.count_allocation(bytes);
+        }
+        fits
     }
 
     /// Records how many bytes of letters `target` has stored, or `None` if it has failed.

@@ -169,6 +169,20 @@ fn a_batch_has_one_letter_after_a_failure_and_is_small_under_pressure() {
 }
 
 #[test]
+fn an_r1_target_in_memory_takes_the_reserve_for_the_letters_of_a_source_in_memory() {
+    let takes = |(log, used, pending): (StoreLog, u64, u64)| {
+        let rig = if log == StoreLog::Own { Rig::leader(log) } else { Rig::in_group(0) };
+        let mut machine = rig.holding(1, used).machine;
+        let mut batch = machine.view().stream_view().dead_letter_batch("D", 0).unwrap().unwrap();
+        (machine.is_in_memory, batch.pending) = (true, pending);
+        machine.claim_memory_for_letters(&batch)
+    };
+    let (own, wal) = (StoreLog::Own, StoreLog::Wal);
+    let cases = [(own, 86, MIB), (own, 91, MIB), (own, 86, 0), (wal, 86, MIB), (wal, 80, 0)];
+    assert_eq!(cases.map(takes), [true, false, false, false, true]);
+}
+
+#[test]
 fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
     let (mut rig, dir) = (Rig::in_group(0).holding(1, 0), Path::new("/s"));
     // At level 5 the message stays on disk, and a reload empties the cache.
