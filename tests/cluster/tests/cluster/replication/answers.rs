@@ -32,7 +32,7 @@ pub(crate) async fn next(inbox: &mut Subscriber) -> anyhow::Result<Message> {
     tokio::time::timeout(Duration::from_secs(20), inbox.next()).await.ok().flatten().context("no answer")
 }
 
-async fn send(client: &Client, subject: &str, body: &str) -> anyhow::Result<Subscriber> {
+pub(crate) async fn send(client: &Client, subject: &str, body: &str) -> anyhow::Result<Subscriber> {
     let reply = client.new_inbox();
     let inbox = client.subscribe(reply.clone()).await?;
     client.publish_with_reply(subject.to_owned(), reply, body.to_owned().into()).await?;

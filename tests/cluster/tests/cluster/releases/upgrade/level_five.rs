@@ -17,20 +17,25 @@ const SOURCES: [&str; 2] = ["HELD", "SENT"];
 const LAST: &str = "LAST";
 
 /// Retries a request that is safe to repeat.
-async fn request(cluster: &mut Cluster, subject: &str, body: Value) -> anyhow::Result<()> {
+pub(super) async fn request(cluster: &mut Cluster, subject: &str, body: Value) -> anyhow::Result<()> {
     Box::pin(cluster.until(RECOVERED, subject, async |cluster: &mut Cluster| {
         call(&cluster.any_client().await?, subject, body.clone()).await.map(drop)
     }))
     .await
 }
 
-async fn create_target(cluster: &mut Cluster, source: &str) -> anyhow::Result<()> {
+pub(super) async fn create_target(cluster: &mut Cluster, source: &str) -> anyhow::Result<()> {
     let (name, metadata) = (format!("{source}_DEAD"), json!({"headwater.dead_letters_from": source}));
     let config = json!({"name": name, "num_replicas": 3, "metadata": metadata});
     request(cluster, &format!("STREAM.CREATE.{name}"), config).await
 }
 
-async fn create_consumer(cluster: &mut Cluster, stream: &str, name: &str, mut config: Value) -> anyhow::Result<()> {
+pub(super) async fn create_consumer(
+    cluster: &mut Cluster,
+    stream: &str,
+    name: &str,
+    mut config: Value,
+) -> anyhow::Result<()> {
     config["durable_name"] = name.into();
     config["ack_policy"] = "explicit".into();
     let body = json!({"stream_name": stream, "config": config});
@@ -38,7 +43,7 @@ async fn create_consumer(cluster: &mut Cluster, stream: &str, name: &str, mut co
 }
 
 /// Stores message `seq`, whose payload is that number.
-async fn publish(cluster: &mut Cluster, stream: &'static str, seq: u64) -> anyhow::Result<()> {
+pub(super) async fn publish(cluster: &mut Cluster, stream: &'static str, seq: u64) -> anyhow::Result<()> {
     Box::pin(cluster.until(RECOVERED, "a publish is acknowledged", async |cluster: &mut Cluster| {
         let (jetstream, mut headers) = (cluster.jetstream().await?, HeaderMap::new());
         headers.insert("Nats-Msg-Id", seq.to_string().as_str());
@@ -64,7 +69,7 @@ async fn work(cluster: &mut Cluster, node: usize, last: &mut u64) -> anyhow::Res
 }
 
 /// Waits until the target has each of the source's messages before `last`, once and in order.
-async fn expect_letters(cluster: &mut Cluster, source: &str, last: u64) -> anyhow::Result<()> {
+pub(super) async fn expect_letters(cluster: &mut Cluster, source: &str, last: u64) -> anyhow::Result<()> {
     Box::pin(cluster.until(RECOVERED, &format!("the letters of {source} arrive"), async |cluster: &mut Cluster| {
         let target = cluster.jetstream().await?.get_stream(format!("{source}_DEAD")).await?;
         let stored = target.cached_info().state.messages;
