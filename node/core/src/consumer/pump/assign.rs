@@ -19,7 +19,7 @@ const PUSH_TURN_BYTES: u64 = 1 << 20;
 /// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
 /// The delay before an unreadable message is tried again. Meanwhile a replica with peers gives up leadership.
-pub(super) const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
+const UNREADABLE_PAUSE_NS: u64 = 100_000_000;
 
 /// Where the next message comes from, in the order of precedence.
 #[derive(Clone, Copy)]
@@ -75,7 +75,7 @@ impl ConsumerPump {
                 readable = match view.readable(seq) {
                     Readable::UpTo(last) => seq..=last,
                     // Assigning it would count as a delivery that no client receives.
-                    Readable::Elsewhere => return self.pause(now.plus_ns(UNREADABLE_PAUSE_NS)),
+                    Readable::Elsewhere => return self.wait_at_unreadable(now),
                     // Its delivery fails and terminates it.
                     Readable::Nowhere if self.must_settle_lost(state, view) => {
                         // A delivery that waits for its entry may be given back, which refunds it.
@@ -135,6 +135,12 @@ impl ConsumerPump {
             };
             decided.deliveries.push(assigned);
         }
+    }
+
+    /// Ends this turn's deliveries at a message that cannot be read for now. A later turn tries it again.
+    pub(super) fn wait_at_unreadable(&mut self, now: Timestamp) {
+        self.is_at_unreadable = true;
+        self.pause(now.plus_ns(UNREADABLE_PAUSE_NS));
     }
 
     fn next_message(

@@ -171,6 +171,8 @@ pub struct ConsumerPump {
     work: u64,
     /// The next message is being loaded from disk.
     awaits_read: bool,
+    /// This turn has stopped at a message that cannot be read for now.
+    is_at_unreadable: bool,
     options: Options,
     pacing: pacing::Pacing,
     paced_until: Option<Timestamp>,
@@ -214,6 +216,7 @@ impl ConsumerPump {
             is_counting: false,
             work: 0,
             awaits_read: false,
+            is_at_unreadable: false,
             options: Options::of(state),
             pacing: pacing::Pacing::default(),
             paced_until: None,

@@ -2,11 +2,14 @@
 //!
 //! Such a request does not wait for new messages or for other clients. It does wait for the pump: for reads and
 //! searches, and for the acks and naks that came before it. A client takes its status for "the consumer is empty".
+//!
+//! A read error can last for minutes, so the request waits for only one more attempt. It then ends with 408, because
+//! 404 would deny that there is a message.
 
 use super::super::state::ConsumerState;
 use super::super::status::Status;
 use super::super::view::MessageView;
-use super::requests::Ending;
+use super::requests::{Ending, Waiting};
 use super::turn::Decided;
 use super::{ConsumerPump, PullRequest, PumpAction, Token, Tracking};
 use crate::ids::Timestamp;
@@ -58,6 +61,10 @@ impl ConsumerPump {
 
     /// Ends the `no_wait` requests after a turn has assigned what it could, unless more is about to be available.
     pub(super) fn end_no_wait(&mut self, decided: &Decided, now: Timestamp, out: &mut Vec<PumpAction>) {
+        if self.is_at_unreadable {
+            let waits = |waiting: &mut Waiting| !std::mem::replace(&mut waiting.has_met_unreadable, true);
+            return self.requests.end_no_wait(Ending::Timeout, Ending::Timeout, waits, out);
+        }
         if !self.requests.has_no_wait() || self.is_behind() {
             return;
         }
@@ -67,7 +74,8 @@ impl ConsumerPump {
             Tracking::LoggedAfter | Tracking::Local => Ending::NoMessages,
         };
         let (first, last) = (self.first_freeing(decided, now), self.in_flight.next_token());
-        self.requests.end_no_wait(partly, |wait| first.is_some_and(|first| wait.awaits(first, last)), out);
+        let waits = |waiting: &mut Waiting| first.is_some_and(|first| waiting.proposal_wait.awaits(first, last));
+        self.requests.end_no_wait(partly, Ending::NoMessages, waits, out);
     }
 
     /// Whether a later turn may find messages without further input from clients.

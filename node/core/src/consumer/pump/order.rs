@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 use super::super::config::ConsumerConfig;
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
-use super::assign::UNREADABLE_PAUSE_NS;
 use super::key_queues::{Key, KeyQueues};
 use super::turn::Decided;
 use super::{ConsumerPump, Token, Tracking};
@@ -149,7 +148,7 @@ impl ConsumerPump {
         // Another thread may have finished loading it since the first attempt.
         view.with_subject(seq, &mut |subject| key = Some(order.key_of(subject)));
         if key.is_none() {
-            self.pause(now.plus_ns(UNREADABLE_PAUSE_NS));
+            self.wait_at_unreadable(now);
         }
         key
     }

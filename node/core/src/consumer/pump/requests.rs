@@ -20,7 +20,9 @@ pub(super) struct Waiting {
     /// Bytes not assigned yet.
     pub(super) bytes_left: Option<u64>,
     pub(super) no_wait: bool,
-    proposal_wait: ProposalWait,
+    pub(super) proposal_wait: ProposalWait,
+    /// It is a `no_wait` request, and a read has failed while it waited.
+    pub(super) has_met_unreadable: bool,
     pub(super) expires: Option<Timestamp>,
     pub(super) heartbeat_ns: Option<u64>,
     pub(super) last_sent: Timestamp,
@@ -52,6 +54,7 @@ impl Waiting {
             bytes_left: request.max_bytes.filter(|bytes| *bytes > 0),
             no_wait: request.no_wait,
             proposal_wait: ProposalWait::default(),
+            has_met_unreadable: false,
             expires: request.expires_ns.filter(|ns| *ns > 0).map(|ns| now.plus_ns(ns)),
             heartbeat_ns: request.heartbeat_ns.filter(|ns| *ns > 0),
             last_sent: now,
@@ -309,11 +312,12 @@ impl Requests {
     }
 
     /// Ends the `no_wait` requests unless `waits` says so. Those that got a message end with `partly`. Those that got
-    /// none keep waiting if they have an expiry.
+    /// none end with `empty`, or keep waiting if they have an expiry.
     pub(super) fn end_no_wait(
         &mut self,
         partly: Ending,
-        waits: impl Fn(&mut ProposalWait) -> bool,
+        empty: Ending,
+        waits: impl Fn(&mut Waiting) -> bool,
         out: &mut Vec<PumpAction>,
     ) {
         let ids: Vec<u64> =
@@ -322,15 +326,13 @@ impl Requests {
             let Some(waiting) = self.open.get_mut(&id) else {
                 continue;
             };
-            if waits(&mut waiting.proposal_wait) {
+            if waits(waiting) {
                 continue;
             }
             if waiting.sent_any || waiting.unsent > 0 {
                 self.end_among_many(id, partly, out);
             } else if waiting.expires.is_none() {
-                let to = waiting.reply.clone();
-                self.open.remove(&id);
-                out.push(PumpAction::Status { to, status: Status::NoMessages });
+                self.end_among_many(id, empty, out);
             }
         }
         self.drop_ended_from_order();

@@ -113,6 +113,7 @@ impl ConsumerPump {
         let current = local.as_ref().unwrap_or(state);
         self.backlog = false;
         self.awaits_read = false;
+        self.is_at_unreadable = false;
         if std::mem::take(&mut self.in_flight.refused) {
             self.hold_until = Some(now.plus_ns(REFUSED_PAUSE_NS));
         }

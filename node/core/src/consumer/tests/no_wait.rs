@@ -53,6 +53,30 @@ fn it_waits_for_a_message_that_cannot_be_read_for_a_moment() {
 }
 
 #[test]
+fn it_ends_at_a_message_that_stays_unreadable_and_uses_up_no_delivery() {
+    for config in [explicit(), ordered("1", 100)] {
+        for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter] {
+            let mut w = world(config.clone(), tracking, &["a", "b", "c", "d"], 1);
+            w.messages.unreadable.insert(3);
+            for before in [vec![(2, 1)], vec![]] {
+                w.pull(no_wait(5));
+                let mut actions = w.settle();
+                for _ in 0..2 {
+                    w.wait(SECOND / 10);
+                    actions.extend(w.settle());
+                }
+                assert_eq!(delivered(&actions), before, "{tracking:?}");
+                assert_eq!(statuses(&actions), ["now 408 Request Timeout"], "{tracking:?}");
+            }
+            w.messages.unreadable.clear();
+            w.wait(SECOND);
+            w.pull(no_wait(2));
+            assert_eq!(delivered(&w.settle()), [(3, 1), (4, 1)], "{tracking:?}");
+        }
+    }
+}
+
+#[test]
 fn it_gets_the_message_of_an_earlier_nak() {
     for tracking in [Tracking::LoggedFirst, Tracking::LoggedAfter] {
         for is_in_flight in [false, true] {
