@@ -3,6 +3,7 @@
 use headwater_core::stream::Records as _;
 
 use super::*;
+use crate::checkpoint::BlockNumber;
 use crate::disk::read_file;
 
 #[test]
@@ -154,6 +155,22 @@ fn a_message_may_become_readable_if_the_device_fails_for_its_block_and_its_index
     paths.iter().for_each(|path| stream.disk.fail_reads(path, 0..u64::MAX));
     assert!(stream.store.readable_up_to(first).is_err() && !stream.store.is_damaged(first));
     assert!(stream.store.may_become_readable(first));
+}
+
+#[test]
+fn an_index_that_cannot_be_loaded_is_tried_once_a_tick() {
+    let mut stream = Stream::filled(StoreLog::Own, 1_000);
+    let (block, path) = (BlockNumber::FIRST, files(&stream.disk, "idx")[0].0.clone());
+    let has_index = |stream: &Stream, block| stream.store.with_index(block, |index| index.is_some());
+    stream.idle();
+    stream.disk.fail_reads(&path, 0..u64::MAX);
+    assert!(!has_index(&stream, block));
+    stream.disk.fail_reads(&path, 0..0);
+    assert!(!has_index(&stream, block), "the file is read again for each message");
+    stream.tick();
+    assert!(has_index(&stream, block), "the failure outlives a tick");
+    assert!(!has_index(&stream, BlockNumber::new(1_000)));
+    assert!(has_index(&stream, block), "another block's missing index hides this one");
 }
 
 #[test]
