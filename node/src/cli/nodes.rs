@@ -23,7 +23,7 @@ const FENCE_TTL_MS: u64 = 10_000;
 #[derive(clap::Args)]
 #[command(
     after_help = "A leaving node moves its replicas and its catalog vote to other nodes while clients continue. A \
-dead node can leave too: its replicas are rebuilt from the others. Once it shows `left`, stop it and forget it. If \
+dead node can leave too: its replicas are rebuilt from the others. Once `leave --wait` succeeds, stop and forget it. If \
 it is started again after that, it exits with status 70; at the start after that one, it erases its data and joins \
 as a new node. A node that was down while it left keeps its data and serves nothing: move its store aside."
 )]

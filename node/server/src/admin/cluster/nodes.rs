@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -19,6 +20,7 @@ use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::RaftNodeId;
 use headwater_transport::NodeTransport;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::admin::http::address::admin_url;
 use crate::admin::http::call::Call;
@@ -32,6 +34,9 @@ use crate::runtime::TimeSlice;
 
 /// For a leaving node, the most streams whose reason for waiting is reported.
 const WAITS_MAX: usize = 20;
+/// How long a change of a node's state may take to reach the local catalog.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+const APPLY_POLL: Duration = Duration::from_millis(10);
 
 /// Describes nodes and changes their state.
 pub(crate) struct NodeAdmin {
@@ -127,10 +132,20 @@ impl NodeAdmin {
     async fn set(&self, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
         let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
         self.write(&node, state, body.fence).await?;
-        // The local catalog may not have applied the change yet.
-        let mut report = self.report(&node)?;
-        report.state = wire_state(state);
-        Ok(Json(report))
+        // The caller goes on to poll this node. A catalog that lags can have the same state from an earlier leave that
+        // was complete and then canceled, so the fence tells the two apart.
+        let is_applied = |catalog: &Catalog| {
+            catalog.fence().number.get() >= body.fence && catalog.node(&node).is_some_and(|entry| entry.state == state)
+        };
+        let deadline = Instant::now() + APPLY_TIMEOUT;
+        while !self.meta.read(is_applied) {
+            if Instant::now() >= deadline {
+                let why = "the change is made, but this node's catalog is behind: repeat it, or ask another node";
+                return Err(Refusal::no_leader(why));
+            }
+            tokio::time::sleep(APPLY_POLL).await;
+        }
+        self.report(&node).map(Json)
     }
 
     async fn write(&self, node: &NodeName, state: NodeState, fence: u64) -> Result<(), Refusal> {

@@ -43,6 +43,32 @@ fn a_node_has_left_only_once_the_removal_of_its_vote_is_committed() {
     });
 }
 
+/// Asks the node on `via` to let the one on `host` leave or stay, under a new fence. True if it confirms that.
+async fn confirms(via: usize, host: usize, verb: &str) -> bool {
+    let ask = json!({"holder": "administrator", "ttl_ms": 10_000});
+    let Some(fence) = http::request(via, "POST", "/v1/fence", &ask).await else { return false };
+    let (path, body) = (format!("/v1/nodes/{}/{verb}", name_of(host)), json!({"fence": fence.body["number"]}));
+    http::request(via, "POST", &path, &body).await.is_some_and(|answer| answer.status == 200)
+}
+
+/// `headwater nodes leave --wait` polls the node that took its request.
+#[test]
+fn a_node_that_confirms_a_leave_no_longer_shows_an_earlier_one() {
+    each(3, [0, 1], async |world, via| {
+        world.host(via).sync_ms = 300;
+        let (path, deadline_ms) = (format!("/v1/nodes/{}", name_of(2)), world.now_ms() + REJOINED_MS);
+        for (verb, state) in [("leave", "leaving"), ("stay", "active"), ("leave", "leaving")] {
+            while !confirms(via, 2, verb).await {
+                ensure!(world.now_ms() < deadline_ms, "{verb} is not confirmed");
+                world.run_for(100).await?;
+            }
+            let shown = http::get(via, &path).await.map(|answer| answer.body).unwrap_or_default();
+            ensure!(shown["state"] == state, "after {verb} it shows {shown}");
+        }
+        set_state(world, 2, NodeState::Active).await
+    });
+}
+
 /// The old node is stopped before it could pass the record on.
 #[test]
 fn a_loss_report_outlives_the_node_of_an_r1_stream() {
