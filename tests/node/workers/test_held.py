@@ -121,6 +121,24 @@ class Held(unittest.TestCase):
             accepted(put_consumer(app, "DEAD", "reader", {}))
             self.assert_arrive(site, 2)
 
+    def test_beyond_the_reserve_of_memory_only_a_target_that_its_source_needs_is_created(self):
+        with nodes(1, "--memory-limit", "96MiB", level=4) as site, site.client(0) as app:
+            hold(app, 2)
+            accepted(put_consumer(app, "JOBS", "c", {TARGET: "NEXT"}, ack_wait=600 * 10**9))
+            in_memory = {"headwater.in_memory": "true"}
+            accepted(put_stream(app, "CREATE", "BALLAST", in_memory, storage="memory", num_replicas=1))
+            noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
+            replies = (app.request("BALLAST.x", noise) for _ in range(1000))
+            self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10023)
+            # The metadata makes a few streams use up the reserve.
+            metadata = {FROM: "JOBS", "padding": "x" * 50_000}
+            replies = (put_stream(app, "CREATE", f"OTHER{number}", metadata, num_replicas=1) for number in range(1000))
+            self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10028)
+            # A consumer names the first, and letters wait for the second.
+            for name in "NEXT", "DEAD":
+                accepted(put_stream(app, "CREATE", name, {FROM: "JOBS"}, num_replicas=1))
+            self.assert_arrive(site, 2)
+
     def test_letters_that_fill_the_memory_move_from_many_in_memory_sources_to_an_in_memory_target(self):
         sources, in_memory = [f"S{number}" for number in range(14)], {"headwater.in_memory": "true"}
         with nodes(1, "--memory-limit", "128MiB", level=5) as site, site.client(0) as app:

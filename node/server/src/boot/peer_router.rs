@@ -36,7 +36,9 @@ use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::peer::copy::CopyReply;
 use crate::peer::messages::{LeaderAnnouncement, Leads, Leaving, TransferStep};
-use crate::peer::requests::{ApiCall, AppliedQuery, ClockQuery, InfoQuery, MemberQuery, RoutesQuery, UsageQuery};
+use crate::peer::requests::{
+    ApiCall, AppliedQuery, ClockQuery, InfoQuery, MemberQuery, RoutesQuery, TargetQuery, UsageQuery,
+};
 use crate::peer::{receive, serve};
 use crate::runtime::spawn;
 use crate::shard::LocalStreams;
@@ -279,6 +281,10 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         }),
         Kind::Copy => serve(body, respond, |r| async move { Ok(CopyReply(to.copy_api.serve(&account, r).await)) }),
         Kind::Usage => serve(body, respond, |UsageQuery| async move { Ok(to.account_api.led_here(&account).await) }),
+        // A target query shares this kind, and differs in having two names.
+        Kind::StreamInfo if body.contains(&b' ') => serve(body, respond, |query: TargetQuery| async move {
+            to.stream_infos.serve_target_query(&account, &query).await.ok_or(Rejection::NotLeader)
+        }),
         Kind::StreamInfo => serve(body, respond, |InfoQuery(name)| async move {
             to.stream_infos.serve_info(&account, &name).await.ok_or(Rejection::NotLeader)
         }),

@@ -203,9 +203,19 @@ pub(super) fn assemble(
     let api_stats = ApiStats::new();
     let ingress = Ingress::new(&transport, &broker, &meta, &streams, &shutdown);
     let remotes = Remotes::new(&config);
-    let stream_catalog =
-        StreamCatalog::new(&meta, &nodes, &accounts, &formats, &placer, &advisories, &config, &remotes, &receiver);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &streams, &config.budget);
+    let stream_catalog = StreamCatalog::new(
+        &meta,
+        &nodes,
+        &accounts,
+        &formats,
+        &placer,
+        &advisories,
+        &config,
+        &remotes,
+        &receiver,
+        &stream_infos,
+    );
     let stream_api =
         StreamApi::new(&meta, &nodes, &streams, &catch_up, &balancer, &stream_catalog, &stream_infos, &config.budget);
     let consumer_api = ConsumerApi::new(&broker, &meta, &nodes, &accounts, &formats, &streams, &catch_up);

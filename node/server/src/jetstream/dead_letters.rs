@@ -8,18 +8,9 @@ use headwater_protocol::api::{dead_letters, stream_rules};
 
 use crate::meta::Meta;
 
-/// A node that has used up its reserve of memory still takes this many targets for each other stream of their account.
-const RESERVED_TARGETS: usize = 16;
-
-/// Whether a new stream may be the missing target of held letters, and so must not be rejected for lack of memory.
-/// Only a source's replicas know its letters, so this goes by the configurations.
-pub(super) fn is_reserved_target(meta: &Meta, account: &Account, config: &StreamConfig, has_reserve: bool) -> bool {
-    let are_few = || {
-        let configs: Vec<_> = meta.read(|c| c.streams_of(account.as_str()).flat_map(|it| c.config_in(it)).collect());
-        let targets = configs.iter().filter(|other| other.api.metadata.contains_key(dead_letters::FROM_KEY)).count();
-        targets < RESERVED_TARGETS * (configs.len() - targets).max(1)
-    };
-    dead_letters::sources(config).any(|source| meta.stream_id(account, source).is_some()) && (has_reserve || are_few())
+/// Whether a stream accepts dead letters from one that exists.
+pub(super) fn lists_existing_source(meta: &Meta, account: &Account, config: &StreamConfig) -> bool {
+    dead_letters::sources(config).any(|source| meta.stream_id(account, source).is_some())
 }
 
 /// Whether both streams count against the same limit of their account.

@@ -24,8 +24,9 @@ use headwater_raft::Receiver;
 
 use super::account_limits;
 use super::copy::remotes::Remotes;
-use super::dead_letters::{is_linked, is_reserved_target, letter_cycle};
+use super::dead_letters::{is_linked, letter_cycle, lists_existing_source};
 use super::placement::{check_update, required_tags};
+use super::stream_info::StreamInfos;
 use crate::config::NodeConfig;
 use crate::meta::accounts::Accounts;
 use crate::meta::formats::Formats;
@@ -51,6 +52,7 @@ pub(crate) struct StreamCatalog {
     sync_interval: Option<Duration>,
     keeps_memory_streams_in_memory: bool,
     remotes: Arc<Remotes>,
+    infos: Arc<StreamInfos>,
     /// Serializes the changes whose checks depend on other streams: a creation near the limit on streams, and a change
     /// in an account with limits or to a stream that [is linked](is_linked).
     creating: tokio::sync::Mutex<()>,
@@ -121,6 +123,7 @@ impl StreamCatalog {
         config: &NodeConfig,
         remotes: &Arc<Remotes>,
         groups: &Receiver,
+        infos: &Arc<StreamInfos>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -134,6 +137,7 @@ impl StreamCatalog {
             sync_interval: config.nats.sync_interval,
             keeps_memory_streams_in_memory: config.keeps_memory_streams_in_memory,
             remotes: Arc::clone(remotes),
+            infos: Arc::clone(infos),
             creating: tokio::sync::Mutex::default(),
         })
     }
@@ -190,8 +194,7 @@ impl StreamCatalog {
         if is_linked(&config) {
             self.check_letter_cycle(account, &config)?;
         }
-        let has_reserve = self.placer.has_reserve_for_target(self.groups.group_count());
-        let is_reserved = is_reserved_target(&self.meta, account, &config, has_reserve);
+        let is_reserved = self.is_reserved_target(account, &config).await;
         if is_reserved {
             self.budget.admit_stream_count(count())?;
         } else {
@@ -236,6 +239,14 @@ impl StreamCatalog {
         let entry = self.meta.read(|c| c.stream(id).cloned()).ok_or(ChangeError::DeletedDuringCreate)?;
         // The stream may have been updated already, so return the configuration of this request.
         Ok(Created { entry: StreamEntry { config, ..entry }, is_new })
+    }
+
+    /// Whether a new stream is a dead-letter target that must not be rejected for lack of memory. Any target may use the
+    /// nodes' reserve, so that it can be created before its consumers. Beyond that, a source must need it.
+    async fn is_reserved_target(&self, account: &Account, config: &StreamConfig) -> bool {
+        lists_existing_source(&self.meta, account, config)
+            && (self.placer.has_reserve_for_target(self.groups.group_count())
+                || self.infos.is_needed_target(account, config).await)
     }
 
     /// Updates a stream in the catalog, and returns the entry with this change. Must run on the catalog's leader.

@@ -1,6 +1,6 @@
 //! `STREAM.INFO`, `NAMES` and `LIST`: streams as their leaders describe them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use headwater_protocol::api::page::{
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::stream::{ClusterInfo, StreamInfo, StreamInfoRequest, StreamInfoResponse, StreamState};
 use headwater_protocol::api::stream_config::StreamConfig;
-use headwater_protocol::api::{envelope, error, held_letters, parse_optional_body};
+use headwater_protocol::api::{dead_letters, envelope, error, held_letters, parse_optional_body};
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use headwater_replica::{Replica, View};
@@ -31,7 +31,7 @@ use super::streams::leader_of;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::peer;
-use crate::peer::requests::InfoQuery;
+use crate::peer::requests::{InfoQuery, TargetQuery};
 use crate::runtime::join_sliced;
 use crate::shard::LocalStreams;
 use crate::shard::routes::LeaderLocation;
@@ -125,6 +125,36 @@ impl StreamInfos {
     pub(crate) async fn serve_info(&self, account: &Account, stream: &str) -> Option<Description> {
         let LeaderLocation::Here(replica) = self.await_leader(account, stream).await else { return None };
         self.describe_settled(replica).await
+    }
+
+    /// Whether a source that `target` lists has a consumer that names it, or holds letters for it. A source whose leader
+    /// does not answer needs no target, because it could not send the letters either.
+    pub(super) async fn is_needed_target(&self, account: &Account, target: &StreamConfig) -> bool {
+        let sources: BTreeSet<_> = dead_letters::sources(target).collect();
+        let mut answers = Vec::new();
+        for source in sources {
+            if self.meta.stream_id(account, source).is_some() {
+                let query = TargetQuery { source: source.to_owned(), target: target.name.clone() };
+                answers.push(self.ask_about_target(account, query));
+            }
+        }
+        join_sliced(answers).await.contains(&true)
+    }
+
+    async fn ask_about_target(&self, account: &Account, query: TargetQuery) -> bool {
+        match self.await_leader(account, &query.source).await {
+            LeaderLocation::Here(replica) => needs_target(&replica, &query.target),
+            LeaderLocation::Node(node) => {
+                peer::call_in(&self.transport, account, node, &query, PEER_TIMEOUT).await.unwrap_or(false)
+            }
+            LeaderLocation::Unavailable => false,
+        }
+    }
+
+    /// Answers for a source that is led here.
+    pub(crate) async fn serve_target_query(&self, account: &Account, query: &TargetQuery) -> Option<bool> {
+        let LeaderLocation::Here(replica) = self.await_leader(account, &query.source).await else { return None };
+        Some(needs_target(&replica, &query.target))
     }
 
     /// One page of the names that a request selects.
@@ -357,6 +387,14 @@ fn without_internals(mut info: StreamInfo) -> StreamInfo {
     info.config.metadata.remove(GENERATION_KEY);
     info.config.metadata.remove(PENDING_KEY);
     info
+}
+
+fn needs_target(source: &Replica, target: &str) -> bool {
+    source.read(|view| {
+        let consumers = view.state.consumers();
+        consumers.letters().queue(target).is_some()
+            || consumers.iter().any(|(_, consumer)| consumer.config().dead_letter_stream.as_deref() == Some(target))
+    })
 }
 
 /// Whether the first message, whose time a description shows, is in memory.

@@ -285,6 +285,33 @@ impl Payload for InfoQuery {
 
 impl JsonPayload for WithOrigins<StreamInfo> {}
 
+/// `source | space | target`: asks whether a stream that the receiver leads needs this dead-letter target. It shares the
+/// kind of [`InfoQuery`]. No stream's name has a space, so an older build rejects it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct TargetQuery {
+    pub(crate) source: String,
+    pub(crate) target: String,
+}
+
+impl Request for TargetQuery {
+    const KIND: Kind = Kind::StreamInfo;
+    type Reply = bool;
+}
+
+impl Payload for TargetQuery {
+    fn encode(&self) -> Bytes {
+        format!("{} {}", self.source, self.target).into()
+    }
+
+    fn decode(body: Bytes) -> Result<Self, Malformed> {
+        let names = String::from_utf8_lossy(&body);
+        let (source, target) = names.split_once(' ').ok_or(Malformed::Not("a target query"))?;
+        Ok(Self { source: source.to_owned(), target: target.to_owned() })
+    }
+}
+
+impl JsonPayload for bool {}
+
 /// `hops u8 | subject length u16 | headers length u32 | subject | headers | payload`: a JetStream API request.
 /// The reply is the response body, or empty if the receiver is not the node to answer.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use super::Payload;
 use super::messages::{LeaderAnnouncement, Leads, Leaving, LowSpace, PauseId, PauseStep, TransferStep};
 use super::requests::{
     AdminReply, ApiCall, CatalogWritten, ClockQuery, ClockReading, DeclareLost, InfoQuery, Invitation, JoinRequest,
-    LevelRequest, LevelStep, MemberQuery, MemberReport,
+    LevelRequest, LevelStep, MemberQuery, MemberReport, TargetQuery,
 };
 
 #[track_caller]
@@ -61,6 +61,7 @@ fn payloads_keep_their_wire_format() {
     );
     check(DeclareLost([node.untyped()].into()), b"[9]");
     check(InfoQuery("S".into()), b"S");
+    check(TargetQuery { source: "S".into(), target: "D".into() }, b"S D");
     check(
         ApiCall { hops: 1, subject: "su".into(), headers: "hdr".into(), payload: "p".into() },
         b"\x01\x02\0\x03\0\0\0suhdrp",

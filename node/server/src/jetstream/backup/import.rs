@@ -18,7 +18,7 @@ use super::memory_shares::{ADMIN_MEMORY_DIVISOR, CLIENT_MEMORY_DIVISOR, FRAME_ME
 use super::staging::{Limits, Staging};
 use super::transfers::Work;
 use super::{Backups, Caller, META_RESTORE, Operation};
-use crate::jetstream::dead_letters::is_reserved_target;
+use crate::jetstream::dead_letters::lists_existing_source;
 
 const FRAME_BYTES_MIN: u64 = 2 * BATCH_BYTES_MAX as u64;
 const FRAME_BYTES_MAX: u64 = (PAYLOAD_BYTES_MAX + BATCH_BYTES_MAX) as u64;
@@ -103,7 +103,7 @@ impl Backups {
         let has_reserve = Reading::of(&self.budget).has_reserve(bytes);
         // An in-memory target takes no letters at `critical`, so its messages must not bring the node there.
         let is_useful = !staging.is_in_memory() || self.budget.has_headroom(Growth::Reader, bytes);
-        has_reserve && is_useful && is_reserved_target(&self.meta, &staging.account(), staging.config(), has_reserve)
+        has_reserve && is_useful && lists_existing_source(&self.meta, &staging.account(), staging.config())
     }
 
     /// Measures the volume itself, because a restore can fill it between two of the node's measurements. Blocking.

@@ -9,7 +9,7 @@ use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 use headwater_protocol::api::stream_rules;
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, StreamCatalog, account_limits, is_reserved_target, required_tags};
+use super::{ChangeError, StreamCatalog, account_limits, required_tags};
 use crate::store::limits::Need;
 
 /// A stream whose files are complete and durable on one node.
@@ -82,15 +82,14 @@ impl StreamCatalog {
         }
     }
 
-    /// Returns whether the stream [may use the reserve of memory](is_reserved_target).
+    /// Returns whether the stream [may use the reserve of memory](Self::is_reserved_target).
     async fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<bool, ApiError> {
         self.check_lease().await.map_err(ChangeError::from)?;
         let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
         let limits = limits
             .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;
         let account = Account::new(&key.account);
-        let has_reserve = self.placer.has_reserve_for_target(self.groups.group_count());
-        let is_reserved = is_reserved_target(&self.meta, &account, config, has_reserve);
+        let is_reserved = self.is_reserved_target(&account, config).await;
         if !is_reserved {
             self.admit_replication(config)?;
         }
