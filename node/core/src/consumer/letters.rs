@@ -15,9 +15,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::ids::{StreamSeq, Timestamp};
+use crate::memory::Pressure;
 
 /// The bytes that a letter counts besides its message.
 pub(crate) const LETTER_OVERHEAD: u64 = 256;
+/// Fewer letters than this take too little memory to pause consumers.
+const FEW_LETTERS: u64 = 1_000;
 
 /// Why a message became a dead letter. The discriminant is stored.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -192,6 +195,13 @@ impl HeldLetters {
     /// Whether any message is retained. The stream's image then needs format level 5.
     pub fn has_retained(&self) -> bool {
         self.retained_letter_bytes > 0
+    }
+
+    /// Whether the consumers that have a target must get no new messages for lack of memory. This begins at `high`,
+    /// because a checkpoint of the letters needs memory too. Only the leader asks, never an entry that is applied.
+    #[doc(hidden)]
+    pub fn pause_delivery(&self, pressure: Pressure) -> bool {
+        pressure >= Pressure::High && self.queues.values().map(LetterQueue::messages).sum::<u64>() >= FEW_LETTERS
     }
 
     /// Each target that has letters waiting.

@@ -10,6 +10,8 @@ use super::{Effect, Effects, Machine};
 
 pub(crate) const NO_MEMORY_FOR_LETTERS: &str =
     "no memory to copy held dead letters into a checkpoint: it waits for their target or format level 5";
+const CONSUMERS_PAUSED: &str =
+    "consumers with a dead-letter stream get no new messages: memory is short, and many dead letters are held";
 /// A stream may copy this much at any memory pressure.
 const NEGLIGIBLE_BYTES: u64 = 64 << 10;
 /// The least memory that a subject takes in its stream's index.
@@ -73,6 +75,13 @@ impl Machine {
             (first, others) => format!("{first} and {} more", others.len()),
         };
         Some(format!("publishes are rejected: held dead letters are at their limit and cannot be stored in {named}"))
+    }
+
+    /// Why this replica gives some consumers no new messages, if it leads and held letters are the cause.
+    pub(crate) fn why_letters_pause(&self) -> Option<String> {
+        let is_paused =
+            self.leader.is_some() && self.state.consumers().letters().pause_delivery(self.budget.pressure());
+        is_paused.then(|| CONSUMERS_PAUSED.to_owned())
     }
 
     /// Whether `command` would make the replicas copy too many letters below format level 5.

@@ -4,11 +4,12 @@ use super::super::state::ConsumerState;
 use super::super::view::{MessageView, Readable};
 use super::cursor::Stall;
 use super::key_queues::Key;
+use super::pressure::LETTERS_PAUSE_NS;
 use super::requests::Ending;
 use super::turn::Decided;
 use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction, Tracking};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::stream::{Retention, StreamState};
+use crate::stream::Retention;
 
 /// The most messages assigned in one turn, so that other work on the thread gets its share.
 pub(super) const TURN_MAX: usize = 1024;
@@ -175,8 +176,16 @@ impl ConsumerPump {
         if config.tracks_acks() && ack_pending >= self.ack_pending_max(config) {
             return None;
         }
-        if config.dead_letter_stream.is_some() && view.stream().is_some_and(StreamState::is_full_of_letters) {
-            return None;
+        if config.dead_letter_stream.is_some()
+            && let Some(stream) = view.stream()
+        {
+            if stream.is_full_of_letters() || ack_pending >= self.pending_letters_max(stream) {
+                return None;
+            }
+            if self.is_paused_by_letters(stream) {
+                self.paced_until = Some(now.plus_ns(LETTERS_PAUSE_NS));
+                return None;
+            }
         }
         if self.order.is_some() {
             return self.next_in_order(state, view, now, decided).map(|(seq, key)| (seq, Source::InOrder(key)));

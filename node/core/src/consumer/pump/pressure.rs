@@ -1,14 +1,21 @@
 //! Near the memory limit a consumer keeps delivering, with fewer pending acks and waiting pulls.
+//!
+//! A termination is never rejected, so the leader bounds the memory of held dead letters by what it delivers (ADR 77).
 
 use super::super::config::ConsumerConfig;
 use super::ConsumerPump;
 use crate::memory::{GroupBudget, Growth, Pressure};
+use crate::stream::StreamState;
 
 /// The default of `max_ack_pending`, so most consumers notice nothing.
 const ACK_PENDING_HIGH: u64 = 1_000;
 const ACK_PENDING_CRITICAL: u64 = 16;
 /// Pulls that may always wait. SDKs send the next pull before the previous one is complete.
 const PULLS_RESERVED: usize = 4;
+/// A letter takes about 300 bytes, so those of a stream's pending messages stay below a tenth of the memory limit.
+const LIMIT_BYTES_PER_PENDING_LETTER: u64 = 4096;
+/// How often a consumer that held letters have paused checks again. No event reports that the pressure has fallen.
+pub(super) const LETTERS_PAUSE_NS: u64 = 250_000_000;
 
 impl ConsumerPump {
     pub(super) fn ack_pending_max(&self, config: &ConsumerConfig) -> u64 {
@@ -18,6 +25,17 @@ impl ConsumerPump {
             Some(Pressure::High) => configured.min(ACK_PENDING_HIGH),
             _ => configured,
         }
+    }
+
+    /// The most pending messages of a consumer that has a dead-letter stream. All of them can become letters at once.
+    pub(super) fn pending_letters_max(&self, stream: &StreamState) -> u64 {
+        let limit = self.budget.as_ref().map_or(u64::MAX, |budget| budget.node().limit());
+        let consumers = stream.consumers().letters_per_message().max(1) as u64;
+        (limit / LIMIT_BYTES_PER_PENDING_LETTER / consumers).max(ACK_PENDING_HIGH)
+    }
+
+    pub(super) fn is_paused_by_letters(&self, stream: &StreamState) -> bool {
+        self.budget.as_ref().is_some_and(|budget| stream.consumers().letters().pause_delivery(budget.pressure()))
     }
 
     /// Pulls wait on the leader only, so its peers' pressure does not matter.

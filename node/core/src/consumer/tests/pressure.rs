@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::leader::Leader;
+use super::world::SECOND;
 use crate::consumer::AckVerb;
 use crate::memory::{GroupBudget, Growth, Limits, MemoryBudget};
 use crate::stream::Settings;
@@ -23,4 +24,42 @@ fn pending_acks_and_waiting_pulls_stop_growing_while_delivery_continues() {
     budget.node().observe(0);
     leader.ack(id, 2, AckVerb::Ack);
     assert_eq!(leader.run(0).len(), 83);
+}
+
+/// A leader with `messages` and a memory limit of 8 MiB, which allows 2,048 pending letters.
+fn source(messages: u64) -> (Leader, GroupBudget) {
+    let mut leader = Leader::new(Settings::default());
+    let budget = GroupBudget::new(MemoryBudget::new(8 << 20, Limits::default()));
+    leader.pumps.set_budget(budget.clone());
+    (0..messages).for_each(|_| leader.publish("s", 1));
+    (leader, budget)
+}
+
+fn with_target() -> serde_json::Value {
+    json!({"max_ack_pending": -1, "metadata": {"headwater.dead_letter_stream": "D"}})
+}
+
+#[test]
+fn no_more_messages_are_pending_than_fit_in_memory_as_letters() {
+    let (mut leader, _budget) = source(2100);
+    let id = leader.create(with_target());
+    leader.pull(id, "a", 2100);
+    assert_eq!(leader.run(0).len(), 2048);
+    leader.ack(id, 1, AckVerb::Ack);
+    assert_eq!(leader.run(0).len(), 1);
+}
+
+#[test]
+fn many_held_letters_pause_delivery_until_the_pressure_falls() {
+    let (mut leader, budget) = source(1010);
+    let id = leader.create(with_target());
+    leader.pull(id, "a", 1000);
+    assert_eq!(leader.run(0).len(), 1000);
+    (1..=1000).for_each(|seq| leader.ack(id, seq, AckVerb::Term { reason: None }));
+    leader.run(0);
+    budget.node().observe(6 << 20);
+    leader.pull(id, "a", 10);
+    assert_eq!(leader.run(0).len(), 0);
+    budget.node().observe(0);
+    assert_eq!(leader.run(SECOND).len(), 10);
 }
