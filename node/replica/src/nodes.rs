@@ -38,6 +38,11 @@ impl Env {
         self.host.memory_pressure(node.untyped())
     }
 
+    pub(crate) fn claim_memory_reserve(&self, nodes: &[NodeId], bytes: u64) -> bool {
+        let nodes: Vec<_> = nodes.iter().map(|node| node.untyped()).collect();
+        self.host.claim_memory_reserve(&nodes, bytes)
+    }
+
     pub(crate) fn send(&self, to: NodeId, kind: PeerMessage, body: Bytes) {
         self.peers.send(to.untyped(), kind, body);
     }

@@ -98,6 +98,12 @@ pub trait Host: Send + Sync {
     fn memory_pressure(&self, _node: NodeId) -> Pressure {
         Pressure::Normal
     }
+    /// Claims `bytes` of the memory that each of these other nodes keeps for dead letters. False if one is not known to
+    /// have them. May be called during a turn.
+    #[doc(hidden)]
+    fn claim_memory_reserve(&self, nodes: &[NodeId], _bytes: u64) -> bool {
+        nodes.is_empty()
+    }
     /// Free bytes on the store's volume, once measured.
     fn free_bytes(&self) -> Option<u64>;
     /// The unclean boots: those that followed a stop which may have lost unsynced writes.

@@ -4,7 +4,9 @@ import base64
 import contextlib
 import json
 import random
+import re
 import signal
+import time
 import unittest
 
 from fixtures import AUTH, FROM, MAX_HELD, TARGET, Site, accepted, publish, pull, put_consumer, put_stream
@@ -140,18 +142,52 @@ class Held(unittest.TestCase):
             self.assert_arrive(site, 2)
 
     def test_letters_that_fill_the_memory_move_from_many_in_memory_sources_to_an_in_memory_target(self):
+        self.check_letters_move_in_memory(replicas=1)
+
+    def test_letters_that_fill_the_memory_move_to_a_replicated_in_memory_target(self):
+        self.check_letters_move_in_memory(replicas=3)
+
+    def check_letters_move_in_memory(self, replicas):
         sources, in_memory = [f"S{number}" for number in range(14)], {"headwater.in_memory": "true"}
-        with nodes(1, "--memory-limit", "128MiB", level=5) as site, site.client(0) as app:
+        config = {"storage": "memory", "num_replicas": replicas}
+        with nodes(replicas, "--memory-limit", "128MiB", level=5) as site, site.client(0) as app:
             for name in sources:
-                accepted(put_stream(app, "CREATE", name, in_memory, storage="memory", num_replicas=1, max_msgs=2))
+                accepted(put_stream(app, "CREATE", name, in_memory, max_msgs=2, **config))
                 accepted(put_consumer(app, name, "c", {TARGET: "DEAD"}))
             noise = base64.b64encode(random.Random(1).randbytes(96 << 10)).decode()
             replies = enumerate(app.request(f"{name}.x", noise) for name in sources * 100)
             stored, error = next((number, reply["error"]) for number, reply in replies if "error" in reply)
             self.assertEqual(error["err_code"], 10023)
             metadata = {FROM: ",".join(sources), **in_memory}
-            accepted(put_stream(app, "CREATE", "DEAD", metadata, storage="memory", num_replicas=1))
+            accepted(put_stream(app, "CREATE", "DEAD", metadata, **config))
             eventually(lambda: app.api("STREAM.INFO.DEAD")["state"]["messages"] == stored - 2 * len(sources), 60)
+
+    def test_a_replicated_in_memory_target_takes_letters_while_a_node_stays_critical(self):
+        in_memory, config = {"headwater.in_memory": "true"}, {"storage": "memory", "num_replicas": 1}
+        with nodes(3, "--memory-limit", "128MiB", level=5) as site, site.client(0) as app:
+            accepted(put_stream(app, "CREATE", "JOBS", in_memory, storage="memory", max_msgs=1))
+            accepted(put_consumer(app, "JOBS", "c", {TARGET: "DEAD"}))
+            for _ in range(5):
+                publish(app, "JOBS.x", "job")
+            # The letters of sources on disk fill one node up to `critical`, and leave its reserve.
+            noise = base64.b64encode(random.Random(1).randbytes(192 << 10)).decode()
+            for name in "DISK1", "DISK2":
+                accepted(put_stream(app, "CREATE", name, {MAX_HELD: str(64 << 20)}, max_msgs=1, **config))
+                accepted(put_consumer(app, name, "c", {TARGET: "BALLAST"}))
+                for _ in range(220):
+                    publish(app, f"{name}.x", noise)
+            accepted(put_stream(app, "CREATE", "BALLAST", {FROM: "DISK1,DISK2", **in_memory}, **config))
+            full = site.leader("BALLAST")
+
+            def stays_critical():
+                before = app.api("STREAM.INFO.BALLAST")["state"]["messages"]
+                time.sleep(1.5)
+                is_critical = re.search(r"^headwater_memory_pressure\S* 3$", site.get(full, "/metrics"), re.MULTILINE)
+                return is_critical and app.api("STREAM.INFO.BALLAST")["state"]["messages"] == before
+
+            eventually(stays_critical, 60)
+            accepted(put_stream(app, "CREATE", "DEAD", {FROM: "JOBS", **in_memory}, storage="memory"))
+            eventually(lambda: app.api("STREAM.INFO.DEAD")["state"]["messages"] == 4)
 
     def test_messages_that_wait_for_their_letters_leave_the_target_their_share_of_the_account(self):
         auth = AUTH.replace("[accounts.SHOP]", f"[accounts.SHOP]\nmax_memory = {9 * JOB_BYTES // 2}")

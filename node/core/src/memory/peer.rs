@@ -1,6 +1,11 @@
 //! What nodes tell each other about their memory.
 
+use std::time::Duration;
+
 use super::{Growth, MemoryBudget, Pressure};
+
+/// Every release reports at least once a second.
+const READING_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// One node's memory at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,12 +47,36 @@ pub struct PeerMemory {
     reading: Reading,
     /// This node's use when the peer went down.
     down_at: Option<u64>,
+    /// What this node has claimed of the peer's reserve since the reading.
+    claimed: u64,
+    /// What it claimed just before the reading, which may not show it yet.
+    claimed_before: u64,
 }
 
 impl PeerMemory {
     /// A peer that has just sent `reading`.
     pub fn new(reading: Reading) -> Self {
-        Self { reading, down_at: None }
+        Self { reading, down_at: None, claimed: 0, claimed_before: 0 }
+    }
+
+    /// The peer has sent another `reading`.
+    #[doc(hidden)]
+    pub fn update(&mut self, reading: Reading) {
+        *self = Self { claimed_before: self.claimed, ..Self::new(reading) };
+    }
+
+    /// Whether the peer can take `bytes` more for held dead letters, by a reading of this `age`. Each of `senders`
+    /// nodes decides that alone, so each gets an equal share of what is left.
+    #[doc(hidden)]
+    pub fn has_reserve(&self, bytes: u64, senders: usize, age: Duration) -> bool {
+        let needed = (self.claimed_before + self.claimed + bytes).saturating_mul(senders as u64);
+        age <= READING_AGE_MAX && self.current().is_some_and(|reading| reading.has_reserve(needed))
+    }
+
+    /// Counts `bytes` against the peer's reserve until its readings show them.
+    #[doc(hidden)]
+    pub fn claim_reserve(&mut self, bytes: u64) {
+        self.claimed += bytes;
     }
 
     /// The peer went down while this node used `own_used` bytes.

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use super::Pressure::{Critical, Elevated, High, Normal};
 use super::*;
 
@@ -45,6 +47,27 @@ fn a_reading_round_trips_and_an_older_build_has_none() {
     reading.encode(&mut bytes);
     assert_eq!(Reading::decode(&bytes), Some(reading));
     assert!((0..bytes.len()).all(|len| Reading::decode(&bytes[..len]).is_none()));
+}
+
+#[test]
+fn a_peers_reserve_is_shared_and_a_claim_outlasts_the_next_reading() {
+    let (reading, age) = (Reading { pressure: Critical, used: 860, limit: 1000, rejections: 0 }, Duration::ZERO);
+    let left = |peer: &PeerMemory, senders: usize| (0..100).find(|bytes| !peer.has_reserve(*bytes, senders, age));
+    let mut peer = PeerMemory::new(reading);
+    assert_eq!([left(&peer, 1), left(&peer, 2)], [Some(60), Some(30)]);
+    peer.claim_reserve(20);
+    for expected in [10, 10, 30] {
+        assert_eq!(left(&peer, 2), Some(expected));
+        peer.update(reading);
+    }
+}
+
+#[test]
+fn a_reading_that_is_old_or_from_a_lost_link_shows_no_reserve() {
+    let mut peer = PeerMemory::new(Reading { pressure: Normal, used: 0, limit: 1000, rejections: 0 });
+    assert_eq!([1, 3].map(|secs| peer.has_reserve(1, 1, Duration::from_secs(secs))), [true, false]);
+    peer.went_down(0);
+    assert!(!peer.has_reserve(1, 1, Duration::ZERO));
 }
 
 #[test]

@@ -2,13 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use headwater_core::catalog::{StreamEntry, StreamKey};
 use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::NodeId;
 use headwater_core::stream::Command;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::copy::Batch;
 
 use crate::Replica;
 use crate::machine::Machine;
+
+const IN_MEMORY_AND_CRITICAL: ApiError = ApiError::new(
+    503,
+    10_023,
+    "the target lives in memory, and one of its nodes is at its memory limit: remove messages from the target, or \
+     replace it with a stream on disk",
+);
 
 /// The dead letters that a stream holds.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +81,17 @@ impl Replica {
         Ok(())
     }
 
+    /// The stream's other nodes, without those that are down.
+    fn connected_peers(&self) -> Vec<NodeId> {
+        let env = &self.0.env;
+        let mut nodes: Vec<NodeId> = env.read_catalog(|catalog| {
+            let entry = catalog.stream(self.0.spec.stream);
+            entry.map(|entry| entry.members().map(|replica| entry.node_of(replica)).collect()).unwrap_or_default()
+        });
+        nodes.retain(|node| *node != env.own_id() && env.is_up(*node));
+        nodes
+    }
+
     /// Stores dead letters from the stream `source`. Returns the number up to which they are as durable as this stream
     /// promises, which covers at least the first.
     #[doc(hidden)]
@@ -80,10 +100,18 @@ impl Replica {
         let admitted = |machine: &Machine| {
             Some(machine.leader()?.admission.last_letter_from(machine.state(), source, batch.incarnation))
         };
+        let (env, key) = (&self.0.env, StreamKey::new(self.0.spec.account.as_str(), source));
+        let is_source_in_memory = env.read_catalog(|c| c.stream_by_name(&key).is_some_and(StreamEntry::is_in_memory));
         let through = loop {
             self.until_not_full().await;
+            let peers = self.connected_peers();
+            let claim_at_peers = |bytes: u64| env.claim_memory_reserve(&peers, bytes);
             let (result, through, read) = self.0.admit(|machine, facts, fx| {
-                let result = machine.admit_dead_letters(source, batch, self.0.now(), facts, fx);
+                let result = if machine.claim_memory_for_letters(batch, is_source_in_memory, claim_at_peers) {
+                    machine.admit_dead_letters(source, batch, self.0.now(), facts, fx)
+                } else {
+                    Err(IN_MEMORY_AND_CRITICAL)
+                };
                 (result, admitted(machine), machine.store().take_pending_read())
             });
             // The rejection of a later letter is reported when that one comes first.

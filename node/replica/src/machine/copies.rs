@@ -10,13 +10,6 @@ use tokio::sync::oneshot;
 use super::leader::{CommandResult, Leader};
 use super::{Effect, Effects, Machine, PublishFacts};
 
-const IN_MEMORY_AND_CRITICAL: ApiError = ApiError::new(
-    503,
-    10_023,
-    "the target lives in memory, and one of its nodes is at its memory limit: remove messages from the target, or \
-     replace it with a stream on disk",
-);
-
 /// Lets the caller wait until an admitted batch is stored.
 #[must_use]
 pub struct Receipt(Option<oneshot::Receiver<CommandResult>>);
@@ -66,9 +59,6 @@ impl Machine {
         facts: PublishFacts<'_>,
         fx: &mut Effects,
     ) -> Result<(), ApiError> {
-        if !self.claim_memory_for_letters(batch) {
-            return Err(IN_MEMORY_AND_CRITICAL);
-        }
         // What the source keeps for its letters must not block the letters that release it.
         let account_space =
             |storage: StorageKind| (facts.account_space)(storage).map(|space| space.saturating_add(batch.pending));

@@ -315,7 +315,7 @@ impl Machine {
     }
 
     /// Lets the store of an idle stream search for disk space to free. At critical pressure, so does any store in RAM:
-    /// an in-memory target takes no dead letters then, and their sources must give back what they have already sent.
+    /// an in-memory target has only the node's reserve then, so sources must give back the dead letters they have sent.
     fn survey_if_idle(&mut self, now: Instant) {
         let node = self.budget.node();
         let is_tight = self.is_in_memory && node.pressure() == Pressure::Critical;

@@ -33,17 +33,22 @@ impl Machine {
     /// Whether this stream has the memory to store these letters. Only an in-memory stream can lack it.
     ///
     /// What an in-memory source has sent is free, but the allocator keeps much of it, so it is still measured as used. A
-    /// target that stopped at `critical` would never reuse it, so it may take the node's reserve. With peers it may not,
-    /// because it does not know how much of theirs is left.
-    pub(super) fn claim_memory_for_letters(&self, batch: &Batch) -> bool {
+    /// target that stopped at `critical` would never reuse it, so it may take the reserve of its nodes.
+    /// `claim_at_peers` claims bytes on the other ones.
+    pub(crate) fn claim_memory_for_letters(
+        &self,
+        batch: &Batch,
+        is_source_in_memory: bool,
+        claim_at_peers: impl FnOnce(u64) -> bool,
+    ) -> bool {
         if !self.is_in_memory || self.budget.pressure() < Pressure::Critical {
             return true;
         }
-        // Only a source with memory storage states the bytes that it will free.
-        let (node, frees_memory) = (self.budget.node(), batch.pending > 0);
+        // A source that keeps the messages anyway has nothing pending.
+        let (node, frees_memory) = (self.budget.node(), is_source_in_memory && batch.pending > 0);
         let bytes: u64 = batch.messages.iter().map(|letter| letter.encoded_len() as u64).sum();
         // They exist twice until they are in a block.
-        let fits = frees_memory && !self.log.has_peers() && Reading::of(node).has_reserve(2 * bytes);
+        let fits = frees_memory && Reading::of(node).has_reserve(2 * bytes) && claim_at_peers(2 * bytes);
         if fits {
             node.count_allocation(bytes);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::ids::NodeId;
-use headwater_core::memory::Reading;
+use headwater_core::memory::{Pressure, Reading};
 use headwater_core::stream::StorageKind;
 use headwater_replica::Replica;
 use headwater_transport::NodeTransport;
@@ -78,6 +78,9 @@ impl SpaceWatch {
                 if is_low {
                     self.transfer_leadership().await;
                 }
+            } else if self.memory.budget().pressure() >= Pressure::High {
+                // In-memory targets can send this node only so many dead letters for each reading.
+                self.report_to_peers();
             }
             if !shutdown.sleep(POLL).await {
                 return;

@@ -169,17 +169,23 @@ fn a_batch_has_one_letter_after_a_failure_and_is_small_under_pressure() {
 }
 
 #[test]
-fn an_r1_target_in_memory_takes_the_reserve_for_the_letters_of_a_source_in_memory() {
-    let takes = |(log, used, pending): (StoreLog, u64, u64)| {
-        let rig = if log == StoreLog::Own { Rig::leader(log) } else { Rig::in_group(0) };
-        let mut machine = rig.holding(1, used).machine;
-        let mut batch = machine.view().stream_view().dead_letter_batch("D", 0).unwrap().unwrap();
-        (machine.is_in_memory, batch.pending) = (true, pending);
-        machine.claim_memory_for_letters(&batch)
-    };
-    let (own, wal) = (StoreLog::Own, StoreLog::Wal);
-    let cases = [(own, 86, MIB), (own, 91, MIB), (own, 86, 0), (wal, 86, MIB), (wal, 80, 0)];
-    assert_eq!(cases.map(takes), [true, false, false, false, true]);
+fn a_target_in_memory_takes_the_reserve_of_its_nodes_for_letters_that_free_memory() {
+    let mut machine = Rig::in_group(0).holding(1, 0).machine;
+    let mut batch = machine.view().stream_view().dead_letter_batch("D", 0).unwrap().unwrap();
+    machine.is_in_memory = true;
+    for (used, is_source_in_memory, pending, left_at_peers, takes) in [
+        (80, false, 0, 0, true),
+        (86, true, MIB, 3 * MIB, true),
+        (86, true, MIB, 2 * MIB, false),
+        (86, false, MIB, 3 * MIB, false),
+        (86, true, 0, 3 * MIB, false),
+        (91, true, MIB, 3 * MIB, false),
+    ] {
+        machine.budget.node().observe(used * MIB);
+        batch.pending = pending;
+        let took = machine.claim_memory_for_letters(&batch, is_source_in_memory, |bytes| bytes <= left_at_peers);
+        assert_eq!(took, takes, "{used} % used, {is_source_in_memory}, {pending} pending, {left_at_peers} left");
+    }
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl Backups {
     /// Whether the stream may be the missing target of held letters, and the node can take `bytes` more of it.
     fn fits_reserve(&self, staging: &Staging, bytes: u64) -> bool {
         let has_reserve = Reading::of(&self.budget).has_reserve(bytes);
-        // An in-memory target takes no letters at `critical`, so its messages must not bring the node there.
+        // An in-memory target needs the reserve for new letters, so its messages must not bring the node to `critical`.
         let is_useful = !staging.is_in_memory() || self.budget.has_headroom(Growth::Reader, bytes);
         has_reserve && is_useful && lists_existing_source(&self.meta, &staging.account(), staging.config())
     }

@@ -93,6 +93,11 @@ impl Host for HostPort {
         self.memory.pressure_at(NodeId::from_untyped(node))
     }
 
+    fn claim_memory_reserve(&self, nodes: &[UntypedNodeId], bytes: u64) -> bool {
+        let nodes: Vec<_> = nodes.iter().copied().map(NodeId::from_untyped).collect();
+        self.memory.claim_reserve_at(&nodes, bytes)
+    }
+
     fn is_low_on_space(&self, node: UntypedNodeId) -> bool {
         self.space.is_low_at(NodeId::from_untyped(node))
     }

@@ -131,6 +131,10 @@ impl Host for Tap<dyn Host> {
         self.port.memory_pressure(node)
     }
 
+    fn claim_memory_reserve(&self, nodes: &[NodeId], bytes: u64) -> bool {
+        self.port.claim_memory_reserve(nodes, bytes)
+    }
+
     fn free_bytes(&self) -> Option<u64> {
         self.port.free_bytes()
     }
