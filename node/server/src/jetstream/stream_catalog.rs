@@ -174,6 +174,7 @@ impl StreamCatalog {
         }
         let limits = self.accounts.limits(account.as_str()).filter(|limits| !limits.lacks_jetstream);
         let limits = limits.ok_or(error::NOT_ENABLED_FOR_ACCOUNT)?;
+        let is_reserved = self.is_reserved_target(account, &config).await;
         let depends_on_others =
             self.budget.is_near(Limit::Streams, count()) || account_limits::are_shared(&limits) || is_linked(&config);
         let _one_at_a_time = if depends_on_others { Some(self.creating.lock().await) } else { None };
@@ -194,7 +195,6 @@ impl StreamCatalog {
         if is_linked(&config) {
             self.check_letter_cycle(account, &config)?;
         }
-        let is_reserved = self.is_reserved_target(account, &config).await;
         if is_reserved {
             self.budget.admit_stream_count(count())?;
         } else {
@@ -241,12 +241,14 @@ impl StreamCatalog {
         Ok(Created { entry: StreamEntry { config, ..entry }, is_new })
     }
 
-    /// Whether a new stream is a dead-letter target that must not be rejected for lack of memory. Any target may use the
-    /// nodes' reserve, so that it can be created before its consumers. Beyond that, a source must need it.
+    /// Whether a new stream is a dead-letter target that must not be rejected for lack of memory. Any target may use
+    /// the nodes' reserve, so that it can be created before its consumers. Beyond that, a source must need it.
+    ///
+    /// This can wait for peers, so it must not run while `creating` is held.
     async fn is_reserved_target(&self, account: &Account, config: &StreamConfig) -> bool {
         lists_existing_source(&self.meta, account, config)
             && (self.placer.has_reserve_for_target(self.groups.group_count())
-                || self.infos.is_needed_target(account, config).await)
+                || self.infos.may_need_target(account, config).await)
     }
 
     /// Updates a stream in the catalog, and returns the entry with this change. Must run on the catalog's leader.

@@ -127,9 +127,9 @@ impl StreamInfos {
         self.describe_settled(replica).await
     }
 
-    /// Whether a source that `target` lists has a consumer that names it, or holds letters for it. A source whose leader
-    /// does not answer needs no target, because it could not send the letters either.
-    pub(super) async fn is_needed_target(&self, account: &Account, target: &StreamConfig) -> bool {
+    /// Whether a source that `target` lists has a consumer that names it, or holds letters for it. That is assumed of
+    /// a source whose leader gives no answer, as in a failover or in release 0.2.0.
+    pub(super) async fn may_need_target(&self, account: &Account, target: &StreamConfig) -> bool {
         let sources: BTreeSet<_> = dead_letters::sources(target).collect();
         let mut answers = Vec::new();
         for source in sources {
@@ -145,9 +145,9 @@ impl StreamInfos {
         match self.await_leader(account, &query.source).await {
             LeaderLocation::Here(replica) => needs_target(&replica, &query.target),
             LeaderLocation::Node(node) => {
-                peer::call_in(&self.transport, account, node, &query, PEER_TIMEOUT).await.unwrap_or(false)
+                peer::call_in(&self.transport, account, node, &query, PEER_TIMEOUT).await.unwrap_or(true)
             }
-            LeaderLocation::Unavailable => false,
+            LeaderLocation::Unavailable => true,
         }
     }
 

@@ -285,8 +285,8 @@ impl Payload for InfoQuery {
 
 impl JsonPayload for WithOrigins<StreamInfo> {}
 
-/// `source | space | target`: asks whether a stream that the receiver leads needs this dead-letter target. It shares the
-/// kind of [`InfoQuery`]. No stream's name has a space, so an older build rejects it.
+/// `source | space | target`: asks whether a stream that the receiver leads needs this dead-letter target. It shares
+/// the kind of [`InfoQuery`]. No stream's name has a space, so an older build rejects it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TargetQuery {
     pub(crate) source: String,

@@ -32,7 +32,8 @@ impl StreamCatalog {
         headwater_replica::config::durability(&config).map_err(error::stream_invalid_config)?;
         self.require_format_level(&config).await?;
         let key = StreamKey::new(account.as_str(), &config.name);
-        let is_reserved = self.admit_restore(&key, &config).await?;
+        let is_reserved = self.is_reserved_target(account, &config).await;
+        self.admit_restore(&key, &config, is_reserved).await?;
         let tags = required_tags(&self.meta, &self.nodes, &config)?;
         // A backup's messages must fit the node, but its `max_bytes` need not.
         let need = Need::of(&config).at_most(1);
@@ -52,11 +53,12 @@ impl StreamCatalog {
     pub(crate) async fn commit_restore(&self, staged: StagedStream) -> Result<(), ApiError> {
         let StagedStream { size, config, created } = staged;
         let (id, key) = (size.stream, StreamKey::new(&size.account, &config.name));
+        let is_reserved = self.is_reserved_target(&Account::new(&size.account), &config).await;
         let _one_at_a_time = self.creating.lock().await;
         if self.meta.read(|c| c.stream(id).is_some()) {
             return Ok(());
         }
-        self.admit_restore(&key, &config).await?;
+        self.admit_restore(&key, &config, is_reserved).await?;
         self.check_account_limit(&size)?;
         let json = serde_json::to_value(&config).expect("a configuration is plain data");
         let commit = RestoreCommand::Commit { id, key, subjects: config.subjects, config: json, created };
@@ -82,14 +84,13 @@ impl StreamCatalog {
         }
     }
 
-    /// Returns whether the stream [may use the reserve of memory](Self::is_reserved_target).
-    async fn admit_restore(&self, key: &StreamKey, config: &StreamConfig) -> Result<bool, ApiError> {
+    /// `is_reserved` says whether the stream [may use the reserve of memory](Self::is_reserved_target).
+    async fn admit_restore(&self, key: &StreamKey, config: &StreamConfig, is_reserved: bool) -> Result<(), ApiError> {
         self.check_lease().await.map_err(ChangeError::from)?;
         let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
         let limits = limits
             .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;
         let account = Account::new(&key.account);
-        let is_reserved = self.is_reserved_target(&account, config).await;
         if !is_reserved {
             self.admit_replication(config)?;
         }
@@ -103,7 +104,7 @@ impl StreamCatalog {
             } else {
                 self.budget.admit_stream(catalog.stream_count())?;
             }
-            account_limits::check(catalog, key, &limits, None, config).map(|()| is_reserved)
+            account_limits::check(catalog, key, &limits, None, config)
         })
     }
 }
