@@ -15,12 +15,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::ids::{StreamSeq, Timestamp};
-use crate::memory::Pressure;
+use crate::memory::{GroupBudget, Pressure};
 
 /// The bytes that a letter counts besides its message.
 pub(crate) const LETTER_OVERHEAD: u64 = 256;
 /// Fewer letters than this take too little memory to pause consumers.
 const FEW_LETTERS: u64 = 1_000;
+/// So do those that take under 2 % of the memory limit. The acks of these consumers may be what frees the rest.
+const LIMIT_BYTES_PER_LETTER: u64 = 16 << 10;
 
 /// Why a message became a dead letter. The discriminant is stored.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -200,8 +202,9 @@ impl HeldLetters {
     /// Whether the consumers that have a target must get no new messages for lack of memory. This begins at `high`,
     /// because a checkpoint of the letters needs memory too. Only the leader asks, never an entry that is applied.
     #[doc(hidden)]
-    pub fn pause_delivery(&self, pressure: Pressure) -> bool {
-        pressure >= Pressure::High && self.queues.values().map(LetterQueue::messages).sum::<u64>() >= FEW_LETTERS
+    pub fn pause_delivery(&self, budget: &GroupBudget) -> bool {
+        let many = FEW_LETTERS.max(budget.node().limit() / LIMIT_BYTES_PER_LETTER);
+        budget.pressure() >= Pressure::High && self.queues.values().map(LetterQueue::messages).sum::<u64>() >= many
     }
 
     /// Each target that has letters waiting.

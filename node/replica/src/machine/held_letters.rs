@@ -84,8 +84,7 @@ impl Machine {
 
     /// Why this replica gives some consumers no new messages, if it leads and held letters are the cause.
     pub(crate) fn why_letters_pause(&self) -> Option<String> {
-        let is_paused =
-            self.leader.is_some() && self.state.consumers().letters().pause_delivery(self.budget.pressure());
+        let is_paused = self.leader.is_some() && self.state.consumers().letters().pause_delivery(&self.budget);
         is_paused.then(|| CONSUMERS_PAUSED.to_owned())
     }
 

@@ -35,7 +35,7 @@ impl ConsumerPump {
     }
 
     pub(super) fn is_paused_by_letters(&self, stream: &StreamState) -> bool {
-        self.budget.as_ref().is_some_and(|budget| stream.consumers().letters().pause_delivery(budget.pressure()))
+        self.budget.as_ref().is_some_and(|budget| stream.consumers().letters().pause_delivery(budget))
     }
 
     /// Pulls wait on the leader only, so its peers' pressure does not matter.

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::leader::Leader;
 use super::world::SECOND;
 use crate::consumer::AckVerb;
-use crate::memory::{GroupBudget, Growth, Limits, MemoryBudget};
+use crate::memory::{GroupBudget, Growth, Limits, MemoryBudget, Pressure};
 use crate::stream::Settings;
 
 #[test]
@@ -26,10 +26,10 @@ fn pending_acks_and_waiting_pulls_stop_growing_while_delivery_continues() {
     assert_eq!(leader.run(0).len(), 83);
 }
 
-/// A leader with `messages` and a memory limit of 8 MiB, which allows 2,048 pending letters.
-fn source(messages: u64) -> (Leader, GroupBudget) {
+/// A leader with `messages`, on a node with this memory limit.
+fn source(messages: u64, limit: u64) -> (Leader, GroupBudget) {
     let mut leader = Leader::new(Settings::default());
-    let budget = GroupBudget::new(MemoryBudget::new(8 << 20, Limits::default()));
+    let budget = GroupBudget::new(MemoryBudget::new(limit, Limits::default()));
     leader.pumps.set_budget(budget.clone());
     (0..messages).for_each(|_| leader.publish("s", 1));
     (leader, budget)
@@ -41,7 +41,7 @@ fn with_target() -> serde_json::Value {
 
 #[test]
 fn no_more_messages_are_pending_than_fit_in_memory_as_letters() {
-    let (mut leader, _budget) = source(2100);
+    let (mut leader, _budget) = source(2100, 8 << 20);
     let id = leader.create(with_target());
     leader.pull(id, "a", 2100);
     assert_eq!(leader.run(0).len(), 2048);
@@ -49,17 +49,30 @@ fn no_more_messages_are_pending_than_fit_in_memory_as_letters() {
     assert_eq!(leader.run(0).len(), 1);
 }
 
-#[test]
-fn many_held_letters_pause_delivery_until_the_pressure_falls() {
-    let (mut leader, budget) = source(1010);
+/// A consumer that has terminated 1,000 of 1,010 messages, and asks for the rest at `high` pressure.
+fn holding_letters_at_high(limit: u64) -> (Leader, GroupBudget) {
+    let (mut leader, budget) = source(1010, limit);
     let id = leader.create(with_target());
     leader.pull(id, "a", 1000);
     assert_eq!(leader.run(0).len(), 1000);
     (1..=1000).for_each(|seq| leader.ack(id, seq, AckVerb::Term { reason: None }));
     leader.run(0);
-    budget.node().observe(6 << 20);
+    budget.node().observe(limit / 4 * 3);
+    assert_eq!(budget.pressure(), Pressure::High);
     leader.pull(id, "a", 10);
+    (leader, budget)
+}
+
+#[test]
+fn many_held_letters_pause_delivery_until_the_pressure_falls() {
+    let (mut leader, budget) = holding_letters_at_high(8 << 20);
     assert_eq!(leader.run(0).len(), 0);
     budget.node().observe(0);
     assert_eq!(leader.run(SECOND).len(), 10);
+}
+
+#[test]
+fn held_letters_that_take_little_of_the_memory_pause_nothing() {
+    let (mut leader, _budget) = holding_letters_at_high(128 << 20);
+    assert_eq!(leader.run(0).len(), 10);
 }
