@@ -13,8 +13,7 @@ use super::recover::read_token;
 use super::recovery::base_url;
 use crate::cli::planner::{AdminClient, ClientError};
 
-/// How long to wait for the fence while another planner holds it.
-const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);
 /// The fence's time to live, in case this command cannot release it.
 const FENCE_TTL_MS: u64 = 10_000;
@@ -23,9 +22,9 @@ const FENCE_TTL_MS: u64 = 10_000;
 #[derive(clap::Args)]
 #[command(
     after_help = "A leaving node moves its replicas and its catalog vote to other nodes while clients continue. A \
-dead node can leave too: its replicas are rebuilt from the others. Once `leave --wait` succeeds, stop and forget it. If \
-it is started again after that, it exits with status 70; at the start after that one, it erases its data and joins \
-as a new node. A node that was down while it left keeps its data and serves nothing: move its store aside."
+dead node can leave too: its replicas are rebuilt from the others. Once `leave --wait` succeeds, stop and forget it. \
+If it is started again after that, it exits with status 70; at the start after that one, it erases its data and \
+joins as a new node. A node that was down while it left keeps its data and serves nothing: move its store aside."
 )]
 pub(crate) struct NodesArgs {
     #[command(subcommand)]
@@ -103,27 +102,32 @@ fn has_left(report: &NodesReport, name: &str) -> anyhow::Result<bool> {
 async fn apply_change(client: &AdminClient, url: &str, change: &Change) -> anyhow::Result<()> {
     let holder = format!("headwater nodes, process {}", std::process::id());
     let mut ask = FenceRequest { holder, ttl_ms: FENCE_TTL_MS };
-    let deadline = tokio::time::Instant::now() + FENCE_TIMEOUT;
-    let fence = loop {
-        match client.fence(url, &ask).await {
-            Ok(fence) => break fence.number,
-            Err(ClientError::Refused { code, .. })
-                if matches!(code.as_str(), "fence_held" | "no_leader") && tokio::time::Instant::now() < deadline =>
-            {
-                tokio::time::sleep(RETRY).await;
-            }
-            Err(error) => return Err(error).context("cannot acquire the fence for this change"),
-        }
-    };
+    let fence = retried(async || client.fence(url, &ask).await).await;
+    let fence = fence.context("cannot acquire the fence for this change")?.number;
     let changed = match change {
-        Change::Leave { name, .. } => client.leave(url, name, fence).await.map(|_| ()),
-        Change::Stay { name } => client.stay(url, name, fence).await.map(|_| ()),
+        Change::Leave { name, .. } => retried(async || client.leave(url, name, fence).await).await.map(|_| ()),
+        Change::Stay { name } => retried(async || client.stay(url, name, fence).await).await.map(|_| ()),
         Change::Forget { name } => client.forget(url, name, fence).await,
     };
     ask.ttl_ms = 0;
     // If the release fails, the fence expires.
     let _late = client.fence(url, &ask).await;
     Ok(changed?)
+}
+
+/// Repeats `call` while another planner holds the fence, or the node has no current catalog.
+async fn retried<T>(call: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+    let deadline = tokio::time::Instant::now() + RETRY_TIMEOUT;
+    loop {
+        match call().await {
+            Err(ClientError::Refused { code, .. })
+                if matches!(code.as_str(), "fence_held" | "no_leader") && tokio::time::Instant::now() < deadline =>
+            {
+                tokio::time::sleep(RETRY).await;
+            }
+            result => return result,
+        }
+    }
 }
 
 fn to_json(report: &NodesReport, memory: &MemoryReport) -> serde_json::Result<serde_json::Value> {

@@ -35,7 +35,7 @@ use crate::runtime::TimeSlice;
 /// For a leaving node, the most streams whose reason for waiting is reported.
 const WAITS_MAX: usize = 20;
 /// How long a change of a node's state may take to reach the local catalog.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLY_POLL: Duration = Duration::from_millis(10);
 
 /// Describes nodes and changes their state.

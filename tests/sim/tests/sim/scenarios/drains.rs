@@ -43,7 +43,7 @@ fn a_node_has_left_only_once_the_removal_of_its_vote_is_committed() {
     });
 }
 
-/// Asks the node on `via` to let the one on `host` leave or stay, under a new fence. True if it confirms that.
+/// Asks the node on `via` to let the one on `host` leave or stay. True if it confirms that.
 async fn confirms(via: usize, host: usize, verb: &str) -> bool {
     let ask = json!({"holder": "administrator", "ttl_ms": 10_000});
     let Some(fence) = http::request(via, "POST", "/v1/fence", &ask).await else { return false };
