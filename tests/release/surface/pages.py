@@ -71,7 +71,10 @@ def code(text: object) -> str:
 
 
 def prose(text: str) -> str:
-    return re.sub(r"(?<!\S)(--[a-z][a-z-]*)", r"`\1`", " ".join(text.split()))
+    """Joins the lines, and marks each flag as code unless it is inside code already."""
+    return re.sub(
+        r"(`[^`]*`)|(?<!\S)(--[a-z][a-z-]*)", lambda found: found[1] or code(found[2]), " ".join(text.split())
+    )
 
 
 def sentence(text: str) -> str:
