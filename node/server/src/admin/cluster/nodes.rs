@@ -132,7 +132,7 @@ impl NodeAdmin {
     async fn set(&self, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
         let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
         self.write(&node, state, body.fence).await?;
-        // The caller goes on to poll this node. A catalog that lags can have the same state from an earlier leave that
+        // The caller then polls this node. A catalog that lags can have the same state from an earlier leave that
         // was complete and then canceled, so the fence tells the two apart.
         let is_applied = |catalog: &Catalog| {
             catalog.fence().number.get() >= body.fence && catalog.node(&node).is_some_and(|entry| entry.state == state)
