@@ -201,8 +201,7 @@ impl HeldLetters {
 
     /// Whether the consumers that have a target must get no new messages for lack of memory. This begins at `high`,
     /// because a checkpoint of the letters needs memory too. Only the leader asks, never an entry that is applied.
-    #[doc(hidden)]
-    pub fn pause_delivery(&self, budget: &GroupBudget) -> bool {
+    pub(super) fn pause_delivery(&self, budget: &GroupBudget) -> bool {
         let many = FEW_LETTERS.max(budget.node().limit() / LIMIT_BYTES_PER_LETTER);
         budget.pressure() >= Pressure::High && self.queues.values().map(LetterQueue::messages).sum::<u64>() >= many
     }

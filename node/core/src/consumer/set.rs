@@ -131,6 +131,11 @@ impl ConsumerSet {
         !self.lookup.with_letters.is_empty() || !self.letters.is_empty()
     }
 
+    /// The consumers that have a dead-letter stream.
+    pub(super) fn with_letters(&self) -> impl Iterator<Item = &ConsumerState> {
+        self.lookup.with_letters.iter().filter_map(|id| self.get(*id))
+    }
+
     /// The most dead letters that one message can become.
     pub(crate) fn letters_per_message(&self) -> usize {
         self.lookup.with_letters.len()

@@ -82,10 +82,17 @@ impl Machine {
         Some(format!("publishes are rejected: held dead letters are at their limit and cannot be stored in {named}"))
     }
 
-    /// Why this replica gives some consumers no new messages, if it leads and held letters are the cause.
+    /// Why this replica gives some consumers no new messages, if it leads and the memory for letters is the cause.
     pub(crate) fn why_letters_pause(&self) -> Option<String> {
-        let is_paused = self.leader.is_some() && self.state.consumers().letters().pause_delivery(&self.budget);
-        is_paused.then(|| CONSUMERS_PAUSED.to_owned())
+        let consumers = self.leader.as_ref().map(|_| self.state.consumers())?;
+        if consumers.is_paused_by_letters(&self.budget) {
+            return Some(CONSUMERS_PAUSED.to_owned());
+        }
+        let (name, max) = consumers.limited_by_letters(&self.budget)?;
+        Some(format!(
+            "consumer {name} is limited to {max} pending messages, below its max_ack_pending: \
+             more would not fit in memory as dead letters"
+        ))
     }
 
     /// Whether `command` would make the replicas copy too many letters below format level 5.

@@ -3,6 +3,7 @@
 //! A termination is never rejected, so the leader bounds the memory of held dead letters by what it delivers (ADR 77).
 
 use super::super::config::ConsumerConfig;
+use super::super::set::ConsumerSet;
 use super::ConsumerPump;
 use crate::memory::{GroupBudget, Growth, Pressure};
 use crate::stream::StreamState;
@@ -17,6 +18,32 @@ const LIMIT_BYTES_PER_PENDING_LETTER: u64 = 4096;
 /// How often a consumer that held letters have paused checks again. No event reports that the pressure has fallen.
 pub(super) const LETTERS_PAUSE_NS: u64 = 250_000_000;
 
+impl ConsumerSet {
+    /// The most pending messages of a consumer that has a dead-letter stream. All of them can become letters at once.
+    fn pending_letters_max(&self, budget: &GroupBudget) -> u64 {
+        let consumers = self.letters_per_message().max(1) as u64;
+        (budget.node().limit() / LIMIT_BYTES_PER_PENDING_LETTER / consumers).max(ACK_PENDING_HIGH)
+    }
+
+    /// The name of a consumer whose pending messages this limits more than its `max_ack_pending` does, and the limit.
+    /// It counts from half of the limit on, so that the answer does not change with every ack.
+    #[doc(hidden)]
+    pub fn limited_by_letters(&self, budget: &GroupBudget) -> Option<(&str, u64)> {
+        let max = self.pending_letters_max(budget);
+        let limited = self.with_letters().find(|state| {
+            let is_lower = state.config().max_ack_pending.is_none_or(|configured| max < u64::from(configured));
+            is_lower && state.pending_count() as u64 >= max / 2
+        })?;
+        Some((limited.config().name.as_str(), max))
+    }
+
+    /// Whether any consumer gets no new messages because of the held letters. Letters can outlive all consumers.
+    #[doc(hidden)]
+    pub fn is_paused_by_letters(&self, budget: &GroupBudget) -> bool {
+        self.letters_per_message() > 0 && self.letters().pause_delivery(budget)
+    }
+}
+
 impl ConsumerPump {
     pub(super) fn ack_pending_max(&self, config: &ConsumerConfig) -> u64 {
         let configured = config.max_ack_pending.map_or(u64::MAX, u64::from);
@@ -27,15 +54,12 @@ impl ConsumerPump {
         }
     }
 
-    /// The most pending messages of a consumer that has a dead-letter stream. All of them can become letters at once.
     pub(super) fn pending_letters_max(&self, stream: &StreamState) -> u64 {
-        let limit = self.budget.as_ref().map_or(u64::MAX, |budget| budget.node().limit());
-        let consumers = stream.consumers().letters_per_message().max(1) as u64;
-        (limit / LIMIT_BYTES_PER_PENDING_LETTER / consumers).max(ACK_PENDING_HIGH)
+        self.budget.as_ref().map_or(u64::MAX, |budget| stream.consumers().pending_letters_max(budget))
     }
 
     pub(super) fn is_paused_by_letters(&self, stream: &StreamState) -> bool {
-        self.budget.as_ref().is_some_and(|budget| stream.consumers().letters().pause_delivery(budget))
+        self.budget.as_ref().is_some_and(|budget| stream.consumers().is_paused_by_letters(budget))
     }
 
     /// Pulls wait on the leader only, so its peers' pressure does not matter.

@@ -34,16 +34,15 @@ impl Rig {
         self.run(Command::Consumers(body.into()));
     }
 
-    /// Stores and delivers messages of 1 MiB, on a node that uses `used` of 100 MiB.
-    fn delivering(mut self, len: u64, used: u64) -> Self {
-        self.machine.set_format_level(FormatLevel::FOUR);
-        let (name, dead_letter_stream) = ("c".into(), Some("D".into()));
-        let config = ConsumerConfig { name, ack_policy: AckPolicy::Explicit, dead_letter_stream, ..Default::default() };
+    /// Stores `len` messages of `bytes` each, and delivers them to a consumer that has a dead-letter stream.
+    fn deliver(&mut self, len: u64, bytes: u64, max_ack_pending: Option<u32>) {
+        let (name, dead_letter_stream, ack_policy) = ("c".into(), Some("D".into()), AckPolicy::Explicit);
+        let config = ConsumerConfig { name, ack_policy, dead_letter_stream, max_ack_pending, ..Default::default() };
         let create = Box::new(CreateConsumer { config, config_json: "{}".into(), start: StartAt::AfterLast });
         self.operate(&[ConsumerOp::Create { ts: NOW, create }]);
         let facts =
             PublishFacts { is_low_on_space: false, may_compress: false, has_lease: &|| true, account_space: &|_| None };
-        let payload = vec![7; MIB as usize];
+        let payload = vec![7; bytes as usize];
         for _ in 0..len {
             let message = Publish { subject: b"a", headers: b"", payload: &payload, now: NOW };
             self.machine.publish(message, None, facts, &mut self.fx);
@@ -54,6 +53,12 @@ impl Rig {
         let (id, seq) = (ConsumerId::new(1), StreamSeq::FIRST);
         let runs = vec![DeliveredRun { seq, cseq: ConsumerSeq::new(1), len }];
         self.operate(&[ConsumerOp::Delivered { id, ts: NOW, runs }]);
+    }
+
+    /// Stores and delivers messages of 1 MiB, on a node that uses `used` of 100 MiB.
+    fn delivering(mut self, len: u64, used: u64) -> Self {
+        self.machine.set_format_level(FormatLevel::FOUR);
+        self.deliver(len, MIB, None);
         self.machine.budget.node().set_limit(100 * MIB);
         self.machine.budget.node().observe(used * MIB);
         self
@@ -92,6 +97,33 @@ impl Rig {
 
 fn purge() -> Command {
     Command::Purge(Purge::default())
+}
+
+#[test]
+fn the_status_reports_a_pause_only_while_a_consumer_is_left_to_pause() {
+    let (mut rig, id) = (Rig::in_group(0), ConsumerId::new(1));
+    rig.deliver(1000, 1, None);
+    rig.operate(&[ConsumerOp::Term { id, runs: vec![SeqRun { seq: StreamSeq::FIRST, len: 1000 }] }]);
+    rig.machine.budget.node().set_limit(8 * MIB);
+    rig.machine.budget.node().observe(6 * MIB);
+    assert!(rig.machine.why_letters_pause().unwrap().contains("get no new messages: memory is short"));
+    rig.operate(&[ConsumerOp::Delete { id }]);
+    assert_eq!(rig.machine.state.consumers().letters().queue("D").unwrap().messages(), 1000);
+    assert_eq!(rig.machine.why_letters_pause(), None);
+}
+
+#[test]
+fn the_status_names_a_consumer_that_memory_keeps_below_its_max_ack_pending() {
+    let status = |pending, max_ack_pending| {
+        let mut rig = Rig::in_group(0);
+        rig.deliver(pending, 1, max_ack_pending);
+        rig.machine.budget.node().set_limit(8 * MIB);
+        rig.machine.why_letters_pause()
+    };
+    for max_ack_pending in [None, Some(2049)] {
+        assert!(status(1024, max_ack_pending).unwrap().starts_with("consumer c is limited to 2048 pending messages"));
+    }
+    assert_eq!([status(1023, None), status(1024, Some(2048))], [None, None]);
 }
 
 #[test]
