@@ -1,5 +1,6 @@
 """One or more nodes of Headwater or nats-server on loopback."""
 
+import json
 import os
 import signal
 import sys
@@ -15,6 +16,8 @@ from .processes import Process, node_command, tail
 from .waiting import Failed, expect, wait_until
 
 TICKS = os.sysconf("SC_CLK_TCK")
+# nats-server has a pool of three, and one for the system account.
+ROUTES_PER_PEER = 4
 
 
 class Cluster:
@@ -111,7 +114,8 @@ class Cluster:
                 sys.exit(f"{self.kind} n{i + 1} is not ready: {failed}; its log ends:\n{self.log_tail(i)}")
         if len(self.ports) > 1:
             try:
-                # nats-server drops requests while it redials its routes.
+                if self.kind != "headwater":
+                    wait_until(round(deadline - time.monotonic()), "all routes", self._has_all_routes)
                 wait_until(round(deadline - time.monotonic()), "an R3 stream", self._replicates, 0.25, (TimeoutError,))
             except Failed as failed:
                 sys.exit(f"{self.kind} is not ready: {failed}")
@@ -122,6 +126,15 @@ class Cluster:
         self.get(i, "/healthz")
         answer = js_api(self.client_ports[i], "INFO")
         expect("error" not in answer, answer)
+        return True
+
+    def _has_all_routes(self) -> bool:
+        """Two nats-servers that dial each other at once may close both connections, and dial again later.
+
+        They drop requests meanwhile, and afterwards place no replica on each other until the next status update.
+        """
+        counts = [json.loads(self.get(i, "/routez"))["num_routes"] for i in range(len(self.ports))]
+        expect(set(counts) == {ROUTES_PER_PEER * (len(self.ports) - 1)}, counts)
         return True
 
     def _replicates(self) -> bool:
