@@ -160,6 +160,7 @@ pub struct HeldLetters {
     /// The target of each letter that refers to a live or retained message, by sequence and number.
     references: BTreeMap<(StreamSeq, u64), Arc<str>>,
     retained: BTreeMap<StreamSeq, Retained>,
+    messages: u64,
     bytes: u64,
     referenced_bytes: u64,
     retained_bytes: u64,
@@ -203,7 +204,7 @@ impl HeldLetters {
     /// because a checkpoint of the letters needs memory too. Only the leader asks, never an entry that is applied.
     pub(super) fn pause_delivery(&self, budget: &GroupBudget) -> bool {
         let many = FEW_LETTERS.max(budget.node().limit() / LIMIT_BYTES_PER_LETTER);
-        budget.pressure() >= Pressure::High && self.queues.values().map(LetterQueue::messages).sum::<u64>() >= many
+        budget.pressure() >= Pressure::High && self.messages >= many
     }
 
     /// Each target that has letters waiting.
@@ -276,7 +277,7 @@ impl HeldLetters {
         *queue.by_consumer.entry(Arc::clone(consumer)).or_default() += 1;
         queue.bytes += letter.bytes();
         self.bytes += letter.bytes();
-        queue.letters.insert(number, Arc::new(letter));
+        self.messages += u64::from(queue.letters.insert(number, Arc::new(letter)).is_none());
     }
 
     fn remove(&mut self, target: &str, number: u64) -> Option<Arc<Letter>> {
@@ -300,6 +301,7 @@ impl HeldLetters {
         }
         queue.bytes -= letter.bytes();
         self.bytes -= letter.bytes();
+        self.messages -= 1;
         match queue.by_consumer.get_mut(&letter.cause.consumer) {
             Some(count @ 2..) => *count -= 1,
             _ => drop(queue.by_consumer.remove(&letter.cause.consumer)),

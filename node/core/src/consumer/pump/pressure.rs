@@ -26,9 +26,13 @@ impl ConsumerSet {
     }
 
     /// The name of a consumer whose pending messages this limits more than its `max_ack_pending` does, and the limit.
-    /// It counts from half of the limit on, so that the answer does not change with every ack.
+    /// It counts from half of the limit on, so that the answer does not change with every ack. From `high` on, the
+    /// pressure sets a lower limit for all consumers.
     #[doc(hidden)]
     pub fn limited_by_letters(&self, budget: &GroupBudget) -> Option<(&str, u64)> {
+        if budget.pressure() >= Pressure::High {
+            return None;
+        }
         let max = self.pending_letters_max(budget);
         let limited = self.with_letters().find(|state| {
             let is_lower = state.config().max_ack_pending.is_none_or(|configured| max < u64::from(configured));

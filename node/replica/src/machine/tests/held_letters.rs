@@ -114,16 +114,19 @@ fn the_status_reports_a_pause_only_while_a_consumer_is_left_to_pause() {
 
 #[test]
 fn the_status_names_a_consumer_that_memory_keeps_below_its_max_ack_pending() {
-    let status = |pending, max_ack_pending| {
+    let status = |pending, max_ack_pending, used| {
         let mut rig = Rig::in_group(0);
         rig.deliver(pending, 1, max_ack_pending);
         rig.machine.budget.node().set_limit(8 * MIB);
+        rig.machine.budget.node().observe(used * MIB);
         rig.machine.why_letters_pause()
     };
     for max_ack_pending in [None, Some(2049)] {
-        assert!(status(1024, max_ack_pending).unwrap().starts_with("consumer c is limited to 2048 pending messages"));
+        assert!(
+            status(1024, max_ack_pending, 1).unwrap().starts_with("consumer c is limited to 2048 pending messages")
+        );
     }
-    assert_eq!([status(1023, None), status(1024, Some(2048))], [None, None]);
+    assert_eq!([status(1023, None, 1), status(1024, Some(2048), 1), status(1024, None, 6)], [None, None, None]);
 }
 
 #[test]
