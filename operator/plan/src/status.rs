@@ -383,7 +383,11 @@ impl Report<'_> {
     fn acting(&self) -> Option<(Acting, &GroupView, &ServerStream)> {
         let server = self.server?;
         let group = self.confirmed_group()?;
-        Some((rollout::acting(server), group, server))
+        // A stream of one replica has a Raft log while it moves or shrinks. Only a Raft leader hears from a quorum.
+        let has_raft_log = self.observed.replicas.len() > 1 || group.quorum_acked_ms.is_some();
+        let configured = rollout::acting(server);
+        let replicas = configured.replicas.max(if has_raft_log { 2 } else { 1 });
+        Some((Acting { replicas, ..configured }, group, server))
     }
 
     fn durability(&self) -> Answer {

@@ -1,7 +1,7 @@
 //! Recovery records, counts and lost volumes in `Stream.status`.
 
 use headwater_crds::conditions::find;
-use headwater_crds::{ConditionType, ReplicaPhase, StreamStatus};
+use headwater_crds::{ConditionType, FlushMode, ReplicaPhase, StreamStatus};
 use headwater_plan::events::recoveries::Reported;
 use headwater_plan::wire::replay::{PastRecovery, RecoveryProgress, RecoveryStage, Replay, ReplayDetails};
 use headwater_plan::wire::{Loss, ReplicaDetails};
@@ -108,6 +108,23 @@ fn durability_is_described_as_it_takes_effect() {
     let status = report(&World::with(&wanted, 3), &wanted, None);
     let in_sync = find(&status.conditions, ConditionType::DurabilityInSync).unwrap();
     assert_eq!(in_sync.message, "every voter uses syncMode noWait with async flush");
+}
+
+#[test]
+fn a_stream_of_one_replica_flushes_asynchronously_while_it_has_a_raft_log() {
+    let wanted = desired_state("replicas: 1, allowAsyncFlush: false");
+    let world = World::with(&desired_state(R3), 3);
+    // Three voters, a new leader of three, the last voter of a Raft group, and a stream without one.
+    let found = [(3, Some(5)), (3, None), (1, Some(5)), (1, None)].map(|(voters, quorum_acked_ms)| {
+        let mut seen = world.observe();
+        seen.stream = World::with(&wanted, 3).entry();
+        seen.replicas.truncate(voters);
+        seen.group.as_mut().unwrap().quorum_acked_ms = quorum_acked_ms;
+        let status = status::report(&wanted, &seen, &plan(&wanted, &seen, world.now()), None, world.now());
+        (condition(&status, ConditionType::DurabilityInSync).starts_with("True"), status.flush.unwrap().mode)
+    });
+    let lagging = (false, FlushMode::Async);
+    assert_eq!(found, [lagging, lagging, lagging, (true, FlushMode::Sync)]);
 }
 
 #[test]

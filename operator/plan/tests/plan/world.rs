@@ -181,7 +181,7 @@ impl World {
             promise,
             generation: self.generation,
             barrier: Some(self.barrier),
-            quorum_acked_ms: leads.then_some(5),
+            quorum_acked_ms: (leads && voters.len() > 1).then_some(5),
             voters,
             learners: Vec::new(),
         })
