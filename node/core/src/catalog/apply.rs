@@ -345,6 +345,13 @@ impl Catalog {
             // The stream was resized or moved after this command was proposed.
             return Err(CatalogRefusal::StillReplicated);
         }
+        // A rejoin or a new group has given a replica another id since then. Its former id must not return (I-9).
+        let is_reverted = |now: &&Replica| {
+            !replicas.contains(now) && replicas.iter().any(|listed| listed.raft_id == stream.incarnation_of(now))
+        };
+        if let Some(now) = stream.replicas.iter().find(is_reverted).filter(|_| self.format_level >= FormatLevel::FIVE) {
+            return Err(CatalogRefusal::BadReplica { node: now.node.clone() });
+        }
         if let Some(stream) = self.streams.get_mut(&id) {
             let is_new = |new: &&Replica| stream.replicas.iter().all(|old| old.raft_id != new.raft_id);
             let without_vote = |new: &Replica| (new.raft_id, Rejoined { incarnation: new.raft_id, votes: false });

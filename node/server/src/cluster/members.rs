@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use headwater_core::catalog::CatalogCommand;
 use headwater_core::cluster::membership::{MetaMembers, MetaStep, next_meta_step, replicas_on_new_stores};
+use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogIndex, NodeId, StreamId};
 use headwater_replica::membership::{Change, carry_out, next_change};
 use parking_lot::Mutex;
@@ -151,8 +152,12 @@ impl MemberKeeper {
     /// R1 stream has no replica to copy from, and is left alone.
     async fn adopt_new_stores(&self) {
         for id in self.meta.scan_streams(|c, stream| replicas_on_new_stores(c, stream).map(|_| stream.id)).await {
+            // Below level 5 the catalog accepts an outdated list, which would undo a rejoin that is in flight.
+            if self.meta.read(|c| c.format_level() < FormatLevel::FIVE) && !self.meta.until_all_applied().await {
+                return;
+            }
             if let Some(replicas) = self.meta.read(|c| replicas_on_new_stores(c, c.stream(id)?)) {
-                let _retried = self.meta.write(None, CatalogCommand::PlaceStream { id, replicas }).await;
+                let _retried = self.meta.write_as_leader(None, CatalogCommand::PlaceStream { id, replicas }).await;
             }
         }
     }

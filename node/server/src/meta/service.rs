@@ -26,6 +26,8 @@ use crate::runtime::{TimeSlice, confirm_lease};
 /// has no timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
+const APPLY_WAIT: Duration = Duration::from_secs(1);
+const APPLY_POLL: Duration = Duration::from_millis(2);
 
 /// Streams that a scan visits under the lock at a time.
 const SCAN_CHUNK: usize = 64;
@@ -97,6 +99,18 @@ impl Meta {
     /// As [`Meta::has_leader_lease`], but waits out a short lapse of the followers' promises.
     pub(crate) async fn confirms_lease(&self) -> bool {
         confirm_lease(|| self.has_leader_lease(), || self.raft()).await
+    }
+
+    /// Waits briefly until the local replica has applied every entry in its log, and returns whether it has.
+    pub(crate) async fn until_all_applied(&self) -> bool {
+        let deadline = tokio::time::Instant::now() + APPLY_WAIT;
+        while let Some(raft) = self.raft().filter(|_| tokio::time::Instant::now() < deadline) {
+            if self.replica.applied().is_some_and(|at| at.index >= raft.log_state().accepted) {
+                return true;
+            }
+            tokio::time::sleep(APPLY_POLL).await;
+        }
+        false
     }
 
     /// The leader's node.

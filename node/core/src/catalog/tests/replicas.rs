@@ -40,6 +40,30 @@ fn replace_first_store(log: &mut Log, id: StreamId, incarnation: u64) -> Catalog
 }
 
 #[test]
+fn a_replaced_store_does_not_undo_a_change_that_was_applied_after_it_was_proposed() {
+    let (old, new) = (RaftNodeId::new(200), RaftNodeId::new(902));
+    for (level, is_regrouped) in [(FormatLevel::FIVE, false), (FormatLevel::FIVE, true), (FormatLevel::FOUR, false)] {
+        let (mut log, id) = replicated_at(level);
+        let (from, replicas) =
+            (log.catalog.stream(id).unwrap().group, replicas_of(&[("n1", 901), ("n2", 902), ("n3", 903)]));
+        log.run(match is_regrouped {
+            true => CatalogCommand::RegroupStream { id, from, source: old, replicas },
+            false => CatalogCommand::RejoinReplica { id, node: node("n2"), from: old, to: new },
+        });
+        let is_refused = matches!(replace_first_store(&mut log, id, 900), CatalogResponse::Refused(_));
+        let second = |log: &Log| log.catalog.stream(id).unwrap().replicas[1].raft_id;
+        // Below level 5, a node of release 0.2.0 may apply the same entry.
+        assert_eq!((is_refused, second(&log)), if level == FormatLevel::FIVE { (true, new) } else { (false, old) });
+        if is_refused {
+            let entry = log.catalog.stream(id).unwrap();
+            let replicas = crate::cluster::membership::replicas_on_new_stores(&log.catalog, entry).unwrap();
+            assert_eq!(log.run(CatalogCommand::PlaceStream { id, replicas }), CatalogResponse::Done);
+            assert_eq!((log.catalog.stream(id).unwrap().replicas[0].raft_id.get(), second(&log)), (900, new));
+        }
+    }
+}
+
+#[test]
 fn the_first_voters_outlive_any_change_of_replicas_until_a_new_member_votes() {
     let (first, new) = (BTreeSet::from([100, 200, 300].map(RaftNodeId::new)), RaftNodeId::new(900));
     for change in ["replace", "rejoin", "move"] {
