@@ -9,9 +9,8 @@ mod r1_moves;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use headwater_core::catalog::CatalogCommand;
+use headwater_core::catalog::{Catalog, CatalogCommand};
 use headwater_core::cluster::membership::{MetaMembers, MetaStep, next_meta_step, replicas_on_new_stores};
-use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogIndex, NodeId, StreamId};
 use headwater_replica::membership::{Change, carry_out, next_change};
 use parking_lot::Mutex;
@@ -153,11 +152,11 @@ impl MemberKeeper {
     async fn adopt_new_stores(&self) {
         for id in self.meta.scan_streams(|c, stream| replicas_on_new_stores(c, stream).map(|_| stream.id)).await {
             // Below level 5 the catalog accepts an outdated list, which would undo a rejoin that is in flight.
-            if self.meta.read(|c| c.format_level() < FormatLevel::FIVE) && !self.meta.until_all_applied().await {
+            let place = |c: &Catalog| {
+                Some(CatalogCommand::PlaceStream { id, replicas: replicas_on_new_stores(c, c.stream(id)?)? })
+            };
+            if self.meta.write_from_latest(place).await.is_err() {
                 return;
-            }
-            if let Some(replicas) = self.meta.read(|c| replicas_on_new_stores(c, c.stream(id)?)) {
-                let _retried = self.meta.write_as_leader(None, CatalogCommand::PlaceStream { id, replicas }).await;
             }
         }
     }

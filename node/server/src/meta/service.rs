@@ -26,7 +26,6 @@ use crate::runtime::{TimeSlice, confirm_lease};
 /// has no timeout.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
-const APPLY_WAIT: Duration = Duration::from_secs(1);
 const APPLY_POLL: Duration = Duration::from_millis(2);
 
 /// Streams that a scan visits under the lock at a time.
@@ -47,12 +46,14 @@ pub(crate) struct Meta {
     replica: Arc<MetaReplica>,
     /// The Raft member, and the token that ends its supervisor task.
     raft: Mutex<Option<(RaftGroup, CancellationToken)>>,
+    /// Shared by every proposal until it is answered. [`Meta::write_from_latest`] takes it exclusively.
+    proposals: tokio::sync::RwLock<()>,
     transport: NodeTransport,
 }
 
 impl Meta {
     pub(crate) fn new(replica: Arc<MetaReplica>, transport: NodeTransport) -> Self {
-        Self { replica, raft: Mutex::default(), transport }
+        Self { replica, raft: Mutex::default(), proposals: tokio::sync::RwLock::default(), transport }
     }
 
     /// Registers the running Raft member. [`Meta::stop_member`] cancels the returned token.
@@ -99,18 +100,6 @@ impl Meta {
     /// As [`Meta::has_leader_lease`], but waits out a short lapse of the followers' promises.
     pub(crate) async fn confirms_lease(&self) -> bool {
         confirm_lease(|| self.has_leader_lease(), || self.raft()).await
-    }
-
-    /// Waits briefly until the local replica has applied every entry in its log, and returns whether it has.
-    pub(crate) async fn until_all_applied(&self) -> bool {
-        let deadline = tokio::time::Instant::now() + APPLY_WAIT;
-        while let Some(raft) = self.raft().filter(|_| tokio::time::Instant::now() < deadline) {
-            if self.replica.applied().is_some_and(|at| at.index >= raft.log_state().accepted) {
-                return true;
-            }
-            tokio::time::sleep(APPLY_POLL).await;
-        }
-        false
     }
 
     /// The leader's node.
@@ -202,6 +191,26 @@ impl Meta {
         decode(&self.write_here(&raft, encode(fence, command)).await?)
     }
 
+    /// As [`Meta::write_as_leader`], for a command that `derive` makes from the catalog. No other command is applied in
+    /// between. Returns `None` if there is nothing to propose.
+    pub(crate) async fn write_from_latest(
+        &self,
+        derive: impl FnOnce(&Catalog) -> Option<CatalogCommand>,
+    ) -> Result<Option<CatalogResponse>, MetaError> {
+        let raft = self.raft_if_leader().ok_or(MetaError::NoLeader)?;
+        let drained = async {
+            let exclusive = self.proposals.write().await;
+            // The log can still hold entries of an earlier leader, or of a caller that has stopped waiting.
+            while self.replica.applied().is_none_or(|at| at.index < raft.log_state().accepted) {
+                tokio::time::sleep(APPLY_POLL).await;
+            }
+            exclusive
+        };
+        let _exclusive = tokio::time::timeout(WRITE_TIMEOUT, drained).await.map_err(|_| MetaError::NoLeader)?;
+        let Some(command) = self.read(derive) else { return Ok(None) };
+        decode(&propose(&raft, encode(None, command)).await?).map(Some)
+    }
+
     async fn write_once(&self, entry: Bytes) -> Result<Bytes, MetaError> {
         let raft = self.raft().ok_or(MetaError::NoLeader)?;
         if self.leads() {
@@ -216,11 +225,8 @@ impl Meta {
     }
 
     async fn write_here(&self, raft: &RaftGroup, entry: Bytes) -> Result<Bytes, MetaError> {
-        match raft.write(entry).await {
-            Ok(body) => Ok(body),
-            Err(WriteError::NotLeader) => Err(MetaError::NoLeader),
-            Err(WriteError::Unknown(why)) => Err(MetaError::Unknown(why)),
-        }
+        let _shared = self.proposals.read().await;
+        propose(raft, entry).await
     }
 
     /// Proposes an entry that another node forwarded.
@@ -241,6 +247,14 @@ impl Meta {
                 .map(|n| n.id())
                 .collect()
         })
+    }
+}
+
+async fn propose(raft: &RaftGroup, entry: Bytes) -> Result<Bytes, MetaError> {
+    match raft.write(entry).await {
+        Ok(body) => Ok(body),
+        Err(WriteError::NotLeader) => Err(MetaError::NoLeader),
+        Err(WriteError::Unknown(why)) => Err(MetaError::Unknown(why)),
     }
 }
 

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
+use futures::future::try_join_all;
 use headwater_admin::wire::RecoveryReport;
 use headwater_core::catalog::CatalogCommand;
 use headwater_core::cluster::membership::META_VOTERS_MAX;
+use headwater_core::format_level::FormatLevel;
 use headwater_core::rejoin::Standing;
 use headwater_replica::ports::PeerRequest;
 
@@ -33,6 +35,46 @@ fn a_replica_that_opened_under_its_former_id_takes_the_new_one() {
         world.until(REJOINED_MS, "it has its new id", is_new).await?;
         world.until_healthy(REJOINED_MS).await
     });
+}
+
+/// A node that is down changes its ids without a pause. The catalog refuses the next change if one was undone.
+#[test]
+fn a_replaced_store_gets_its_replicas_between_rejoins_and_undoes_none() {
+    for format_level in [FormatLevel::FOUR, FormatLevel::NEWEST] {
+        each_with(
+            || Settings { format_level, ..Settings::quiet(5) },
+            [()],
+            async |world, ()| {
+                let mut streams = Vec::new();
+                for _ in 0..3 {
+                    streams.push(Stream::create(world, config(ALWAYS), 0..5).await?);
+                }
+                world.until_healthy(RECOVERED_MS).await?;
+                let old = world.id_of(3).context("it has joined")?;
+                world.wipe(3);
+                world.crash(4, Crash::Kill);
+                world.run_for(RESUMED_MS).await?;
+                world.hosts().for_each(|host| world.host(host).sync_ms = 20);
+                world.start(3);
+                let deadline_ms = world.now_ms() + RECOVERED_MS;
+                try_join_all(streams.iter().map(async |stream| {
+                    let mut from = stream.entry().replicas[4].raft_id;
+                    while stream.entry().replicas[3].raft_id == old {
+                        ensure!(world.now_ms() < deadline_ms, "the new store has no replica of {}", stream.name);
+                        let (id, to) = (stream.id, random_id());
+                        world.commit(CatalogCommand::RejoinReplica { id, node: name_of(4), from, to }).await?;
+                        from = to;
+                    }
+                    ensure!(stream.entry().replicas[4].raft_id == from, "the last rejoin was undone");
+                    Ok(())
+                }))
+                .await?;
+                world.heal();
+                world.start(4);
+                world.until_healthy(REJOINED_MS).await
+            },
+        );
+    }
 }
 
 /// A promotion needs a majority of the former voters, so the second replica must resume instead of rejoining too.
