@@ -112,34 +112,54 @@ class Held(unittest.TestCase):
     def test_a_node_that_is_short_of_memory_creates_the_target_and_stores_the_letters(self):
         with nodes(1, "--memory-limit", "192MiB", level=4) as site, site.client(0) as app:
             hold(app, 2)
-            in_memory = {"headwater.in_memory": "true"}
-            accepted(put_stream(app, "CREATE", "BALLAST", in_memory, storage="memory", num_replicas=1))
-            noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
-            replies = (app.request("BALLAST.x", noise) for _ in range(1000))
-            self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10023)
+            self.fill_memory(app, replicas=1)
             for number in range(40):
                 accepted(put_stream(app, "CREATE", f"DEAD{number}", {FROM: "JOBS"}, num_replicas=1))
             accepted(put_stream(app, "CREATE", "DEAD", {FROM: "JOBS"}, retention="interest", num_replicas=1))
             accepted(put_consumer(app, "DEAD", "reader", {}))
             self.assert_arrive(site, 2)
 
+    def fill_memory(self, app, replicas):
+        in_memory = {"headwater.in_memory": "true"}
+        accepted(put_stream(app, "CREATE", "BALLAST", in_memory, storage="memory", num_replicas=replicas))
+        noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
+        replies = (app.request("BALLAST.x", noise) for _ in range(1000))
+        self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10023)
+
+    def use_up_reserve(self, app, source, replicas):
+        # The metadata makes a few streams enough.
+        metadata, names = {FROM: source, "padding": "x" * 50_000}, (f"OTHER{number}" for number in range(1000))
+        replies = (put_stream(app, "CREATE", name, metadata, num_replicas=replicas) for name in names)
+        self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10028)
+
     def test_beyond_the_reserve_of_memory_only_a_target_that_its_source_needs_is_created(self):
         with nodes(1, "--memory-limit", "96MiB", level=4) as site, site.client(0) as app:
             hold(app, 2)
             accepted(put_consumer(app, "JOBS", "c", {TARGET: "NEXT"}, ack_wait=600 * 10**9))
-            in_memory = {"headwater.in_memory": "true"}
-            accepted(put_stream(app, "CREATE", "BALLAST", in_memory, storage="memory", num_replicas=1))
-            noise = base64.b64encode(random.Random(1).randbytes(700_000)).decode()
-            replies = (app.request("BALLAST.x", noise) for _ in range(1000))
-            self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10023)
-            # The metadata makes a few streams use up the reserve.
-            metadata = {FROM: "JOBS", "padding": "x" * 50_000}
-            replies = (put_stream(app, "CREATE", f"OTHER{number}", metadata, num_replicas=1) for number in range(1000))
-            self.assertEqual(next(reply["error"] for reply in replies if "error" in reply)["err_code"], 10028)
+            self.fill_memory(app, replicas=1)
+            self.use_up_reserve(app, "JOBS", replicas=1)
             # A consumer names the first, and letters wait for the second.
             for name in "NEXT", "DEAD":
                 accepted(put_stream(app, "CREATE", name, {FROM: "JOBS"}, num_replicas=1))
             self.assert_arrive(site, 2)
+
+    def test_beyond_the_reserve_a_source_on_another_node_is_asked_and_one_that_is_down_needs_any_target(self):
+        with nodes(3, "--memory-limit", "96MiB", level=5) as site:
+            home = eventually(lambda: [node for node in range(3) if site.page(node, "/v1/nodes")["current"]])[0]
+            with site.client(home) as app:
+                for name in "S1", "S2":
+                    accepted(put_stream(app, "CREATE", name, {}, num_replicas=1))
+                source = next(name for name in ("S1", "S2") if site.leader(name) != home)
+                targets = [f"DEAD{number}" for number in range(100)]
+                for name in targets:
+                    accepted(put_consumer(app, source, name, {TARGET: name}))
+                self.fill_memory(app, replicas=3)
+                self.use_up_reserve(app, source, replicas=3)
+                # The headroom for their Raft groups keeps every node beyond its reserve.
+                for name in targets:
+                    accepted(put_stream(app, "CREATE", name, {FROM: source}))
+                site.kill(site.leader(source))
+            site.api("STREAM.CREATE.ANY", {"name": "ANY", "metadata": {FROM: source}})
 
     def test_letters_that_fill_the_memory_move_from_many_in_memory_sources_to_an_in_memory_target(self):
         self.check_letters_move_in_memory(replicas=1)
