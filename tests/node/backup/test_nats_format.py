@@ -334,6 +334,22 @@ class FromHeadwater(Case):
         self.replace_by_backup("S")
         self.assertEqual(self.client.api("CONSUMER.INFO.S.c")["num_pending"], 1)
 
+    def test_a_consumer_whose_skipped_jobs_nats_server_would_remove_is_named(self):
+        create(self.client, "Q", retention="workqueue", subjects=["Q.>"])
+        for name in "skips", "works":
+            add_consumer(self.client, "Q", name, filter_subject=f"Q.{name}", max_deliver=2)
+        for name in ["nobody", "skips", "works"] * 3:
+            store(self.client, f"Q.{name}")
+        self.client.api("CONSUMER.RESET.Q.skips", {"seq": 8})
+        # One is exhausted and one is pending. nats-server keeps both.
+        self.assertEqual([fetch(self.client, "Q", "works", how)[0] for how in ("-NAK", "-NAK", "+WPI")], [3, 3, 6])
+        self.restore(self.theirs, self.back_up(self.ours, "Q"))
+        self.assertEqual([message[0] for message in messages(self.nats, "Q")], [1, 3, 4, 6, 7, 8, 9])
+        eventually(lambda: "consumer skips removes the messages that it skipped (2)" in self.ours.log(0))
+        self.assertNotIn("consumer works", self.ours.log(0))
+        self.replace_by_backup("Q")
+        self.assertEqual(state(self.client, "Q")["messages"], 9)
+
     def test_a_widened_filter_gets_its_older_messages_in_both_servers(self):
         create(self.client, "Q", 3, retention="workqueue")
         add_consumer(self.client, "Q", "c", filter_subjects=["Q.2"])

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::consumer::NatsStarts;
+use headwater_core::consumer::{NatsRemovals, NatsStarts};
 use headwater_core::ids::StreamSeq;
 use headwater_core::memory::Growth;
 use headwater_core::stream::{NatsExport, NatsOutput};
@@ -22,6 +22,8 @@ use crate::runtime::spawn;
 
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_READ_BYTES: usize = 1 << 20;
+/// How long a backup waits for a search that only adds to its warning.
+const REMOVALS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The caveats that one warning names.
 const CAVEATS_MAX: usize = 20;
 
@@ -31,6 +33,7 @@ pub(super) struct Backup {
     /// The state that the caller was told.
     shown: StreamState,
     starts: NatsStarts,
+    removals: NatsRemovals,
     /// Set once the stream is read as nats-server's archive.
     nats: Option<NatsExport>,
     /// The next piece of that archive, if it was made ahead.
@@ -43,12 +46,12 @@ impl Backup {
         if let Some(piece) = self.prefetched.take() {
             return piece;
         }
-        let Self { export, shown, starts, nats, .. } = self;
+        let Self { export, shown, starts, removals, nats, .. } = self;
         if nats.is_none() && !NatsExport::can_hold(export.state()) {
             return Ok(Bytes::new());
         }
         let nats = nats.get_or_insert_with(|| {
-            warn_of_caveats(export);
+            warn_of_caveats(export, removals);
             NatsExport::new(export.state(), shown, headwater_host::clock::now()).with_starts(std::mem::take(starts))
         });
         let last = export.state().last_seq();
@@ -84,10 +87,12 @@ impl Backups {
         }
         let id = self.transfers.open(self.nodes.own_id(), caller)?;
         // Only a client can ask for nats-server's archive.
-        let finds_starts = with_consumers && !caller.is_admin;
+        let may_be_nats = with_consumers && !caller.is_admin;
         let export = self.streams.at_home(&replica, move |replica| async move {
-            let mut starts = NatsStarts::default();
-            if finds_starts {
+            let (mut starts, mut removals) = (NatsStarts::default(), NatsRemovals::default());
+            if may_be_nats {
+                let search = replica.read_in_slices(|view, budget| removals.advance(view.state, budget).then_some(()));
+                let _incomplete = tokio::time::timeout(REMOVALS_TIMEOUT, search).await;
                 let search = replica.read_in_slices(|view, budget| starts.advance(view.state, budget).then_some(()));
                 search.await.ok_or(CLUSTER_NOT_AVAILABLE)?;
             }
@@ -95,14 +100,14 @@ impl Backups {
                 return Err(CLUSTER_NOT_AVAILABLE);
             }
             let pinned = tokio::time::timeout(CHECKPOINT_TIMEOUT, replica.export(with_consumers)).await;
-            Ok((pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)?, starts))
+            Ok((pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)?, starts, removals))
         });
         let (export, transfer) = (export.await, Transfer { id: id.clone(), url: None });
         let start = move |work: &mut Work| {
-            let (export, starts) = export?;
+            let (export, starts, removals) = export?;
             let pinned = PinnedStream { transfer, stream: describe(&export, live)?, image_bytes: export.image().len() };
             let shown = pinned.stream.state.clone();
-            *work = Work::Backup(Box::new(Backup { export, shown, starts, nats: None, prefetched: None }));
+            *work = Work::Backup(Box::new(Backup { export, shown, starts, removals, nats: None, prefetched: None }));
             Ok(pinned)
         };
         self.transfers.with(&id, start).await
@@ -139,8 +144,8 @@ impl Backups {
 }
 
 /// The protocol has no place for a warning, and the node cannot know where the archive will be restored.
-fn warn_of_caveats(export: &Export) {
-    let mut caveats = NatsExport::caveats(export.state());
+fn warn_of_caveats(export: &Export, removals: &NatsRemovals) {
+    let mut caveats = removals.caveats().chain(NatsExport::caveats(export.state()));
     let named: Vec<_> = caveats.by_ref().take(CAVEATS_MAX).collect();
     if !named.is_empty() {
         let (stream, more) = (&export.state().settings().name, caveats.count());
