@@ -35,6 +35,8 @@ class Trial:
         self.outcome = "stayed"
         # Changes when the duplicate window may have lost ids, so that later publishes use new ones.
         self.id_suffix = ""
+        # An R1 stream keeps its Raft log for a moment after a shrink or a move.
+        self.may_have_raft_log = False
 
     def run(self) -> None:
         self.world.clear()
@@ -75,7 +77,7 @@ class Trial:
         if step["op"] == "direct_get" and self.traveller.replicas > 1 and LINEARIZABLE not in config["metadata"]:
             # A follower may answer with older data.
             return None
-        if "ack_index" in step and self.traveller.replicas > 1:
+        if "ack_index" in step and (self.traveller.replicas > 1 or self.may_have_raft_log):
             # An R1 stream frees an order key only once the ack is durable, and serves other keys meanwhile (ADR 76).
             step["confirms_ack"] = ORDER_KEY in self.ledger.config(step["consumer"]).get("metadata", {})
         if step.get("config", {}).get("opt_start_time") == "now":
@@ -114,11 +116,15 @@ class Trial:
             return
         # A message that expires between the copies of its stream and of its target becomes a letter twice.
         expires = step["ttl"] and not (twin.makes_letters and journey in ("backup", "nats-backup"))
+        # A migration leaves out ephemeral consumers, so only the stayer's would turn it into a letter.
+        configs = [info["config"] for info in self.ledger.state["consumers"].values()]
+        has_ephemeral = any("durable_name" not in config for config in configs)
+        expires = expires and not (twin.makes_letters and journey == "migrate" and has_ephemeral)
         if expires := expires and self.ledger.state["config"].get("allow_msg_ttl"):
             self.take({"op": "publish", "subject": "s.a.a", "headers": {"Nats-TTL": "1s"}}, compares=False)
             # A migration may or may not find this message, which replaces the stream's last id.
             self.id_suffix += "t"
-        self.outcome = "arrived"
+        self.outcome, self.may_have_raft_log = "arrived", journey in ("resize", "move")
         declared = self.migrate(step, bool(expires)) if journey == "migrate" else []
         if journey != "migrate":
             getattr(self.world, journey.replace("-", "_"))(twin, step)
@@ -192,20 +198,36 @@ class Trial:
             expect(self.ledger.state["held"] or may_wait, "the backup has Headwater's own format for no reason")
             self.outcome = "blocked"
             return
+        if 0 < self.ledger.state["config"]["max_consumers"] < len(consumers):
+            refusal = run(cli(world.nats, "restore", paths["S"], "--replicas=1"), code=1)
+            expect("maximum consumers limit reached" in refusal, refusal)
+            self.outcome = "blocked"
+            return
         for path in paths.values():
             run(cli(world.nats, "restore", path, "--replicas=1"))
         world.arrive(twin, world.nats)
         self.outcome = "arrived"
         differ("held", self.ledger.state["held"], {})
         arrived = {name: twin.messages(name) for name in twin.streams}
-        if self.ledger.state["config"]["retention"] == "interest":
-            # It frees superseded messages sooner. The deliveries below would show if another consumer needed one.
-            superseded = {seq for own in self.ledger.consumers.values() for seq in own.skipped}
-            freed = superseded - {message["seq"] for message in arrived["S"]}
-            contents = contents | {"S": [message for message in contents["S"] if message["seq"] not in freed]}
-        differ("messages", contents, arrived)
+        freed = self.freed_by_nats_server({own["seq"] for own in contents["S"]} - {own["seq"] for own in arrived["S"]})
+        differ("messages", contents | {"S": [own for own in contents["S"] if own["seq"] not in freed]}, arrived)
         for name, info in consumers.items():
             self.compare_with_nats_server(name, info["config"])
+
+    def freed_by_nats_server(self, missing: set[int]) -> set[int]:
+        """The messages that it may remove in a restore. The deliveries would show if a consumer needed one."""
+        retention, freed = self.ledger.state["config"]["retention"], set[int]()
+        for name, own in self.ledger.consumers.items():
+            if retention == "interest":
+                # It frees superseded messages sooner.
+                freed |= missing & own.skipped
+            elif retention == "workqueue":
+                skipped = missing & self.ledger.matching(self.ledger.config(name))
+                warning = f"consumer {name} removes the messages that it skipped"
+                warning += f" ({len(skipped)})" if skipped else ""
+                expect(self.world.has_logged(warning) == bool(skipped), f"{skipped} are gone; warning: {warning}")
+                freed |= skipped
+        return freed
 
     def compare_with_nats_server(self, name: str, config: Json) -> None:
         consumer, twin = self.ledger.consumers[name], self.traveller
