@@ -15,6 +15,7 @@ use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_raft::{GroupState, RaftGroup, Role, WriteError};
 use headwater_transport::{NodeTransport, Rejection};
 use parking_lot::Mutex;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::replica::MetaReplica;
@@ -206,7 +207,7 @@ impl Meta {
             }
             exclusive
         };
-        let _exclusive = tokio::time::timeout(WRITE_TIMEOUT, drained).await.map_err(|_| MetaError::NoLeader)?;
+        let _exclusive = timeout(WRITE_TIMEOUT, drained).await.map_err(|_| MetaError::NoLeader)?;
         let Some(command) = self.read(derive) else { return Ok(None) };
         decode(&propose(&raft, encode(None, command)).await?).map(Some)
     }
@@ -225,7 +226,8 @@ impl Meta {
     }
 
     async fn write_here(&self, raft: &RaftGroup, entry: Bytes) -> Result<Bytes, MetaError> {
-        let _shared = self.proposals.read().await;
+        // A leader that has lost its majority can hold the lock until it hears from it again.
+        let _shared = timeout(WRITE_TIMEOUT, self.proposals.read()).await.map_err(|_| MetaError::NoLeader)?;
         propose(raft, entry).await
     }
 
