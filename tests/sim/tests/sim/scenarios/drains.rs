@@ -1,6 +1,6 @@
 //! A node is stopped permanently as soon as it is reported to have left.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use headwater_admin::wire::NodeReport;
 use headwater_core::catalog::{CatalogCommand, NodeState};
 use headwater_storage::disk::Fault;
@@ -54,17 +54,25 @@ async fn confirms(via: usize, host: usize, verb: &str) -> bool {
 /// `headwater nodes leave --wait` polls the node that took its request.
 #[test]
 fn a_node_that_confirms_a_leave_no_longer_shows_an_earlier_one() {
-    each(3, [0, 1], async |world, via| {
-        world.host(via).sync_ms = 300;
-        let (path, deadline_ms) = (format!("/v1/nodes/{}", name_of(2)), world.now_ms() + REJOINED_MS);
+    each(5, [0, 1], async |world, via| {
+        let (path, node) = (format!("/v1/nodes/{}", name_of(2)), world.node(via).context("it runs")?);
         for (verb, state) in [("leave", "leaving"), ("stay", "active"), ("leave", "leaving")] {
+            // Its catalog falls behind, but it can still forward a request.
+            node.process.set_disk_hung(true);
+            world.run_for(RESUMED_MS).await?;
+            for _ in 0..100 {
+                set_state(world, via, NodeState::Active).await?;
+            }
+            let deadline_ms = world.now_ms() + REJOINED_MS;
             while !confirms(via, 2, verb).await {
                 ensure!(world.now_ms() < deadline_ms, "{verb} is not confirmed");
+                world.heal();
                 world.run_for(100).await?;
             }
             let shown = http::get(via, &path).await.map(|answer| answer.body).unwrap_or_default();
             ensure!(shown["state"] == state, "after {verb} it shows {shown}");
         }
+        world.heal();
         set_state(world, 2, NodeState::Active).await
     });
 }
