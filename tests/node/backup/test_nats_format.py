@@ -350,6 +350,17 @@ class FromHeadwater(Case):
         self.replace_by_backup("Q")
         self.assertEqual(state(self.client, "Q")["messages"], 9)
 
+    def test_skipped_jobs_arrive_if_their_consumer_is_deleted_or_reset_to_the_start(self):
+        create(self.client, "Q", 3, retention="workqueue")
+        for name in "01":
+            add_consumer(self.client, "Q", name, filter_subject=f"Q.{name}")
+            self.client.api(f"CONSUMER.RESET.Q.{name}", {"seq": 4})
+        self.client.api("CONSUMER.DELETE.Q.0")
+        self.client.api("CONSUMER.RESET.Q.1", {"seq": 1})
+        self.restore(self.theirs, self.back_up(self.ours, "Q"))
+        self.assertEqual(messages(self.nats, "Q"), messages(self.client, "Q"))
+        self.assertEqual(fetch(self.nats, "Q", "1", "+ACK"), (2, 1))
+
     def test_a_widened_filter_gets_its_older_messages_in_both_servers(self):
         create(self.client, "Q", 3, retention="workqueue")
         add_consumer(self.client, "Q", "c", filter_subjects=["Q.2"])

@@ -22,7 +22,6 @@ mod image;
 pub(crate) mod letters;
 mod lookup;
 mod nats;
-mod nats_removals;
 mod nats_replays;
 mod nats_starts;
 mod op;
@@ -44,8 +43,6 @@ pub use from_api::Unsupported;
 pub use headwater_protocol::api::consumer_settings::KeyOrder;
 #[doc(hidden)]
 pub use letters::{HeldLetters, LetterQueue};
-#[doc(hidden)]
-pub use nats_removals::NatsRemovals;
 pub(crate) use nats_replays::replay_warnings;
 #[doc(hidden)]
 pub use nats_starts::NatsStarts;

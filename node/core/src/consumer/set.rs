@@ -161,6 +161,13 @@ impl ConsumerSet {
         self.lookup.matching(subject).iter().any(|id| self.is_before(*id, seq))
     }
 
+    /// The consumers that match a message and have passed it without holding it. If a work queue still has the message,
+    /// they have skipped it, as after a reset.
+    pub(crate) fn past(&self, seq: StreamSeq, subject: &[u8]) -> impl Iterator<Item = ConsumerId> {
+        let matching = self.lookup.matching(subject).into_iter().chain(self.lookup.unfiltered.iter().copied());
+        matching.filter(move |id| self.get(*id).is_some_and(|state| seq <= state.delivered.stream && !state.holds(seq)))
+    }
+
     fn is_before(&self, id: ConsumerId, seq: StreamSeq) -> bool {
         self.get(id).is_some_and(|state| state.delivered.stream < seq)
     }

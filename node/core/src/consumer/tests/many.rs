@@ -1,12 +1,9 @@
 //! Many consumers on one stream: only those that match a message are woken, and none misses a message.
 
-use std::collections::BTreeSet;
-
 use serde_json::json;
 
 use super::leader::Leader;
 use super::world::SECOND;
-use crate::budget::Budget;
 use crate::consumer::*;
 use crate::hash::mix64;
 use crate::ids::StreamSeq;
@@ -45,29 +42,6 @@ fn a_removal_wakes_only_the_consumer_that_it_unblocks() {
     assert_eq!(leader.run(0).len(), 1);
     leader.propose(delete(2));
     assert_eq!(leader.run(0).len(), 1);
-}
-
-#[test]
-fn the_search_for_skipped_jobs_says_how_many_consumers_it_has_not_reached() {
-    let mut leader = Leader::new(Settings { retention: Retention::WorkQueue, ..Settings::default() });
-    for subject in ["a", "b", "a", "b"] {
-        leader.publish(subject, 1);
-    }
-    // The second one is reset beyond the end of the stream.
-    let named = [("a", 3, 1), ("b", 100, 2)].map(|(subject, next, skipped)| {
-        let id = leader.create(json!({"filter_subject": subject}));
-        leader.reset(id, StreamSeq::new(next));
-        let name = &leader.state.consumers().get(id).unwrap().config().name;
-        format!("consumer {name} removes the messages that it skipped ({skipped})")
-    });
-    leader.commit();
-    let (mut search, mut spent) = (NatsRemovals::default(), Budget::new(1));
-    spent.spend(1);
-    assert!(!search.advance(&leader.state, &mut spent));
-    let unchecked = "consumers that were not checked in time (2) remove any messages that they skipped";
-    assert_eq!(Vec::from_iter(search.caveats()), [unchecked]);
-    assert!(search.advance(&leader.state, &mut Budget::unlimited()));
-    assert_eq!(BTreeSet::from_iter(search.caveats()), BTreeSet::from(named));
 }
 
 #[test]

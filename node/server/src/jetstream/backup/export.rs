@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::consumer::{NatsRemovals, NatsStarts};
+use headwater_core::consumer::NatsStarts;
 use headwater_core::ids::StreamSeq;
 use headwater_core::memory::Growth;
 use headwater_core::stream::{NatsExport, NatsOutput};
@@ -22,8 +22,6 @@ use crate::runtime::spawn;
 
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_READ_BYTES: usize = 1 << 20;
-/// How long a backup waits for a search that only adds to its warning.
-const REMOVALS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The caveats that one warning names.
 const CAVEATS_MAX: usize = 20;
 
@@ -33,9 +31,9 @@ pub(super) struct Backup {
     /// The state that the caller was told.
     shown: StreamState,
     starts: NatsStarts,
-    removals: NatsRemovals,
     /// Set once the stream is read as nats-server's archive.
     nats: Option<NatsExport>,
+    has_warned: bool,
     /// The next piece of that archive, if it was made ahead.
     prefetched: Option<Result<Bytes, ApiError>>,
 }
@@ -46,18 +44,22 @@ impl Backup {
         if let Some(piece) = self.prefetched.take() {
             return piece;
         }
-        let Self { export, shown, starts, removals, nats, .. } = self;
+        let Self { export, shown, starts, nats, has_warned, .. } = self;
         if nats.is_none() && !NatsExport::can_hold(export.state()) {
             return Ok(Bytes::new());
         }
         let nats = nats.get_or_insert_with(|| {
-            warn_of_caveats(export, removals);
             NatsExport::new(export.state(), shown, headwater_host::clock::now()).with_starts(std::mem::take(starts))
         });
         let last = export.state().last_seq();
         loop {
             match nats.advance(export.state()).map_err(failed)? {
-                NatsOutput::Piece(piece) => return Ok(piece),
+                NatsOutput::Piece(piece) => {
+                    if piece.is_empty() && !std::mem::replace(has_warned, true) {
+                        warn_of_caveats(export, nats);
+                    }
+                    return Ok(piece);
+                }
                 NatsOutput::NeedsFrames(from) => {
                     nats.supply(export.read(from, last).map_err(failed)?).map_err(failed)?
                 }
@@ -89,10 +91,8 @@ impl Backups {
         // Only a client can ask for nats-server's archive.
         let may_be_nats = with_consumers && !caller.is_admin;
         let export = self.streams.at_home(&replica, move |replica| async move {
-            let (mut starts, mut removals) = (NatsStarts::default(), NatsRemovals::default());
+            let mut starts = NatsStarts::default();
             if may_be_nats {
-                let search = replica.read_in_slices(|view, budget| removals.advance(view.state, budget).then_some(()));
-                let _incomplete = tokio::time::timeout(REMOVALS_TIMEOUT, search).await;
                 let search = replica.read_in_slices(|view, budget| starts.advance(view.state, budget).then_some(()));
                 search.await.ok_or(CLUSTER_NOT_AVAILABLE)?;
             }
@@ -100,14 +100,15 @@ impl Backups {
                 return Err(CLUSTER_NOT_AVAILABLE);
             }
             let pinned = tokio::time::timeout(CHECKPOINT_TIMEOUT, replica.export(with_consumers)).await;
-            Ok((pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)?, starts, removals))
+            Ok((pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)?, starts))
         });
         let (export, transfer) = (export.await, Transfer { id: id.clone(), url: None });
         let start = move |work: &mut Work| {
-            let (export, starts, removals) = export?;
+            let (export, starts) = export?;
             let pinned = PinnedStream { transfer, stream: describe(&export, live)?, image_bytes: export.image().len() };
             let shown = pinned.stream.state.clone();
-            *work = Work::Backup(Box::new(Backup { export, shown, starts, removals, nats: None, prefetched: None }));
+            let backup = Backup { export, shown, starts, nats: None, has_warned: false, prefetched: None };
+            *work = Work::Backup(Box::new(backup));
             Ok(pinned)
         };
         self.transfers.with(&id, start).await
@@ -144,8 +145,8 @@ impl Backups {
 }
 
 /// The protocol has no place for a warning, and the node cannot know where the archive will be restored.
-fn warn_of_caveats(export: &Export, removals: &NatsRemovals) {
-    let mut caveats = removals.caveats().chain(NatsExport::caveats(export.state()));
+fn warn_of_caveats(export: &Export, nats: &NatsExport) {
+    let mut caveats = nats.caveats(export.state());
     let named: Vec<_> = caveats.by_ref().take(CAVEATS_MAX).collect();
     if !named.is_empty() {
         let (stream, more) = (&export.state().settings().name, caveats.count());

@@ -1,6 +1,6 @@
 //! Writes a stream as nats-server's archive, a piece at a time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use headwater_nats_archive::{LISTED_MAX, Message, RawValue, State, Writer};
@@ -53,6 +53,9 @@ pub struct NatsExport {
     writer: Writer,
     consumers: VecDeque<ConsumerId>,
     starts: NatsStarts,
+    /// How many of the messages written so far each consumer of a work queue has skipped. The queue keeps them, but
+    /// nats-server takes them for acknowledged when it restores the stream.
+    skipped: BTreeMap<ConsumerId, u64>,
     frames: VecDeque<Frame>,
     /// The next record of the first frame.
     nth: u32,
@@ -72,10 +75,15 @@ impl NatsExport {
             && (state.settings.retention == Retention::Limits || state.consumers.iter().all(fits))
     }
 
-    /// What the stream's consumers would do differently in nats-server.
+    /// What the stream's consumers would do differently in nats-server, losses first. It is complete once the archive
+    /// has ended.
     #[doc(hidden)]
-    pub fn caveats(state: &StreamState) -> impl Iterator<Item = String> {
-        state.consumers.iter().flat_map(|(_, consumer)| consumer.nats_caveats())
+    pub fn caveats(&self, state: &StreamState) -> impl Iterator<Item = String> {
+        let losses = self.skipped.iter().filter_map(|(id, count)| {
+            let name = &state.consumers.get(*id)?.config().name;
+            Some(format!("consumer {name} removes the messages that it skipped ({count})"))
+        });
+        losses.chain(state.consumers.iter().flat_map(|(_, consumer)| consumer.nats_caveats()))
     }
 
     /// Makes `last_per_subject` consumers start at their first message in nats-server too.
@@ -159,6 +167,7 @@ impl NatsExport {
             writer: Writer::new(&head, now.get()),
             consumers: consumers.iter().map(|(id, _)| id).collect(),
             starts: NatsStarts::default(),
+            skipped: BTreeMap::new(),
             frames: VecDeque::new(),
             nth: 0,
             next: StreamSeq::FIRST,
@@ -187,6 +196,7 @@ impl NatsExport {
                     self.nth = 0;
                 }
                 self.write_message(&record);
+                self.count_if_skipped(&record, state);
             } else if let Some(seq) = state.next_live(self.next) {
                 return Ok(NatsOutput::NeedsFrames(seq));
             } else {
@@ -213,6 +223,14 @@ impl NatsExport {
             return Err(NatsExportError::TooManyKept(entry.name));
         }
         self.writer.consumer(&entry, keeps_messages).map_err(|_| NatsExportError::Consumer(entry.name))
+    }
+
+    fn count_if_skipped(&mut self, record: &OwnedRecord, state: &StreamState) {
+        if state.settings.retention == Retention::WorkQueue {
+            for id in state.consumers.past(record.seq(), record.subject()) {
+                *self.skipped.entry(id).or_default() += 1;
+            }
+        }
     }
 
     fn write_message(&mut self, record: &OwnedRecord) {
