@@ -80,6 +80,11 @@ class Trial:
         if "ack_index" in step and (self.traveller.replicas > 1 or self.may_have_raft_log):
             # An R1 stream frees an order key only once the ack is durable, and serves other keys meanwhile (ADR 76).
             step["confirms_ack"] = ORDER_KEY in self.ledger.config(step["consumer"]).get("metadata", {})
+        if step["op"] == "ack" and ORDER_KEY in self.ledger.config(step["consumer"]).get("metadata", {}):
+            # Likewise after a nak that exhausts a message, which is confirmed before the message is given up.
+            exhausted = self.ledger.after_acks(step).naked - set(step["due"])
+            pending = self.ledger.state["consumers"][step["consumer"]]["num_ack_pending"]
+            step |= {"pending_at_most": pending - len(exhausted)} if exhausted else {}
         if step.get("config", {}).get("opt_start_time") == "now":
             step["config"]["opt_start_time"] = datetime.now(UTC).isoformat()
         for name in set(ID_HEADERS) & step.get("headers", {}).keys():

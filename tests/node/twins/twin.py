@@ -87,6 +87,11 @@ class Twin(Session):
     def do_pull(self, step: Json) -> Json:
         if step.get("confirms_ack"):
             self.request_all([(self.deliveries[step["consumer"]][step["ack_index"]].ack_subject, "+ACK", None)])
+        if "pending_at_most" in step:
+            info = f"CONSUMER.INFO.S.{step['consumer']}"
+            wait_until(
+                TIMEOUT, "exhaustion", lambda: self.ask(info)["num_ack_pending"] <= step["pending_at_most"], 0.002
+            )
         reply = super().do_pull(step)
         # The status for an incomplete batch depends on the number of replicas.
         return reply | {"end": [end["status"] for end in reply["end"] if end["status"][:3] not in ("404", "408")]}
