@@ -25,6 +25,9 @@ from users_cluster import declare, secret
 KINDS = ["StreamCluster", "Stream", "KeyValue", "ObjectStore", "Consumer", "Account", "User", "Backup", "Restore"]
 VOLUME = {"persistentVolumeClaim": {"claimName": "backups"}}
 FAULTS: tuple[Fault, ...] = (500, "hang")
+# Ends the calls that hang. This is a StreamCluster's default. Its first reconcile makes about 30 calls in a row, and
+# never finishes if they take longer, as they can beside the other shards.
+RECONCILE_TIMEOUT = 20
 NUMBERS = itertools.count()
 
 shard("retry")
@@ -61,9 +64,7 @@ class Rig:
 def rigged(world: World) -> Iterator[Rig]:
     api = FaultyApi(api_port(world))
     token = json.loads(Path(str(world.operator_kubeconfig)).read_text())["users"][0]["user"]["token"]
-    # The timeout ends the calls that hang. It must also fit a StreamCluster's dozen calls on a busy machine, or that
-    # reconcile never finishes.
-    flags = ("--http=127.0.0.1:0", "--lease-namespace=default", "--reconcile-timeout-seconds=12")
+    flags = ("--http=127.0.0.1:0", "--lease-namespace=default", f"--reconcile-timeout-seconds={RECONCILE_TIMEOUT}")
     with (
         serving(api.handle) as port,
         other_operator(world, kubeconfig(world, server=f"http://127.0.0.1:{port}"), *flags),
@@ -152,7 +153,7 @@ def attempt(rig: Rig, change: Change, space: str, name: str, faults: dict[Call, 
         else:
             kubectl("delete", resource(change.kind), name, "-n", space, "--wait=false")
         for call, fault in faults.items():
-            wait_until(TIMEOUT, "the failure shows", partial(is_shown, call, fault))
+            wait_until(TIMEOUT + RECONCILE_TIMEOUT, "the failure shows", partial(is_shown, call, fault))
     finally:
         api.faults[space] = {}
     wait_until(TIMEOUT, "the change is seen", lambda: len(rig.versions(*it)) > start)

@@ -2,6 +2,7 @@
 
 import json
 import re
+import select
 import socket
 import ssl
 import threading
@@ -11,9 +12,9 @@ from dataclasses import dataclass
 from typing import Any, Literal
 from urllib.parse import parse_qs, urlsplit
 
-from relay import CHUNK, chunks
+from relay import chunks
 
-# An HTTP status, or no answer until the caller gives up.
+# An HTTP status, or no answer until the caller gives up or the fault is removed.
 Fault = int | Literal["hang"]
 INJECTED = "injected by the test"
 FAILURE_MANAGER = "headwater-operator-failures"
@@ -82,22 +83,22 @@ class FaultyApi:
                 length = re.search(rb"(?i)\ncontent-length: (\d+)", head)
                 if not end or len(body) < int(length[1] if length else 0):
                     continue
-                match self._fault(head, body):
+                parsed = _parse(head, body)
+                match parsed and self._record(*parsed):
                     case None:
                         server.sendall(request)
                     case "hang":
-                        client.recv(CHUNK)
-                        return
+                        while parsed and parsed[1] in self.faults[parsed[0]]:
+                            if select.select([client], [], [], 0.2)[0]:
+                                return
+                        server.sendall(request)
                     case code:
                         status = {"kind": "Status", "status": "Failure", "code": code, "message": INJECTED}
                         text = json.dumps(status)
                         client.sendall(f"HTTP/1.1 {code} X\r\nContent-Length: {len(text)}\r\n\r\n{text}".encode())
                 request = b""
 
-    def _fault(self, head: bytes, body: bytes) -> Fault | None:
-        if not (parsed := _parse(head, body)):
-            return None
-        namespace, call = parsed
+    def _record(self, namespace: str, call: Call) -> Fault | None:
         self.calls[namespace].append(call)
         if fault := self.faults[namespace].get(call):
             self.hits[namespace].append(call)
