@@ -90,9 +90,8 @@ async fn lead(
     let namespace = settings.lease_namespace.as_deref().or(settings.namespace.as_deref()).unwrap_or(own_namespace);
     let lease = lease_name(settings.namespace.is_some());
     let elector = Elector::new(Api::namespaced(quick.clone(), namespace), lease, &settings.identity, Timing::default());
-    let mut held = tokio::select! {
-        held = elector.acquire(|usable| probes.set_ready(usable)) => held,
-        () = until_stopped(stop.clone()) => return Ok(()),
+    let Some(mut held) = elector.acquire(|usable| probes.set_ready(usable), until_stopped(stop.clone())).await else {
+        return Ok(());
     };
     info!(namespace, transitions = held.transitions(), "leading");
     metrics.leading(held.transitions());

@@ -5,6 +5,7 @@
 //! [`Timing::duration`] that other candidates wait, so two processes never both believe that they lead. Losing the
 //! Lease ends the process; there is no attempt to step down and keep running.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,6 +16,9 @@ use kube_client::api::{Api, PostParams};
 use thiserror::Error;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
+
+/// The longest wait for the release of the Lease, which can take three calls.
+const RELEASE_LIMIT: Duration = Duration::from_secs(5);
 
 /// The three intervals of an election.
 #[derive(Clone, Copy, Debug)]
@@ -139,9 +143,12 @@ impl Elector {
         Self { api, name: name.to_owned(), me: me.to_owned(), timing }
     }
 
-    /// Waits until this process holds the Lease. After each attempt, `usable` is called with whether the Lease is
-    /// accessible.
-    pub(crate) async fn acquire(self, usable: impl Fn(bool)) -> Held {
+    /// Waits until this process holds the Lease, or returns `None` after `stop`. After each attempt, `usable` is called
+    /// with whether the Lease is accessible.
+    ///
+    /// `stop` does not cancel an attempt: its write could still take the Lease, and nobody would release it.
+    pub(crate) async fn acquire(self, usable: impl Fn(bool), stop: impl Future<Output = ()>) -> Option<Held> {
+        let mut stop = pin!(stop);
         let mut view = View::default();
         let mut waiting_for = String::new();
         loop {
@@ -151,7 +158,7 @@ impl Elector {
             match attempt {
                 Ok(Ok(Attempt::Got(lease))) => {
                     let tenure = Tenure::new(started, self.timing);
-                    return Held { elector: self, lease: *lease, renewed: started, tenure };
+                    return Some(Held { elector: self, lease: *lease, renewed: started, tenure });
                 }
                 Ok(Ok(Attempt::HeldBy(holder))) => {
                     if holder != waiting_for {
@@ -169,7 +176,10 @@ impl Elector {
                     warn!(lease = %self.name, "the API server did not answer about the lease in time")
                 }
             }
-            sleep(self.timing.retry).await;
+            tokio::select! {
+                () = sleep(self.timing.retry) => {}
+                () = &mut stop => return None,
+            }
         }
     }
 
@@ -273,21 +283,31 @@ impl Held {
         }
     }
 
-    /// Gives the Lease back, so that a successor need not wait for its expiry. Best effort, bounded by the retry
-    /// period.
+    /// Gives the Lease back, so that a successor need not wait for its expiry. Best effort, within [`RELEASE_LIMIT`].
     pub(crate) async fn release(mut self) {
-        if let Some(spec) = &mut self.lease.spec {
-            spec.holder_identity = Some(String::new());
-            spec.lease_duration_seconds = Some(1);
-            spec.renew_time = Some(MicroTime(jiff::Timestamp::now()));
-        }
-        let params = PostParams::default();
-        let replace = self.elector.api.replace(&self.elector.name, &params, &self.lease);
-        match timeout(self.elector.timing.retry, replace).await {
-            Ok(Ok(_)) => info!(lease = %self.elector.name, "lease released"),
+        match timeout(RELEASE_LIMIT, self.clear_holder()).await {
+            Ok(Ok(())) => info!(lease = %self.elector.name, "lease released"),
             Ok(Err(error)) => warn!(%error, "lease not released; a successor waits for its expiry"),
             Err(_) => warn!("lease not released in time; a successor waits for its expiry"),
         }
+    }
+
+    /// Succeeds once the Lease no longer names this process.
+    async fn clear_holder(&mut self) -> kube_client::Result<()> {
+        let Elector { api, name, me, timing } = &self.elector;
+        while LeaseState::of(&self.lease, timing.duration).holder == *me {
+            if let Some(spec) = &mut self.lease.spec {
+                spec.holder_identity = Some(String::new());
+                spec.lease_duration_seconds = Some(1);
+                spec.renew_time = Some(MicroTime(jiff::Timestamp::now()));
+            }
+            self.lease = match api.replace(name, &PostParams::default(), &self.lease).await {
+                // A renewal that was cancelled can still have been written, and anyone can change a label.
+                Err(error) if is_conflict(&error) => api.get(name).await?,
+                answer => answer?,
+            };
+        }
+        Ok(())
     }
 }
 
@@ -301,11 +321,57 @@ fn is_gone(error: &kube_client::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+    use std::sync::Mutex;
+
     use http::{Request, Response};
     use kube_client::Client;
     use kube_client::client::Body;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    /// An API server with one Lease. A call takes effect at once, and its answer takes a second.
+    #[derive(Clone)]
+    struct Server(Arc<Mutex<Value>>);
+
+    impl Server {
+        fn held_by(holder: &str) -> Self {
+            let lease = json!({"metadata": {"resourceVersion": "1"}, "spec": {"holderIdentity": holder}});
+            Self(Arc::new(Mutex::new(lease)))
+        }
+
+        fn holder(&self) -> Value {
+            self.0.lock().unwrap()["spec"]["holderIdentity"].clone()
+        }
+
+        fn answer(&self, body: &[u8]) -> (u16, Value) {
+            let mut stored = self.0.lock().unwrap();
+            if let Ok(mut lease) = serde_json::from_slice::<Value>(body) {
+                let version = &mut lease["metadata"]["resourceVersion"];
+                if *version != stored["metadata"]["resourceVersion"] {
+                    return (409, json!({"status": "Failure", "code": 409}));
+                }
+                *version = format!("{}1", version.as_str().unwrap()).into();
+                *stored = lease;
+            }
+            (200, stored.clone())
+        }
+
+        async fn acquire(&self, me: &str, stop: impl Future<Output = ()>) -> Option<Held> {
+            let server = self.clone();
+            let service = tower::service_fn(move |request: Request<Body>| {
+                let server = server.clone();
+                async move {
+                    let (status, answer) = server.answer(&request.into_body().collect_bytes().await.unwrap());
+                    sleep(Duration::from_secs(1)).await;
+                    Response::builder().status(status).body(Body::from(answer.to_string().into_bytes()))
+                }
+            });
+            let api = Api::default_namespaced(Client::new(service, "shop"));
+            Box::pin(Elector::new(api, "lease", me, Timing::default()).acquire(|_| {}, stop)).await
+        }
+    }
 
     fn lease_state(holder: &str, transitions: i32) -> LeaseState {
         LeaseState { holder: holder.to_owned(), renewed: None, transitions, duration: Duration::from_secs(15) }
@@ -360,9 +426,38 @@ mod tests {
             }
         });
         let api = Api::default_namespaced(Client::new(server, "shop"));
-        let mut held = Box::pin(Elector::new(api, "lease", "me", Timing::default()).acquire(|_| {})).await;
+        let elector = Elector::new(api, "lease", "me", Timing::default());
+        let mut held = Box::pin(elector.acquire(|_| {}, pending())).await.unwrap();
         let lost = Box::pin(held.renew_until_lost()).await;
         assert!(matches!(lost, Lost::Taken { .. }), "{lost}");
         assert_eq!(starts.try_iter().collect::<Vec<_>>(), [0, 0, 9, 11, 16, 18]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lease_is_released_although_a_cancelled_renewal_was_written() {
+        let server = Server::held_by("");
+        let mut held = server.acquire("me", pending()).await.unwrap();
+        timeout(Duration::from_millis(500), Box::pin(held.renew_until_lost())).await.unwrap_err();
+        assert_eq!(server.0.lock().unwrap()["metadata"]["resourceVersion"], "111");
+        Box::pin(held.release()).await;
+        assert_eq!(server.holder(), "");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_release_leaves_a_successors_lease_alone() {
+        let server = Server::held_by("");
+        let held = server.acquire("me", pending()).await.unwrap();
+        server.acquire("rival", pending()).await.unwrap();
+        Box::pin(held.release()).await;
+        assert_eq!(server.holder(), "rival");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_ends_the_wait_but_hands_over_a_lease_that_was_being_taken() {
+        let stop = || sleep(Duration::from_millis(1500));
+        assert!(Server::held_by("rival").acquire("me", stop()).await.is_none());
+        let server = Server::held_by("");
+        let held = server.acquire("me", stop()).await;
+        assert_eq!((server.holder(), held.is_some()), (json!("me"), true));
     }
 }
