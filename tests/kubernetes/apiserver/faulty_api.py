@@ -83,12 +83,12 @@ class FaultyApi:
                 length = re.search(rb"(?i)\ncontent-length: (\d+)", head)
                 if not end or len(body) < int(length[1] if length else 0):
                     continue
-                parsed = _parse(head, body)
-                match parsed and self._record(*parsed):
+                namespace, call = _parse(head, body) or ("", None)
+                match call and self._record(namespace, call):
                     case None:
                         server.sendall(request)
                     case "hang":
-                        while parsed and parsed[1] in self.faults[parsed[0]]:
+                        while call in self.faults[namespace]:
                             if select.select([client], [], [], 0.2)[0]:
                                 return
                         server.sendall(request)

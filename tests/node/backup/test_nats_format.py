@@ -350,6 +350,13 @@ class FromHeadwater(Case):
         self.replace_by_backup("Q")
         self.assertEqual(state(self.client, "Q")["messages"], 9)
 
+    def test_a_consumer_that_was_reset_beyond_the_end_of_its_queue_is_named_with_every_job(self):
+        create(self.client, "BEYOND", 3, retention="workqueue")
+        add_consumer(self.client, "BEYOND", "ahead")
+        self.client.api("CONSUMER.RESET.BEYOND.ahead", {"seq": 100})
+        self.back_up(self.ours, "BEYOND")
+        eventually(lambda: "consumer ahead removes the messages that it skipped (3)" in self.ours.log(0))
+
     def test_skipped_jobs_arrive_if_their_consumer_is_deleted_or_reset_to_the_start(self):
         create(self.client, "Q", 3, retention="workqueue")
         for name in "01":
