@@ -17,7 +17,7 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 
-/// The longest wait for the release of the Lease, which can take three calls.
+/// The longest wait for the release of the Lease. With the limits of the shutdown before it, this must stay below 30 s.
 const RELEASE_LIMIT: Duration = Duration::from_secs(5);
 
 /// The three intervals of an election.
@@ -146,20 +146,21 @@ impl Elector {
     /// Waits until this process holds the Lease, or returns `None` after `stop`. After each attempt, `usable` is called
     /// with whether the Lease is accessible.
     ///
-    /// `stop` does not cancel an attempt: its write could still take the Lease, and nobody would release it.
+    /// `stop` does not cancel a write, which could still take the Lease, and nobody would release it.
     pub(crate) async fn acquire(self, usable: impl Fn(bool), stop: impl Future<Output = ()>) -> Option<Held> {
         let mut stop = pin!(stop);
         let mut view = View::default();
         let mut waiting_for = String::new();
         loop {
             let started = Instant::now();
-            let attempt = timeout(self.timing.renew_deadline, self.try_acquire(&mut view)).await;
+            let attempt = timeout(self.timing.renew_deadline, self.try_acquire(&mut view, &mut stop)).await;
             usable(attempt.as_ref().is_ok_and(|answer| answer.as_ref().err().is_none_or(is_conflict)));
             match attempt {
                 Ok(Ok(Attempt::Got(lease))) => {
                     let tenure = Tenure::new(started, self.timing);
                     return Some(Held { elector: self, lease: *lease, renewed: started, tenure });
                 }
+                Ok(Ok(Attempt::Stopped)) => return None,
                 Ok(Ok(Attempt::HeldBy(holder))) => {
                     if holder != waiting_for {
                         info!(%holder, lease = %self.name, "another operator leads; standing by");
@@ -183,8 +184,12 @@ impl Elector {
         }
     }
 
-    async fn try_acquire(&self, view: &mut View) -> kube_client::Result<Attempt> {
-        let Some(mut lease) = self.api.get_opt(&self.name).await? else {
+    async fn try_acquire(&self, view: &mut View, stop: impl Future<Output = ()>) -> kube_client::Result<Attempt> {
+        let found = tokio::select! {
+            found = self.api.get_opt(&self.name) => found?,
+            () = stop => return Ok(Attempt::Stopped),
+        };
+        let Some(mut lease) = found else {
             let lease = Lease {
                 metadata: ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() },
                 spec: Some(self.claim(0)),
@@ -218,6 +223,7 @@ impl Elector {
 enum Attempt {
     Got(Box<Lease>),
     HeldBy(String),
+    Stopped,
 }
 
 impl Held {
@@ -453,11 +459,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stop_ends_the_wait_but_hands_over_a_lease_that_was_being_taken() {
-        let stop = || sleep(Duration::from_millis(1500));
-        assert!(Server::held_by("rival").acquire("me", stop()).await.is_none());
-        let server = Server::held_by("");
-        let held = server.acquire("me", stop()).await;
-        assert_eq!((server.holder(), held.is_some()), (json!("me"), true));
+    async fn a_stop_ends_a_read_or_a_pause_but_not_the_write_that_takes_the_lease() {
+        for (before, stop_ms, after, ends_ms) in
+            [("", 500, "", 500), ("rival", 1500, "rival", 1500), ("", 1500, "me", 2000)]
+        {
+            let (server, begun) = (Server::held_by(before), Instant::now());
+            let held = server.acquire("me", sleep(Duration::from_millis(stop_ms))).await;
+            assert_eq!(server.holder(), after);
+            assert_eq!((held.is_some(), begun.elapsed().as_millis()), (after == "me", ends_ms));
+        }
     }
 }
