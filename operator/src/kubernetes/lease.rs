@@ -146,22 +146,26 @@ impl Elector {
     /// Waits until this process holds the Lease, or returns `None` after `stop`. After each attempt, `usable` is called
     /// with whether the Lease is accessible.
     ///
-    /// `stop` does not cancel a write, which could still take the Lease, and nobody would release it.
+    /// `stop` does not cancel a write, which could still take the Lease, and nobody would release it. For the same
+    /// reason, a stop after a failed write releases the Lease if it names this process.
     pub(crate) async fn acquire(self, usable: impl Fn(bool), stop: impl Future<Output = ()>) -> Option<Held> {
         let mut stop = pin!(stop);
         let mut view = View::default();
         let mut waiting_for = String::new();
+        let mut has_written = false;
         loop {
             let started = Instant::now();
-            let attempt = timeout(self.timing.renew_deadline, self.try_acquire(&mut view, &mut stop)).await;
+            let attempt = self.try_acquire(&mut view, &mut has_written, &mut stop);
+            let attempt = timeout(self.timing.renew_deadline, attempt).await;
             usable(attempt.as_ref().is_ok_and(|answer| answer.as_ref().err().is_none_or(is_conflict)));
             match attempt {
                 Ok(Ok(Attempt::Got(lease))) => {
                     let tenure = Tenure::new(started, self.timing);
                     return Some(Held { elector: self, lease: *lease, renewed: started, tenure });
                 }
-                Ok(Ok(Attempt::Stopped)) => return None,
+                Ok(Ok(Attempt::Stopped)) => break,
                 Ok(Ok(Attempt::HeldBy(holder))) => {
+                    has_written = false;
                     if holder != waiting_for {
                         info!(%holder, lease = %self.name, "another operator leads; standing by");
                         waiting_for = holder;
@@ -179,12 +183,54 @@ impl Elector {
             }
             tokio::select! {
                 () = sleep(self.timing.retry) => {}
-                () = &mut stop => return None,
+                () = &mut stop => break,
+            }
+        }
+        if has_written {
+            self.release(None).await;
+        }
+        None
+    }
+
+    /// Best effort, within [`RELEASE_LIMIT`]. `known` is the Lease as this process last saw it.
+    async fn release(&self, known: Option<Lease>) {
+        match timeout(RELEASE_LIMIT, self.clear_holder(known)).await {
+            Ok(Ok(true)) => info!(lease = %self.name, "lease released"),
+            Ok(Ok(false)) => info!(lease = %self.name, "the lease is not ours, so there is nothing to release"),
+            Ok(Err(error)) => warn!(%error, "lease not released; a successor waits for its expiry"),
+            Err(_) => warn!("lease not released in time; a successor waits for its expiry"),
+        }
+    }
+
+    /// Succeeds once the Lease no longer names this process. Returns whether this call has changed it.
+    async fn clear_holder(&self, mut known: Option<Lease>) -> kube_client::Result<bool> {
+        loop {
+            let found = match known.take() {
+                None => self.api.get_opt(&self.name).await?,
+                known => known,
+            };
+            let is_ours = |lease: &Lease| LeaseState::of(lease, self.timing.duration).holder == self.me;
+            let Some(mut lease) = found.filter(is_ours) else { return Ok(false) };
+            if let Some(spec) = &mut lease.spec {
+                spec.holder_identity = Some(String::new());
+                spec.lease_duration_seconds = Some(1);
+                spec.renew_time = Some(MicroTime(jiff::Timestamp::now()));
+            }
+            match self.api.replace(&self.name, &PostParams::default(), &lease).await {
+                // A renewal that was cancelled can still have been written, and anyone can change a label.
+                Err(error) if is_conflict(&error) => {}
+                answer => return answer.map(|_| true),
             }
         }
     }
 
-    async fn try_acquire(&self, view: &mut View, stop: impl Future<Output = ()>) -> kube_client::Result<Attempt> {
+    /// Sets `has_written` before it sends a write.
+    async fn try_acquire(
+        &self,
+        view: &mut View,
+        has_written: &mut bool,
+        stop: impl Future<Output = ()>,
+    ) -> kube_client::Result<Attempt> {
         let found = tokio::select! {
             found = self.api.get_opt(&self.name) => found?,
             () = stop => return Ok(Attempt::Stopped),
@@ -194,6 +240,7 @@ impl Elector {
                 metadata: ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() },
                 spec: Some(self.claim(0)),
             };
+            *has_written = true;
             let made = self.api.create(&PostParams::default(), &lease).await?;
             return Ok(Attempt::Got(Box::new(made)));
         };
@@ -202,6 +249,7 @@ impl Elector {
             return Ok(Attempt::HeldBy(seen.holder));
         }
         lease.spec = Some(self.claim(seen.transitions.saturating_add(1)));
+        *has_written = true;
         // The resource version travels with the object, so a rival's write in between makes this a conflict.
         let taken = self.api.replace(&self.name, &PostParams::default(), &lease).await?;
         Ok(Attempt::Got(Box::new(taken)))
@@ -290,30 +338,8 @@ impl Held {
     }
 
     /// Gives the Lease back, so that a successor need not wait for its expiry. Best effort, within [`RELEASE_LIMIT`].
-    pub(crate) async fn release(mut self) {
-        match timeout(RELEASE_LIMIT, self.clear_holder()).await {
-            Ok(Ok(())) => info!(lease = %self.elector.name, "lease released"),
-            Ok(Err(error)) => warn!(%error, "lease not released; a successor waits for its expiry"),
-            Err(_) => warn!("lease not released in time; a successor waits for its expiry"),
-        }
-    }
-
-    /// Succeeds once the Lease no longer names this process.
-    async fn clear_holder(&mut self) -> kube_client::Result<()> {
-        let Elector { api, name, me, timing } = &self.elector;
-        while LeaseState::of(&self.lease, timing.duration).holder == *me {
-            if let Some(spec) = &mut self.lease.spec {
-                spec.holder_identity = Some(String::new());
-                spec.lease_duration_seconds = Some(1);
-                spec.renew_time = Some(MicroTime(jiff::Timestamp::now()));
-            }
-            self.lease = match api.replace(name, &PostParams::default(), &self.lease).await {
-                // A renewal that was cancelled can still have been written, and anyone can change a label.
-                Err(error) if is_conflict(&error) => api.get(name).await?,
-                answer => answer?,
-            };
-        }
-        Ok(())
+    pub(crate) async fn release(self) {
+        self.elector.release(Some(self.lease)).await;
     }
 }
 
@@ -336,6 +362,9 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    /// The answer to a write that names this holder is lost.
+    const UNLUCKY: &str = "unlucky";
 
     /// An API server with one Lease. A call takes effect at once, and its answer takes a second.
     #[derive(Clone)]
@@ -360,6 +389,9 @@ mod tests {
                 }
                 *version = format!("{}1", version.as_str().unwrap()).into();
                 *stored = lease;
+                if stored["spec"]["holderIdentity"] == UNLUCKY {
+                    return (504, json!({"status": "Failure", "code": 504}));
+                }
             }
             (200, stored.clone())
         }
@@ -447,6 +479,17 @@ mod tests {
         assert_eq!(server.0.lock().unwrap()["metadata"]["resourceVersion"], "111");
         Box::pin(held.release()).await;
         assert_eq!(server.holder(), "");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_releases_a_lease_that_was_taken_without_an_answer() {
+        // During the write, the pause after it, and the next read.
+        for stop_ms in [1500, 3000, 4500] {
+            let server = Server::held_by("");
+            assert!(server.acquire(UNLUCKY, sleep(Duration::from_millis(stop_ms))).await.is_none());
+            assert_eq!(server.0.lock().unwrap()["metadata"]["resourceVersion"], "111");
+            assert_eq!(server.holder(), "");
+        }
     }
 
     #[tokio::test(start_paused = true)]
