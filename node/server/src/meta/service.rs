@@ -168,11 +168,20 @@ impl Meta {
         fence: Option<FenceNumber>,
         command: CatalogCommand,
     ) -> Result<CatalogResponse, MetaError> {
+        self.write_via(fence, command).await.map(|(response, _)| response)
+    }
+
+    /// As [`Meta::write`], and also returns the node that has applied the command, unless that is this one.
+    pub(crate) async fn write_via(
+        &self,
+        fence: Option<FenceNumber>,
+        command: CatalogCommand,
+    ) -> Result<(CatalogResponse, Option<NodeId>), MetaError> {
         let deadline = tokio::time::Instant::now() + WRITE_TIMEOUT;
         let mut pause = Duration::from_millis(2);
         loop {
             match self.write_once(encode(fence, command.clone())).await {
-                Ok(body) => return decode(&body),
+                Ok((body, leader)) => return Ok((decode(&body)?, leader)),
                 Err(MetaError::NoLeader) if tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(RETRY);
@@ -212,14 +221,14 @@ impl Meta {
         decode(&propose(&raft, encode(None, command)).await?).map(Some)
     }
 
-    async fn write_once(&self, entry: Bytes) -> Result<Bytes, MetaError> {
+    async fn write_once(&self, entry: Bytes) -> Result<(Bytes, Option<NodeId>), MetaError> {
         let raft = self.raft().ok_or(MetaError::NoLeader)?;
         if self.leads() {
-            return self.write_here(&raft, entry).await;
+            return Ok((self.write_here(&raft, entry).await?, None));
         }
         let leader = self.leader().ok_or(MetaError::NoLeader)?;
         match peer::call(&self.transport, leader, &CatalogWrite(entry), WRITE_TIMEOUT).await {
-            Ok(CatalogWritten::Applied(response)) => Ok(response),
+            Ok(CatalogWritten::Applied(response)) => Ok((response, Some(leader))),
             Ok(CatalogWritten::NotLeader) => Err(MetaError::NoLeader),
             Err(e) => Err(MetaError::Unknown(e.to_string())),
         }

@@ -17,7 +17,7 @@ use headwater_core::catalog::{
     Catalog, CatalogCommand, CatalogResponse, FenceNumber, NodeEntry, NodeName, NodeState, Replica, StreamEntry,
 };
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::{LogIndex, NodeId, RaftNodeId};
 use headwater_transport::NodeTransport;
 use serde_json::json;
 use tokio::time::Instant;
@@ -30,6 +30,8 @@ use crate::cluster::admission::PeerAdmission;
 use crate::meta::Meta;
 use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
+use crate::peer;
+use crate::peer::requests::AppliedQuery;
 use crate::runtime::TimeSlice;
 
 /// For a leaving node, the most streams whose reason for waiting is reported.
@@ -131,33 +133,45 @@ impl NodeAdmin {
 
     async fn set(&self, name: String, state: NodeState, call: &Call) -> Result<Json<NodeReport>, Refusal> {
         let (body, node) = (call.parse::<NodeChange>()?, NodeName::new(name));
-        self.write(&node, state, body.fence).await?;
+        let leader = self.write(&node, state, body.fence).await?;
         // The caller then polls this node. A catalog that lags can have the same state from an earlier leave that
-        // was complete and then canceled, so the fence tells the two apart.
+        // was complete and then canceled. Below format level 3 the leader cannot be asked for its index, and only the
+        // fence tells the two apart.
+        let behind = || {
+            Refusal::no_leader("the change is made, but this node's catalog is behind: repeat it, or ask another node")
+        };
+        let index = match leader.filter(|_| self.formats.allows(FormatLevel::STREAM_FEATURES)) {
+            Some(leader) => {
+                peer::call(&self.transport, leader, &AppliedQuery, APPLY_TIMEOUT).await.map_err(|_| behind())?
+            }
+            None => LogIndex::default(),
+        };
         let is_applied = |catalog: &Catalog| {
-            catalog.fence().number.get() >= body.fence && catalog.node(&node).is_some_and(|entry| entry.state == state)
+            catalog.applied() >= index
+                && catalog.fence().number.get() >= body.fence
+                && catalog.node(&node).is_some_and(|entry| entry.state == state)
         };
         let deadline = Instant::now() + APPLY_TIMEOUT;
         while !self.meta.read(is_applied) {
             if Instant::now() >= deadline {
-                let why = "the change is made, but this node's catalog is behind: repeat it, or ask another node";
-                return Err(Refusal::no_leader(why));
+                return Err(behind());
             }
             tokio::time::sleep(APPLY_POLL).await;
         }
         self.report(&node).map(Json)
     }
 
-    async fn write(&self, node: &NodeName, state: NodeState, fence: u64) -> Result<(), Refusal> {
+    /// Returns the catalog's leader, unless that is this node.
+    async fn write(&self, node: &NodeName, state: NodeState, fence: u64) -> Result<Option<NodeId>, Refusal> {
         if fence == 0 {
             return Err(Refusal::conflict("stale_fence", "the call carries no fence; ask POST /v1/fence for one"));
         }
         let command = CatalogCommand::SetNodeState { name: node.clone(), state };
-        match self.meta.write(Some(FenceNumber::new(fence)), command).await? {
-            CatalogResponse::Refused(why) => Err(why.into()),
-            _ => {
+        match self.meta.write_via(Some(FenceNumber::new(fence)), command).await? {
+            (CatalogResponse::Refused(why), _) => Err(why.into()),
+            (_, leader) => {
                 tracing::info!(%node, ?state, "changed a node's state");
-                Ok(())
+                Ok(leader)
             }
         }
     }

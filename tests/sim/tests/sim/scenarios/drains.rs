@@ -43,11 +43,14 @@ fn a_node_has_left_only_once_the_removal_of_its_vote_is_committed() {
     });
 }
 
+async fn new_fence(via: usize) -> Option<u64> {
+    let ask = json!({"holder": "administrator", "ttl_ms": 60_000});
+    http::request(via, "POST", "/v1/fence", &ask).await?.body["number"].as_u64()
+}
+
 /// Asks the node on `via` to let the one on `host` leave or stay. True if it confirms that.
-async fn confirms(via: usize, host: usize, verb: &str) -> bool {
-    let ask = json!({"holder": "administrator", "ttl_ms": 10_000});
-    let Some(fence) = http::request(via, "POST", "/v1/fence", &ask).await else { return false };
-    let (path, body) = (format!("/v1/nodes/{}/{verb}", name_of(host)), json!({"fence": fence.body["number"]}));
+async fn confirms(via: usize, host: usize, verb: &str, fence: Option<u64>) -> bool {
+    let (path, body) = (format!("/v1/nodes/{}/{verb}", name_of(host)), json!({"fence": fence}));
     http::request(via, "POST", &path, &body).await.is_some_and(|answer| answer.status == 200)
 }
 
@@ -64,7 +67,7 @@ fn a_node_that_confirms_a_leave_no_longer_shows_an_earlier_one() {
                 set_state(world, via, NodeState::Active).await?;
             }
             let deadline_ms = world.now_ms() + REJOINED_MS;
-            while !confirms(via, 2, verb).await {
+            while !confirms(via, 2, verb, new_fence(via).await).await {
                 ensure!(world.now_ms() < deadline_ms, "{verb} is not confirmed");
                 world.heal();
                 world.run_for(100).await?;
@@ -73,6 +76,33 @@ fn a_node_that_confirms_a_leave_no_longer_shows_an_earlier_one() {
             ensure!(shown["state"] == state, "after {verb} it shows {shown}");
         }
         world.heal();
+        set_state(world, 2, NodeState::Active).await
+    });
+}
+
+/// Node 3 leaves in between, which shows how far the catalog has come.
+#[test]
+fn a_node_that_confirms_a_leave_is_past_a_cancellation_under_the_same_fence() {
+    each(5, [0, 1], async |world, via| {
+        let (fence, path) = (new_fence(via).await, format!("/v1/nodes/{}", name_of(3)));
+        let shown = async || http::get(via, &path).await.map(|answer| answer.body).unwrap_or_default();
+        ensure!(confirms(via, 2, "leave", fence).await, "the first leave is not confirmed");
+        world.node(via).context("it runs")?.process.set_disk_hung(true);
+        world.run_for(RESUMED_MS).await?;
+        // It still applies the first few entries.
+        for (host, verb) in [(3, "stay"); 100].into_iter().chain([(2, "stay"), (3, "leave")]) {
+            ensure!(confirms(4, host, verb, fence).await, "{verb} is not confirmed");
+        }
+        ensure!(shown().await["state"] == "active", "its catalog does not lag");
+        let deadline_ms = world.now_ms() + REJOINED_MS;
+        while !confirms(via, 2, "leave", fence).await {
+            ensure!(world.now_ms() < deadline_ms, "the second leave is not confirmed");
+            world.heal();
+            world.run_for(100).await?;
+        }
+        ensure!(shown().await["state"] == "leaving", "its catalog is behind");
+        world.heal();
+        set_state(world, 3, NodeState::Active).await?;
         set_state(world, 2, NodeState::Active).await
     });
 }
