@@ -1,5 +1,6 @@
 //! Blocking work on a replica's files. None of it runs during a turn.
 
+pub(crate) mod at_stake;
 pub(crate) mod claim;
 pub(crate) mod export;
 pub mod folders;
@@ -15,6 +16,7 @@ use std::path::PathBuf;
 
 use headwater_core::ids::LogIndex;
 
+use self::at_stake::AtStake;
 use crate::panics::Panic;
 use crate::ports::PortError;
 
@@ -29,6 +31,8 @@ pub(crate) enum OpenError {
     Panic(#[from] Panic),
     #[error(transparent)]
     File(#[from] headwater_storage::FileError),
+    #[error("{cause}; the stream opens when the device can read it again, or when you accept the loss of {at_stake}")]
+    Unreadable { cause: headwater_storage::FileError, at_stake: AtStake },
     #[error("the checkpoint of {0} does not parse: {1}")]
     Image(String, String),
     #[error("the blocks of {stream} hold {what} {found}, its checkpoint says {expected}")]
@@ -62,6 +66,7 @@ impl OpenError {
             OpenError::Cancelled
             | OpenError::FormatLevel(_)
             | OpenError::Panic(_)
+            | OpenError::Unreadable { .. }
             | OpenError::Gone { .. }
             | OpenError::Directory(..)
             | OpenError::Log(..)

@@ -28,6 +28,7 @@ use headwater_storage::replica_file::ReplicaFile;
 use tokio::time::Instant;
 
 use crate::driver::{Driver, Recovery};
+use crate::files::at_stake::AtStake;
 use crate::files::snapshot::SnapshotMark;
 use crate::files::{OpenError, claim, load, log_check, stale_mode};
 use crate::machine::{Health, Machine};
@@ -130,8 +131,11 @@ pub(super) fn open(
     Ok(Opened { replica: Replica(driver), needs_quarantine })
 }
 
-/// Loads the files. Without a peer, notes the pages that keep them from loading, and gives those up once that is
-/// accepted.
+/// Loads the files. Without a peer, notes the pages that keep them from loading, and gives those up if they hold no
+/// message that the stream still has, or once their loss is accepted.
+///
+/// The stream cannot serve around such pages. Nothing else has the subjects of their messages, so it would return
+/// outdated values and accept conditional publishes that it must reject.
 fn load_files(
     env: &Env,
     spec: &ReplicaSpec,
@@ -150,14 +154,18 @@ fn load_files(
         Err(OpenError::File(error)) if is_alone => CorruptBlock::failing_open(disk, &dir, error),
         _ => None,
     };
-    if failing.is_some() {
-        tracing::error!(
-            stream = spec.name,
-            "the stream opens when the device can read it, or its data loss is accepted"
-        );
+    let at_stake = failing.as_ref().and_then(|block| AtStake::in_block(disk, &dir, block));
+    let needs_acceptance = !matches!(at_stake, Some(AtStake::Nothing));
+    recovery.salvage.lock().note_open(failing.clone().filter(|_| needs_acceptance), Instant::now());
+    match (loaded, failing.zip(at_stake)) {
+        (Err(error), Some((block, AtStake::Nothing))) => {
+            tracing::warn!(stream = spec.name, %error, "giving up unreadable pages that hold only removed messages");
+            prepare_salvage(disk, &dir, &[block])?;
+            load::recover(env, spec, created, unsynced_lost, is_last)
+        }
+        (Err(OpenError::File(cause)), Some((_, at_stake))) => Err(OpenError::Unreadable { cause, at_stake }),
+        (loaded, _) => loaded,
     }
-    recovery.salvage.lock().note_open(failing, Instant::now());
-    loaded
 }
 
 /// Whether the stream has no other member. An outdated catalog cannot tell.

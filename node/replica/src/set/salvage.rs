@@ -8,7 +8,7 @@
 //!
 //! A page that the device fails to read may be readable later. It is given up only after two searches have failed to
 //! read it, and an administrator has accepted what is lost with it. The same holds for a page that keeps the stream
-//! from opening, which is the case in a block without an index.
+//! from opening, which is the case in a block without an index, unless it holds only removed messages.
 
 mod progress;
 mod sole_voter;

@@ -238,7 +238,8 @@ impl Supervisor {
             _ => self.set.report_unopened(self.stream, error.to_string()),
         }
         tracing::error!(stream = entry.key.name, %error, "replica not opened; its files stay as they are");
-        let is_unreadable = matches!(&error, OpenError::File(error) if error.is_failed_read());
+        let is_unreadable =
+            matches!(&error, OpenError::File(cause) | OpenError::Unreadable { cause, .. } if cause.is_failed_read());
         if (error.is_corruption() || is_unreadable)
             && let Some(next) = Box::pin(self.continue_alone(entry, own)).await
         {

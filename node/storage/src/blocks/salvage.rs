@@ -58,6 +58,31 @@ impl CorruptBlock {
         let hides_log = blocks.last() == Some(&extent) && may_hide_log(extent, len().ok()?, &found.unreadable);
         (!hides_log && !found.unreadable.is_empty()).then_some(found)
     }
+
+    /// The sequences that the block may hold besides its intact messages, ascending. The nearest messages in the other
+    /// blocks of `checkpoint` bound them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn gaps(&self, disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> Vec<Range<u64>> {
+        let known = |extent: &BlockExtent| known_seqs(disk, dir, checkpoint.stream, *extent);
+        let mut earlier = checkpoint.blocks.iter().rev().filter(|extent| extent.block < self.extent.block);
+        let mut later = checkpoint.blocks.iter().filter(|extent| extent.block > self.extent.block);
+        let start = earlier.find_map(known).map_or(1, |seqs| seqs.end);
+        let end = later.find_map(known).map_or(u64::MAX, |seqs| seqs.start);
+        let starts = std::iter::once(start).chain(self.intact.iter().map(|seqs| seqs.end));
+        let ends = self.intact.iter().map(|seqs| seqs.start).chain([end]);
+        starts.zip(ends).map(|(start, end)| start..end).filter(|gap| !gap.is_empty()).collect()
+    }
+}
+
+/// The range of the messages in a block's index or, without one, of those that can be read.
+fn known_seqs(disk: &dyn Disk, dir: &Path, stream: StreamId, extent: BlockExtent) -> Option<Range<u64>> {
+    if let Some(index) = index::load_of(disk, &dir.join("blocks"), stream, extent) {
+        let (first, last) = index.frames().first().zip(index.frames().last())?;
+        return Some(first.base_seq.get()..last.base_seq.get() + u64::from(last.count));
+    }
+    let intact = CorruptBlock::examine(disk, dir, stream, extent).ok()?.intact;
+    Some(intact.first()?.start..intact.last()?.end)
 }
 
 /// Whether zeros in these pages of the newest block, whose file has `len` bytes, could pass for the end of the log. The

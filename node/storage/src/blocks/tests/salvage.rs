@@ -162,6 +162,20 @@ fn an_unreadable_page_of_the_newest_block_can_be_given_up_unless_it_may_hide_lat
 }
 
 #[test]
+fn the_messages_of_an_unreadable_block_are_bounded_by_its_neighbors_with_or_without_an_index() {
+    for has_indexes in [true, false] {
+        let disk = batched();
+        let checkpoint = Checkpoint::load(&disk, &dir()).unwrap().unwrap();
+        if !has_indexes {
+            disk.remove(&format::index_path(&dir().join("blocks"), BlockNumber::FIRST)).unwrap();
+        }
+        disk.fail_reads(&dir().join(checkpoint.blocks[1].block.file_name()), 0..u64::MAX);
+        let gaps = examine(&disk, 1)[0].gaps(&disk, &dir(), &checkpoint);
+        assert_eq!(gaps, std::slice::from_ref(&(2 * FRAME_MESSAGES + 1..4 * FRAME_MESSAGES + 1)));
+    }
+}
+
+#[test]
 fn an_unreadable_page_costs_its_messages_and_only_if_it_was_given_up() {
     let disk = batched();
     disk.fail_reads(&corrupt_path(), 8192..8193);

@@ -427,6 +427,8 @@ fn a_start_that_meets_read_errors_in_the_newest_block_ends_when_they_do_or_their
         crash_and_restart(world, 0, Crash::Kill).await?;
         world.run_for(SEARCHED_MS).await?;
         ensure!(stream.leader().is_err(), "it has not waited for an administrator");
+        let report = crate::client::http::get(0, "/v1/recovery").await.context("no report")?.body.to_string();
+        ensure!(report.contains("accept the loss of up to 3 messages (sequences 21 to 23)"), "{report}");
         if recovers {
             fail_reads(&stream, 4, 0..0)?;
         } else {
@@ -439,6 +441,31 @@ fn a_start_that_meets_read_errors_in_the_newest_block_ends_when_they_do_or_their
         ensure!(stream.store_now(&format!("{}.a.0", stream.name), "next").await? == MESSAGES + 1);
         // The audit would read the corrupt block.
         stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
+    });
+}
+
+/// The first page has the block's header. The third has only the end of a deleted message.
+#[test]
+fn a_start_needs_no_administrator_for_read_errors_that_cost_no_message() {
+    each(1, [0, 8192], async |world, page| {
+        let stream = Stream::create(world, config(ALWAYS), [0]).await?;
+        stream.publish_now("a.0", 3700).await?;
+        stream.publish_now("a.0", 600).await?;
+        {
+            let mut audit = stream.audit.lock();
+            (audit.has_ledger, audit.history.has_corrupt_only_copy) = (false, true);
+        }
+        remove(&stream, 2, true).await?;
+        stream.replica(0).context("it runs")?.persist_all().await;
+        let expected = readable(&stream).await?;
+        fail_reads(&stream, 0, page..page + 1)?;
+        crash_and_restart(world, 0, Crash::Kill).await?;
+        world.until(RECOVERED_MS, "it runs again", || stream.leader().is_ok()).await?;
+        ensure!(readable(&stream).await? == expected && !reports_loss(&stream));
+        ensure!(stream.store_now(&format!("{}.a.0", stream.name), "next").await? == 3);
+        world.until(SEARCHED_MS, "it is salvaged", || stream.is_healthy()).await?;
+        ensure!(!reports_loss(&stream) && backs_up(&stream).await?);
+        Ok(())
     });
 }
 
