@@ -72,6 +72,16 @@ impl FileError {
         matches!(self, Self::Io { op: "read", source, .. } if is_device_error(source))
     }
 
+    /// A copy of the error if it is a [failed read](Self::is_failed_read).
+    pub(crate) fn clone_if_failed_read(&self) -> Option<Self> {
+        match self {
+            Self::Io { op, path, .. } if self.is_failed_read() => {
+                Some(Self::io(op, path, rustix::io::Errno::IO.into()))
+            }
+            _ => None,
+        }
+    }
+
     /// A copy of the error if it is about the file's content, so that a retry would fail too. `None` for an I/O error.
     pub(crate) fn clone_if_permanent(&self) -> Option<Self> {
         match self {

@@ -41,6 +41,9 @@ pub trait History: Debug + Send + Sync {
         is_wanted: &dyn Fn(RangeInclusive<StreamSeq>, u64) -> bool,
         load: Load,
     ) -> Result<Option<Arc<BlockSummary>>, Unavailable>;
+
+    /// How often [`block`](Self::block) has returned [`Unavailable::Failed`].
+    fn failures(&self) -> u64;
 }
 
 /// What to do if an index or a summary is not in memory.
@@ -141,6 +144,13 @@ impl StreamState {
     #[doc(hidden)]
     pub fn cold_end(&self) -> Option<StreamSeq> {
         self.subjects.cold_end()
+    }
+
+    /// How often a search has met a cold block that cannot be read. If a slice has no result and this has grown
+    /// meanwhile, its search waits for an error to pass, not for a read to finish.
+    #[doc(hidden)]
+    pub fn failed_searches(&self) -> u64 {
+        self.history.history.as_ref().map_or(0, |history| history.failures())
     }
 
     /// Makes the messages below `end` cold if that is worthwhile, and continues to free the memory of cold messages.

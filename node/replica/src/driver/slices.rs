@@ -90,7 +90,8 @@ impl Driver {
         }
     }
 
-    /// Repeats `slice` between entries until it has a result. `None` if the replica ends first.
+    /// Repeats `slice` between entries until it has a result. `None` if the replica ends first, or if a search meets a
+    /// block that cannot be read.
     pub(crate) async fn in_slices<T>(
         self: &Arc<Self>,
         mut slice: impl FnMut(&mut Machine, &mut Effects, &mut Budget) -> Option<T>,
@@ -102,11 +103,15 @@ impl Driver {
                 is_whole.then(|| {
                     // A search must outpace the stream's growth, so its slices shrink only while the stream is idle.
                     let is_idle = applied.replace(machine.applied()) == Some(machine.applied());
-                    slice(machine, fx, &mut self.slice_budget(is_idle)).ok_or_else(|| Pause::after_slice(machine))
+                    let failures = machine.state().failed_searches();
+                    match slice(machine, fx, &mut self.slice_budget(is_idle)) {
+                        None if machine.state().failed_searches() == failures => Err(Pause::after_slice(machine)),
+                        result => Ok(result),
+                    }
                 })
             });
             match attempt {
-                Some(Ok(result)) => return Some(result),
+                Some(Ok(result)) => return result,
                 _ if self.status.has_ended() => return None,
                 Some(Err(pause)) => self.wait(pause).await,
                 None => self.until(|machine| machine.unfinished().is_none()).await,

@@ -10,6 +10,7 @@ use headwater_core::memory::{Charge, Pool};
 use headwater_core::read_batch::WaitingRead;
 use headwater_core::read_lease::ReadFrom;
 use headwater_core::recovery::Phase;
+use headwater_protocol::api::error::{self, ApiError};
 
 use crate::machine::{Machine, Shown};
 use crate::{PublishOutcome, Replica, View};
@@ -24,9 +25,15 @@ impl Replica {
     }
 
     /// Repeats `slice` between entries until it has a result. Other tasks run between the calls, and records that were
-    /// not ready are loaded. `None` if the replica stops first.
+    /// not ready are loaded. `None` if the replica stops first, or if a search meets a block that cannot be read.
     pub async fn read_in_slices<T>(&self, mut slice: impl FnMut(&View<'_>, &mut Budget) -> Option<T>) -> Option<T> {
         self.0.in_slices(|machine, _, budget| slice(&machine.view(), budget)).await
+    }
+
+    /// Why [`read_in_slices`](Self::read_in_slices) has just returned `None`.
+    #[doc(hidden)]
+    pub fn read_failure(&self) -> ApiError {
+        self.take_read_error().map_or(error::CLUSTER_NOT_AVAILABLE, error::stream_general)
     }
 
     /// Waits until no entry is partly applied. On the stream's thread, that holds until the caller next yields.

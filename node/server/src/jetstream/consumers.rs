@@ -167,7 +167,8 @@ impl ConsumerApi {
             Some((_, consumer)) => search.advance(consumer, view.state, budget).map(Some),
             None => Some(None),
         });
-        let num_ack_pending_unmatched = counting.await.flatten().ok_or_else(|| missing(&replica))?;
+        let counted = counting.await.ok_or_else(|| replica.read_failure())?;
+        let num_ack_pending_unmatched = counted.ok_or_else(|| missing(&replica))?;
         ok(route, &unmatched_pending::Response { num_ack_pending_unmatched })
     }
 }

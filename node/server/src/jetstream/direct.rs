@@ -67,7 +67,8 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
                 Err(Stop::Later) if !out.is_crowded && out.held.as_ref().is_none_or(Vec::is_empty) => None,
                 result => Some(result),
             });
-            let Some(result) = slices.await else { return };
+            let result = slices.await.or_else(|| (!replica.is_stopped()).then_some(Err(Stop::Unreadable)));
+            let Some(result) = result else { return };
             is_complete = out.conclude(result);
         }
     });

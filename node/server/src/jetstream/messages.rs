@@ -34,7 +34,7 @@ pub(crate) async fn get(
         let Some(seq) = picker.one(view, budget)? else { return Some(Ok(None)) };
         Some(view.store.record(seq).map(|record| Some((seq, record?))))
     });
-    let found = found.await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
+    let found = found.await.ok_or_else(|| replica.read_failure())?;
     let unreadable =
         |damaged: Damaged| error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()));
     let (seq, record) = found.map_err(unreadable)?.ok_or(error::NO_MESSAGE_FOUND)?;

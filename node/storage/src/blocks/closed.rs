@@ -93,6 +93,9 @@ struct State {
     used: Option<usize>,
     /// The last block that could not be read, and never will be.
     corrupt: Option<(Key, FileError)>,
+    /// The loads that the device has failed, with their ticks. Until the next tick, a reader that would have to wait
+    /// for another load gets the same error.
+    failed: Vec<(Key, FileError, u64)>,
     /// The first error since the store last asked.
     damage: Option<FileError>,
     /// A reader waits to try a failed load again.
@@ -125,6 +128,8 @@ pub(crate) struct ClosedBlocks {
     state: Mutex<State>,
     /// The count of finished pool reads at the first miss that has no pending read yet, or `u64::MAX`.
     missed_after: AtomicU64,
+    /// See [`History::failures`].
+    failures: AtomicU64,
 }
 
 impl std::fmt::Debug for ClosedBlocks {
@@ -142,6 +147,7 @@ impl ClosedBlocks {
             options: options.clone(),
             state: Mutex::default(),
             missed_after: AtomicU64::new(u64::MAX),
+            failures: AtomicU64::new(0),
         })
     }
 
@@ -264,6 +270,9 @@ impl ClosedBlocks {
         let was_loaded = state.recent.iter().any(|(recent, _)| *recent == key);
         let known = state.corrupt.as_ref().filter(|(corrupt, _)| *corrupt == key);
         let known = known.and_then(|(_, error)| error.clone_if_permanent());
+        state.failed.retain(|(.., tick)| *tick == now);
+        let failed = state.failed.iter().find(|(failed, ..)| *failed == key && load == Load::Start);
+        let known = known.or_else(|| failed?.1.clone_if_failed_read());
         drop(state);
         let known = known.or_else(|| self.reader.loads.lock().take_error(key.target().place));
         let error = match known {
@@ -284,6 +293,8 @@ impl ClosedBlocks {
         };
         let mut state = self.state.lock();
         state.corrupt = error.clone_if_permanent().map(|error| (key, error)).or(state.corrupt.take());
+        state.failed.retain(|(failed, ..)| *failed != key);
+        state.failed.extend(error.clone_if_failed_read().map(|error| (key, error, now)));
         state.damage.get_or_insert(error);
         if load == Load::Start {
             state.is_retry_due = true;
@@ -370,7 +381,9 @@ impl ClosedBlocks {
 
 impl History for ClosedBlocks {
     fn block(&self, seq: StreamSeq, load: Load) -> Result<ClosedBlock, Unavailable> {
-        let (loaded, Listed { seqs, .. }) = self.index_at(seq, load)?;
+        let (loaded, Listed { seqs, .. }) = self.index_at(seq, load).inspect_err(|why| {
+            self.failures.fetch_add(u64::from(*why == Unavailable::Failed && load != Load::Never), Relaxed);
+        })?;
         self.report(&loaded);
         Ok(ClosedBlock::new(Arc::clone(&loaded.index), seqs))
     }
@@ -388,5 +401,9 @@ impl History for ClosedBlocks {
         };
         let Value::Summary(summary) = self.get(Key::Summary(group), load)? else { return Ok(None) };
         Ok(summary.filter(|summary| summary.messages() == messages && summary.seqs() == Some(seqs)))
+    }
+
+    fn failures(&self) -> u64 {
+        self.failures.load(Relaxed)
     }
 }

@@ -190,15 +190,21 @@ impl ConsumerPump {
         if self.order.is_some() {
             return self.next_in_order(state, view, now, decided).map(|(seq, key)| (seq, Source::InOrder(key)));
         }
-        Some((self.peek_new(state, view)?, Source::New))
+        Some((self.peek_new(state, view, now)?, Source::New))
     }
 
     /// The cursor's next message.
-    pub(super) fn peek_new(&mut self, state: &ConsumerState, view: &dyn MessageView) -> Option<StreamSeq> {
+    pub(super) fn peek_new(
+        &mut self,
+        state: &ConsumerState,
+        view: &dyn MessageView,
+        now: Timestamp,
+    ) -> Option<StreamSeq> {
         let next = self.cursor.peek(state, view);
         match self.cursor.stall.take() {
             Some(Stall::Yield) => self.backlog = true,
             Some(Stall::Read) => self.awaits_read = true,
+            Some(Stall::Unreadable) => self.wait_at_unreadable(now),
             None => {}
         }
         next

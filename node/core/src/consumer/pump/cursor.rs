@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use roaring::RoaringTreemap;
 
+use super::super::config::Filters;
 use super::super::state::{ConsumerState, before};
 use super::super::view::MessageView;
 use crate::budget::Budget;
@@ -46,6 +47,8 @@ pub(super) enum Stall {
     Yield,
     /// The store has to finish a read first.
     Read,
+    /// A block on the way cannot be read for now.
+    Unreadable,
 }
 
 /// Walks forward over matching messages. Up to `initial_through`, it walks a list instead.
@@ -69,6 +72,8 @@ pub(super) struct Cursor {
     backfill_next: StreamSeq,
     /// Set if [`Self::peek`] has returned `None` although there are matches.
     pub(super) stall: Option<Stall>,
+    /// Whether the last [`Self::prepare`] has ended at a block that cannot be read.
+    pub(super) cannot_count: bool,
 }
 
 impl Cursor {
@@ -87,6 +92,7 @@ impl Cursor {
             last_stored: None,
             backfill_next: StreamSeq::FIRST,
             stall: None,
+            cannot_count: false,
         }
     }
 
@@ -108,6 +114,19 @@ impl Cursor {
     /// If not, and the budget is not spent, the store has to finish a read first.
     pub(super) fn prepare(&mut self, state: &ConsumerState, view: &dyn MessageView, budget: &mut Budget) -> bool {
         let Some(stream) = view.stream() else { return true };
+        let failures = stream.failed_searches();
+        let is_prepared = self.list_and_count(state, view, stream, budget);
+        self.cannot_count = !is_prepared && stream.failed_searches() > failures;
+        is_prepared
+    }
+
+    fn list_and_count(
+        &mut self,
+        state: &ConsumerState,
+        view: &dyn MessageView,
+        stream: &StreamState,
+        budget: &mut Budget,
+    ) -> bool {
         loop {
             if self.listing.is_none() {
                 self.listing = self.next_listing(state, stream, view.next_seq(), budget).map(Box::new);
@@ -192,9 +211,11 @@ impl Cursor {
         }
         let (filters, max) = (&state.config().filters, left.min(self.ahead_max));
         if let Some(stream) = view.stream().filter(|stream| stream.is_cold(filters.as_slice(), self.next)) {
+            let failures = stream.failed_searches();
             match stream.find_cold(filters.as_slice(), self.next, max, &mut Budget::slice()) {
                 Some((found, next)) if found.is_empty() => (self.next, self.stall) = (next, Some(Stall::Yield)),
                 Some((found, _)) => self.ahead = found.into(),
+                None if stream.failed_searches() > failures => self.stall = Some(Stall::Unreadable),
                 None => self.stall = Some(Stall::Read),
             }
         } else {
@@ -231,8 +252,11 @@ impl Cursor {
         self.backfill_next = seq.next();
     }
 
-    /// Matching messages never delivered.
+    /// Matching messages never delivered. While they [cannot be counted](Self::cannot_count), every message matches.
     pub(super) fn pending(&mut self, state: &ConsumerState, view: &dyn MessageView) -> u64 {
+        if self.cannot_count {
+            return self.backfill_left(state) + view.count_matching(&Filters::default(), self.next);
+        }
         self.load_initial(state, view);
         let backfill = self.backfill_left(state);
         let pending = backfill + self.count_tail(state, view) + self.initial.as_ref().map_or(0, |initial| initial.left);

@@ -393,9 +393,10 @@ impl ConsumerPump {
         .min()
     }
 
-    /// Does a slice of the counting that [`Self::info`] would do at once, and returns whether it is complete.
+    /// Does a slice of the counting that [`Self::info`] would do at once, and returns whether it is complete. It
+    /// also ends at a block that cannot be read, and every message that is left then counts as pending.
     pub fn prepare_info(&mut self, state: &ConsumerState, view: &dyn MessageView, budget: &mut Budget) -> bool {
-        self.cursor.prepare(self.local.as_ref().unwrap_or(state), view, budget)
+        self.cursor.prepare(self.local.as_ref().unwrap_or(state), view, budget) || self.cursor.cannot_count
     }
 
     /// The consumer's current counters.

@@ -96,7 +96,7 @@ impl ConsumerPump {
                 None => {}
             }
             let is_full = order.keys.waiting_count() >= order.rule.lookahead as usize;
-            let seq = self.peek_new(state, view).filter(|_| !is_full)?;
+            let seq = self.peek_new(state, view, now).filter(|_| !is_full)?;
             let key = self.read_key(seq, view, now)?;
             let keys = &mut self.order.as_mut()?.keys;
             if !keys.is_busy(key) {

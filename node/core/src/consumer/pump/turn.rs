@@ -256,8 +256,8 @@ impl ConsumerPump {
         out: &mut Vec<PumpAction>,
     ) {
         // The answer to a request that does not wait depends on the count.
-        while let Some((request, group)) =
-            self.arrivals.pop_front_if(|(request, _)| !(request.no_wait && self.is_counting))
+        let awaits_count = self.is_counting && !self.cursor.cannot_count;
+        while let Some((request, group)) = self.arrivals.pop_front_if(|(request, _)| !(request.no_wait && awaits_count))
         {
             if group.as_ref().is_some_and(|group| !self.admit_to_group(&request, group, now, out)) {
                 continue;
@@ -298,6 +298,10 @@ impl ConsumerPump {
         let paused = self.resumes_at.is_some();
         if !paused && before.is_some() && before == until {
             self.notices.push(Notice::PauseEnded);
+        }
+        if self.is_counting && self.cursor.cannot_count {
+            self.wait_at_unreadable(now);
+            self.end_no_wait(decided, now, out);
         }
         if self.parked || self.resync || self.is_counting {
             return;

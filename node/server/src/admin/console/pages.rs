@@ -94,7 +94,8 @@ async fn find(replica: &Replica, filter: Option<&str>, from: StreamSeq) -> Resul
         Some(filter) => search.first(view.state, &[filter], from.min(view.state.last_seq().next()), budget),
         None => Some(view.state.last_live_up_to(from)),
     });
-    found.await.ok_or_else(stopped)
+    let unreadable = |why: String| Refusal::unavailable("unavailable", why);
+    found.await.ok_or_else(|| replica.take_read_error().map_or_else(stopped, unreadable))
 }
 
 /// Adds the message's size to `bytes`. `None` if the stream does not have it.

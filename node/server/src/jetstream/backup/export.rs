@@ -94,7 +94,7 @@ impl Backups {
             let mut starts = NatsStarts::default();
             if may_be_nats {
                 let search = replica.read_in_slices(|view, budget| starts.advance(view.state, budget).then_some(()));
-                search.await.ok_or(CLUSTER_NOT_AVAILABLE)?;
+                search.await.ok_or_else(|| replica.read_failure())?;
             }
             if !replica.leads() || !replica.has_leader_lease() {
                 return Err(CLUSTER_NOT_AVAILABLE);

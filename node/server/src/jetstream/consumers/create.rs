@@ -112,7 +112,7 @@ impl ConsumerApi {
                 if let ConsumerOp::Create { create, .. } = &mut op {
                     create.start = match author {
                         Author::Migration => StartAt::Next(StreamSeq::FIRST),
-                        _ => find_start(&replica, &create.config).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?,
+                        _ => find_start(&replica, &create.config).await.ok_or_else(|| replica.read_failure())?,
                     };
                 }
                 crate::jetstream::literal_subjects::check_consumer(account, &stream.name, &config);

@@ -94,7 +94,7 @@ pub(super) async fn scan(
     let average = replica.read(|view| view.state.bytes() / view.state.messages().max(1));
     let mut scan = Scan::new(bytes / average.max(1) as usize);
     let found = replica.read_in_slices(|view, budget| scan.step(view.state, filters, from, last, budget));
-    found.await.ok_or(error::CLUSTER_NOT_AVAILABLE)
+    found.await.ok_or_else(|| replica.read_failure())
 }
 
 /// Reads the messages that a scan found, up to `bytes_max`.

@@ -5,10 +5,15 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use headwater_core::ids::StreamSeq;
 use headwater_core::stream::{Command, DeleteMessage, Purge};
+use headwater_storage::checkpoint::Checkpoint;
 
 use super::*;
 use crate::client::TIMEOUT_MS;
+use crate::disk::store_path;
 use crate::stream::ALWAYS;
+
+/// A stream that nobody reads for this long has emptied its caches.
+const IDLE_MS: u64 = 40_000;
 
 /// The subject of each message that was published, without the stream's name.
 type Published = BTreeMap<u64, &'static str>;
@@ -109,6 +114,77 @@ fn cold_messages_are_found_removed_and_delivered_across_crashes_and_a_resize() {
         world.until_healthy(REJOINED_MS).await?;
         until_cold(&stream).await?;
         check_gets(&stream, &published).await
+    });
+}
+
+/// Makes the device fail to read the third block and its index, or ends that.
+fn fail_reads(stream: &Stream, fails: bool) -> Result<()> {
+    let (disk, dir) = (stream.world.host(0).disk.clone(), store_path(&format!("streams/{}", stream.id)));
+    let block = dir.join(Checkpoint::load(&disk, &dir)?.context("no checkpoint")?.blocks[2].block.file_name());
+    for path in [block.with_extension("idx"), block] {
+        disk.fail_reads(&path, 0..if fails { u64::MAX } else { 0 });
+    }
+    stream.world.witness.on_corrupted(0, stream.id);
+    Ok(())
+}
+
+/// The sequences that a `no_wait` pull gets, and its status.
+async fn pull_now(stream: &Stream, consumer: &str) -> Result<(Vec<u64>, u16)> {
+    let (connection, mut seqs) = (stream.leader_connection().await?, Vec::new());
+    let (mut inbox, subject) =
+        (connection.subscribe(), format!("$JS.API.CONSUMER.MSG.NEXT.{}.{consumer}", stream.name));
+    connection.publish(&subject, Some(&inbox.subject), &[], br#"{"batch": 500, "no_wait": true}"#);
+    loop {
+        let message = inbox.next(TIMEOUT_MS).await.with_context(|| format!("{consumer} sends no status"))?;
+        match message.status() {
+            Some(status) => return Ok((seqs, status)),
+            None => seqs.push(message.delivery().context("it is a delivery")?.0),
+        }
+    }
+}
+
+/// Consumer `first` needs the block only to find its messages, and `later` also to count them.
+#[test]
+fn a_search_that_meets_an_unreadable_block_and_index_is_answered_and_skips_nothing() {
+    each(1, [()], async |world, ()| {
+        let (stream, published) = filled(world, 1).await?;
+        let (name, filter) = (&stream.name, format!("{}.a.1", stream.name));
+        let starts = [("first", 1), ("later", 12)];
+        for (consumer, start) in starts {
+            let config = json!({"durable_name": consumer, "ack_policy": "none", "filter_subject": filter,
+                "deliver_policy": "by_start_sequence", "opt_start_seq": start});
+            stream.put_consumer(&config).await?;
+        }
+        stream.replica(0).context("it runs")?.persist_all().await;
+        crash_and_restart(world, 0, Crash::Kill).await?;
+        world.until_healthy(REJOINED_MS).await?;
+        world.run_for(IDLE_MS).await?;
+        fail_reads(&stream, true)?;
+
+        let mut delivered = Vec::new();
+        for (consumer, _) in starts {
+            let (seqs, status) = pull_now(&stream, consumer).await?;
+            ensure!(status == 408, "{consumer} got {seqs:?} and {status}");
+            delivered.push(seqs);
+        }
+        let connection = stream.leader_connection().await?;
+        let info = connection.api(&format!("CONSUMER.INFO.{name}.later"), &serde_json::Value::Null).await;
+        ensure!(info.as_ref().is_some_and(|info| info["num_pending"] == 240 - 11), "{info:?}");
+        let next = json!({"seq": 12, "next_by_subj": filter});
+        let answer = connection.api(&format!("STREAM.MSG.GET.{name}"), &next).await.context("a get has no answer")?;
+        ensure!(answer["error"]["description"].as_str().is_some_and(|why| why.contains(".blk")), "{answer}");
+        let answer = connection.request(&format!("$JS.API.DIRECT.GET.{name}"), &[], next.to_string().as_bytes()).await;
+        ensure!(answer.as_ref().and_then(|answer| answer.status()) == Some(500), "{answer:?}");
+
+        fail_reads(&stream, false)?;
+        world.run_for(3000).await?;
+        for ((consumer, start), mut seqs) in starts.into_iter().zip(delivered) {
+            seqs.extend(pull_now(&stream, consumer).await?.0);
+            let expected = published.range(start..).filter(|(_, subject)| **subject == "a.1").map(|(seq, _)| *seq);
+            ensure!(seqs.iter().copied().eq(expected), "{consumer} got {seqs:?}");
+        }
+        // The audit does not know these consumers.
+        stream.client.api_until_done(&format!("STREAM.DELETE.{name}"), &serde_json::Value::Null).await.map(drop)
     });
 }
 
