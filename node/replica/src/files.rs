@@ -31,7 +31,10 @@ pub(crate) enum OpenError {
     Panic(#[from] Panic),
     #[error(transparent)]
     File(#[from] headwater_storage::FileError),
-    #[error("{cause}; the stream opens when the device can read it again, or when you accept the loss of {at_stake}")]
+    #[error(
+        "{cause}; the stream opens when the device can read it again, or when the error has lasted a minute and you \
+         have accepted the loss of {at_stake}"
+    )]
     Unreadable { cause: headwater_storage::FileError, at_stake: AtStake },
     #[error("the checkpoint of {0} does not parse: {1}")]
     Image(String, String),

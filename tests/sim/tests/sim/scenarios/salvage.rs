@@ -428,7 +428,7 @@ fn a_start_that_meets_read_errors_in_the_newest_block_ends_when_they_do_or_their
         world.run_for(SEARCHED_MS).await?;
         ensure!(stream.leader().is_err(), "it has not waited for an administrator");
         let report = crate::client::http::get(0, "/v1/recovery").await.context("no report")?.body.to_string();
-        ensure!(report.contains("accept the loss of up to 3 messages (sequences 21 to 23)"), "{report}");
+        ensure!(report.contains("accepted the loss of up to 3 messages (sequences 21 to 23)"), "{report}");
         if recovers {
             fail_reads(&stream, 4, 0..0)?;
         } else {
