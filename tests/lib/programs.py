@@ -34,6 +34,10 @@ def find_nats_cli() -> str:
     return _tool("nats", "NATS_CLI_BIN")
 
 
+def find_nginx() -> str:
+    return _tool("nginx", "NGINX_BIN", "nginx")
+
+
 def tools_python() -> str:
     """A Python that has nats-py."""
     return _tool("python", "HEADWATER_PYTHON")

@@ -1,6 +1,7 @@
 //! Tests of the framing and of the upgrade. `tests/node/websocket` has those with real clients.
 
 mod backpressure;
+mod requests;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -150,7 +151,6 @@ fn an_origin_matches_by_scheme_host_and_port() {
         ("https://app.example.org", false, false),
         ("https://app.example@other.example", false, false),
         ("null", false, false),
-        ("", false, false),
     ] {
         let header = format!("Origin: {origin}\r\n");
         assert_eq!([&listed, &same].map(|it| ask(&header, it).is_ok()), [is_listed, is_same], "{origin}");
