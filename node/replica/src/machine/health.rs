@@ -21,6 +21,18 @@ pub(crate) fn failure_of(error: &FileError) -> Failure {
     }
 }
 
+/// Salvaging replaces unreadable pages with zeros, so the next load finds corruption. This names the cause instead.
+fn blame_read_error(mut error: FileError, salvaged: &[CorruptBlock]) -> FileError {
+    if let FileError::Damaged { path, found, .. } = &mut error {
+        let is_its_file = |block: &CorruptBlock| path.ends_with(block.extent.block.file_name());
+        let has_zeros = |block: &CorruptBlock| block.unreadable.iter().any(|page| *page < block.extent.valid_bytes);
+        if salvaged.iter().any(|block| is_its_file(block) && has_zeros(block)) {
+            "zeros in place of data that the device failed to read (EIO)".clone_into(found);
+        }
+    }
+    error
+}
+
 /// Whether the stream still has the messages of this loss, because nothing has dropped them yet.
 fn is_held(loss: &Loss, state: &StreamState) -> bool {
     loss.kind == LossKind::Damaged
@@ -142,16 +154,18 @@ impl Machine {
 
     /// As [`take_read_error`](Self::take_read_error), for a caller that needs the cause.
     pub(super) fn take_file_error(&mut self, now: Timestamp) -> Option<FileError> {
-        let error = self.store.take_damage()?;
-        if !failure_of(&error).is_transient {
-            self.report_corruption(&error, now);
+        self.store.take_damage().inspect(|error| self.record_file_error(error, now))
+    }
+
+    fn record_file_error(&mut self, error: &FileError, now: Timestamp) {
+        if !failure_of(error).is_transient {
+            self.report_corruption(error, now);
         }
         let Self { store, health, log, .. } = self;
         if let Some(seq) = store.failed_for_now().filter(|_| error.is_failed_read() && !log.has_peers()) {
             let covers = |loss: &Loss| loss.kind == LossKind::Damaged && (loss.first..=loss.last).contains(&seq);
             health.has_unreported_error |= !health.losses.iter().any(covers);
         }
-        Some(error)
     }
 
     /// A search has reported all that it could not read.
@@ -221,8 +235,11 @@ impl Machine {
     }
 
     /// Records what loading the files found: messages `lost` to corruption, and whether the end may be missing.
-    pub(crate) fn record_load(&mut self, lost: &[Lost], may_be_short: bool, now: Timestamp) {
-        let why = self.take_read_error(now).map(|failure| failure.why).unwrap_or_default();
+    /// `salvaged` are the blocks that were prepared for salvage before the load.
+    pub(crate) fn record_load(&mut self, lost: &[Lost], salvaged: &[CorruptBlock], may_be_short: bool, now: Timestamp) {
+        let error = self.store.take_damage().map(|error| blame_read_error(error, salvaged));
+        let error = error.inspect(|error| self.record_file_error(error, now));
+        let why = error.map(|error| failure_of(&error).why).unwrap_or_default();
         let Self { state, health, log, .. } = self;
         let is_live = |loss: &Loss| loss.kind == LossKind::Damaged && state.live_count(loss.first..=loss.last) > 0;
         // No live message is in the corrupt range.

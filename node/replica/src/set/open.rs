@@ -68,7 +68,8 @@ pub(super) fn open(
         prepare_salvage(disk, &dir, blocks)?;
     }
     let unsynced_lost = unclean_boots.since(judged, file.weakest).unsynced_lost;
-    let mut loaded = load_files(env, &spec, &recovery, created, unsynced_lost)?;
+    let mut salvaged = corrupt_blocks.clone().unwrap_or_default();
+    let mut loaded = load_files(env, &spec, &recovery, created, unsynced_lost, &mut salvaged)?;
     stale_mode::correct(env, &spec, &loaded.state, &mut file)?;
     let last_run = unclean_boots.since(judged, file.weakest);
     if is_renewed && created > entry.created && loaded.state.created() == created && loaded.head.is_none() {
@@ -113,7 +114,7 @@ pub(super) fn open(
     let (health, unflushed) = (Health::new(phase, losses), env.budget.charge(Pool::Unflushed));
     let mut machine = Machine::new(Arc::clone(&spec), loaded, mark, health, unflushed, Instant::now());
     machine.is_in_memory = env.is_in_memory();
-    machine.record_load(&lost, verdict.may_be_short, env.host.now());
+    machine.record_load(&lost, &salvaged, verdict.may_be_short, env.host.now());
     if let Some(blocks) = &corrupt_blocks {
         machine.begin_salvage(blocks);
     }
@@ -132,7 +133,7 @@ pub(super) fn open(
 }
 
 /// Loads the files. Without a peer, notes the pages that keep them from loading, and gives those up if they hold no
-/// message that the stream still has, or once their loss is accepted.
+/// message that the stream still has, or once their loss is accepted. It then adds their block to `salvaged`.
 ///
 /// The stream cannot serve around such pages. Nothing else has the subjects of their messages, so it would return
 /// outdated values and accept conditional publishes that it must reject.
@@ -142,12 +143,17 @@ fn load_files(
     recovery: &Recovery,
     created: Timestamp,
     unsynced_lost: bool,
+    salvaged: &mut Vec<CorruptBlock>,
 ) -> Result<load::Loaded, OpenError> {
     let (disk, dir, is_last) = (&*env.disk, env.dir_of(spec.stream), is_last_member(env, spec));
     let is_alone = is_last || !spec.is_replicated;
+    let mut give_up = |block: CorruptBlock| {
+        salvaged.push(block.clone());
+        prepare_salvage(disk, &dir, &[block])
+    };
     let given_up = recovery.salvage.lock().given_up(Instant::now());
     if let Some(block) = given_up.filter(|_| is_alone) {
-        prepare_salvage(disk, &dir, &[block])?;
+        give_up(block)?;
     }
     let loaded = load::recover(env, spec, created, unsynced_lost, is_last);
     let failing = match &loaded {
@@ -160,7 +166,7 @@ fn load_files(
     match (loaded, failing.zip(at_stake)) {
         (Err(error), Some((block, AtStake::Nothing))) => {
             tracing::warn!(stream = spec.name, %error, "giving up unreadable pages that hold only removed messages");
-            prepare_salvage(disk, &dir, &[block])?;
+            give_up(block)?;
             load::recover(env, spec, created, unsynced_lost, is_last)
         }
         (Err(OpenError::File(cause)), Some((_, at_stake))) => Err(OpenError::Unreadable { cause, at_stake }),

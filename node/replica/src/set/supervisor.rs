@@ -237,7 +237,7 @@ impl Supervisor {
             OpenError::Gone { .. } => self.set.report_lost(self.stream, error.to_string()),
             _ => self.set.report_unopened(self.stream, error.to_string()),
         }
-        tracing::error!(stream = entry.key.name, %error, "replica not opened; its files stay as they are");
+        tracing::error!(stream = entry.key.name, %error, "replica not opened");
         let is_unreadable =
             matches!(&error, OpenError::File(cause) | OpenError::Unreadable { cause, .. } if cause.is_failed_read());
         if (error.is_corruption() || is_unreadable)

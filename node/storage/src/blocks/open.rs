@@ -621,7 +621,7 @@ pub(crate) enum NotAFrame {
     TooShort { left: usize },
     #[error("a frame of {len} bytes with {left} left")]
     Length { len: usize, left: usize },
-    #[error(transparent)]
+    #[error("an invalid frame ({0})")]
     Malformed(#[from] FrameError),
     #[error("a frame of stream {0}")]
     OtherStream(StreamId),

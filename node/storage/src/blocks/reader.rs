@@ -256,8 +256,8 @@ impl Reader {
         if bytes.len() < len {
             return Err(damaged(format!("a frame of {len} bytes"), format!("{} bytes", bytes.len())));
         }
-        let frame =
-            Frame::parse(bytes).map_err(|error| damaged("the frame that was written".into(), error.to_string()))?;
+        let frame = Frame::parse(bytes)
+            .map_err(|error| damaged("the frame that was written".into(), format!("an invalid frame ({error})")))?;
         self.cache(|caches| caches.frames.insert(place, frame.clone(), len));
         Ok(Loaded::Frame(frame))
     }

@@ -438,6 +438,8 @@ fn a_start_that_meets_read_errors_in_the_newest_block_ends_when_they_do_or_their
         let found = Vec::from_iter(readable(&stream).await?.into_keys());
         ensure!(found.iter().copied().take(20).eq(1..=20) && found.contains(&MESSAGES) == recovers, "{found:?}");
         ensure!(reports_loss(&stream) != recovers, "the report is wrong");
+        let losses = stream.replica(0).context("it runs")?.report().losses;
+        ensure!(losses.iter().all(|loss| loss.why.ends_with("the device failed to read (EIO)")), "{losses:?}");
         ensure!(stream.store_now(&format!("{}.a.0", stream.name), "next").await? == MESSAGES + 1);
         // The audit would read the corrupt block.
         stream.client.api_until_done(&format!("STREAM.DELETE.{}", stream.name), &Value::Null).await.map(drop)
