@@ -81,9 +81,14 @@ ROWS = (
     Row("kill-300", "`kill -9` of the leader of 300 streams", 3, kill, streams=300),
     Row("disk-async", "Hung disk on the leader, async flush on", 5, hang_leader, has_loop_disks=True),
     Row(
-        "disk-sync", "Hung disk on the leader, async flush off", 5, hang_leader, has_loop_disks=True, async_flush=False
+        "disk-sync",
+        "Hung disk on the leader, async flush off",
+        1.5,
+        hang_leader,
+        has_loop_disks=True,
+        async_flush=False,
     ),
     Row("disk-follower", "Hung disk on the publisher's follower", 5, hang_follower, has_loop_disks=True),
-    Row("undialable", "Leader cannot be dialed", 5, block_dialing),
-    Row("link", "Link cut between the leader and the publisher's follower", 5, cut_link),
+    Row("undialable", "Leader cannot be dialed", 1.5, block_dialing),
+    Row("link", "Link cut between the leader and the publisher's follower", 1.5, cut_link),
 )
