@@ -211,7 +211,7 @@ bench-slow-device: ## how long `interval` acknowledgements wait while writes or 
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/slow_device.py
 
-bench-failover: ## the longest time without an acknowledgement under twelve faults, beside nats-server; ONLY=kill,disk SERVERS=headwater ROUNDS=3 KEEP_LOGS=1; needs root and iptables
+bench-failover: ## the longest time without an acknowledgement under twelve faults, and the pauses of nats.go programs under four, beside nats-server; ONLY=kill,disk,apps SERVERS=headwater ROUNDS=3 KEEP_LOGS=1; needs root, iptables and Go
 	@tests/tools/install nats
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) tests/bench/failover.py --only "$(ONLY)" --rounds $(or $(ROUNDS),3) $(if $(SERVERS),--servers $(SERVERS)) $(if $(KEEP_LOGS),--keep-logs)

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures how long a publisher gets no acknowledgement when a node fails, for Headwater and nats-server.
+"""Measures how long a publisher and nats.go programs are held up when a node fails, for Headwater and nats-server.
 
 The part `faults` needs root. The parts `saturation` and `catch-up` run only Headwater.
 Headwater is HEADWATER_BIN or the `lto` build. docs/benchmarks.md describes the method.
@@ -16,7 +16,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import bench
+import failover_app_report as app_report
 import failover_report as report
+from failover_app_rows import APP_FAULTS, APP_ROWS, PROGRAMS
+from failover_app_trial import Outcome, build_programs, run_app_trial
 from failover_catch_up import catch_up
 from failover_rows import ROWS
 from failover_saturation import saturate
@@ -35,6 +38,9 @@ def words(text: str) -> list[str]:
 
 def parse_arguments() -> argparse.Namespace:
     rows = "rows:\n" + "\n".join(f"  {row.name:15}{row.title}" for row in ROWS)
+    rows += "\n\nrows of the nats.go programs, named FAULT-PROGRAM:\n"
+    parts = {fault.name: fault.title for fault in APP_FAULTS} | PROGRAMS
+    rows += "\n".join(f"  {name:15}{title}" for name, title in parts.items())
     formatter = argparse.RawDescriptionHelpFormatter
     parser = argparse.ArgumentParser(description=__doc__, epilog=rows, formatter_class=formatter)
     add = parser.add_argument
@@ -58,12 +64,16 @@ def parse_arguments() -> argparse.Namespace:
     args.servers = list(dict.fromkeys(args.servers))
     if not args.servers or not set(args.servers) <= set(report.NAMES):
         parser.error(f"--servers takes {','.join(report.NAMES)} or one of them")
+    texts = {row.name: f"{row.name}\n{row.title}" for row in ROWS}
+    texts |= {row.name: f"{row.name}\n{row.fault.title}" for row in APP_ROWS}
     chosen = set()
     for word in [word for group in args.only or [] for word in group]:
-        if not (matches := {row for row in ROWS if word.lower() in f"{row.name}\n{row.title}".lower()}):
-            parser.error(f"no row matches {word!r}; the rows are {', '.join(row.name for row in ROWS)}")
+        if not (matches := {name for name, text in texts.items() if word.lower() in text.lower()}):
+            names = [*(row.name for row in ROWS), *(fault.name for fault in APP_FAULTS), *PROGRAMS]
+            parser.error(f"no row matches {word!r}; the rows are {', '.join(names)}")
         chosen |= matches
-    args.rows = [row for row in ROWS if row in chosen or not chosen]
+    args.rows = [row for row in ROWS if row.name in chosen or not chosen]
+    args.app_rows = [row for row in APP_ROWS if row.name in chosen or not chosen]
     return args
 
 
@@ -96,7 +106,18 @@ def print_environment(binaries: dict[str, str]) -> None:
 def run_faults(args: argparse.Namespace, directory: Path) -> bool:
     binaries = {name: find_headwater(("lto",)) if name == "headwater" else find_nats_server() for name in args.servers}
     print_environment(binaries)
+    programs = build_programs(directory) if args.app_rows else None
     enter_namespaces()
+    missed = run_publisher_rows(args, binaries, directory) if args.rows else []
+    if programs:
+        missed += run_app_rows(args, binaries, programs, directory)
+    if missed:
+        print(f"Headwater failed or missed its limit: {', '.join(missed)}", file=sys.stderr)
+    return not missed
+
+
+def run_publisher_rows(args: argparse.Namespace, binaries: dict[str, str], directory: Path) -> list[str]:
+    """Prints the first table, and returns the rows in which Headwater missed its limit."""
     results = {(row, server): list[Trial]() for row in args.rows for server in args.servers}
     for number in range(1, args.rounds + 1):
         for row in args.rows:
@@ -106,10 +127,24 @@ def run_faults(args: argparse.Namespace, directory: Path) -> bool:
                 results[row, server].append(trial)
                 print(f"{name}: {report.summary(trial)} (took {time.monotonic() - began:.0f} s)", flush=True)
     print("", *report.table(results), "", *report.remarks(results), sep="\n", flush=True)
-    missed = [row.name for row in args.rows if report.misses_limit(row, results.get((row, "headwater"), []))]
-    if missed:
-        print(f"Headwater failed or missed its limit: {', '.join(missed)}", file=sys.stderr)
-    return not missed
+    return [row.name for row in args.rows if report.misses_limit(row, results.get((row, "headwater"), []))]
+
+
+def run_app_rows(args: argparse.Namespace, binaries: dict[str, str], programs: Path, directory: Path) -> list[str]:
+    """Prints the second table, and returns the rows in which Headwater missed its limit."""
+    rows, servers = args.app_rows, args.servers
+    faults = list(dict.fromkeys(row.fault for row in rows))
+    results = {(fault, server): list[dict[str, Outcome]]() for fault in faults for server in servers}
+    for number in range(1, args.rounds + 1):
+        for fault in faults:
+            for server in servers if number % 2 else servers[::-1]:
+                name, began = f"{fault.name}-{server}-{number}", time.monotonic()
+                trial = run_app_trial(fault, server, binaries[server], programs, directory / name, args.shortest_fault)
+                results[fault, server].append(trial)
+                print(f"{name}: {app_report.summary(trial)} (took {time.monotonic() - began:.0f} s)", flush=True)
+    table, remarks = app_report.table(results, rows, servers), app_report.remarks(results, rows, servers)
+    print("", *table, "", *remarks, sep="\n", flush=True)
+    return [row.name for row in rows if app_report.misses_limit(results, row)]
 
 
 def run_load(args: argparse.Namespace, directory: Path) -> bool:

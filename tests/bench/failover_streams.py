@@ -60,9 +60,10 @@ def leaders(cluster: Cluster, streams: Sequence[str]) -> list[int]:
     return [int(name[1:]) - 1 for name in names]
 
 
-def gather_leaders(cluster: Cluster, streams: Sequence[str]) -> int:
-    """Moves the leadership of all streams to one node, and returns its index."""
-    node = wait_until(60, "every stream has a leader", lambda: leaders(cluster, streams), retry=RETRIED)[0]
+def gather_leaders(cluster: Cluster, streams: Sequence[str], target: int | None = None) -> int:
+    """Moves the leadership of all streams to one node, by default the first stream's leader, and returns its index."""
+    first = wait_until(60, "every stream has a leader", lambda: leaders(cluster, streams), retry=RETRIED)[0]
+    node = first if target is None else target
     placement = {"placement": {"preferred": f"n{node + 1}"}}
 
     def are_gathered() -> bool:

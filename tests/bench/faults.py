@@ -9,11 +9,12 @@ import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from lib.cluster import Cluster
 from lib.processes import run
-from lib.waiting import expect
+from lib.waiting import expect, wait_until
 
 CLONE_NEWNS, CLONE_NEWNET = 0x20000, 0x40000000
 PROGRAMS = ("ip", "iptables", "iptables-restore", "setpriv", "mount", "umount", "mkfs.ext4", "fsfreeze")
@@ -87,6 +88,15 @@ class FaultyCluster(Cluster):
             yield
         finally:
             self.process(i).send_signal(signal.SIGCONT)
+
+    @contextmanager
+    def restarted_in_turn(self) -> Iterator[None]:
+        """Stops each node with SIGTERM, starts it, and waits until it is healthy. All that is over on entry."""
+        for i in range(3):
+            self.kill(i, signal.SIGTERM)
+            self.start(i)
+            wait_until(60, f"n{i + 1} is healthy", partial(self.get, i, "/healthz"), retry=(OSError,))
+        yield
 
     @contextmanager
     def cut(self, links: Iterable[tuple[int, int]]) -> Iterator[None]:
