@@ -262,7 +262,19 @@ impl Meta {
 }
 
 async fn propose(raft: &RaftGroup, entry: Bytes) -> Result<Bytes, MetaError> {
-    match raft.write(entry).await {
+    // Without a majority, or as a former leader whose disk hangs, this member would wait for as long as that lasts.
+    let deposed = async {
+        tokio::time::sleep(WRITE_TIMEOUT).await;
+        while raft.state().leads_a_majority() {
+            tokio::time::sleep(RETRY).await;
+        }
+    };
+    let written = tokio::select! {
+        biased;
+        written = raft.write(entry) => written,
+        () = deposed => Err(WriteError::Unknown("this node no longer leads a majority".to_owned())),
+    };
+    match written {
         Ok(body) => Ok(body),
         Err(WriteError::NotLeader) => Err(MetaError::NoLeader),
         Err(WriteError::Unknown(why)) => Err(MetaError::Unknown(why)),
