@@ -48,9 +48,18 @@ pub struct Liveness(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     own: Condition,
+    /// The nodes that count as links, once they are known.
+    members: Option<Vec<NodeId>>,
     conditions: BTreeMap<NodeId, (Condition, Instant)>,
     probed: BTreeMap<NodeId, probes::Probed>,
     promised: BTreeMap<NodeId, promises::Promised>,
+}
+
+impl State {
+    fn is_two_way(&self, node: NodeId) -> bool {
+        self.probed.get(&node).is_some_and(probes::Probed::answers)
+            && self.promised.get(&node).is_some_and(promises::Promised::is_heard)
+    }
 }
 
 impl Liveness {
@@ -59,9 +68,17 @@ impl Liveness {
         header.starts_with(HEADER)
     }
 
-    /// What this node reports of itself.
+    /// What this node reports of itself. The links are counted now, because a count from a busy thread could be old
+    /// enough to make the peers look worse off.
     pub fn own(&self) -> Condition {
-        self.0.lock().own
+        let state = self.0.lock();
+        let count = |members: &Vec<NodeId>| members.iter().filter(|node| state.is_two_way(**node)).count();
+        let links = state.members.as_ref().map(|members| u16::try_from(count(members)).unwrap_or(u16::MAX));
+        Condition { links: links.unwrap_or(state.own.links), ..state.own }
+    }
+
+    pub fn set_members(&self, members: Vec<NodeId>) {
+        self.0.lock().members = Some(members);
     }
 
     /// An unfit node also leaves elections to others at first.
@@ -75,11 +92,16 @@ impl Liveness {
         (at.elapsed() < CONDITION_AGE_MAX).then_some(condition)
     }
 
+    /// The most links that one of these nodes has reported within `age`.
+    pub fn most_links(&self, nodes: impl Iterator<Item = NodeId>, age: Duration) -> Option<u16> {
+        let state = self.0.lock();
+        let reports = nodes.filter_map(|node| state.conditions.get(&node));
+        reports.filter(|(_, at)| at.elapsed() < age).map(|(condition, _)| condition.links).max()
+    }
+
     /// Whether `node` answers this node's probes, and its own arrive here.
     pub fn is_two_way(&self, node: NodeId) -> bool {
-        let state = self.0.lock();
-        state.probed.get(&node).is_some_and(probes::Probed::answers)
-            && state.promised.get(&node).is_some_and(promises::Promised::is_heard)
+        self.0.lock().is_two_way(node)
     }
 
     async fn send(&self, socket: &mut Socket, number: u64) -> io::Result<()> {

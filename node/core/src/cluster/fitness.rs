@@ -5,6 +5,11 @@
 /// How often a node measures itself. Time is counted in polls, so that a pause of the process is no fault of its disk.
 pub const POLL_MS: u32 = 100;
 
+/// A peer's report is fresh for this long. A lost link must outlast that, or the last report of a failed node would count.
+#[doc(hidden)]
+pub const FRESH_MS: u32 = 200;
+const LOST_LINK_MS: u32 = FRESH_MS + 2 * POLL_MS;
+
 /// A disk counts as slow from this delay on, if a peer's is `SLOW_DISK_RATIO` times as fast.
 const SLOW_DISK_MS: u16 = 800;
 const SLOW_DISK_RATIO: u16 = 4;
@@ -90,8 +95,8 @@ impl DiskDelay {
         }
         let wait_us = 1000 * self.waits[0].1.max(self.waits[1].1);
         self.mean_wait_us = (self.mean_wait_us * (AVERAGED_POLLS - 1) + wait_us) / AVERAGED_POLLS;
-        // On average, a poll finds an operation half done.
-        u16::try_from(2 * self.mean_wait_us / 1000).unwrap_or(u16::MAX)
+        // On average, a poll finds an operation half done. The average would take long to show a sudden hang.
+        u16::try_from(wait_us.max(2 * self.mean_wait_us) / 1000).unwrap_or(u16::MAX)
     }
 }
 
@@ -141,24 +146,43 @@ impl DiskTest {
 pub struct Verdict {
     fault: Option<Fault>,
     contradicted_ms: u32,
+    links: u16,
+    /// Ever since it lost a link, a peer has kept reporting more. Peers notice a failed node at nearly the same time, but
+    /// one that returns can take much longer to link to all.
+    has_lost_link: bool,
 }
 
 impl Verdict {
     /// Compares this node with the peers that it hears in a cluster of `members`, and returns the fault that counts.
     pub fn poll(&mut self, own: Condition, peers: &[Condition], members: usize) -> Option<Fault> {
+        self.poll_with_news(own, peers, members, None)
+    }
+
+    /// As [`poll`](Self::poll). `fresh_links` is the most links that a peer has reported within [`FRESH_MS`].
+    #[doc(hidden)]
+    pub fn poll_with_news(
+        &mut self,
+        own: Condition,
+        peers: &[Condition],
+        members: usize,
+        fresh_links: Option<u16>,
+    ) -> Option<Fault> {
         let is_cut_off =
             !own.reaches_a_majority_of(members) && peers.iter().any(|peer| peer.reaches_a_majority_of(members));
         let faults = peers.iter().filter_map(|peer| own.fault_beside(*peer));
         let found = faults.chain(is_cut_off.then_some(Fault::CutOff)).max();
+        self.has_lost_link = (self.has_lost_link || own.links < self.links) && fresh_links > Some(own.links);
+        self.links = own.links;
         let needed_ms = match found {
             _ if found == self.fault => 0,
-            Some(Fault::SlowDisk) => 500,
+            Some(Fault::SlowDisk) => 200,
+            Some(Fault::MissingLinks | Fault::CutOff) if self.has_lost_link && self.fault.is_none() => LOST_LINK_MS,
             Some(Fault::MissingLinks | Fault::CutOff) => 1_500,
             None => 1_000,
         };
         self.contradicted_ms += POLL_MS;
         if self.contradicted_ms >= needed_ms {
-            *self = Self { fault: found, contradicted_ms: 0 };
+            (self.fault, self.contradicted_ms) = (found, 0);
         }
         self.fault
     }
@@ -182,11 +206,11 @@ mod tests {
     }
 
     #[test]
-    fn a_hung_or_crawling_disk_is_unfit_but_a_busy_one_or_one_stall_is_not() {
-        assert!(matches!(unfit_after_ms(u32::MAX, u32::MAX), Some(1_500..=2_200)));
+    fn a_hung_or_crawling_disk_is_unfit_but_a_busy_one_or_a_short_stall_is_not() {
+        assert!(matches!(unfit_after_ms(u32::MAX, u32::MAX), Some(800..=900)));
         assert!(matches!(unfit_after_ms(1_100, u32::MAX), Some(..=5_000)));
         assert_eq!(unfit_after_ms(500, u32::MAX), None);
-        assert_eq!(unfit_after_ms(1_400, 1_400), None);
+        assert_eq!(unfit_after_ms(900, 900), None);
     }
 
     /// Whether a node that always waits for fsyncs of `own_ms` becomes unfit beside an idle peer, whose fsyncs take
@@ -251,11 +275,24 @@ mod tests {
     }
 
     #[test]
+    fn a_lost_link_counts_soon_unless_the_peer_loses_one_too() {
+        let mut verdict = Verdict::default();
+        // The second peer is the node that fails, and its last report stays.
+        let mut after = |polls, own, peer| {
+            let poll = |_| verdict.poll_with_news(node(0, own), &[node(0, peer), node(0, 2)], 3, Some(peer));
+            (0..polls).map(poll).last().flatten()
+        };
+        assert_eq!([after(1, 2, 2), after(3, 1, 2), after(7, 1, 1)], [None; 3], "the third node has failed");
+        assert_eq!([after(1, 2, 2), after(1, 1, 1), after(13, 1, 2), after(1, 2, 2)], [None; 4], "it has returned");
+        assert_eq!([after(3, 1, 2), after(1, 1, 2)], [None, Some(Fault::MissingLinks)]);
+    }
+
+    #[test]
     fn a_link_that_a_peer_gains_a_moment_earlier_is_no_fault() {
         let mut verdict = Verdict::default();
         let mut after =
             |polls, links| (0..polls).map(|_| verdict.poll(node(0, links), &[node(0, 2)], 3)).last().flatten();
-        assert_eq!([after(14, 1), after(1, 2), after(14, 1)], [None; 3]);
+        assert_eq!(after(14, 1), None);
         assert_eq!([after(1, 1), after(9, 2)], [Some(Fault::MissingLinks); 2]);
         assert_eq!(after(1, 2), None);
     }

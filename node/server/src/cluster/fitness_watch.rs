@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use headwater_core::cluster::fitness::{Condition, DiskDelay, DiskTest, Fault, POLL_MS, Verdict};
+use headwater_core::cluster::fitness::{Condition, DiskDelay, DiskTest, FRESH_MS, Fault, POLL_MS, Verdict};
 use headwater_core::ids::NodeId;
 use headwater_storage::wal::Wal;
 use tokio::time::Instant;
@@ -46,11 +46,10 @@ impl FitnessWatch {
             tokio::time::sleep(POLL).await;
             let now_ms = began.elapsed().as_millis() as u64;
             let members = self.meta.current_nodes();
-            let links = members.iter().filter(|node| liveness.is_two_way(**node)).count();
+            liveness.set_members(members.iter().copied().collect());
             let own = Condition {
                 disk_delay_ms: delay.poll(self.wal.outstanding()),
                 disk_test_ms: test.poll(now_ms, is_testing.load(Ordering::Relaxed)),
-                links: u16::try_from(links).unwrap_or(u16::MAX),
                 ..liveness.own()
             };
             let peers: Vec<_> = members.iter().filter_map(|node| liveness.condition_of(*node)).collect();
@@ -60,7 +59,8 @@ impl FitnessWatch {
                 // A test that fails never ends, so that a failed WAL does not look fast.
                 self.wal.test_disk(Box::new(move |result| is_testing.store(result.is_err(), Ordering::Relaxed)));
             }
-            let fault = verdict.poll(own, &peers, members.len());
+            let fresh_links = liveness.most_links(members.iter().copied(), Duration::from_millis(FRESH_MS.into()));
+            let fault = verdict.poll_with_news(own, &peers, members.len(), fresh_links);
             liveness.set_own(Condition { is_unfit: fault.is_some(), ..own });
             self.nodes.set_fault(fault);
             match (own.is_unfit, self.nodes.why_unfit()) {
