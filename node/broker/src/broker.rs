@@ -92,6 +92,8 @@ impl Broker {
             websocket_urls: Mutex::default(),
             ports_closed: CancellationToken::new(),
             is_lame_duck: AtomicBool::new(false),
+            own_urls: OnceLock::new(),
+            dismissed: tokio::sync::Notify::new(),
             domain,
             tls: server.tls,
             handshake: server.handshake,
@@ -205,6 +207,14 @@ impl Broker {
     }
 
     fn adapt(&self, template: &Info, is_websocket: bool) -> Info {
+        let mut info = self.adapt_to_port(template, is_websocket);
+        if let Some(own) = self.inner.own_urls.get().filter(|_| info.ldm) {
+            info.connect_urls.retain(|url| !own.contains(url));
+        }
+        info
+    }
+
+    fn adapt_to_port(&self, template: &Info, is_websocket: bool) -> Info {
         let Some(settings) = self.inner.websocket_settings.as_ref().filter(|_| is_websocket) else {
             return Info { auth_required: self.inner.standard.requires_credentials(), ..template.clone() };
         };
@@ -265,6 +275,24 @@ impl Broker {
         }
     }
 
+    /// Sets the addresses under which the lists of nodes name this one. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_own_urls(&self, urls: Vec<String>) {
+        self.inner.own_urls.get_or_init(|| urls);
+    }
+
+    /// Resolves once a client has been [dismissed](ConnHandle::is_dismissed) since the last call. For one caller.
+    #[doc(hidden)]
+    pub async fn client_dismissed(&self) {
+        self.inner.dismissed.notified().await;
+    }
+
+    /// Whether any client has yet to be sent its last output.
+    #[doc(hidden)]
+    pub fn has_open_clients(&self) -> bool {
+        self.inner.all_conns().into_iter().any(|conn| !ConnHandle(conn).is_closed())
+    }
+
     /// Tells clients that this node will leave.
     pub fn lame_duck(&self) {
         self.inner.is_lame_duck.store(true, Ordering::Relaxed);
@@ -282,8 +310,8 @@ impl Broker {
         self.inner.conns.lock().len()
     }
 
-    /// Closes the oldest `count` clients, each once its publishes since [`Self::lame_duck`] have been answered. Streams
-    /// take no further ones that ask for an answer.
+    /// Closes the oldest `count` clients, each once its requests since [`Self::lame_duck`] have been answered. Streams
+    /// take no further publishes that ask for an answer.
     pub fn close_oldest_clients(&self, count: usize) {
         let (mut conns, mut left) = (self.inner.all_conns().into_iter().map(ConnHandle), count);
         while left > 0

@@ -17,7 +17,7 @@ pub fn decode_any(bytes: &[u8]) {
     }
     let Some(routed) = read_routed(body) else { return };
     let queues: Vec<_> = queue_names(routed.queues).collect();
-    let mut written = routed_head(routed.to, routed.plain, &queues, &routed.msg).to_vec();
+    let mut written = routed_head(routed.to, routed.plain, routed.reroutes, &queues, &routed.msg).to_vec();
     written.extend_from_slice(&routed_body(&routed.msg));
     let again = read_routed(&written).expect("what was written can be read");
     assert_eq!((again.to, again.plain, again.queues), (routed.to, routed.plain, routed.queues));

@@ -180,7 +180,7 @@ impl<'a> Fanout<'a> {
         from: &Cursor,
     ) -> ControlFlow<Cursor> {
         let (first_filter, next) = match (from, self.envelope.source) {
-            (Cursor::Queue(_), _) | (_, Source::Peer { plain: false }) => return ControlFlow::Continue(()),
+            (Cursor::Queue(_), _) | (_, Source::Peer { plain: false, .. }) => return ControlFlow::Continue(()),
             (Cursor::Plain { filter, next }, _) => (*filter, Some(next)),
             (Cursor::Start, Source::Peer { .. }) => (0, None),
             (Cursor::Start, _) => {
@@ -244,12 +244,17 @@ impl<'a> Fanout<'a> {
         let pick = self.node.random(if source == Source::Node { locals + remote_members() } else { locals });
         let is_served = pick < locals && self.serve_member(&groups, pick);
         if !is_served
-            && !matches!(source, Source::Peer { .. })
+            && self.reroutes() <= peer_wire::REROUTES_MAX
             && let Some(node) = node_of_member(remotes(), self.node.random(remote_members()))
         {
             self.share(node).queues.push(name);
         }
         ControlFlow::Continue(())
+    }
+
+    /// The count that the message has when it leaves this node.
+    fn reroutes(&self) -> u8 {
+        if let Source::Peer { reroutes, .. } = self.envelope.source { reroutes + 1 } else { 0 }
     }
 
     /// Serves the local member at `position`, or the next one that takes the message.
@@ -319,7 +324,7 @@ impl<'a> Fanout<'a> {
             let first = (plain, lists.next().unwrap_or_default());
             for (plain, queues) in std::iter::once(first).chain(lists.map(|queues| (false, queues))) {
                 self.spend(QUEUE_UNITS + msg.size() / UNIT_BYTES);
-                let parts = [peer_wire::routed_head(to, plain, queues, msg), body.clone()];
+                let parts = [peer_wire::routed_head(to, plain, self.reroutes(), queues, msg), body.clone()];
                 if transport.send_in(self.account, node, Kind::Routed, &parts).is_ok() {
                     self.peers.routed_out.update(|sent| sent + Tally::of(body.len()));
                     let waiting = transport.queued_bytes(node);

@@ -27,6 +27,8 @@ pub(crate) enum Source {
     /// The peer has chosen which subscribers this node serves.
     Peer {
         plain: bool,
+        /// How many nodes have passed it on, because the queue members that it was meant for had left.
+        reroutes: u8,
     },
 }
 

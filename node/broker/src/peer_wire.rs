@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! interest:  entries of  | op u8 (1 begin, 0 end) | queue len u16 (0xffff: none) | filter len u16 | queue | filter |
-//! routed:    | flags u8 (1: plain subscribers) | queue count u8 | to len u16 | subject len u16 (0xffff: same as to) |
+//! routed:    | flags u8 | queue count u8 | to len u16 | subject len u16 (0xffff: same as to) |
 //!            | reply len u16 (0xffff: none) | headers len u32 | queues: len u16 + name … |
 //!            | to | subject | reply | headers | payload |
 //! ```
 //!
-//! Numbers are little endian. A routed message reaches every plain subscriber of `to` on the receiving node if the
-//! flag is set, and one member there of each queue group named.
+//! Numbers are little endian. A routed message reaches every plain subscriber of `to` on the receiving node if flag 1
+//! is set, and one member there of each queue group named. A node that has no member left passes it on to one that has.
+//! Flags 2 and 4 count how often that has happened, and older builds ignore them.
 //!
 //! The number of a queue group's members travels as the end of the filter `<filter> <number>`. No filter contains a
 //! space, so a node that does not know these entries ignores them.
@@ -21,6 +22,8 @@ use crate::message::Inbound;
 
 const NONE: u16 = u16::MAX;
 const PLAIN: u8 = 1;
+/// The most that the flags can count.
+pub(super) const REROUTES_MAX: u8 = 3;
 
 /// A filter, and the queue group it is subscribed in.
 #[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +43,7 @@ impl InterestKey {
 pub(super) struct Routed<'a> {
     pub(super) to: &'a [u8],
     pub(super) plain: bool,
+    pub(super) reroutes: u8,
     /// See [`queue_names`].
     pub(super) queues: &'a [u8],
     pub(super) msg: Inbound<'a>,
@@ -112,11 +116,11 @@ pub(super) fn each_interest(body: &[u8], mut each: impl FnMut(bool, &[u8], Optio
 }
 
 /// The part of a routed message that differs by receiver. [`routed_body`] follows it.
-pub(super) fn routed_head(to: &[u8], plain: bool, queues: &[&[u8]], msg: &Inbound<'_>) -> Bytes {
+pub(super) fn routed_head(to: &[u8], plain: bool, reroutes: u8, queues: &[&[u8]], msg: &Inbound<'_>) -> Bytes {
     let reply = msg.reply.unwrap_or_default();
     let queues_bytes: usize = queues.iter().map(|queue| queue.len() + 2).sum();
     let mut out = Vec::with_capacity(12 + queues_bytes + to.len() + msg.subject.len() + reply.len());
-    out.push(if plain { PLAIN } else { 0 });
+    out.push(u8::from(plain) | reroutes << 1);
     out.push(u8::try_from(queues.len()).unwrap_or(u8::MAX));
     let subject = (msg.subject != to).then_some(msg.subject);
     put_len(&mut out, Some(to.len()));
@@ -158,7 +162,7 @@ pub(super) fn read_routed(body: &[u8]) -> Option<Routed<'_>> {
     let reply = optional(reply_len)?;
     let headers = from.raw(headers_len).ok()?;
     let msg = Inbound { subject, reply, headers, payload: from.rest() };
-    Some(Routed { to, plain: flags & PLAIN != 0, queues, msg })
+    Some(Routed { to, plain: flags & PLAIN != 0, reroutes: flags >> 1 & REROUTES_MAX, queues, msg })
 }
 
 #[cfg(test)]
@@ -175,10 +179,10 @@ mod tests {
             (b"", Some(b""), vec![b"long queue name"]),
         ] {
             let msg = Inbound { subject, reply, headers: b"NATS/1.0\r\n\r\n", payload: b"body" };
-            let mut wire = routed_head(b"a.b", true, &queues, &msg).to_vec();
+            let mut wire = routed_head(b"a.b", true, 2, &queues, &msg).to_vec();
             wire.extend_from_slice(&routed_body(&msg));
             let back = read_routed(&wire).unwrap();
-            assert_eq!((back.to, back.plain), (&b"a.b"[..], true));
+            assert_eq!((back.to, back.plain, back.reroutes), (&b"a.b"[..], true, 2));
             assert_eq!((back.msg.subject, back.msg.reply), (subject, reply));
             assert_eq!((back.msg.headers, back.msg.payload), (msg.headers, msg.payload));
             assert!(queues.iter().all(|queue| queue_names(back.queues).any(|name| name == *queue)));

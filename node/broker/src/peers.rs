@@ -43,7 +43,7 @@ impl Broker {
         let routes = &router.inner;
         match kind {
             Kind::Routed => match peer_wire::read_routed(&body) {
-                Some(routed) => router.route_from_peer(&routed),
+                Some(routed) => router.route_from_peer(from, &routed),
                 None => tracing::warn!(from = from.get(), "peer sent an unreadable message"),
             },
             Kind::InterestSync | Kind::InterestDelta => routes.learn(from, kind, &body),

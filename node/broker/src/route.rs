@@ -8,7 +8,7 @@ use headwater_protocol::headers::name::STREAM_SOURCE;
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 use headwater_protocol::wire_error::WireError;
 use headwater_protocol::{status, subject};
-use headwater_transport::Tally;
+use headwater_transport::{NodeId, Tally};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -91,6 +91,10 @@ struct After {
 }
 
 impl Routes {
+    fn passes(&self, from: Option<NodeId>, to: &[u8], msg: &Inbound<'_>) -> bool {
+        self.node.jetstream.get().is_none_or(|js| js.passes(&self.account, from, to, msg))
+    }
+
     /// Serves clients and peers, and collects the streams.
     fn walk(self: &Arc<Self>, envelope: Envelope<'_>) -> After {
         let interest = &mut *self.interest.lock();
@@ -100,7 +104,7 @@ impl Routes {
             interest.peers.routed_in = interest.peers.routed_in + Tally::of(bytes);
         }
         let mut unlimited = usize::MAX;
-        let may_be_delivery = matches!(envelope.source, Source::Node | Source::Peer { plain: true });
+        let may_be_delivery = matches!(envelope.source, Source::Node | Source::Peer { plain: true, .. });
         if may_be_delivery && let Some(only) = interest.last_delivery.get(envelope.to, &interest.backlog) {
             Fanout::new(self, &interest.peers, envelope, u64::MAX, &mut unlimited, &mut after.outcome).serve(only);
             self.remove_ended(interest, &mut after.outcome);
@@ -181,7 +185,7 @@ impl Router {
         } else if msg.subject.starts_with(SYSTEM_PREFIX) {
             serviced = self.inner.node.system.get().is_some_and(|system| system.serve(from, msg));
         } else if let Some(stream) = cache.get(msg.subject, self.inner.generation.load(Ordering::Acquire)) {
-            let may_store = from.0.may_store(msg.reply);
+            let may_store = self.takes_request(from, msg.reply);
             if !jetstream.is_some_and(|js| may_store && js.publish(turn, account, Some(from), stream, msg)) {
                 self.send_no_responders(from, msg);
             }
@@ -194,7 +198,7 @@ impl Router {
             && let Some(js) = jetstream
             // A stored subject with wildcards could not be distinguished from a filter.
             && subject::is_valid_literal(msg.subject)
-            && from.0.may_store(msg.reply)
+            && self.takes_request(from, msg.reply)
         {
             for &stream in &after.streams {
                 reached |= js.publish(turn, account, Some(from), stream, msg);
@@ -230,8 +234,19 @@ impl Router {
 
     /// As [`Router::publish`], for a message whose subject differs from the subject `to` that it is sent to.
     pub fn deliver(&self, to: &[u8], msg: &Inbound<'_>) -> Reach {
-        let after = self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
-        after.outcome.reach
+        if !self.inner.passes(None, to, msg) {
+            return Reach { any: true, ..Reach::default() };
+        }
+        self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] }).outcome.reach
+    }
+
+    /// As [`Router::publish`], for a status that JetStream need not [see](crate::JetStream::passes) on this node.
+    #[doc(hidden)]
+    pub fn publish_status(&self, to: &[u8], headers: &[u8]) {
+        let msg = &Inbound { subject: to, reply: None, headers, payload: &[] };
+        if !self.inner.node.emitted.take_ack(msg) {
+            self.inner.walk(Envelope { to, msg, source: Source::Node, queues: &[] });
+        }
     }
 
     /// As [`Router::deliver`], and streams that capture `to` store the message a moment later, at most once. May be
@@ -299,9 +314,33 @@ impl Router {
         self.inner.interest.lock().index.filters.literal(subject).is_some_and(|all| !all.has_only_streams())
     }
 
-    pub(super) fn route_from_peer(&self, routed: &Routed<'_>) {
-        let Routed { to, plain, queues, msg } = routed;
-        self.inner.walk(Envelope { to, msg, source: Source::Peer { plain: *plain }, queues });
+    /// Whether `conn` subscribes to `subject` outside any queue group, so that it gets every message to it.
+    #[doc(hidden)]
+    pub fn is_subscriber(&self, conn: &ConnHandle, subject: &[u8]) -> bool {
+        let own = Routes::own_subscription(&self.inner.interest.lock(), &conn.0, subject);
+        own.is_some_and(|own| own.queue.is_none())
+    }
+
+    /// Keeps a leaving node from closing `conn` before it has a message to `reply`, if it subscribes to that. False if
+    /// it is too late for that.
+    #[doc(hidden)]
+    pub fn takes_request(&self, conn: &ConnHandle, reply: Option<&[u8]>) -> bool {
+        let awaited = reply.filter(|reply| conn.is_node_leaving() && self.is_subscriber(conn, reply));
+        awaited.is_none_or(|reply| conn.0.expect_answer(reply))
+    }
+
+    /// Whether a client of another node subscribes to `subject`, outside any queue group.
+    #[doc(hidden)]
+    pub fn has_remote_subscriber(&self, subject: &[u8]) -> bool {
+        let interest = self.inner.interest.lock();
+        interest.index.filters.matches(subject).iter().any(|all| interest.peers.reachable(&all.plain).next().is_some())
+    }
+
+    pub(super) fn route_from_peer(&self, from: NodeId, routed: &Routed<'_>) {
+        let Routed { to, plain, reroutes, queues, msg } = routed;
+        if self.inner.passes(Some(from), to, msg) {
+            self.inner.walk(Envelope { to, msg, source: Source::Peer { plain: *plain, reroutes: *reroutes }, queues });
+        }
     }
 
     fn send_no_responders(&self, from: &ConnHandle, msg: &Inbound<'_>) {

@@ -11,6 +11,7 @@ use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 
+use super::tags::{self, Tags};
 use super::types::*;
 
 pub(super) const ENTRY_BLANK: u8 = 0;
@@ -110,6 +111,15 @@ pub(super) fn entry_from(term: u64, index: u64, kind: u8, payload: Bytes) -> Res
 
 /// Encodes a request as parts to be sent in order, after `head`. Large payloads are shared, not copied.
 pub(super) fn append_request(head: BytesMut, request: &AppendEntriesRequest<TypeConfig>) -> Vec<Bytes> {
+    tagged_append_request(head, request, None)
+}
+
+/// As [`append_request`], followed by the entries' tags.
+pub(super) fn tagged_append_request(
+    head: BytesMut,
+    request: &AppendEntriesRequest<TypeConfig>,
+    tags: Option<&dyn Tags>,
+) -> Vec<Bytes> {
     let mut out = head;
     put_vote(&mut out, &request.vote);
     put_log_id(&mut out, request.prev_log_id.as_ref());
@@ -130,6 +140,9 @@ pub(super) fn append_request(head: BytesMut, request: &AppendEntriesRequest<Type
         } else {
             out.extend_from_slice(&payload);
         }
+    }
+    if let Some(known) = tags {
+        tags::put(known, &request.entries, &mut out);
     }
     if !out.is_empty() {
         parts.push(out.freeze());

@@ -248,7 +248,7 @@ impl RaftGroup {
 
     async fn open(params: GroupParams) -> Result<Self, StartError> {
         let GroupParams { kind, group, raft_id, wal, sync, replica, net, receiver, staging, own_files } = params;
-        let shared = Arc::new(MemberState::new(receiver.liveness()));
+        let shared = Arc::new(MemberState::new(receiver.liveness(), replica.tags()));
         // Does nothing unless a corrupt WAL tail may have cost this member acknowledged entries or votes.
         let raised = shared.floor.raise(&wal, kind, group, raft_id).await;
         raised.map_err(|error| StartError::Raft { group, why: error.to_string() })?;

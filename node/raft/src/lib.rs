@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `clock` | The clock of leases, which counts the time for which the host is suspended |
 //! | `poll`, `registration`, `mpsc`, `watch`, `containment`, `runtime` | The tasks and channels that openraft runs on |
-//! | `types`, `codec` | The types of this crate, and the encoding of Raft messages |
+//! | `types`, `tags`, `codec` | The types of this crate, and the encoding of Raft messages |
 //! | `in_memory` | The log of a stream that is kept in memory |
 //! | [`timing`], `elections` | Timeouts and leases, and elections that must not overtake each other |
 //! | `liveness` | Probes between nodes, and the promises that answer them |
@@ -68,6 +68,7 @@ mod snapshot_receiver;
 mod snapshot_sender;
 #[cfg(test)]
 mod suite;
+mod tags;
 mod takeover;
 #[cfg(test)]
 #[path = "../../transport/src/test_support.rs"]
@@ -98,6 +99,8 @@ pub use log_store::EffectiveSync;
 pub use machine::{Committed, Replica};
 pub use network::{Directory, RaftNet};
 pub use receiver::Receiver;
+#[doc(hidden)]
+pub use tags::Tags;
 #[doc(hidden)]
 pub use transfers::TransferStats;
 #[doc(hidden)]

@@ -19,6 +19,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 
 use super::containment::{uncontained, uncontained_future};
 use super::log_pins::LogPins;
+use super::tags::Tags;
 use super::types::*;
 
 /// Bytes of entries applied before other tasks run. A follower that catches up may have gigabytes.
@@ -77,6 +78,11 @@ pub trait Replica: Send + Sync + 'static {
     #[doc(hidden)]
     fn sideload(&self, _entries: &[WalEntry], _need: Need) -> Sideloads {
         Sideloads::default()
+    }
+    /// Where the tags of commands are kept, if they have any. Called once.
+    #[doc(hidden)]
+    fn tags(&self) -> Option<Arc<dyn Tags>> {
+        None
     }
     /// Called after each batch of entries has been applied.
     fn applied_run(&self);

@@ -14,6 +14,7 @@ use super::elections::{Backing, VoteSyncs};
 use super::liveness::Liveness;
 use super::machine::Raft;
 use super::sleep_state::Sleep;
+use super::tags::Tags;
 use super::timing::{ELECTION_TIMER_AFTER, UNFIT_ELECTION_TIMER_AFTER};
 use super::transfer::Failures;
 use super::types::{GroupKind, LogId, Members, StoredMembership, from_stored};
@@ -53,6 +54,7 @@ pub(super) struct MemberState {
     /// When a leader's request last arrived. openraft may acknowledge it much later.
     leader_request: Mutex<Option<BootInstant>>,
     pub(super) liveness: Liveness,
+    pub(super) tags: Option<Arc<dyn Tags>>,
     pub(super) backing: Backing,
     /// The last term in which this member has campaigned in a `takeover`.
     pub(super) takeover_term: AtomicU64,
@@ -71,8 +73,8 @@ pub(super) struct MemberState {
 }
 
 impl MemberState {
-    pub(super) fn new(liveness: &Liveness) -> Self {
-        Self { liveness: liveness.clone(), ..Self::default() }
+    pub(super) fn new(liveness: &Liveness, tags: Option<Arc<dyn Tags>>) -> Self {
+        Self { liveness: liveness.clone(), tags, ..Self::default() }
     }
 
     /// Must be called before openraft gets a request whose answer can renew a leader's lease.

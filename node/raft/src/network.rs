@@ -455,13 +455,13 @@ where
     }
 
     fn send(&mut self, rpc: &AppendEntriesRequest<TypeConfig>) {
-        let mut head = BytesMut::with_capacity(160);
+        let mut head = BytesMut::with_capacity(200);
         for n in [self.group.get(), self.target.get(), self.stream] {
             head.put_u64_le(n);
         }
         head.put_u8(u8::from(std::mem::take(&mut self.is_first)));
         self.shared.record_sent_commit(rpc.leader_commit);
-        let parts = codec::append_request(head, rpc);
+        let parts = codec::tagged_append_request(head, rpc, self.shared.tags.as_deref());
         match self.net.transport.ask(self.node, Kind::Append, &parts) {
             Ok(asked) => {
                 if self.asked.is_empty() {

@@ -34,6 +34,7 @@ use super::member_state::MemberState;
 use super::mpsc::{self, Mpsc};
 use super::sleep::Sleepers;
 use super::snapshot_receiver;
+use super::tags;
 use super::takeover;
 use super::timing::HEARTBEAT_ANSWER_MAX;
 use super::transfer;
@@ -210,6 +211,9 @@ impl Receiver {
         let feed = streams.get(&(from, group)).filter(|feed| (feed.member.id, feed.stream) == (target, stream));
         let Some(feed) = feed else { return Err((respond, NotServed::StreamEnded)) };
         self.sleepers.wake(group, &feed.member);
+        if let Some(known) = &feed.member.shared.tags {
+            tags::read(&**known, &request.entries, &r.rest());
+        }
         // The lock on `streams` is held, so no other sender can fill the queue between the check and the push.
         let append =
             if feed.queue.has_capacity() { Append::new(&feed.member, request) } else { Err(NotServed::StreamFull) };

@@ -108,7 +108,8 @@ impl AckWriter {
         for PendingAck { to, outcome } in acks {
             match to {
                 Recipient::Publisher(AckTo::Reply { conn, reply }) => {
-                    if self.json(&outcome, &mut json) {
+                    let is_unknown = matches!(outcome, PublishOutcome::Unknown);
+                    if self.json(&if is_unknown { PublishOutcome::unknown_error() } else { outcome }, &mut json) {
                         self.clients.reply(conn.as_ref(), &reply, &json);
                     }
                 }
@@ -125,7 +126,7 @@ impl AckWriter {
             }
         }
         for ((node, _), acks) in batches {
-            // If the link is down, the other node has already abandoned the batch.
+            // If the link is down, the other node asks for the outcome once it is back.
             #[expect(clippy::disallowed_methods, reason = "the node comes untyped from `AckTo`")]
             self.peers.send(node, PeerMessage::PublishAcks, acks.finish());
         }

@@ -36,6 +36,7 @@ pub fn decode_any(bytes: &[u8]) {
             }
         }
         1 => {
+            crate::verdict::decode_any(&body);
             let Ok((batch, acks)) = read_acks(body) else { return };
             let mut written = AckBuilder::new(batch);
             for (message, outcome) in &acks {

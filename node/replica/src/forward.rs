@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! batch:    stream u64 | batch u64 | count u32 | count × message
+//!           a fenced batch (format level 5) adds:   group u64 | term u64
 //! message:  flags u8 | subject len u16 | headers len u32 | payload len u32 | subject | headers | payload
 //!           a fast-ingest message adds:        reply len u16 | reply
 //! acks:     batch u64 | count u32 | count × ack
@@ -12,10 +13,11 @@
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
-use headwater_core::codec::{DecodeError, SharedReader};
-use headwater_core::ids::StreamId;
+use headwater_core::codec::{ByteReader, DecodeError, SharedReader, Source};
+use headwater_core::ids::{GroupId, StreamId, Term};
 use headwater_core::stream::PubRefusal;
-use headwater_protocol::fast_ingest;
+use headwater_protocol::api::error;
+use headwater_protocol::{fast_ingest, json};
 
 /// The message's publisher waits for an ack.
 const WANTS_ACK: u8 = 1;
@@ -33,6 +35,26 @@ pub struct Forwarded {
     pub payload: Bytes,
     /// The reply subject, if the message belongs to a fast-ingest batch.
     pub fast_reply: Option<Bytes>,
+}
+
+/// The only term in which a leader may take a forwarded request. Once a later leader has said that a batch was not
+/// stored, a delayed copy must not be stored either.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TermFence {
+    pub group: GroupId,
+    pub term: Term,
+}
+
+impl TermFence {
+    pub fn put(self, out: &mut impl BufMut) {
+        out.put_u64_le(self.group.get());
+        out.put_u64_le(self.term.get());
+    }
+
+    pub fn read<B: Source>(from: &mut ByteReader<B>) -> Result<Self, DecodeError> {
+        Ok(Self { group: GroupId::new(from.u64()?), term: Term::new(from.u64()?) })
+    }
 }
 
 /// A batch being gathered.
@@ -68,7 +90,9 @@ impl BatchBuilder {
     /// this node, unless the message belongs to a fast-ingest batch.
     pub fn push(&mut self, reply: Option<&[u8]>, subject: &[u8], headers: &[u8], payload: &[u8]) {
         let fast = reply.filter(|reply| fast_ingest::is_fast(reply));
-        self.out.reserve(13 + subject.len() + headers.len() + payload.len() + fast.map_or(0, <[u8]>::len));
+        self.out.reserve(
+            13 + size_of::<TermFence>() + subject.len() + headers.len() + payload.len() + fast.map_or(0, <[u8]>::len),
+        );
         self.out.put_u8(match (reply, fast) {
             (None, _) => 0,
             (Some(_), None) => WANTS_ACK,
@@ -96,6 +120,15 @@ impl BatchBuilder {
         self.out.len()
     }
 
+    /// As [`finish`](Self::finish), for a batch that only the leader of one term may take.
+    #[doc(hidden)]
+    pub fn finish_fenced(mut self, fence: Option<TermFence>) -> Bytes {
+        if let Some(fence) = fence {
+            fence.put(&mut self.out);
+        }
+        self.finish()
+    }
+
     pub fn finish(mut self) -> Bytes {
         self.out[COUNT_AT..COUNT_AT + 4].copy_from_slice(&self.count.to_le_bytes());
         self.out.freeze()
@@ -121,6 +154,12 @@ fn short(b: &mut SharedReader) -> Result<Bytes, DecodeError> {
 
 /// Decodes a batch into its stream, its number and its messages.
 pub fn read_batch(body: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBatch> {
+    read_fenced_batch(body).map(|(stream, batch, messages, _)| (stream, batch, messages))
+}
+
+/// As [`read_batch`], with the fence if it has one.
+#[doc(hidden)]
+pub fn read_fenced_batch(body: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>, Option<TermFence>), BadBatch> {
     let mut b = SharedReader::new(body);
     let (stream, batch, count) = (b.u64()?, b.u64()?, b.u32()?);
     let mut messages = Vec::with_capacity((count as usize).min(b.remaining() / 11 + 1));
@@ -138,7 +177,8 @@ pub fn read_batch(body: Bytes) -> Result<(StreamId, u64, Vec<Forwarded>), BadBat
         }
         messages.push(Forwarded { wants_ack: flags == WANTS_ACK, subject, headers, payload, fast_reply });
     }
-    Ok((StreamId::new(stream), batch, messages))
+    let fence = if b.is_empty() { None } else { Some(TermFence::read(&mut b)?) };
+    Ok((StreamId::new(stream), batch, messages, fence))
 }
 
 /// The outcome of a publish.
@@ -152,7 +192,7 @@ pub enum PublishOutcome {
     },
     /// The error part of a publish ack, as JSON.
     Refused(Bytes),
-    /// The message may or may not be stored. The publisher gets no answer and retries.
+    /// The message may or may not be stored. A node that has forwarded it asks the next leader.
     Unknown,
     /// Kept until its atomic batch is committed.
     Kept,
@@ -176,6 +216,16 @@ impl PublishOutcome {
     pub fn not_ready() -> Self {
         Self::rejected(&PubRefusal::NotReady)
     }
+
+    /// The error for a publish that may or may not be stored.
+    #[doc(hidden)]
+    pub fn unknown_error() -> Self {
+        Self::Refused(json::to_string(&error::outcome_unknown()).into())
+    }
+
+    /// Answers a fenced batch that has missed its leader, and was not stored. Its sender tries the next one.
+    #[doc(hidden)]
+    pub const NOT_LEADING: Self = Self::Refused(Bytes::new());
 
     pub fn rejected(why: &PubRefusal) -> Self {
         let description = why.description();
@@ -203,44 +253,7 @@ impl AckBuilder {
 
     pub fn push(&mut self, message: u32, outcome: &PublishOutcome) {
         self.out.put_u32_le(message);
-        match outcome {
-            PublishOutcome::Stored { seq } => {
-                self.out.put_u8(0);
-                self.out.put_u64_le(*seq);
-            }
-            PublishOutcome::Duplicate { seq } => {
-                self.out.put_u8(1);
-                self.out.put_u64_le(*seq);
-            }
-            PublishOutcome::Refused(json) => {
-                self.out.put_u8(2);
-                self.out.put_u64_le(0);
-                let n = json.len().min(usize::from(u16::MAX));
-                self.out.put_u16_le(u16::try_from(n).expect("cut to u16"));
-                self.out.extend_from_slice(&json[..n]);
-            }
-            PublishOutcome::Unknown => {
-                self.out.put_u8(3);
-                self.out.put_u64_le(0);
-            }
-            PublishOutcome::Counted { seq, value } => {
-                self.out.put_u8(6);
-                self.out.put_u64_le(*seq);
-                self.out.put_u32_le(u32::try_from(value.len()).expect("it fits a frame"));
-                self.out.extend_from_slice(value);
-            }
-            PublishOutcome::Kept => {
-                self.out.put_u8(4);
-                self.out.put_u64_le(0);
-            }
-            PublishOutcome::Batch { seq, count, batch } => {
-                self.out.put_u8(5);
-                self.out.put_u64_le(*seq);
-                self.out.put_u64_le(*count);
-                self.out.put_u16_le(u16::try_from(batch.len()).expect("64 bytes at most"));
-                self.out.extend_from_slice(batch);
-            }
-        }
+        put_outcome(outcome, &mut self.out);
         self.count += 1;
     }
 
@@ -250,26 +263,70 @@ impl AckBuilder {
     }
 }
 
+pub(crate) fn put_outcome(outcome: &PublishOutcome, out: &mut impl BufMut) {
+    match outcome {
+        PublishOutcome::Stored { seq } => {
+            out.put_u8(0);
+            out.put_u64_le(*seq);
+        }
+        PublishOutcome::Duplicate { seq } => {
+            out.put_u8(1);
+            out.put_u64_le(*seq);
+        }
+        PublishOutcome::Refused(json) => {
+            out.put_u8(2);
+            out.put_u64_le(0);
+            let n = json.len().min(usize::from(u16::MAX));
+            out.put_u16_le(u16::try_from(n).expect("cut to u16"));
+            out.put_slice(&json[..n]);
+        }
+        PublishOutcome::Unknown => {
+            out.put_u8(3);
+            out.put_u64_le(0);
+        }
+        PublishOutcome::Counted { seq, value } => {
+            out.put_u8(6);
+            out.put_u64_le(*seq);
+            out.put_u32_le(u32::try_from(value.len()).expect("it fits a frame"));
+            out.put_slice(value);
+        }
+        PublishOutcome::Kept => {
+            out.put_u8(4);
+            out.put_u64_le(0);
+        }
+        PublishOutcome::Batch { seq, count, batch } => {
+            out.put_u8(5);
+            out.put_u64_le(*seq);
+            out.put_u64_le(*count);
+            out.put_u16_le(u16::try_from(batch.len()).expect("64 bytes at most"));
+            out.put_slice(batch);
+        }
+    }
+}
+
+pub(crate) fn read_outcome(b: &mut SharedReader) -> Result<PublishOutcome, BadBatch> {
+    let (kind, seq) = (b.u8()?, b.u64()?);
+    Ok(match kind {
+        0 => PublishOutcome::Stored { seq },
+        1 => PublishOutcome::Duplicate { seq },
+        2 => PublishOutcome::Refused(short(b)?),
+        3 => PublishOutcome::Unknown,
+        4 => PublishOutcome::Kept,
+        5 => PublishOutcome::Batch { seq, count: b.u64()?, batch: short(b)? },
+        6 => {
+            let len = b.u32()? as usize;
+            PublishOutcome::Counted { seq, value: b.raw(len)? }
+        }
+        _ => return Err(BadBatch),
+    })
+}
+
 pub fn read_acks(body: Bytes) -> Result<(u64, Vec<(u32, PublishOutcome)>), BadBatch> {
     let mut b = SharedReader::new(body);
     let (batch, count) = (b.u64()?, b.u32()?);
     let mut acks = Vec::with_capacity((count as usize).min(b.remaining() / 13 + 1));
     for _ in 0..count {
-        let (message, kind, seq) = (b.u32()?, b.u8()?, b.u64()?);
-        let outcome = match kind {
-            0 => PublishOutcome::Stored { seq },
-            1 => PublishOutcome::Duplicate { seq },
-            2 => PublishOutcome::Refused(short(&mut b)?),
-            3 => PublishOutcome::Unknown,
-            4 => PublishOutcome::Kept,
-            5 => PublishOutcome::Batch { seq, count: b.u64()?, batch: short(&mut b)? },
-            6 => {
-                let len = b.u32()? as usize;
-                PublishOutcome::Counted { seq, value: b.raw(len)? }
-            }
-            _ => return Err(BadBatch),
-        };
-        acks.push((message, outcome));
+        acks.push((b.u32()?, read_outcome(&mut b)?));
     }
     Ok((batch, acks))
 }

@@ -5,6 +5,7 @@ mod consumers;
 mod copies;
 mod dead_letters;
 mod export;
+mod failover;
 mod lag;
 mod reads;
 mod report;

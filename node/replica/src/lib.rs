@@ -6,6 +6,7 @@
 //! | `driver` | Runs a handler and performs its effects, which together are a *turn*. Hosts the replica's tasks. |
 //! | `handle` | [`Replica`], the only way in. |
 //! | `set` | [`Replicas`]: opens, supervises, rejoins, resizes and removes replicas as the catalog says. |
+//! | `tags`, `verdict` | Whose publishes and deliveries the newest entries hold, which a new leader is asked. |
 //! | `files` | Blocking work on a replica's directory. |
 //! | [`ports`] | What the server, or the simulator, provides. |
 //!
@@ -52,7 +53,10 @@ pub mod ports;
 pub mod recorder;
 pub mod report;
 mod set;
+mod tags;
 mod ticks;
+#[doc(hidden)]
+pub mod verdict;
 
 use headwater_core::ids::{GroupId, RaftNodeId, StreamId};
 

@@ -10,6 +10,7 @@ mod consumers;
 mod copies;
 mod durability;
 mod effect;
+mod failover;
 mod flush;
 mod given_up;
 mod health;
@@ -51,6 +52,7 @@ pub(crate) use self::cold_reads::Publisher;
 pub(crate) use self::consumers::OpsBatch;
 pub use self::copies::Receipt;
 pub(crate) use self::effect::{Advisory, Effect, Effects};
+use self::failover::Rewinds;
 use self::flush::FlushState;
 pub(crate) use self::flush::{FileUse, FlushFacts, Job};
 pub(crate) use self::health::{Health, failure_of};
@@ -64,6 +66,7 @@ use self::slices::Slices;
 use crate::ReplicaSpec;
 use crate::files::load::Loaded;
 use crate::files::snapshot::SnapshotMark;
+use crate::tags::Tags;
 
 pub(crate) struct Machine {
     spec: Arc<ReplicaSpec>,
@@ -95,6 +98,8 @@ pub(crate) struct Machine {
     has_warned_of_letters: bool,
     pub(crate) slices: Slices,
     pub(crate) reads: Reads,
+    pub(crate) tags: Arc<Tags>,
+    rewinds: Rewinds,
 }
 
 /// What a replica knows of its leader's position, which decides whether it may answer a read.
@@ -159,7 +164,8 @@ impl Machine {
         now: Instant,
     ) -> Self {
         let Loaded { state, store, head, is_installed, replayed, .. } = loaded;
-        Self {
+        let mut machine = Self {
+            rewinds: Rewinds::after_loading(&state),
             log: Log::new(&spec, head.clone(), mark),
             spec,
             lifecycle: Lifecycle::Running,
@@ -181,7 +187,10 @@ impl Machine {
             has_warned_of_letters: false,
             slices: Slices::default(),
             reads: Reads::default(),
-        }
+            tags: Arc::default(),
+        };
+        machine.forget_history();
+        machine
     }
 
     pub(crate) fn view(&self) -> View<'_> {

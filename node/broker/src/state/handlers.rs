@@ -25,6 +25,12 @@ pub trait JetStream: Send + Sync + 'static {
     fn turn_end(&self);
     /// What the publisher must wait for before its next turn, if anything.
     fn backpressure(&self, turn: Turn) -> Option<BoxFuture<'static, ()>>;
+    /// Sees a message of the peer `from`, or of this node, before the subscribers of `to` get it. False drops it. Unlike
+    /// the other methods, it may be called under a replica's lock.
+    #[doc(hidden)]
+    fn passes(&self, _account: &Account, _from: Option<NodeId>, _to: &[u8], _msg: &Inbound<'_>) -> bool {
+        true
+    }
 }
 
 /// The backpressure that one publisher has met in a turn, which is one batch of operations from its socket.

@@ -35,6 +35,10 @@ pub(crate) struct Node {
     pub(crate) ports_closed: CancellationToken,
     /// The clients have been told that this node will leave.
     pub(crate) is_lame_duck: AtomicBool,
+    /// This node's addresses, which INFO omits in lame duck mode.
+    pub(crate) own_urls: OnceLock<Vec<String>>,
+    /// Signals that a client has been dismissed.
+    pub(crate) dismissed: tokio::sync::Notify,
     /// The JetStream domain that clients may name.
     pub(crate) domain: Option<String>,
     pub(crate) tls: Option<Watched<ClientTls>>,

@@ -25,6 +25,7 @@ mod nats;
 mod nats_replays;
 mod nats_starts;
 mod op;
+mod open_pulls;
 mod options;
 mod position;
 mod pump;
@@ -54,17 +55,21 @@ pub(crate) use op::{ConsumerEntry, decode_changes};
 pub use op::{
     ConsumerId, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, UpdateConsumer, decode_ops, encode_ops,
 };
+#[doc(hidden)]
+pub use open_pulls::{OpenPulls, Renewal};
 pub use position::CheckedPosition;
 pub use pump::{
     Ack, AckVerb, ConsumerEvent, ConsumerInfo, ConsumerPump, Delivery, EndReason, GroupRequest, Listeners, Notice, Pin,
     PullRequest, PumpAction, PumpSet, StreamTraits, Token, Tracking, Turn,
 };
 #[doc(hidden)]
-pub use pump::{CarriedPull, OldestMessages};
+pub use pump::{CarriedPull, Dispatch, OldestMessages, Ticket, Withdrawal};
 pub(crate) use set::Rules;
 pub use set::{ConsumerEffects, ConsumerSet, CreateOutcome};
 pub use state::{ConsumerState, SequencePair};
 pub use status::Status;
+#[doc(hidden)]
+pub use status::Unserved;
 #[doc(hidden)]
 pub use unmatched::UnmatchedPending;
 pub use view::{LiveMessages, MessageView, Readable};

@@ -45,6 +45,7 @@ mod builder;
 mod compress;
 mod intact;
 mod layout;
+mod name;
 mod parse;
 mod part;
 mod rebind;
@@ -54,6 +55,8 @@ mod scan;
 pub use builder::{FrameBuilder, FrameFull};
 pub use compress::{COMPRESS_FROM, COMPRESS_UP_TO, Compressor};
 pub use layout::{FrameLayout, RecordsCrc};
+#[doc(hidden)]
+pub use name::FrameName;
 pub use parse::{Frame, FrameError, Records};
 pub use record::{OwnedRecord, Record, RecordFlags, StoredRecord};
 pub use scan::{FrameScan, scan};

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use headwater_core::replica::lifecycle::Failure;
 use headwater_core::replica::overload::DIRTY_BYTES_MAX;
 use headwater_raft::transfer::{Outgoing, Staged};
-use headwater_raft::{Committed, LogPos, Members, SnapshotHead};
+use headwater_raft::{Committed, LogPos, Members, SnapshotHead, Tags};
 use headwater_storage::FileError;
 use headwater_storage::wal::{Need, Sideloads, WalEntry};
 use parking_lot::Mutex;
@@ -66,6 +66,10 @@ impl headwater_raft::Replica for StateMachine {
             return Sideloads::default();
         }
         self.0.turn_without_tick(|machine, _| machine.sideload(&self.0.env.wal, entries, need))
+    }
+
+    fn tags(&self) -> Option<Arc<dyn Tags>> {
+        Some(self.0.read(|machine| Arc::clone(&machine.tags)))
     }
 
     fn note_awake(&self) {

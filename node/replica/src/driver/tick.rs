@@ -9,7 +9,7 @@ use std::time::Duration;
 use headwater_admin::RecoveryCause;
 use headwater_admin::wire::replay::PastRecovery;
 use headwater_core::format_level::FormatLevel;
-use headwater_core::ids::Timestamp;
+use headwater_core::ids::{RaftNodeId, Timestamp};
 use headwater_core::read_lease;
 use headwater_core::recovery::Phase;
 use headwater_raft::{LogState, QUORUM_SILENT_MS};
@@ -46,6 +46,12 @@ impl Driver {
             && (group.leader == Some(self.spec.raft_id) || self.log.leader_heard().is_some_and(|ago| ago < silence_max))
     }
 
+    /// Whether this node has no link to a majority of the voters.
+    fn is_cut_off(&self, group: &LogState) -> bool {
+        let is_linked = |voter: &&RaftNodeId| **voter == self.spec.raft_id || self.env.is_up(self.env.node_of(**voter));
+        group.members.configs.iter().any(|voters| 2 * voters.iter().filter(is_linked).count() <= voters.len())
+    }
+
     pub(crate) fn tick(self: &Arc<Self>) {
         self.skips_ticks.store(false, Relaxed);
         let is_asleep = self.log.is_asleep();
@@ -70,6 +76,7 @@ impl Driver {
             if machine.leader().is_some() {
                 machine.set_capacity(self.capacity(group.as_ref()));
                 machine.tick_leader(&**self, self.is_low_on_space(), now, fx);
+                machine.tick_cut_off(|| group.as_ref().is_some_and(|group| self.is_cut_off(group)), now, fx);
                 self.start_forwarding(machine);
                 // At a low format level, followers serve reads without asking their leader, so it must keep telling
                 // them of commits at once.

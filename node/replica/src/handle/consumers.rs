@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use headwater_core::consumer::{
     Ack, ConsumerId, ConsumerOp, ConsumerPump, ConsumerState, DeliverPolicy, GroupRequest, PullRequest, SequencePair,
-    Tracking, encode_ops,
+    Ticket, Tracking, encode_ops,
 };
 use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::stream::{Applied, Command, Retention, StreamView};
@@ -67,10 +67,21 @@ impl Replica {
 
     /// Returns whether it is a pull consumer. Pass `None` for a request that does not parse.
     pub fn pull(&self, name: &str, request: Option<(PullRequest, Option<GroupRequest>)>) -> Option<bool> {
+        self.pull_with_ticket(name, request, None)
+    }
+
+    /// As [`pull`](Self::pull), for a request that the client's node may renew at the next leader.
+    #[doc(hidden)]
+    pub fn pull_with_ticket(
+        &self,
+        name: &str,
+        request: Option<(PullRequest, Option<GroupRequest>)>,
+        ticket: Option<Ticket>,
+    ) -> Option<bool> {
         self.with_pump(name, |pump, _, _| {
             let takes_pulls = pump.deliver_subject().is_none();
             if takes_pulls && let Some((request, group)) = request {
-                pump.pull_in_group(request, group, self.0.now());
+                pump.pull_with_ticket(request, group, ticket, self.0.now());
             }
             takes_pulls
         })

@@ -100,6 +100,14 @@ impl Machine {
         if header.kind == FrameKind::Expire && bytes.len() >= FULL_EXPIRY_BYTES {
             fx.push(Effect::RunTimers);
         }
+        if self.log.has_peers() && !applied.is_void() {
+            self.tags.0.lock().applied(bytes, &header, self.state.last_seq());
+            for event in &applied.events {
+                if let StreamEvent::Consumers(changes) = event {
+                    self.rewinds.note(&self.state, changes, now);
+                }
+            }
+        }
         if let Some(leader) = &mut self.leader {
             leader.pumps.entry_applied(&self.state, &frame, &applied, now, fx);
         }
@@ -271,6 +279,7 @@ impl Machine {
         }
         (self.state, self.store, self.members) = (loaded.state, loaded.store, head.members.clone());
         self.flush.installed(head);
+        self.forget_history();
         self.note_snapshot();
         if let Log::Raft(log) = &mut self.log {
             log.marks = Marks::default();

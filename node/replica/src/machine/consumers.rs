@@ -18,6 +18,7 @@ use super::given_up::{ConsumerRecords, is_given_up};
 use super::health::failure_of;
 use super::{Answers, Effect, Effects, Log, Machine};
 use crate::ports::Reach;
+use crate::tags;
 
 /// Bytes that one consumer delivers in one turn, estimated from the stream's mean message size.
 const TURN_BYTES: u64 = 1 << 20;
@@ -37,6 +38,8 @@ pub(crate) struct OpsBatch {
     lingering: usize,
     /// The estimated size of the dead letters that the operations make.
     letter_bytes: u64,
+    /// The entry's tag.
+    dispatches: Vec<u8>,
 }
 
 impl OpsBatch {
@@ -150,6 +153,9 @@ impl Machine {
             && let Some(pump) = leader.pumps.set.get_mut(id)
         {
             pump.retract_undelivered(consumer, &mut ops);
+            if self.log.has_peers() {
+                tags::put_dispatches(id, pump.dispatches(token), &mut batch.dispatches);
+            }
             pump.encode_reasons(token, consumer, &mut batch.body);
             batch.lingering += usize::from(pump.may_linger(token));
             batch.letter_bytes += leader.admission.estimate_letters(&self.state, &self.store, &ops);
@@ -167,7 +173,9 @@ impl Machine {
                     && matches!(self.log, Log::Raft(_))
                     && self.state.settings().retention == Retention::Limits;
                 leader.admission.expect_letters(proposed.ordinal, batch.letter_bytes);
-                leader.waiters(proposed.ordinal).tokens.extend(batch.tokens);
+                let waiters = leader.waiters(proposed.ordinal);
+                waiters.tokens.extend(batch.tokens);
+                waiters.dispatches = batch.dispatches;
                 fx.push(if may_linger { Effect::WakeLogSoon } else { Effect::WakeLog });
             }
             Err(_) => leader.pumps.refuse(batch.tokens),

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use headwater_core::consumer::{ConsumerId, PumpAction, Token};
-use headwater_core::ids::{LogIndex, Ordinal, StreamSeq, Term};
+use headwater_core::ids::{LogIndex, Ordinal, StreamSeq, Term, Timestamp};
 use headwater_core::stream::{Admission, Applied, Rejection, StreamState};
 use tokio::sync::oneshot;
 
@@ -37,6 +37,8 @@ pub(super) struct Waiters {
     pub(super) acks: Vec<PendingAck>,
     pub(super) command: Option<CommandWaiter>,
     pub(super) tokens: Vec<(ConsumerId, Token)>,
+    /// The tag of a frame of consumer operations.
+    pub(super) dispatches: Vec<u8>,
 }
 
 impl Waiters {
@@ -77,7 +79,7 @@ impl Answers {
 
     pub(super) fn abandon(self, outcome: &PublishOutcome, fx: &mut Effects) {
         let command = self.command.map(|(waiter, _)| waiter);
-        Waiters { acks: self.acks, command, tokens: Vec::new() }.abandon(outcome, fx);
+        Waiters { acks: self.acks, command, ..Waiters::default() }.abandon(outcome, fx);
     }
 }
 
@@ -96,6 +98,10 @@ pub(crate) struct Leader {
     pub(super) capacity: Capacity,
     /// The index that must be persisted before the other voters are removed.
     pub(super) sole_voter_barrier: Option<LogIndex>,
+    /// Frames up to this one get no tag, because their waiters do not list every forwarded publish in them.
+    pub(super) untagged_through: Ordinal,
+    /// Since when frames have been in flight without a link to a majority.
+    pub(super) cut_off_since: Option<Timestamp>,
 }
 
 impl Leader {
@@ -110,6 +116,8 @@ impl Leader {
             undecided: 0,
             capacity,
             sole_voter_barrier: None,
+            untagged_through: Ordinal::default(),
+            cut_off_since: None,
         }
     }
 

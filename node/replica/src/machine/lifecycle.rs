@@ -44,6 +44,7 @@ impl Machine {
         let pumps = Pumps::start(&self.state, &self.budget, self.log.has_peers(), now, fx);
         let leader = self.leader.insert(Leader::new(&self.state, term, pumps, capacity));
         leader.admission.set_budget(self.budget.clone());
+        self.await_reports(now);
         fx.push(Effect::WakeLog);
         fx.push(Effect::WakeConsumers);
     }
@@ -61,11 +62,13 @@ impl Machine {
         fx.push(Effect::WakeWaiters);
     }
 
-    /// After a change of leader publishers get no answer, because the next leader usually commits their messages. If
-    /// the replica has failed, they get an error that says that the outcome is unknown.
+    /// A publisher's node asks the next leader about an unknown outcome. Without tags it may be of a release that
+    /// answers nothing instead, so a replica that has failed sends the error itself.
     fn abandoned_outcome(&self) -> PublishOutcome {
         match self.health.phase.phase() {
-            Phase::Failed { .. } => PublishOutcome::Refused(json::to_string(&error::outcome_unknown()).into()),
+            Phase::Failed { .. } if !self.tags_frames() => {
+                PublishOutcome::Refused(json::to_string(&error::outcome_unknown()).into())
+            }
             _ => PublishOutcome::Unknown,
         }
     }

@@ -60,6 +60,7 @@ impl Machine {
         let (ordinal, frame) = leader.admission.seal()?;
         leader.undecided += 1;
         let term = leader.term;
+        self.tag(ordinal, &frame);
         self.charge_unflushed(fx);
         Some((term, ordinal, frame))
     }

@@ -77,6 +77,7 @@ impl Machine {
     ) -> bool {
         let space = self.account_space(facts);
         let Self { state, store, leader: Some(leader), .. } = self else { return false };
+        let is_untold = state.settings().no_ack && to.is_some();
         // A batch counts its messages even if nobody is answered.
         let to = to.filter(|to| !state.settings().no_ack || matches!(to, Recipient::Batch(_)));
         let mut load = leader.load(store, facts.is_low_on_space);
@@ -115,6 +116,9 @@ impl Machine {
             }
         };
         leader.queue_republished();
+        if let Some(ordinal) = admitted.ordinal.filter(|_| is_untold) {
+            leader.untagged_through = leader.untagged_through.max(ordinal);
+        }
         let seq = admitted.seq.get();
         let outcome = match admitted.batch {
             Some(BatchPart::Kept) => {

@@ -119,6 +119,8 @@ impl Machine {
         }
         self.is_reindexing = self.cool_history();
         self.store.release_idle();
+        self.tags.0.lock().tick(now);
+        self.rewinds.tick(now);
         self.gate.shrink();
         fx.shrink();
     }

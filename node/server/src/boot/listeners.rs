@@ -81,6 +81,8 @@ pub(super) fn start_broker(config: &NodeConfig, node_id: NodeId) -> Broker {
     info.tls.clone_from(&config.tls);
     info.handshake = config.handshake;
     let broker = Broker::with_websocket(info, config.websocket.clone());
+    let websocket = config.websocket.as_ref().and_then(|port| port.advertise.clone());
+    broker.set_own_urls(websocket.into_iter().chain([config.client_advertise.clone()]).collect());
     broker.set_labels(headwater_broker::Labels {
         former_id: server_id::former(node_id),
         system_account: config.nats.system_account.clone(),

@@ -1,7 +1,7 @@
 //! Dispatches each frame from a peer, and each link event, to the component that handles it.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
 
 use bytes::Bytes;
 use headwater_broker::Broker;
@@ -15,6 +15,7 @@ use headwater_transport::{
     BulkStream, ClusterSecret, Kind, LocalHello, PeerHandler, PeerHello, PeerTls, Refusal, Rejection, Respond,
     in_account,
 };
+use parking_lot::Mutex;
 
 use crate::admin::node::repairs::Repairs;
 use crate::cluster::account_watch::AccountWatch;
@@ -50,6 +51,8 @@ pub(super) struct PeerRouter {
     admission: Arc<PeerAdmission>,
     budget: Arc<MemoryBudget>,
     recipients: OnceLock<Arc<Recipients>>,
+    /// The boot epoch with which each peer last opened a link to this node.
+    callers: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 /// The components that peers talk to.
@@ -97,7 +100,8 @@ fn first_number(body: &[u8]) -> u64 {
 
 impl PeerRouter {
     pub(super) fn new(admission: &Arc<PeerAdmission>, budget: &Arc<MemoryBudget>) -> Arc<Self> {
-        Arc::new(Self { admission: Arc::clone(admission), budget: Arc::clone(budget), recipients: OnceLock::new() })
+        let (admission, budget) = (Arc::clone(admission), Arc::clone(budget));
+        Arc::new(Self { admission, budget, recipients: OnceLock::new(), callers: Mutex::default() })
     }
 
     pub(super) fn connect(&self, recipients: Recipients) {
@@ -140,7 +144,11 @@ impl PeerHandler for PeerRouter {
     }
 
     fn on_called(&self, peer: &PeerHello) {
+        let replaces_link = self.callers.lock().insert(peer.node(), peer.boot_epoch) == Some(peer.boot_epoch);
         if let Some(to) = self.recipients.get() {
+            if replaces_link {
+                to.streams.routes().note_link_break(peer.node());
+            }
             to.receiver.liveness().on_called(peer.node(), peer.boot_epoch);
             // The caller may be new or have a new address, so the dial targets are recomputed.
             to.meta.replica().notify_changed();
@@ -163,12 +171,7 @@ impl PeerHandler for PeerRouter {
         let node = NodeId::from_untyped(node);
         let Some(to) = self.recipients.get() else { return };
         to.receiver.on_down(node.untyped());
-        let (threads, at) = (to.streams.threads(), Instant::now());
-        for index in 0..threads.count() {
-            let streams = Arc::clone(&to.streams);
-            threads.post(index, 0, move || streams.forwards().on_down(node, at));
-        }
-        threads.wake();
+        to.streams.routes().note_link_break(node);
         to.broker.peer_down(node.untyped());
         to.streams.pauses().on_peer_down(node);
         to.space_watch.on_peer_down(node);
@@ -190,7 +193,7 @@ impl PeerHandler for PeerRouter {
                 let shard = to.streams.forwards().shard_of(first_number(&body));
                 to.on_shard(shard, body, move |to, body| to.streams.forwards().on_acks(from, body));
             }
-            Kind::Service => to.ingress.on_forwarded_call(account, body),
+            Kind::Service => to.ingress.on_service_frame(account, body),
             Kind::TransferStep => receive(from, body, |step: TransferStep| {
                 let home = to.streams.home_for_peer(step.stream);
                 let boot_epoch = to.streams.pauses().boot_epoch_of(from);
@@ -253,6 +256,7 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         Kind::RemoveLearner => ask_replicas(&to, from, PeerRequest::RemoveLearner, body, respond),
         Kind::ReadIndex => ask_replicas(&to, from, PeerRequest::ReadIndex, body, respond),
         Kind::OpenBatches => ask_replicas(&to, from, PeerRequest::OpenBatches, body, respond),
+        Kind::Service => to.at_home(body, move |to, body| to.ingress.on_query(from, body, respond)),
         Kind::CatalogWrite => serve(body, respond, |r| async move { to.meta.serve_write(r).await }),
         // A clock query shares this kind, and differs in having a body.
         Kind::CatalogApplied if !body.is_empty() => {

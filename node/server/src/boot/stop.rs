@@ -5,7 +5,7 @@
 //! was checkpointed and the WAL was fsynced. A stop that ends earlier is recovered like a crash.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use headwater_broker::Broker;
@@ -15,6 +15,7 @@ use headwater_transport::NodeTransport;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::jetstream::ingress::Ingress;
 use crate::meta::Meta;
 use crate::peer;
 use crate::peer::messages::Leaving;
@@ -27,9 +28,13 @@ use crate::store::Store;
 const LEAVING_DELAY: Duration = Duration::from_millis(100);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
-/// The history of recoveries is advisory, and must not hold up a stop.
+/// The limit for the clients' last answers, and for their move to other nodes.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(4);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const RELEASE_POLL: Duration = Duration::from_millis(10);
 /// Checkpoints in progress at a time. One after the other, a few thousand would not end within the timeout.
 const CHECKPOINTS_MAX: usize = 32;
+/// The history of recoveries is advisory, and must not hold up a stop.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Notifies clients, transfers leadership, persists everything, and marks the stop as clean.
@@ -39,6 +44,7 @@ pub(crate) struct Stopper {
     broker: Broker,
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
+    ingress: Arc<Ingress>,
     shutdown: Shutdown,
 }
 
@@ -49,6 +55,7 @@ impl Stopper {
         broker: &Broker,
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,
+        ingress: &Arc<Ingress>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -57,6 +64,7 @@ impl Stopper {
             broker: broker.clone(),
             meta: Arc::clone(meta),
             streams: Arc::clone(streams),
+            ingress: Arc::clone(ingress),
             shutdown: shutdown.clone(),
         })
     }
@@ -72,6 +80,7 @@ impl Stopper {
             replica.between_entries().await;
         }
         let flushed = timeout(FLUSH_TIMEOUT, self.persist()).await == Ok(true);
+        let _late = timeout(RELEASE_TIMEOUT, self.release_clients()).await;
         self.streams.threads().finish_posted().await;
         // Every reply that will be sent is in its connection's buffer at this point.
         self.broker.close_clients();
@@ -96,6 +105,25 @@ impl Stopper {
         let _late = timeout(HISTORY_TIMEOUT, self.streams.replicas().save_history()).await;
         let _panic_was_reported = clients.await;
         tracing::info!(flushed, synced, "stopped");
+    }
+
+    /// Closes each client once it has the answers that other nodes owe it. The node keeps its links until the requests
+    /// that came too late for that have been answered on the clients' new connections.
+    async fn release_clients(&self) {
+        if self.transport.peers().is_empty() {
+            return;
+        }
+        self.broker.close_ports();
+        // Only the publishes since the start of lame duck mode keep a client open.
+        let drained = timeout(DRAIN_TIMEOUT, self.streams.forwards().until_answered(Instant::now()));
+        let _late = drained.await;
+        loop {
+            self.broker.close_oldest_clients(usize::MAX);
+            if !self.broker.has_open_clients() && !self.ingress.has_departures() {
+                return;
+            }
+            tokio::time::sleep(RELEASE_POLL).await;
+        }
     }
 
     pub(super) fn broker(&self) -> &Broker {

@@ -181,7 +181,8 @@ pub(super) fn assemble(
     });
     let streams_net = env.net.clone();
     let replicas = Replicas::new(env);
-    let streams = LocalStreams::new(&nodes, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
+    let streams =
+        LocalStreams::new(&nodes, &formats, &replicas, &routes, &held, &forwards, &leadership, &pauses, &threads);
     let catch_up = CatchUp::new(&transport, &meta, &nodes, &formats, &streams);
     let scrubber = Scrubber::new(&config, &store, &streams, &shutdown);
 
@@ -201,7 +202,7 @@ pub(super) fn assemble(
 
     // jetstream
     let api_stats = ApiStats::new();
-    let ingress = Ingress::new(&transport, &broker, &meta, &streams, &shutdown);
+    let ingress = Ingress::new(node_id, &transport, &broker, &meta, &streams, &config.budget, &shutdown);
     let remotes = Remotes::new(&config);
     let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &streams, &config.budget);
     let stream_catalog = StreamCatalog::new(
@@ -323,6 +324,7 @@ pub(super) fn assemble(
         Box::pin(FitnessWatch::new(&wal, &meta, &nodes, &streams).run(shutdown.clone())),
         Box::pin(Arc::clone(&probes).shed_clients_when_cut_off(broker.clone(), shutdown.clone())),
         Box::pin(Arc::clone(&account_watch).run(shutdown.clone())),
+        Box::pin(Arc::clone(&ingress).recover_requests()),
         Box::pin(scrubber.run()),
         Box::pin(advance_wal_mark(Arc::clone(&store), shutdown.clone())),
         Box::pin(Arc::clone(&joiner.discovery).run(shutdown.clone())),
@@ -357,10 +359,10 @@ pub(super) fn assemble(
         )),
         joiner: Arc::clone(&joiner),
         member_tasks,
-        stopper: Stopper::new(&store, &transport, &broker, &meta, &streams, &shutdown),
+        stopper: Stopper::new(&store, &transport, &broker, &meta, &streams, &ingress, &shutdown),
     };
 
-    broker.set_jetstream(Service::new(&wal, &streams, &client_api, &ingress, &snapshot_api));
+    broker.set_jetstream(Service::new(&wal, &broker, &streams, &client_api, &ingress, &snapshot_api));
     broker.set_system(SystemApi::new(&transport, &broker, &meta, &nodes, &formats, &admin_routes));
     spawn(broker.clone().store_emitted());
     spawn(Arc::clone(&clock_watch).run(shutdown));

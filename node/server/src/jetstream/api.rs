@@ -104,26 +104,35 @@ impl ApiRelay {
             return fail(&error::CLUSTER_NOT_AVAILABLE);
         }
         let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
-        let mut pause = Duration::from_millis(2);
+        let (mut pause, mut may_have_changed) = (Duration::from_millis(2), false);
+        let unavailable = |may_have_changed: bool| match may_have_changed {
+            true => fail(&error::outcome_unknown()),
+            false => fail(&self.why_unavailable(account, &route)),
+        };
         loop {
             match self.place(account, &route) {
                 Place::Here => match self.execute(account, &route, subject, payload).await {
                     // Leadership moved while the request was handled, and nothing was done. Retry.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
-                    Err(e) if e == error::CLUSTER_NOT_AVAILABLE => return fail(&self.why_unavailable(account, &route)),
+                    Err(e) if e == error::CLUSTER_NOT_AVAILABLE => return unavailable(may_have_changed),
                     Ok(body) => return Ok(Bytes::from(body)),
                     Err(e) => return fail(&e),
                 },
                 Place::Node(node) if hops < HOPS_MAX => {
                     let [subject, headers, payload] = [subject, headers, payload].map(Bytes::copy_from_slice);
                     let request = ApiCall { hops: hops + 1, subject, headers, payload };
-                    match peer::call_in(&self.transport, account, node, &request, CALL_TIMEOUT).await {
+                    let repeats = is_repeatable(&route) || creates_named_ephemeral(&route, &request.payload);
+                    let answer = tokio::select! {
+                        biased;
+                        answer = peer::call_in(&self.transport, account, node, &request, CALL_TIMEOUT) => answer,
+                        () = self.until_replaced(account, &route, node) => Err(RequestError::LinkLost.into()),
+                    };
+                    match answer {
                         Ok(body) if envelope::is_failure(route.response_type(), &body) => return Err(body),
                         Ok(body) if !body.is_empty() => return Ok(body),
                         Ok(_) => {}
-                        Err(e) if is_answer_lost(&e) && !is_repeatable(&route) => {
-                            return fail(&error::outcome_unknown());
-                        }
+                        Err(e) if is_answer_lost(&e) && !repeats => return fail(&error::outcome_unknown()),
+                        Err(e) if is_answer_lost(&e) => may_have_changed = !is_repeatable(&route),
                         Err(error) => tracing::debug!(%error, %node, "api call to a peer failed"),
                     }
                 }
@@ -134,10 +143,22 @@ impl ApiRelay {
                 return Err(Bytes::new());
             }
             if tokio::time::Instant::now() >= deadline {
-                return fail(&self.why_unavailable(account, &route));
+                return unavailable(may_have_changed);
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY);
+        }
+    }
+
+    /// Resolves once `node` is silent and another leads. Its link would take seconds to time out.
+    async fn until_replaced(&self, account: &Account, route: &ApiRoute<'_>, node: NodeId) {
+        loop {
+            tokio::time::sleep(RETRY).await;
+            if !self.nodes.answers(node)
+                && ![Place::Node(node), Place::Unavailable].contains(&self.place(account, route))
+            {
+                return;
+            }
         }
     }
 
@@ -246,6 +267,15 @@ fn is_repeatable(route: &ApiRoute<'_>) -> bool {
     )
 }
 
+/// Whether a request creates an ephemeral consumer with a name, as ordered consumers and watchers do. Creating it again
+/// changes nothing.
+fn creates_named_ephemeral(route: &ApiRoute<'_>, payload: &[u8]) -> bool {
+    matches!(route, ApiRoute::ConsumerCreate { consumer: Some(_), .. })
+        && serde_json::from_slice::<serde_json::Value>(payload)
+            .is_ok_and(|request| request["config"]["durable_name"].as_str().is_none_or(str::is_empty))
+}
+
+#[derive(PartialEq, Eq)]
 enum Place {
     Here,
     Node(NodeId),

@@ -54,7 +54,7 @@ pub fn decode_any(bytes: &[u8]) {
                 assert_eq!(batch.encode(), body);
             }
         }
-        Some((_, body)) => ingress::call::decode_any(body),
+        Some((_, body)) => ingress::wire::decode_any(body),
         None => {}
     }
 }

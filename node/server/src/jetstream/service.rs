@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use headwater_broker::{Bottleneck, ConnHandle, Inbound, JetStream, Turn};
-use headwater_core::ids::{Account, NodeId, StreamId};
+use headwater_broker::{Bottleneck, Broker, ConnHandle, Inbound, JetStream, Turn};
+use headwater_core::ids::{Account, NodeId, StreamId, UntypedNodeId};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_storage::wal::Wal;
 
@@ -15,14 +15,17 @@ use super::consumer_input;
 use super::ingress::Ingress;
 use crate::shard::LocalStreams;
 use crate::shard::held::Lane;
+use crate::shard::no_responders::send_no_responders;
 
 /// A session waits for backpressure at most this long, and then resumes reading. Its publishes are rejected while the
 /// queue is full, and its other requests are served.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps no state. Backpressure is recorded in each session's [`Turn`].
+#[derive(Clone)]
 pub(crate) struct Service {
     wal: Wal,
+    broker: Broker,
     streams: Arc<LocalStreams>,
     client_api: Arc<ClientApi>,
     ingress: Arc<Ingress>,
@@ -32,6 +35,7 @@ pub(crate) struct Service {
 impl Service {
     pub(crate) fn new(
         wal: &Wal,
+        broker: &Broker,
         streams: &Arc<LocalStreams>,
         client_api: &Arc<ClientApi>,
         ingress: &Arc<Ingress>,
@@ -39,16 +43,39 @@ impl Service {
     ) -> Arc<Self> {
         Arc::new(Self {
             wal: wal.clone(),
+            broker: broker.clone(),
             streams: Arc::clone(streams),
             client_api: Arc::clone(client_api),
             ingress: Arc::clone(ingress),
             snapshot_api: Arc::clone(snapshot_api),
         })
     }
-}
 
-impl JetStream for Service {
-    fn service(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+    /// Keeps a leaving node from closing a client before it has its answer. True if the request has come too late for
+    /// that, and is answered once the client has reconnected.
+    fn defers(&self, account: &Account, from: &ConnHandle, msg: &Inbound<'_>) -> bool {
+        if msg.reply.is_none() || !from.is_node_leaving() {
+            return false;
+        }
+        // The answers to a pull may never end.
+        let is_in_time = if consumer_input::is_pull(msg) {
+            !from.is_dismissed()
+        } else {
+            self.broker.router(account).takes_request(from, msg.reply)
+        };
+        if is_in_time || ApiRoute::parse(msg.subject).is_none() {
+            return false;
+        }
+        let (this, account, conn) = (self.clone(), account.clone(), from.clone());
+        self.ingress.defer_until_reconnected(from, msg, move |msg| {
+            if !this.serve(&mut Turn::default(), &account, Some(&conn), msg) {
+                send_no_responders(&this.broker, &account, Some(&conn), msg);
+            }
+            this.ingress.turn_end();
+        })
+    }
+
+    fn serve(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
         if !consumer_input::is_response(msg.subject) {
             match ApiRoute::parse(msg.subject) {
                 None => return msg.subject.starts_with(nats::PREFIX) && self.snapshot_api.receive(account, msg),
@@ -61,6 +88,16 @@ impl JetStream for Service {
             }
         }
         self.ingress.call(turn, account, from, msg)
+    }
+}
+
+impl JetStream for Service {
+    fn service(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
+        from.is_some_and(|from| self.defers(account, from, msg)) || self.serve(turn, account, from, msg)
+    }
+
+    fn passes(&self, account: &Account, from: Option<UntypedNodeId>, to: &[u8], msg: &Inbound<'_>) -> bool {
+        self.ingress.passes(account, from.map(NodeId::from_untyped), to, msg)
     }
 
     fn publish(

@@ -3,7 +3,7 @@
 //! for example, is rejected and not held.
 //!
 //! Held requests are retried in order until they are served or expire, so such a gap shows as a delay and not as an
-//! error. A request is held only if nothing was done for it, so a retry cannot cause a duplicate.
+//! error. A request is held only if nothing was done for it, or if its message id makes a retry harmless.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Debug;
@@ -250,6 +250,16 @@ impl LocalStreams {
 
     /// Queues a request and retries it. It is rejected if the queue is full or its deadline passes.
     pub(crate) fn hold(self: &Arc<Self>, stream: StreamId, lane: Lane, request: impl Request) {
+        self.enqueue((stream, lane), Box::new(request), VecDeque::push_back);
+    }
+
+    /// As [`hold`](Self::hold), for requests that came before all that are held.
+    pub(crate) fn hold_first(self: &Arc<Self>, key: Key, requests: impl DoubleEndedIterator<Item: Request>) {
+        requests.rev().for_each(|request| self.enqueue(key, Box::new(request), VecDeque::push_front));
+        self.routes.signal_progress(key.0);
+    }
+
+    fn enqueue(self: &Arc<Self>, (stream, lane): Key, request: Box<dyn Request>, put: fn(&mut VecDeque<Entry>, Entry)) {
         let held = &self.held;
         let mut queues = held.queues.lock();
         let queue = queues.entry((stream, lane)).or_insert_with(|| {
@@ -268,7 +278,7 @@ impl LocalStreams {
         held.bytes.add(bytes);
         queue.bytes += bytes.min(LARGE_BYTES);
         queue.next_deadline = Some(queue.next_deadline.map_or(deadline, |next| next.min(deadline)));
-        queue.entries.push_back(Entry { since, deadline, bytes, request: Box::new(request) });
+        put(&mut queue.entries, Entry { since, deadline, bytes, request });
     }
 
     async fn until_worth_retrying(&self, (stream, lane): Key) {

@@ -46,7 +46,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for all steps between the start of the pause and the transfer. Held publishes expire after 4 s.
 const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The same on a node that is unfit to lead, where those steps may be waiting for the faulty disk or link.
-const UNFIT_QUIESCE_TIMEOUT: Duration = Duration::from_millis(300);
+const UNFIT_QUIESCE_TIMEOUT: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Announces and transfers the leadership of groups.

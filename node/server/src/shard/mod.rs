@@ -12,36 +12,45 @@ pub(crate) mod held;
 mod homes;
 pub(crate) mod leadership;
 pub(crate) mod no_responders;
+pub(crate) mod outstanding;
 pub(crate) mod pauses;
 pub(crate) mod ports;
+pub(crate) mod publisher;
 pub(crate) mod quorum_watch;
 pub(crate) mod reconcile;
 pub(crate) mod routes;
 pub(crate) mod scrub;
+pub(crate) mod tenure;
 pub(crate) mod threads;
 mod waiting_bytes;
 
 use std::sync::Arc;
 
+use headwater_broker::Inbound;
 use headwater_core::catalog::{NodeName, StreamEntry};
-use headwater_core::ids::{Account, StreamId};
+use headwater_core::format_level::FormatLevel;
+use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_core::stream::StorageKind;
 use headwater_replica::{Replica, Replicas};
 
 use self::copies::Copies;
 use self::forwards::Forwards;
-use self::held::Held;
+use self::held::{Attempt, Held};
 use self::homes::Duty;
 use self::leadership::{Leadership, TransferError};
 use self::pauses::Pauses;
+use self::publisher::Publisher;
 use self::routes::{LeaderLocation, Routes};
+use self::tenure::Tenure;
 use self::threads::Threads;
+use crate::meta::formats::Formats;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, confirm_lease};
 
 /// This node's state for all streams, across all shards: its replicas, a route to every leader, and the request queues.
 pub(crate) struct LocalStreams {
     nodes: Arc<Nodes>,
+    formats: Arc<Formats>,
     replicas: Replicas,
     routes: Arc<Routes>,
     held: Arc<Held>,
@@ -65,6 +74,7 @@ impl LocalStreams {
     #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         nodes: &Arc<Nodes>,
+        formats: &Arc<Formats>,
         replicas: &Replicas,
         routes: &Arc<Routes>,
         held: &Arc<Held>,
@@ -75,6 +85,7 @@ impl LocalStreams {
     ) -> Arc<Self> {
         Arc::new(Self {
             nodes: Arc::clone(nodes),
+            formats: Arc::clone(formats),
             replicas: replicas.clone(),
             routes: Arc::clone(routes),
             held: Arc::clone(held),
@@ -104,7 +115,7 @@ impl LocalStreams {
         }
     }
 
-    pub(crate) fn routes(&self) -> &Routes {
+    pub(crate) fn routes(&self) -> &Arc<Routes> {
         &self.routes
     }
 
@@ -147,6 +158,26 @@ impl LocalStreams {
             LeaderLocation::Node(node) if !self.nodes.answers(node) => LeaderLocation::Unavailable,
             leader => leader,
         }
+    }
+
+    /// The tenure of `node`, which leads the stream and may be this one.
+    pub(crate) fn tenure(&self, stream: StreamId, node: NodeId) -> Tenure {
+        let fence = self.formats.allows(FormatLevel::FIVE).then(|| self.routes.fence(stream, node)).flatten();
+        Tenure { node, fence }
+    }
+
+    /// As [`tenure`](Self::tenure), for the result of [`leader`](Self::leader).
+    pub(crate) fn tenure_of(&self, stream: StreamId, leader: &LeaderLocation) -> Option<Tenure> {
+        match leader {
+            LeaderLocation::Here(_) => Some(self.tenure(stream, self.nodes.own_id())),
+            LeaderLocation::Node(node) => Some(self.tenure(stream, *node)),
+            LeaderLocation::Unavailable => None,
+        }
+    }
+
+    /// Passes a publish to the stream's leader on `node`. Must run on the stream's home thread.
+    pub(crate) fn forward(&self, node: NodeId, stream: StreamId, from: Publisher<'_>, msg: &Inbound<'_>) -> Attempt {
+        self.forwards.push((node, || self.tenure(stream, node)), stream, from, msg)
     }
 
     /// Whether a stream without a reachable leader may soon have one, because a majority of its replicas' nodes is up.

@@ -9,8 +9,7 @@ use crate::meta::Meta;
 /// Sends the status, unless the client has not asked for it. `from` is `None` for a client of another node.
 pub(crate) fn send_no_responders(broker: &Broker, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
     if let Some(reply) = msg.reply.filter(|_| from.is_none_or(ConnHandle::wants_no_responders)) {
-        let headers = headwater_protocol::status::no_responders(msg.subject);
-        broker.router(account).publish(&Inbound { subject: reply, reply: None, headers: &headers, payload: &[] });
+        broker.router(account).publish_status(reply, &headwater_protocol::status::no_responders(msg.subject));
     }
 }
 

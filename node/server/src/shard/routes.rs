@@ -10,10 +10,12 @@ use std::time::{Duration, Instant};
 
 use headwater_core::ids::{Account, LogIndex, NodeId, StreamId};
 use headwater_replica::Replica;
+use headwater_replica::forward::TermFence;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
 use super::copies::Copies;
+use super::tenure::Tenure;
 use crate::peer::messages::LeaderAnnouncement;
 
 /// The most announcements that are kept for unknown streams. At this limit they are all dropped.
@@ -40,6 +42,10 @@ pub(crate) struct Routes {
     /// The catalog index up to which the routes are current. `None` until the first reconciliation has ended.
     reconciled: tokio::sync::watch::Sender<Option<LogIndex>>,
     pub(super) copies: Copies,
+    /// When a link to or from each node last broke, which may have lost requests or their answers.
+    link_breaks: RwLock<BTreeMap<NodeId, Instant>>,
+    /// Signals a new leader or a broken link.
+    disrupted: Notify,
 }
 
 #[derive(Default)]
@@ -65,7 +71,14 @@ struct Route {
 
 impl Routes {
     pub(crate) fn new(own: NodeId) -> Arc<Self> {
-        Arc::new(Self { own, table: RwLock::default(), reconciled: Default::default(), copies: Copies::default() })
+        Arc::new(Self {
+            own,
+            table: RwLock::default(),
+            reconciled: Default::default(),
+            copies: Copies::default(),
+            link_breaks: RwLock::default(),
+            disrupted: Notify::new(),
+        })
     }
 
     pub(crate) fn leader(&self, stream: StreamId) -> LeaderLocation {
@@ -118,6 +131,7 @@ impl Routes {
             if is_newer(route.announcement) {
                 (route.announcement, route.unserved) = (Some(announcement), None);
                 route.progress.notify_waiters();
+                self.disrupted.notify_one();
             }
         } else if is_newer(table.early_announcements.get(&stream).copied()) {
             // The announcements of streams that were deleted meanwhile are never removed otherwise.
@@ -126,6 +140,57 @@ impl Routes {
             }
             table.early_announcements.insert(stream, announcement);
         }
+    }
+
+    /// The term in which `node` leads a replicated stream, if that is known.
+    pub(super) fn fence(&self, stream: StreamId, node: NodeId) -> Option<TermFence> {
+        let table = self.table.read();
+        let route = table.by_id.get(&stream).filter(|route| route.r1_node.is_none())?;
+        if node == self.own && !route.replica.as_ref()?.is_replicated() {
+            return None;
+        }
+        if let Some(announced) = route.announcement.filter(|announced| announced.node == node) {
+            return Some(TermFence { group: announced.group?, term: announced.term });
+        }
+        let replica = route.replica.as_ref().filter(|replica| replica.followed_leader() == Some(node.untyped()))?;
+        Some(TermFence { group: replica.spec().group, term: replica.raft()?.role_state().term })
+    }
+
+    /// Whether another leader has taken over.
+    pub(crate) fn has_ended(&self, stream: StreamId, tenure: Tenure) -> bool {
+        if tenure.fence.is_some() {
+            return self.announcement(stream).is_some_and(|announcement| tenure.has_ended_by(announcement));
+        }
+        match self.leader(stream) {
+            LeaderLocation::Here(_) => tenure.node != self.own,
+            LeaderLocation::Node(node) => tenure.node != node,
+            LeaderLocation::Unavailable => false,
+        }
+    }
+
+    pub(crate) fn note_link_break(&self, node: NodeId) {
+        self.link_breaks.write().insert(node, Instant::now());
+        self.disrupted.notify_one();
+    }
+
+    /// When a link to or from `node` last broke, unless that was before `since`.
+    pub(crate) fn link_break(&self, node: NodeId, since: Instant) -> Option<Instant> {
+        self.link_breaks.read().get(&node).copied().filter(|at| *at >= since)
+    }
+
+    /// Whether a request that was passed on at `sent` may never be answered.
+    pub(crate) fn is_in_doubt(&self, stream: StreamId, tenure: Tenure, sent: Instant) -> bool {
+        self.has_ended(stream, tenure) || self.link_break(tenure.node, sent).is_some()
+    }
+
+    /// Wakes the caller of [`Routes::disrupted`].
+    pub(crate) fn signal_disruption(&self) {
+        self.disrupted.notify_one();
+    }
+
+    /// Resolves once requests may have fallen into doubt since the last call. For one caller.
+    pub(crate) async fn disrupted(&self) {
+        self.disrupted.notified().await;
     }
 
     /// Records that a request has found no leader. Returns for how long that has been happening.

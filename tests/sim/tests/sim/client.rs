@@ -2,9 +2,10 @@
 
 mod connection;
 pub(crate) mod http;
+mod overdue;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use anyhow::{Result, bail};
 use headwater_sim::{random, sleep_ms};
@@ -14,7 +15,9 @@ use tokio::sync::Mutex;
 pub(crate) use self::connection::{Connection, Inbox, Message};
 use crate::world::World;
 
-/// How long a client waits for an answer, unless it has a reason to wait longer.
+/// How long a client waits for the answer to a request, as the SDKs do by default.
+pub(crate) const REQUEST_TIMEOUT_MS: u64 = 5000;
+/// How long a client waits for any other message, unless it has a reason to wait longer.
 pub(crate) const TIMEOUT_MS: u64 = 2000;
 
 /// An API error that is not temporary.
@@ -43,19 +46,20 @@ pub(crate) struct Client {
     /// By host.
     connections: Vec<Mutex<Option<Arc<Connection>>>>,
     hosts: Arc<parking_lot::Mutex<Vec<usize>>>,
+    world: Weak<World>,
 }
 
 impl Client {
-    pub(crate) fn new(world: &World) -> Arc<Self> {
+    pub(crate) fn new(world: &Arc<World>) -> Arc<Self> {
         let connections = (0..world.hosts_max()).map(|_| Mutex::default()).collect();
-        Arc::new(Self { connections, hosts: Arc::clone(&world.occupied) })
+        Arc::new(Self { connections, hosts: Arc::clone(&world.occupied), world: Arc::downgrade(world) })
     }
 
     /// `None` if that node accepts no connection now.
     pub(crate) async fn to(&self, host: usize) -> Option<Arc<Connection>> {
         let mut slot = self.connections[host].lock().await;
         if slot.as_ref().is_none_or(|connection| connection.is_closed()) {
-            *slot = Connection::open(host).await;
+            *slot = Connection::open(overdue::Server::on(&self.world, host)).await;
         }
         slot.clone()
     }

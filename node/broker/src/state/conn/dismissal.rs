@@ -1,4 +1,7 @@
-//! Closes one client of a node that keeps running, once the publishes that streams have taken from it are answered.
+//! Closes one client of a node that is leaving, once the requests that JetStream has taken from it are answered.
+//!
+//! What a client writes before it notices the end is lost, and most write their next request as soon as they get an
+//! answer. So the connection stays open until the client has paused.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,13 +11,17 @@ use super::{CloseReason, Conn, ConnHandle};
 
 /// Some publishes are never answered, such as those to a stream with `no_ack`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A client has paused if it sends nothing for this long plus its round trip.
+const PAUSE: Duration = Duration::from_millis(20);
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
+/// Clients repeat a rejected publish after 250 ms, and should be on another node by then.
+const PAUSE_CHECKS_MAX: usize = 4;
 /// Beyond this many, the earlier publishes are forgotten. A stream answers them before the later ones.
 const UNANSWERED_MAX: usize = 1024;
 
 impl Conn {
-    /// Whether a stream may take a publish. In lame duck mode, this notes the answer that the client then awaits.
-    pub(crate) fn may_store(&self, reply: Option<&[u8]>) -> bool {
-        let Some(reply) = reply.filter(|_| self.global.inner.node.is_lame_duck.load(Relaxed)) else { return true };
+    /// Notes an answer that the client of a leaving node awaits. False if it is too late for that.
+    pub(crate) fn expect_answer(&self, reply: &[u8]) -> bool {
         let mut out = self.out.lock();
         if out.is_dismissed {
             return false;
@@ -35,18 +42,45 @@ impl ConnHandle {
             return false;
         }
         drop(out);
+        self.0.global.inner.node.dismissed.notify_one();
         let conn = self.clone();
         self.0.global.inner.node.runtime.spawn(async move {
             let answered = conn.0.out.until(|out| out.unanswered.is_empty() || out.is_finished());
             let _timed_out = tokio::time::timeout(ANSWER_TIMEOUT, answered).await;
+            conn.until_paused().await;
             conn.closing(CloseReason::ServerShutdown);
             conn.finish();
         });
         true
     }
 
-    pub(crate) fn is_dismissed(&self) -> bool {
-        self.0.out.lock().is_dismissed
+    async fn until_paused(&self) {
+        let pause = PAUSE + self.0.activity.lock().rtt.unwrap_or_default().min(ROUND_TRIP_MAX);
+        for _ in 0..PAUSE_CHECKS_MAX {
+            let before = self.0.in_messages.load(Relaxed);
+            tokio::time::sleep(pause).await;
+            if self.0.in_messages.load(Relaxed) == before {
+                return;
+            }
+        }
+    }
+
+    /// Whether the node has told its clients that it will leave. Takes no lock.
+    #[doc(hidden)]
+    pub fn is_node_leaving(&self) -> bool {
+        self.0.global.inner.node.is_lame_duck.load(Relaxed)
+    }
+
+    /// Whether the node is leaving, and has begun to close this connection.
+    #[doc(hidden)]
+    pub fn is_dismissed(&self) -> bool {
+        self.is_node_leaving() && self.0.out.lock().is_dismissed
+    }
+
+    /// Whether the connection takes no more output.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        self.0.out.lock().is_finished()
     }
 }
 
@@ -83,13 +117,24 @@ mod tests {
         }
     }
 
+    #[tokio::test]
+    async fn a_node_in_lame_duck_mode_lists_only_the_other_nodes() {
+        let broker = Broker::new(ServerInfo::new("SID", "one"));
+        broker.set_own_urls(vec!["one:4222".to_owned()]);
+        broker.set_connect_urls(vec!["one:4222".to_owned(), "two:4222".to_owned()]);
+        assert_eq!(broker.info_for(false).connect_urls.len(), 2);
+        broker.lame_duck();
+        assert_eq!(broker.info_for(false).connect_urls, ["two:4222"]);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_client_is_closed_once_its_publishes_are_answered_and_no_more_are_taken() {
         let (broker, stream) = (Broker::new(ServerInfo::new("SID", "one")), Arc::new(Stream::default()));
         broker.set_jetstream(Arc::<Stream>::clone(&stream));
         broker.global.add_stream(StreamId::new(1), &["a".to_owned()]);
         let conns = [(); 3].map(|()| broker.connect(false, None, CancellationToken::new()).unwrap());
-        let [answered, unanswered, _idle] = &conns;
+        let [answered, unanswered, not_listening] = &conns;
+        broker.global.subscribe(unanswered, b"other", None, b"1").unwrap();
         broker.global.subscribe(answered, b"inbox.*", None, b"1").unwrap();
         broker.lame_duck();
         let mut publisher = Publisher::default();
@@ -100,9 +145,11 @@ mod tests {
         publish(answered, "inbox.1");
         publish(answered, "inbox.2");
         publish(unanswered, "other");
+        publish(not_listening, "elsewhere");
         (0..3).for_each(|_| broker.close_oldest_clients(1));
         publish(answered, "inbox.3");
-        assert_eq!(stream.0.load(Relaxed), 3);
+        publish(not_listening, "elsewhere");
+        assert_eq!(stream.0.load(Relaxed), 5);
         let closed_after = async |time: Duration| {
             sleep(time).await;
             conns.each_ref().map(|conn| conn.0.out.lock().is_finished())
@@ -112,7 +159,7 @@ mod tests {
             let mut batch = Vec::new();
             assert_eq!(answered.take_output(&mut batch), Taken::Bytes);
             answered.output_written(batch.len());
-            assert_eq!(closed_after(Duration::from_millis(1)).await, [is_last, false, true]);
+            assert_eq!(closed_after(PAUSE + PAUSE / 2).await, [is_last, false, true]);
         }
         assert_eq!(closed_after(ANSWER_TIMEOUT).await, [true; 3]);
     }

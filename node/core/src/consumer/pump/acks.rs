@@ -3,7 +3,7 @@
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
 use super::turn::Decided;
-use super::{Ack, AckVerb, ConsumerEvent, ConsumerPump, Listeners, Notice, PumpAction, settles_all};
+use super::{Ack, AckVerb, Arrival, ConsumerEvent, ConsumerPump, Listeners, Notice, PumpAction, settles_all};
 use crate::ids::{StreamSeq, Timestamp};
 
 impl ConsumerPump {
@@ -19,8 +19,7 @@ impl ConsumerPump {
     ) {
         while let Some(ack) = self.acks.pop_front() {
             if let AckVerb::Next(request) = &ack.verb {
-                let request = request.clone();
-                self.arrivals.push_back((request, None));
+                self.arrivals.push_back(Arrival { request: request.clone(), group: None, ticket: None });
             }
             if let Some(waiting) =
                 self.redelivery.dead_letters.storing.get_mut(&ack.seq).filter(|waiting| !waiting.is_empty())

@@ -2,7 +2,7 @@
 //!
 //! Only consumers without acks and without a priority policy take part, which includes the SDKs' ordered consumers.
 //! Their pulls depend on nothing else that the leader keeps in memory, such as a pin or a delivery that awaits its
-//! entry.
+//! entry. A pull with a [ticket](super::tickets) is not carried, because its client's node renews it.
 
 use bytes::Bytes;
 use headwater_protocol::api::consumer_config::PriorityPolicy;
@@ -102,7 +102,7 @@ impl ConsumerPump {
         if !takes_part || logged.delivered().consumer.next() != self.next_cseq {
             return None;
         }
-        let waiting = self.requests.pop_front()?;
+        let waiting = self.requests.pop_without_ticket()?;
         self.last_activity = now;
         Some(CarriedPull { consumer: self.id, waiting })
     }

@@ -26,6 +26,7 @@ mod priority;
 mod push;
 mod requests;
 mod set;
+mod tickets;
 mod timers;
 mod turn;
 mod types;
@@ -43,6 +44,8 @@ use self::order::Order;
 pub use self::priority::{GroupRequest, Pin};
 use self::requests::Requests;
 pub use self::set::{PumpSet, Turn};
+use self::tickets::Arrival;
+pub use self::tickets::{Dispatch, Ticket, Withdrawal};
 use self::timers::Timers;
 pub use self::types::{
     Ack, AckVerb, ConsumerEvent, ConsumerInfo, Delivery, EndReason, PullRequest, PumpAction, StreamTraits, Token,
@@ -81,6 +84,8 @@ impl Assigned {
 #[derive(Debug)]
 struct Redelivery {
     timers: Timers,
+    /// No timer fires before this time.
+    not_before: Timestamp,
     /// Messages whose timer has fired, in that order.
     ready: VecDeque<StreamSeq>,
     /// Deliveries that reached nobody. They go to the next request unchanged, and do not time out meanwhile.
@@ -94,6 +99,7 @@ impl Redelivery {
     fn of(state: &ConsumerState) -> Self {
         Self {
             timers: Timers::of(state),
+            not_before: Timestamp::ZERO,
             ready: VecDeque::new(),
             returned: BTreeMap::new(),
             all_due: false,
@@ -154,7 +160,7 @@ pub struct ConsumerPump {
     order: Option<Box<Order>>,
     next_cseq: ConsumerSeq,
     requests: Requests,
-    arrivals: VecDeque<(PullRequest, Option<GroupRequest>)>,
+    arrivals: VecDeque<Arrival>,
     acks: VecDeque<Ack>,
     redelivery: Redelivery,
     in_flight: InFlight,
@@ -255,8 +261,7 @@ impl ConsumerPump {
 
     /// As [`Self::pull`], with the priority fields of a request that has a JSON body.
     pub fn pull_in_group(&mut self, request: PullRequest, group: Option<GroupRequest>, now: Timestamp) {
-        self.last_activity = now;
-        self.arrivals.push_back((request, group));
+        self.pull_with_ticket(request, group, None, now);
     }
 
     /// Takes the notices to send after the actions so far.
@@ -358,7 +363,7 @@ impl ConsumerPump {
     pub fn end(&mut self, reason: EndReason, out: &mut Vec<PumpAction>) {
         // A push consumer's subscriber gets no status, because the next leader finds it through its subscription.
         self.unbind();
-        let arrivals: Vec<PullRequest> = self.arrivals.drain(..).map(|(request, _)| request).collect();
+        let arrivals: Vec<PullRequest> = self.arrivals.drain(..).map(|arrival| arrival.request).collect();
         self.requests.end_all(&arrivals, reason, out);
     }
 
@@ -381,7 +386,7 @@ impl ConsumerPump {
         let inactive = self.inactive_at(state);
         [
             self.requests.deadline(),
-            self.redelivery.timers.next(state),
+            self.redelivery.timers.next(state).map(|due| due.max(self.redelivery.not_before)),
             inactive,
             self.resumes_at,
             self.next_heartbeat(),

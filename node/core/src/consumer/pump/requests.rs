@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use super::super::config::ConsumerConfig;
 use super::super::status::{Status, Unserved};
 use super::no_wait::ProposalWait;
-use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction};
+use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction, Ticket};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 
 /// One open request. Its limits cover what is assigned, sent or not.
@@ -32,6 +32,8 @@ pub(super) struct Waiting {
     /// The status that ends the request once its assigned messages are sent. While it is set, nothing more is assigned.
     ending: Option<Ending>,
     pub(super) group: GroupRequest,
+    /// The id of its [`Ticket`], or zero.
+    pub(super) ticket: u64,
     /// The subscriptions' generation at which the inbox last had a subscriber.
     subscribed_at: Option<u64>,
     /// It stands for a push consumer's deliver subject.
@@ -62,6 +64,7 @@ impl Waiting {
             sent_any: false,
             ending: None,
             group,
+            ticket: 0,
             subscribed_at: None,
             is_endless: false,
         }
@@ -153,20 +156,32 @@ impl Requests {
     pub(super) fn add_endless(&mut self, reply: Bytes, now: Timestamp) -> u64 {
         let request =
             PullRequest { reply, batch: 1, no_wait: false, expires_ns: None, max_bytes: None, heartbeat_ns: None };
-        let id = self.add(request, GroupRequest::default(), now);
-        self.open.entry(id).and_modify(|waiting| waiting.is_endless = true);
-        id
-    }
-
-    pub(super) fn add(&mut self, request: PullRequest, group: GroupRequest, now: Timestamp) -> u64 {
-        let id = self.insert(Waiting::new(request, group, now));
+        let id = self.insert(Waiting { is_endless: true, ..Waiting::new(request, GroupRequest::default(), now) });
         self.order.push_back(id);
         id
     }
 
-    /// Takes out the request whose turn it is. It must have no unsent messages.
-    pub(super) fn pop_front(&mut self) -> Option<Waiting> {
-        let waiting = self.open.remove(&self.order.pop_front()?)?;
+    pub(super) fn add(&mut self, request: PullRequest, group: GroupRequest, ticket: Option<Ticket>, now: Timestamp) {
+        let mut waiting = Waiting::new(request, group, now);
+        if let Some(Ticket { id, is_renewal }) = ticket {
+            waiting.ticket = id;
+            if is_renewal {
+                // Its first heartbeat is due at once.
+                waiting.last_sent = Timestamp::ZERO;
+            }
+        }
+        let id = self.insert(waiting);
+        self.order.push_back(id);
+    }
+
+    pub(super) fn ticket_of(&self, id: u64) -> u64 {
+        self.open.get(&id).map_or(0, |waiting| waiting.ticket)
+    }
+
+    /// Takes out the next request in turn that has no ticket. It must have no unsent messages.
+    pub(super) fn pop_without_ticket(&mut self) -> Option<Waiting> {
+        let at = self.order.iter().position(|id| self.ticket_of(*id) == 0)?;
+        let waiting = self.open.remove(&self.order.remove(at)?)?;
         debug_assert_eq!(waiting.unsent, 0, "a request that leaves its pump awaits no entry");
         Some(waiting)
     }

@@ -10,7 +10,7 @@ use super::super::view::MessageView;
 use super::flight::delivered_runs;
 use super::notice::{Everyone, Listeners, Notice};
 use super::order::Order;
-use super::{Ack, AckVerb, Assigned, ConsumerEvent, ConsumerPump, Cursor, PumpAction, Timers, Tracking};
+use super::{Ack, AckVerb, Arrival, Assigned, ConsumerEvent, ConsumerPump, Cursor, PumpAction, Timers, Tracking};
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 
@@ -219,6 +219,10 @@ impl ConsumerPump {
             // New messages wait behind them.
             self.resync = true;
         }
+        if now < self.redelivery.not_before {
+            return;
+        }
+        self.redelivery.not_before = Timestamp::ZERO;
         while let Some(seq) = self.redelivery.timers.pop_due(state, now) {
             let Some(entry) = state.pending(seq).filter(|_| self.is_free(seq)) else {
                 continue;
@@ -257,8 +261,8 @@ impl ConsumerPump {
     ) {
         // The answer to a request that does not wait depends on the count.
         let awaits_count = self.is_counting && !self.cursor.cannot_count;
-        while let Some((request, group)) = self.arrivals.pop_front_if(|(request, _)| !(request.no_wait && awaits_count))
-        {
+        let is_ready = |arrival: &mut Arrival| !(arrival.request.no_wait && awaits_count);
+        while let Some(Arrival { request, group, ticket }) = self.arrivals.pop_front_if(is_ready) {
             if group.as_ref().is_some_and(|group| !self.admit_to_group(&request, group, now, out)) {
                 continue;
             }
@@ -275,9 +279,7 @@ impl ConsumerPump {
                 None => self.no_wait_refusal(&request, state, view, decided, now).map(Some),
             };
             match refusal {
-                None => {
-                    self.requests.add(request, group.unwrap_or_default(), now);
-                }
+                None => self.requests.add(request, group.unwrap_or_default(), ticket, now),
                 Some(None) => {}
                 Some(Some(status)) => out.push(PumpAction::Status { to: request.reply, status }),
             }

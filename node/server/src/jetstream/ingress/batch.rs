@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_broker::Inbound;
 use headwater_core::ids::{NodeId, StreamId};
-use headwater_replica::forward::{AckBuilder, Forwarded, read_batch};
+use headwater_replica::forward::{AckBuilder, Forwarded, TermFence, read_fenced_batch};
 use headwater_replica::{AckTo, PublishOutcome};
 use headwater_transport::Kind;
 
@@ -24,20 +24,29 @@ struct Batch {
     from: NodeId,
     number: u64,
     messages: Vec<Forwarded>,
+    fence: Option<TermFence>,
     bytes: usize,
 }
 
 impl Batch {
     /// Tells the publishers that nothing was stored from message `first` on.
-    fn reject_from(&self, stream: StreamId, first: u32) {
-        self.answer_from(
-            first,
-            &if self.ingress.meta.is_no_ack(stream) { PublishOutcome::Unknown } else { PublishOutcome::not_ready() },
-        );
+    fn reject_from(&self, stream: StreamId, first: u32, why: PublishOutcome) {
+        self.answer_from(first, &if self.ingress.meta.is_no_ack(stream) { PublishOutcome::Unknown } else { why });
         for m in &self.messages[first as usize..] {
             let fast = Inbound { subject: &m.subject, reply: m.fast_reply.as_deref(), headers: &[], payload: &[] };
             self.ingress.reject(stream, None, &fast);
         }
+    }
+
+    /// As [`reject_from`](Self::reject_from), because this node does not lead. A sender that has set a fence tries the
+    /// next leader.
+    fn miss_leader(&self, stream: StreamId, first: u32) -> Attempt {
+        self.reject_from(
+            stream,
+            first,
+            self.fence.map_or_else(PublishOutcome::not_ready, |_| PublishOutcome::NOT_LEADING),
+        );
+        Attempt::Taken
     }
 
     fn wants_acks(&self) -> bool {
@@ -72,7 +81,7 @@ impl Batch {
         for (message, _) in (0_u32..).zip(&self.messages).skip(first as usize).filter(|(_, m)| m.wants_ack) {
             acks.push(message, outcome);
         }
-        // If the link is down, the other node has already forgotten the batch.
+        // If the link is down, the other node asks for the outcome once it is back.
         let _down = self.ingress.transport.send(self.from, Kind::PublishAcks, &[acks.finish()]);
     }
 }
@@ -85,15 +94,21 @@ impl Request for Batch {
     fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt {
         let streams = &self.ingress.streams;
         let replica = match streams.leader(stream) {
+            LeaderLocation::Here(replica) if self.fence.is_some_and(|fence| !replica.leads_in(fence)) => {
+                return self.miss_leader(stream, 0);
+            }
             LeaderLocation::Here(_) if self.waits_for_return_link(stream, waited) => return Attempt::Later,
             LeaderLocation::Here(replica) if replica.is_full() && self.may_wait(stream, waited) => {
                 return Attempt::Later;
             }
             LeaderLocation::Here(replica) if self.has_headers() && awaits_promises(&replica) => return Attempt::Later,
             LeaderLocation::Here(replica) => replica,
-            LeaderLocation::Node(_) => return Attempt::Rejected,
+            LeaderLocation::Node(_) => return self.miss_leader(stream, 0),
             LeaderLocation::Unavailable if !streams.routes().has_reconciled(stream) => return Attempt::Later,
-            LeaderLocation::Unavailable => return self.ingress.forwarded_without_leader(stream),
+            LeaderLocation::Unavailable if self.ingress.forwarded_without_leader(stream) == Attempt::Later => {
+                return Attempt::Later;
+            }
+            LeaderLocation::Unavailable => return self.miss_leader(stream, 0),
         };
         if self.wants_acks() && replica.read(|view| view.state.settings().no_ack) {
             // Otherwise the other node would count the batch as in flight until it times out.
@@ -109,15 +124,14 @@ impl Request for Batch {
                 }
             };
             if !accepted {
-                self.reject_from(stream, message);
-                break;
+                return self.miss_leader(stream, message);
             }
         }
         Attempt::Taken
     }
 
     fn reject(&self, stream: StreamId, _waited: Duration) {
-        self.reject_from(stream, 0);
+        self.reject_from(stream, 0, PublishOutcome::not_ready());
     }
 }
 
@@ -125,11 +139,11 @@ impl Ingress {
     /// Handles a batch of publishes from another node.
     pub(crate) fn on_publish_batch(self: &Arc<Self>, from: NodeId, body: Bytes) {
         let bytes = body.len();
-        let Ok((stream, number, messages)) = read_batch(body) else {
+        let Ok((stream, number, messages, fence)) = read_fenced_batch(body) else {
             tracing::warn!(from = from.get(), "publish batch from a peer does not parse");
             return;
         };
-        let batch = Batch { ingress: Arc::clone(self), from, number, messages, bytes };
+        let batch = Batch { ingress: Arc::clone(self), from, number, messages, fence, bytes };
         match self.streams.held().in_order(stream, Lane::Forwarded(from), || batch.attempt(stream, Duration::ZERO)) {
             Attempt::Taken => {}
             Attempt::Rejected => batch.reject(stream, Duration::ZERO),

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use headwater_broker::{ConnHandle, Inbound, Turn};
-use headwater_core::codec::Reader;
 use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::subject::ROUTED_BYTES_MAX;
 use headwater_transport::Kind;
 
+use super::wire::{Followed, Frame};
 use super::{Ingress, taken_if};
 use crate::jetstream::{consumer_input, direct};
 use crate::shard::held::{Attempt, Key, Lane, OwnedMessage, Request};
@@ -22,7 +22,7 @@ use crate::shard::routes::LeaderLocation;
 pub(super) enum Origin {
     Client(Option<ConnHandle>),
     /// Another node forwarded it, so it is not forwarded again.
-    Peer,
+    Peer(Option<Followed>),
 }
 
 impl Ingress {
@@ -78,14 +78,14 @@ impl Ingress {
         origin: Origin,
         msg: &Inbound<'_>,
     ) -> bool {
-        if lane == Lane::Read && matches!(origin, Origin::Peer) {
+        if lane == Lane::Read && matches!(origin, Origin::Peer(_)) {
             // The peer expects a leader's answer, and leadership may have moved.
             self.streams.note_change(stream);
         }
         let first = || self.try_call(account, (stream, lane), &origin, None, msg);
         // A peer's request must not wait behind those that a pause holds: it could not follow them to the next
         // leader, because it is forwarded only once.
-        let overtakes = matches!(origin, Origin::Peer) && self.streams.pauses().is_paused(stream);
+        let overtakes = matches!(origin, Origin::Peer(_)) && self.streams.pauses().is_paused(stream);
         let attempt = if overtakes { first() } else { self.streams.held().in_order(stream, lane, first) };
         if attempt == Attempt::Later {
             let (ingress, account, msg) = (Arc::clone(self), account.clone(), OwnedMessage::new(msg));
@@ -96,21 +96,25 @@ impl Ingress {
         attempt != Attempt::Rejected || (lane == Lane::Read && self.report_unconfirmed(account, stream, msg))
     }
 
-    /// Handles a pull, an ack or a direct get that another node forwarded in a SERVICE frame.
-    pub(crate) fn on_forwarded_call(self: &Arc<Self>, account: Account, body: Bytes) {
-        let Some(msg) = decode(&body) else { return tracing::warn!("service message from a peer does not parse") };
-        let Some(key) = self.key_of(&account, &msg) else {
-            if !self.ignores_unknown(&msg) {
-                send_no_responders(&self.broker, &account, None, &msg);
-            }
-            return;
+    /// Handles a SERVICE frame from another node.
+    pub(crate) fn on_service_frame(self: &Arc<Self>, account: Account, body: Bytes) {
+        let home = match Frame::decode(&body) {
+            Err(error) => return tracing::warn!(%error, "service message from a peer does not parse"),
+            Ok(Frame::Report(stream, _)) => (stream, Lane::Consumer),
+            Ok(Frame::Call(msg, _)) => match self.key_of(&account, &msg) {
+                Some(key) => key,
+                None if self.ignores_unknown(&msg) => return,
+                None => return send_no_responders(&self.broker, &account, None, &msg),
+            },
         };
         let (this, threads) = (Arc::clone(self), self.streams.threads());
-        threads.post(threads.home(key.0), body.len(), move || {
-            let msg = decode(&body).expect("decoded above");
-            // If leadership has moved meanwhile, the request is not forwarded again. The client must retry.
-            if !this.call_here(&mut Turn::default(), &account, key, Origin::Peer, &msg) {
-                send_no_responders(&this.broker, &account, None, &msg);
+        threads.post(threads.home(home.0), body.len(), move || match Frame::decode(&body).expect("decoded above") {
+            Frame::Report(stream, _) => this.on_report(stream, body.clone()),
+            // If leadership has moved meanwhile, the request is not forwarded again.
+            Frame::Call(msg, followed) => {
+                if !this.call_here(&mut Turn::default(), &account, home, Origin::Peer(followed), &msg) {
+                    send_no_responders(&this.broker, &account, None, &msg);
+                }
             }
         });
     }
@@ -130,15 +134,26 @@ impl Ingress {
         if lane == Lane::Read {
             return self.read(account, stream, origin, read_number, msg);
         }
-        let attempt = match self.streams.leader(stream) {
-            LeaderLocation::Here(replica) if consumer_input::take(&self.broker.router(account), &replica, msg) => {
-                Attempt::Taken
+        let leader = self.streams.leader(stream);
+        let attempt = match origin {
+            Origin::Peer(Some(followed)) => return self.take_followed(account, stream, &leader, *followed, msg),
+            Origin::Client(Some(conn)) => self.follow_pull(account, conn, stream, &leader, msg),
+            Origin::Client(None) | Origin::Peer(None) => None,
+        };
+        let attempt = match (attempt, leader) {
+            (Some(attempt), _) => attempt,
+            (None, LeaderLocation::Here(replica)) => {
+                if consumer_input::take(&self.broker.router(account), &replica, msg, None) {
+                    return Attempt::Taken;
+                }
+                // The consumer does not exist, which an ack that asks for a reply is told too.
+                if replica.has_leader_lease() {
+                    return Attempt::Rejected;
+                }
+                Attempt::Rejected
             }
-            // The consumer does not exist.
-            LeaderLocation::Here(replica) if replica.has_leader_lease() => return Attempt::Rejected,
-            LeaderLocation::Here(_) => Attempt::Rejected,
-            LeaderLocation::Node(node) => taken_if(self.forward(account, node, origin, msg)),
-            LeaderLocation::Unavailable => self.call_without_leader(stream, origin),
+            (None, LeaderLocation::Node(node)) => taken_if(self.forward(account, (stream, lane), node, origin, msg)),
+            (None, LeaderLocation::Unavailable) => self.call_without_leader(stream, origin),
         };
         // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets
         // none, and its message is redelivered.
@@ -170,7 +185,9 @@ impl Ingress {
                 taken_if(direct::serve(&self.broker.router(account), &replica, msg))
             }
             LeaderLocation::Here(_) => Attempt::Later,
-            LeaderLocation::Node(node) if self.forward(account, node, origin, msg) => Attempt::Taken,
+            LeaderLocation::Node(node) if self.forward(account, (stream, Lane::Read), node, origin, msg) => {
+                Attempt::Taken
+            }
             _ if follower.is_some() => Attempt::Later,
             LeaderLocation::Node(_) | LeaderLocation::Unavailable => self.call_without_leader(stream, origin),
         }
@@ -179,16 +196,31 @@ impl Ingress {
     pub(super) fn call_without_leader(&self, stream: StreamId, origin: &Origin) -> Attempt {
         match origin {
             Origin::Client(_) => self.without_leader(stream),
-            Origin::Peer => self.forwarded_without_leader(stream),
+            Origin::Peer(_) => self.forwarded_without_leader(stream),
         }
     }
 
-    pub(super) fn forward(&self, account: &Account, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
+    /// Passes a client's message to the leader on `to`, and keeps it if it may have to be repeated to the next.
+    pub(super) fn forward(&self, account: &Account, key: Key, to: NodeId, origin: &Origin, msg: &Inbound<'_>) -> bool {
+        let Origin::Client(conn) = origin else { return false };
+        let (tenure, requests) = (|| self.streams.tenure(key.0, to), &self.outstanding.requests);
+        let is_ack = consumer_input::is_plain_ack(msg);
+        match msg.reply {
+            Some(_) if is_ack || key.1 == Lane::Read => requests.add(account, key, conn.as_ref(), tenure(), msg),
+            None if is_ack => self.outstanding.acks.add(account, key.0, tenure, [msg.subject, msg.payload]),
+            _ => {}
+        }
+        let is_sent = self.send_call(account, to, msg, None);
+        if let Some(inbox) = msg.reply.filter(|_| !is_sent) {
+            requests.on_answer(account, inbox);
+        }
+        is_sent
+    }
+
+    pub(super) fn send_call(&self, account: &Account, to: NodeId, msg: &Inbound<'_>, pull: Option<Followed>) -> bool {
         // The reply would be lost at a node that does not know the inbox yet.
-        let can_reply = msg.reply.is_none() || self.broker.is_peer_up(to.untyped());
-        matches!(origin, Origin::Client(_))
-            && can_reply
-            && self.transport.send_in(account, to, Kind::Service, &[encode(msg)]).is_ok()
+        (msg.reply.is_none() || self.broker.is_peer_up(to.untyped()))
+            && self.transport.send_in(account, to, Kind::Service, &[Frame::Call(*msg, pull).encode()]).is_ok()
     }
 }
 
@@ -228,10 +260,11 @@ impl Request for Call {
             _ if self.expires().is_some_and(|expires| waited >= expires) => {
                 consumer_input::send_expired(&self.ingress.broker.router(&self.account), &msg)
             }
+            Origin::Peer(Some(_)) => consumer_input::send_interrupted(&self.ingress.broker.router(&self.account), &msg),
             _ if consumer_input::is_response(msg.subject) => {}
             _ if self.lane == Lane::Read && self.ingress.report_unconfirmed(&self.account, stream, &msg) => {}
             Origin::Client(from) => send_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),
-            Origin::Peer => send_no_responders(&self.ingress.broker, &self.account, None, &msg),
+            Origin::Peer(_) => send_no_responders(&self.ingress.broker, &self.account, None, &msg),
         }
     }
 }
@@ -244,37 +277,5 @@ fn stream_of(subject: &[u8]) -> Option<(&str, Lane)> {
         ApiRoute::ConsumerMsgNext { stream, .. } => Some((stream, Lane::Consumer)),
         ApiRoute::DirectGet { stream, .. } => Some((stream, Lane::Read)),
         _ => None,
-    }
-}
-
-/// `subject u16 | reply u16 | headers u32 | bytes`: one message for a stream's leader on another node.
-fn encode(msg: &Inbound<'_>) -> Bytes {
-    let reply = msg.reply.unwrap_or_default();
-    let mut out = BytesMut::with_capacity(8 + msg.subject.len() + reply.len() + msg.headers.len() + msg.payload.len());
-    out.put_u16_le(u16::try_from(msg.subject.len()).expect("`Ingress::call` rejects a longer one"));
-    out.put_u16_le(u16::try_from(reply.len()).expect("`Ingress::call` rejects a longer one"));
-    out.put_u32_le(u32::try_from(msg.headers.len()).expect("bounded by max_payload"));
-    for part in [msg.subject, reply, msg.headers, msg.payload] {
-        out.extend_from_slice(part);
-    }
-    out.freeze()
-}
-
-/// Reads what [`encode`] wrote.
-fn decode(body: &[u8]) -> Option<Inbound<'_>> {
-    let mut from = Reader::new(body);
-    let (subject_len, reply_len, headers_len) = (from.u16().ok()?, from.u16().ok()?, from.u32().ok()?);
-    let (subject, reply) = (from.raw(subject_len.into()).ok()?, from.raw(reply_len.into()).ok()?);
-    let (headers, payload) = (from.raw(headers_len as usize).ok()?, from.rest());
-    Some(Inbound { subject, reply: (!reply.is_empty()).then_some(reply), headers, payload })
-}
-
-/// Decodes arbitrary bytes as a SERVICE frame, for fuzzing. See `headwater::decoders`.
-///
-/// # Panics
-/// If encoding the decoded message gives different bytes.
-pub(crate) fn decode_any(body: &[u8]) {
-    if let Some(msg) = decode(body) {
-        assert_eq!(encode(&msg), body);
     }
 }

@@ -16,7 +16,7 @@ use headwater_replica::Replica;
 use super::call::Origin;
 use super::{Ingress, taken_if};
 use crate::jetstream::direct;
-use crate::shard::held::Attempt;
+use crate::shard::held::{Attempt, Lane};
 use crate::shard::routes::LeaderLocation;
 
 /// SDKs report 404 as a missing key and 503 as "no responders", without its text. They pass this code and text on.
@@ -52,7 +52,9 @@ impl Ingress {
         let stream = replica.spec().stream;
         match self.streams.leader(stream) {
             LeaderLocation::Here(_) => Attempt::Later,
-            LeaderLocation::Node(node) if self.forward(account, node, origin, msg) => Attempt::Taken,
+            LeaderLocation::Node(node) if self.forward(account, (stream, Lane::Read), node, origin, msg) => {
+                Attempt::Taken
+            }
             _ if serves => Attempt::Later,
             LeaderLocation::Node(_) | LeaderLocation::Unavailable => self.call_without_leader(stream, origin),
         }

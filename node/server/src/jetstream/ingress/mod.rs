@@ -1,17 +1,23 @@
 //! The hot path. A publish, pull, ack or direct get is served here, sent to the stream's leader, or held for later.
 
 mod batch;
-pub(super) mod call;
+mod call;
+mod departures;
 mod handoff;
 mod linearizable;
 mod publish;
+mod pulls;
+mod recovery;
+mod verdicts;
+pub(super) mod wire;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use headwater_broker::{Bottleneck, Broker, ConnHandle, Inbound, Turn};
-use headwater_core::ids::StreamId;
+use headwater_core::ids::{Account, NodeId, StreamId};
+use headwater_core::memory::MemoryBudget;
 use headwater_raft::Role;
 use headwater_transport::NodeTransport;
 
@@ -21,6 +27,7 @@ use crate::runtime::Shutdown;
 use crate::shard::LocalStreams;
 use crate::shard::held::{Attempt, Key, Lane};
 use crate::shard::no_responders::reject_publish;
+use crate::shard::outstanding::Outstanding;
 
 /// A held publish stops waiting for backpressure before it would expire. The hard limits still apply.
 const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,14 +46,20 @@ pub(crate) struct Ingress {
     /// How many direct gets have been held. It is boxed so that counting does not evict the other fields from the
     /// caches of other threads.
     held_reads: Box<AtomicU64>,
+    own_id: NodeId,
+    outstanding: Outstanding,
+    /// The bytes of the requests that wait for their clients to reconnect to another node.
+    departing_bytes: AtomicUsize,
 }
 
 impl Ingress {
     pub(crate) fn new(
+        own_id: NodeId,
         transport: &NodeTransport,
         broker: &Broker,
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,
+        budget: &Arc<MemoryBudget>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         let shards = streams.threads().count();
@@ -58,7 +71,15 @@ impl Ingress {
             streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
             held_reads: Box::default(),
+            own_id,
+            outstanding: Outstanding::new(own_id, streams.routes(), budget),
+            departing_bytes: AtomicUsize::new(0),
         })
+    }
+
+    /// See [`Outstanding::passes`]. `from` is `None` for a message of this node.
+    pub(crate) fn passes(&self, account: &Account, from: Option<NodeId>, to: &[u8], msg: &Inbound<'_>) -> bool {
+        self.outstanding.passes(account, from.unwrap_or(self.own_id), to, msg)
     }
 
     /// Holds a request during an election, and rejects it at once if none can succeed.

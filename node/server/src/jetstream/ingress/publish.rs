@@ -12,7 +12,9 @@ use headwater_replica::AckTo;
 
 use super::{BACKPRESSURE_TIMEOUT, Ingress, block_on, taken_if};
 use crate::shard::awaits_promises;
+use crate::shard::forwards::doubts::{RETRY_FOR, Repeated};
 use crate::shard::held::{Attempt, Lane, OwnedMessage, Request};
+use crate::shard::publisher::{Publisher, Retry};
 use crate::shard::routes::LeaderLocation;
 
 /// What happens to a publish that meets backpressure.
@@ -53,16 +55,24 @@ impl Ingress {
             if when_full == WhenFull::Hold && self.bottleneck(&leader, stream).is_some() {
                 return Attempt::Later;
             }
-            let attempt = self.try_publish(&leader, from, stream, msg);
+            let attempt = self.try_publish(&leader, Publisher { conn: from, retry: None }, stream, msg);
             self.note_leader_load(turn, &leader, stream);
             attempt
         });
         if attempt == Attempt::Later {
-            let held = HeldPublish { ingress: Arc::clone(self), from: from.cloned(), msg: OwnedMessage::new(msg) };
+            let (ingress, msg) = (Arc::clone(self), OwnedMessage::new(msg));
+            let held = HeldPublish { ingress, conn: from.cloned(), retry: None, msg };
             self.streams.hold(stream, Lane::Publish, held);
             self.note_held(turn, (stream, Lane::Publish));
         }
         attempt != Attempt::Rejected
+    }
+
+    /// Passes on publishes that a failed leader has not answered, ahead of those that came after them.
+    pub(super) fn publish_again(self: &Arc<Self>, stream: StreamId, repeated: Vec<Repeated>) {
+        let held =
+            |Repeated { conn, retry, msg }| HeldPublish { ingress: Arc::clone(self), conn, retry: Some(retry), msg };
+        self.streams.hold_first((stream, Lane::Publish), repeated.into_iter().map(held));
     }
 
     pub(super) fn note_leader_load(&self, turn: &mut Turn, leader: &LeaderLocation, stream: StreamId) {
@@ -85,7 +95,7 @@ impl Ingress {
     fn try_publish(
         &self,
         leader: &LeaderLocation,
-        from: Option<&ConnHandle>,
+        from: Publisher<'_>,
         stream: StreamId,
         msg: &Inbound<'_>,
     ) -> Attempt {
@@ -94,6 +104,7 @@ impl Ingress {
         }
         let fast_reply = msg.reply.filter(|reply| fast_ingest::is_fast(reply));
         taken_if(match (leader, fast_reply) {
+            (LeaderLocation::Here(_), _) if self.streams.forwards().has_backlog(stream) => return Attempt::Later,
             // Only a leader with its lease can report a duplicate or a failed expectation.
             (LeaderLocation::Here(replica), _) if !msg.headers.is_empty() && awaits_promises(replica) => {
                 return Attempt::Later;
@@ -102,8 +113,7 @@ impl Ingress {
                 replica.publish_fast(msg.subject, msg.headers, msg.payload, reply)
             }
             (LeaderLocation::Here(replica), None) => {
-                let to =
-                    |reply| AckTo::Reply { conn: from.map(ConnHandle::erase), reply: Bytes::copy_from_slice(reply) };
+                let to = |reply| AckTo::Reply { conn: from.connection(), reply: Bytes::copy_from_slice(reply) };
                 replica.publish(msg.subject, msg.headers, msg.payload, msg.reply.map(to))
             }
             (LeaderLocation::Node(node), _) => {
@@ -111,7 +121,7 @@ impl Ingress {
                     // The leader answers the publisher itself.
                     self.streams.note_change(stream);
                 }
-                self.streams.forwards().push(*node, stream, from, msg)
+                return self.streams.forward(*node, stream, from, msg);
             }
             (LeaderLocation::Unavailable, _) => return self.without_leader(stream),
         })
@@ -120,8 +130,15 @@ impl Ingress {
 
 struct HeldPublish {
     ingress: Arc<Ingress>,
-    from: Option<ConnHandle>,
+    conn: Option<ConnHandle>,
+    retry: Option<Retry>,
     msg: OwnedMessage,
+}
+
+impl HeldPublish {
+    fn publisher(&self) -> Publisher<'_> {
+        Publisher { conn: self.conn.as_ref(), retry: self.retry }
+    }
 }
 
 impl Request for HeldPublish {
@@ -129,15 +146,19 @@ impl Request for HeldPublish {
         self.msg.bytes()
     }
 
+    fn expires(&self) -> Option<Duration> {
+        self.retry.map(|retry| RETRY_FOR.saturating_sub(retry.first_sent.elapsed()))
+    }
+
     fn attempt(&self, stream: StreamId, waited: Duration) -> Attempt {
         let leader = self.ingress.streams.leader(stream);
         if waited < BACKPRESSURE_TIMEOUT && self.ingress.bottleneck(&leader, stream).is_some() {
             return Attempt::Later;
         }
-        self.ingress.try_publish(&leader, self.from.as_ref(), stream, &self.msg.get())
+        self.ingress.try_publish(&leader, self.publisher(), stream, &self.msg.get())
     }
 
     fn reject(&self, stream: StreamId, _waited: Duration) {
-        self.ingress.reject(stream, self.from.as_ref(), &self.msg.get());
+        self.ingress.streams.forwards().reject(stream, self.publisher(), &self.msg.get());
     }
 }

@@ -9,6 +9,8 @@ use headwater_broker::{Broker, ConnHandle, Inbound, Router};
 use headwater_core::ids::{Account, StreamId};
 use headwater_replica::ports::{Clients, Connection, Message, Reach};
 
+use crate::shard::publisher::MayBeStored;
+
 /// The subscribers of one account.
 pub(crate) struct ClientsPort {
     broker: Broker,
@@ -32,6 +34,8 @@ impl Clients for ClientsPort {
 
     fn reply(&self, connection: Option<&Connection>, subject: &[u8], payload: &[u8]) {
         if !connection.is_some_and(|connection| ConnHandle::reply_erased(&**connection, subject, &[], payload)) {
+            let softened = connection.filter(|it| it.is::<MayBeStored>()).and_then(|_| MayBeStored::soften(payload));
+            let payload = softened.as_deref().unwrap_or(payload);
             self.router.publish(&Inbound { subject, reply: None, headers: &[], payload });
         }
     }

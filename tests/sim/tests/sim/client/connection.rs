@@ -16,7 +16,8 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
-use super::TIMEOUT_MS;
+use super::REQUEST_TIMEOUT_MS;
+use super::overdue::Server;
 use crate::machine::CLIENT_PORT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,6 +64,7 @@ type Receivers = Arc<Mutex<Option<BTreeMap<u64, UnboundedSender<Message>>>>>;
 
 pub(crate) struct Connection {
     pub(crate) host: usize,
+    server: Server,
     out: UnboundedSender<Vec<u8>>,
     receivers: Receivers,
     /// Subscription 0 covers every inbox with this prefix. The last token of an inbox is its id.
@@ -85,6 +87,10 @@ impl Inbox {
     pub(crate) async fn next(&mut self, timeout_ms: u64) -> Option<Message> {
         timeout(Duration::from_millis(timeout_ms), self.messages.recv()).await.ok()?
     }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.receivers.lock().is_none()
+    }
 }
 
 impl Drop for Inbox {
@@ -95,7 +101,8 @@ impl Drop for Inbox {
 }
 
 impl Connection {
-    pub(super) async fn open(host: usize) -> Option<Arc<Self>> {
+    pub(super) async fn open(server: Server) -> Option<Arc<Self>> {
+        let host = server.host;
         let greeted = async {
             let (read, write) = TcpStream::connect(Net::addr(host, CLIENT_PORT)).await.ok()?.into_split();
             let (mut read, mut info) = (BufReader::new(read), String::new());
@@ -106,7 +113,7 @@ impl Connection {
         let (out, queued) = unbounded_channel();
         let receivers = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let inbox_prefix = format!("_INBOX.{:x}", random::next());
-        let this = Self { host, out, receivers, inbox_prefix, next_id: AtomicU64::new(1) };
+        let this = Self { host, server, out, receivers, inbox_prefix, next_id: AtomicU64::new(1) };
         let connect = r#"CONNECT {"verbose":false,"protocol":1,"headers":true,"no_responders":true}"#;
         this.send(format!("{connect}\r\nSUB {}.* 0\r\n", this.inbox_prefix).into_bytes());
         let (pongs, receivers) = (this.out.downgrade(), Arc::clone(&this.receivers));
@@ -144,10 +151,14 @@ impl Connection {
 
     /// A new subject with a subscription of its own. Deliveries need one, because they keep their message's subject.
     pub(crate) fn subscribe(&self) -> Inbox {
+        self.subscribe_to(&format!("{}.sub.{}", self.inbox_prefix, self.next_id.load(Ordering::Relaxed)), "")
+    }
+
+    /// `queue` names a queue group, or is empty.
+    pub(crate) fn subscribe_to(&self, subject: &str, queue: &str) -> Inbox {
         let mut inbox = self.inbox();
-        (inbox.subject, inbox.unsubscribe) =
-            (format!("{}.sub.{}", self.inbox_prefix, inbox.id), Some(self.out.clone()));
-        self.send(format!("SUB {} {}\r\n", inbox.subject, inbox.id).into_bytes());
+        (inbox.subject, inbox.unsubscribe) = (subject.to_owned(), Some(self.out.clone()));
+        self.send(format!("SUB {subject} {queue} {}\r\n", inbox.id).into_bytes());
         inbox
     }
 
@@ -167,7 +178,12 @@ impl Connection {
     pub(crate) async fn request(&self, subject: &str, headers: &[(&str, &str)], payload: &[u8]) -> Option<Message> {
         let mut inbox = self.inbox();
         self.publish(subject, Some(&inbox.subject), headers, payload);
-        inbox.next(TIMEOUT_MS).await
+        let answer = inbox.next(REQUEST_TIMEOUT_MS).await;
+        // An ack that cannot take effect gets no answer, because some SDKs take any answer for a success.
+        if answer.is_none() && !subject.starts_with("$JS.ACK.") {
+            tokio::spawn(self.server.clone().await_overdue(subject.to_owned(), inbox));
+        }
+        answer
     }
 
     /// A request to `$JS.API.<subject>`. `None` if there is no answer or no responder.

@@ -1,95 +1,18 @@
-//! Waiting pulls during a planned leadership transfer: they continue or end with status 409, and never both.
+//! Waiting pulls during a planned leadership transfer at format level 4, where the leader carries them to its successor.
+//! They continue or end with status 409, and never both.
 
 use anyhow::{Context as _, ensure};
 use headwater_core::format_level::FormatLevel;
-use serde_json::Value;
 
+use super::puller::{Got, MS, OUTSIDER, Puller, QUIET_MS, idle, publish};
 use super::*;
-use crate::client::{Connection, Inbox, Message};
-use crate::stream::ALWAYS;
 
-const MS: u64 = 1_000_000;
-/// Longer than a message takes from a leader to a client.
-const QUIET_MS: u64 = 100;
-/// A host without a replica.
-const OUTSIDER: usize = 3;
-
-/// What a pull receives.
-#[derive(Debug, PartialEq, Eq)]
-enum Got {
-    /// A stream sequence and a consumer sequence.
-    Delivery(u64, u64),
-    Status(u16),
-}
-
-/// The client of one consumer. All its pulls share an inbox, as in the SDKs.
-struct Puller {
-    connection: Arc<Connection>,
-    subject: String,
-    inbox: Inbox,
-}
-
-impl Puller {
-    /// Creates a consumer as the SDKs create an ordered one, and connects to `host`.
-    async fn ordered(stream: &Stream, host: usize) -> Result<Self> {
-        let config = json!({"ack_policy": "none", "mem_storage": true, "num_replicas": 1});
-        Self::new(stream, host, &format!("ordered{host}"), config).await
-    }
-
-    async fn new(stream: &Stream, host: usize, name: &str, mut config: Value) -> Result<Self> {
-        config["name"] = name.into();
-        config["deliver_policy"] = "all".into();
-        config["inactive_threshold"] = (300_000 * MS).into();
-        let request = json!({"stream_name": stream.name, "config": config});
-        stream.client.api_until_done(&format!("CONSUMER.CREATE.{}.{name}", stream.name), &request).await?;
-        let connection = stream.client.to(host).await.context("the node accepts no connection")?;
-        let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}.{name}", stream.name);
-        Ok(Self { inbox: connection.subscribe(), connection, subject })
-    }
-
-    fn send(&self, pull: &Value) {
-        self.connection.publish(&self.subject, Some(&self.inbox.subject), &[], pull.to_string().as_bytes());
-    }
-
-    /// Sends a pull that outlasts the test.
-    fn pull(&self, batch: u64) {
-        self.send(&json!({"batch": batch, "expires": 60_000 * MS}));
-    }
-
-    /// Everything that has arrived since the last call.
-    async fn received(&mut self) -> Vec<Got> {
-        let mut all = Vec::new();
-        while let Some(message) = self.inbox.next(QUIET_MS).await {
-            all.push(message.status().map_or_else(|| delivery(&message), Got::Status));
-        }
-        all
-    }
-
-    async fn expect(&mut self, wanted: &[Got]) -> Result<()> {
-        let got = self.received().await;
-        ensure!(got == wanted, "{} on n{} got {got:?}, not {wanted:?}", self.subject, self.connection.host);
-        Ok(())
-    }
-}
-
-fn delivery(message: &Message) -> Got {
-    let token = |from_end: usize| -> Option<u64> { message.reply.as_ref()?.rsplit('.').nth(from_end)?.parse().ok() };
-    Got::Delivery(token(3).expect("it has a stream sequence"), token(2).expect("it has a consumer sequence"))
-}
-
-/// An empty stream on three hosts, its leader, and a follower.
-async fn idle(world: &Arc<World>) -> Result<(Arc<Stream>, usize, usize)> {
-    let stream = Stream::create(world, config(ALWAYS), 0..3).await?;
-    world.until_healthy(RECOVERED_MS).await?;
-    let leader = stream.leader()?;
-    Ok((stream, leader, (leader + 1) % 3))
-}
-
-async fn publish(stream: &Arc<Stream>, count: usize) -> Result<()> {
-    for _ in 0..count {
-        stream.publish_now("a.0", 0).await?;
-    }
-    Ok(())
+fn at_level_4<C: Copy + Debug + Sync>(
+    hosts: usize,
+    cases: impl IntoIterator<Item = C>,
+    test: impl AsyncFn(&Arc<World>, C) -> Result<()> + Sync,
+) {
+    each_with(|| Settings { format_level: FormatLevel::FOUR, ..Settings::quiet(hosts) }, cases, test);
 }
 
 /// Asks `leader` to step down for `successor`, and does not wait for the answer.
@@ -113,7 +36,7 @@ async fn until_leads(stream: &Stream, host: usize) -> Result<()> {
 
 #[test]
 fn pulls_on_every_node_continue_through_a_step_down_and_a_clean_stop() {
-    each(4, [()], async |world, ()| {
+    at_level_4(4, [()], async |world, ()| {
         let (stream, leader, successor) = idle(world).await?;
         // Unlike an ordered consumer, this one logs every delivery.
         let mut pullers = vec![Puller::new(&stream, OUTSIDER, "logged", json!({"ack_policy": "none"})).await?];
@@ -140,7 +63,7 @@ fn pulls_on_every_node_continue_through_a_step_down_and_a_clean_stop() {
 
 #[test]
 fn a_carried_pull_keeps_its_heartbeat_and_expires_on_time_with_what_is_left() {
-    each(3, [()], async |world, ()| {
+    at_level_4(3, [()], async |world, ()| {
         let (stream, leader, successor) = idle(world).await?;
         let mut puller = Puller::ordered(&stream, leader).await?;
         publish(&stream, 1).await?;
@@ -166,7 +89,7 @@ fn a_carried_pull_keeps_its_heartbeat_and_expires_on_time_with_what_is_left() {
 
 #[test]
 fn a_pull_that_is_forwarded_as_the_pause_begins_is_carried_and_a_held_one_follows() {
-    each(4, [()], async |world, ()| {
+    at_level_4(4, [()], async |world, ()| {
         let (stream, leader, successor) = idle(world).await?;
         let (mut near, mut far) = (Puller::ordered(&stream, leader).await?, Puller::ordered(&stream, OUTSIDER).await?);
         world.run_for(QUIET_MS).await?;
@@ -189,7 +112,7 @@ fn a_pull_that_is_forwarded_as_the_pause_begins_is_carried_and_a_held_one_follow
 
 #[test]
 fn a_pull_continues_on_the_old_leader_if_the_successor_fails_during_the_pause() {
-    each(5, [()], async |world, ()| {
+    at_level_4(5, [()], async |world, ()| {
         let (stream, leader, successor) = idle(world).await?;
         let mut puller = Puller::ordered(&stream, leader).await?;
         puller.pull(2);
@@ -211,7 +134,7 @@ fn a_pull_continues_on_the_old_leader_if_the_successor_fails_during_the_pause() 
 
 #[test]
 fn a_pull_ends_if_the_new_leader_cannot_reach_its_client() {
-    each(4, [()], async |world, ()| {
+    at_level_4(4, [()], async |world, ()| {
         let (stream, leader, successor) = idle(world).await?;
         let (mut near, mut far) = (Puller::ordered(&stream, leader).await?, Puller::ordered(&stream, OUTSIDER).await?);
         near.pull(1);
@@ -234,7 +157,7 @@ fn a_pull_ends_if_the_new_leader_cannot_reach_its_client() {
 #[test]
 fn a_pull_either_continues_or_ends_if_the_link_between_the_leaders_stalls() {
     // Depending on how long after the election the link stalls, it delays the offer or the release of the pulls.
-    each(3, [(0, 2200), (12, 3500), (20, 3500)], async |world, (after_ms, stall_ms)| {
+    at_level_4(3, [(0, 2200), (12, 3500), (20, 3500)], async |world, (after_ms, stall_ms)| {
         let (stream, leader, successor) = idle(world).await?;
         let mut puller = Puller::ordered(&stream, (leader + 2) % 3).await?;
         puller.pull(1);
@@ -256,7 +179,7 @@ fn a_pull_either_continues_or_ends_if_the_link_between_the_leaders_stalls() {
 
 #[test]
 fn a_pull_ends_if_its_consumer_takes_acks_or_the_format_level_is_too_low() {
-    for (format_level, ack_policy) in [(FormatLevel::NEWEST, "explicit"), (FormatLevel::STREAM_FEATURES, "none")] {
+    for (format_level, ack_policy) in [(FormatLevel::FOUR, "explicit"), (FormatLevel::STREAM_FEATURES, "none")] {
         let settings = || Settings { format_level, ..Settings::quiet(3) };
         each_with(settings, [ack_policy], async |world, ack_policy| {
             let (stream, leader, successor) = idle(world).await?;

@@ -267,8 +267,11 @@ fn a_follower_that_falls_asleep_during_its_pre_vote_wakes_before_it_campaigns() 
         // The promises end between the last two heartbeats, of which the voter gets only the first.
         until_before_sleep(650).await?;
         for follower in [candidate, voter] {
-            world.net.refuse(leader, follower);
-            world.net.reset_newest(leader, follower);
+            // In both directions, or the leader would learn that its peers have more links, and step down.
+            for (from, to) in [(leader, follower), (follower, leader)] {
+                world.net.refuse(from, to);
+                world.net.reset_newest(from, to);
+            }
         }
         until_before_sleep(400).await?;
         [(leader, voter), (candidate, voter), (voter, candidate)].into_iter().for_each(|(a, b)| world.net.cut(a, b));

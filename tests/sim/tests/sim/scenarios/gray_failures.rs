@@ -9,7 +9,7 @@ use crate::client::http;
 use crate::stream::ALWAYS;
 
 /// Clients of the other nodes must be served again within this time.
-const HANDED_OVER_MS: u64 = 3_500;
+const HANDED_OVER_MS: u64 = 1_500;
 
 /// The stream, its leader's host, and a publisher at the host `offset` places after that.
 async fn steady(world: &Arc<World>, mode: Mode, offset: usize) -> Result<(Arc<Stream>, usize, Arc<SteadyLoad>)> {

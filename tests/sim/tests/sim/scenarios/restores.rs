@@ -51,7 +51,7 @@ async fn backup_of_deleted(world: &Arc<World>, num_replicas: i64, mode: Mode) ->
 }
 
 /// What `nats stream restore` does.
-async fn restore(world: &World, Backup { description, chunks }: &Backup) -> Result<()> {
+async fn restore(world: &Arc<World>, Backup { description, chunks }: &Backup) -> Result<()> {
     let client = Client::new(world);
     let connection = client.any().await;
     let answer = connection.api(&format!("STREAM.RESTORE.{RESTORED}"), description).await.context("no answer")?;

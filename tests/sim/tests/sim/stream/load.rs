@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::Stream;
-use crate::client::{Connection, Message, TIMEOUT_MS};
+use crate::client::{Connection, Message, REQUEST_TIMEOUT_MS, TIMEOUT_MS};
 use crate::disk::MARKER;
 use crate::invariants::{Audit, Publish};
 use crate::world::Phase;
@@ -97,12 +97,12 @@ impl Stream {
         });
     }
 
-    /// Waits until the publishers get new acknowledgements.
+    /// Waits until the publishers get new acknowledgements. They may first wait out a request to a node without power.
     pub(crate) async fn until_progress(&self, limit_ms: u64) -> Result<()> {
         let total = || self.acknowledged.lock().iter().sum::<u64>();
         // More than three publishers can have in flight.
         let goal = total() + 13;
-        self.world.until(limit_ms, "publishes are acknowledged", || total() >= goal).await
+        self.world.until(limit_ms + REQUEST_TIMEOUT_MS, "publishes are acknowledged", || total() >= goal).await
     }
 
     /// Purges or deletes. Returns whether that was acknowledged.

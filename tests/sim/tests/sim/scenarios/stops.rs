@@ -1,0 +1,108 @@
+//! What the clients of a node see when it is stopped on purpose, and when they leave a queue group.
+
+use anyhow::{Context as _, ensure};
+use headwater_sim::sleep_ms;
+
+use super::puller::{MS, Puller, QUIET_MS, idle, publish};
+use super::*;
+use crate::client::Client;
+
+#[test]
+fn a_client_gets_the_ack_of_every_stored_publish_before_its_node_closes_it() {
+    each(3, [0, 1], async |world, offset| {
+        let (stream, leader, _) = idle(world).await?;
+        let host = (leader + offset) % 3;
+        let connection = Client::new(world).to(host).await.context("it runs")?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = 30);
+        let publisher = |lane: usize| {
+            let (connection, subject) = (Arc::clone(&connection), format!("{}.a.0", stream.name));
+            tokio::spawn(async move {
+                for acked in 0.. {
+                    match connection.request(&subject, &[], format!("{lane}-{acked}").as_bytes()).await {
+                        Some(answer) if answer.acked_seq().is_some() => {}
+                        answer => return (acked, answer.and_then(|answer| answer.status())),
+                    }
+                }
+                unreachable!("the node stops")
+            })
+        };
+        let publishers = Vec::from_iter((0..8).map(publisher));
+        world.run_for(500).await?;
+        ensure!(world.stop(host).await?, "the stop was not clean");
+        let ends = futures::future::try_join_all(publishers).await?;
+        // SDKs repeat a publish that had no responders.
+        ensure!(ends.iter().all(|(_, status)| *status == Some(503)), "{ends:?}");
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        let (acked, stored) = (ends.iter().map(|(acked, _)| acked).sum::<usize>(), stream.read_all().await?.len());
+        ensure!(acked == stored, "{acked} of {stored} were acknowledged");
+        world.start(host);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_pull_of_a_stopping_nodes_client_ends_where_that_has_reconnected() {
+    each(3, [0, 1], async |world, offset| {
+        let (stream, leader, _) = idle(world).await?;
+        let host = (leader + offset) % 3;
+        let config = json!({"durable_name": "W", "ack_policy": "explicit", "ack_wait": 30_000 * MS});
+        let mut puller = Puller::new(&stream, host, "W", config).await?;
+        puller.pull(10);
+        publish(&stream, 1).await?;
+        ensure!(puller.inbox.next(1_000).await.is_some_and(|message| message.delivery().is_some()));
+        world.node(host).context("it runs")?.terminate();
+        let last = puller.inbox.next(RESUMED_MS).await;
+        ensure!(last.is_none() && puller.connection.is_closed(), "{last:?}");
+        let other = Client::new(world).to((leader + 2) % 3).await.context("it runs")?;
+        let end =
+            other.subscribe_to(&puller.inbox.subject, "").next(2 * QUIET_MS).await.context("the pull does not end")?;
+        ensure!(end.status() == Some(408) && end.header("Nats-Pending-Messages") == Some("9"), "{end:?}");
+        world.until_down(host).await?;
+        world.start(host);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_request_that_comes_too_late_for_a_stopping_node_is_answered_where_its_client_has_reconnected() {
+    each(3, [()], async |world, ()| {
+        let (stream, leader, follower) = idle(world).await?;
+        let connection = Client::new(world).to(follower).await.context("it runs")?;
+        let (subject, mut inbox) = (format!("$JS.API.STREAM.INFO.{}", stream.name), connection.subscribe());
+        world.node(follower).context("it runs")?.terminate();
+        while !connection.is_closed() {
+            connection.publish(&subject, Some(&inbox.subject), &[], b"");
+            inbox.next(RESUMED_MS).await;
+        }
+        let other = Client::new(world).to(leader).await.context("it runs")?;
+        let answer = other.subscribe_to(&inbox.subject, "").next(2 * QUIET_MS).await.and_then(|answer| answer.json());
+        ensure!(answer.as_ref().is_some_and(|info| info["config"]["name"] == *stream.name), "{answer:?}");
+        world.until_down(follower).await?;
+        world.start(follower);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_message_for_a_queue_member_that_has_just_left_goes_to_another() {
+    each(3, [()], async |world, ()| {
+        let client = Client::new(world);
+        let connect = async |host| client.to(host).await.context("it runs");
+        let (leaving, mut staying) =
+            (connect(0).await?.subscribe_to("work", "q"), connect(1).await?.subscribe_to("work", "q"));
+        let sender = connect(2).await?;
+        sleep_ms(QUIET_MS).await;
+        // The sender's node does not learn that the member has left.
+        world.net.cut(0, 2);
+        drop(leaving);
+        sleep_ms(QUIET_MS / 2).await;
+        (0..20).for_each(|_| sender.publish("work", None, &[], b"job"));
+        let mut received = 0;
+        while staying.next(QUIET_MS).await.is_some() {
+            received += 1;
+        }
+        world.heal();
+        ensure!(received == 20, "{received} of 20 have arrived");
+        Ok(())
+    });
+}
