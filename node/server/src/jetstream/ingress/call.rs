@@ -140,24 +140,19 @@ impl Ingress {
             Origin::Client(Some(conn)) => self.follow_pull(account, conn, stream, &leader, msg),
             Origin::Client(None) | Origin::Peer(None) => None,
         };
-        let attempt = match (attempt, leader) {
-            (Some(attempt), _) => attempt,
-            (None, LeaderLocation::Here(replica)) => {
-                if consumer_input::take(&self.broker.router(account), &replica, msg, None) {
-                    return Attempt::Taken;
-                }
-                // The consumer does not exist, which an ack that asks for a reply is told too.
-                if replica.has_leader_lease() {
-                    return Attempt::Rejected;
-                }
-                Attempt::Rejected
+        let attempt = attempt.unwrap_or_else(|| match &leader {
+            LeaderLocation::Here(replica) => {
+                taken_if(consumer_input::take(&self.broker.router(account), replica, msg, None))
             }
-            (None, LeaderLocation::Node(node)) => taken_if(self.forward(account, (stream, lane), node, origin, msg)),
-            (None, LeaderLocation::Unavailable) => self.call_without_leader(stream, origin),
-        };
+            LeaderLocation::Node(node) => taken_if(self.forward(account, (stream, lane), *node, origin, msg)),
+            LeaderLocation::Unavailable => self.call_without_leader(stream, origin),
+        });
         // Some clients take any reply to an ack as success, even "no responders". An ack that found no leader gets
-        // none, and its message is redelivered.
-        if attempt == Attempt::Rejected && consumer_input::is_response(msg.subject) { Attempt::Taken } else { attempt }
+        // none, and its message is redelivered. Only a leader with its lease knows that the consumer does not exist.
+        let is_dropped = attempt == Attempt::Rejected
+            && consumer_input::is_response(msg.subject)
+            && !matches!(&leader, LeaderLocation::Here(replica) if replica.has_leader_lease());
+        if is_dropped { Attempt::Taken } else { attempt }
     }
 
     fn read(
