@@ -199,8 +199,8 @@ impl PeerHandler for PeerRouter {
                 let boot_epoch = to.streams.pauses().boot_epoch_of(from);
                 to.on_shard(home, Bytes::new(), move |to, _| to.streams.pauses().on_step(from, boot_epoch, step));
             }),
-            Kind::Leads => receive(from, body, |Leads { stream, term, group }| {
-                to.streams.routes().record_announcement(stream, LeaderAnnouncement { term, node: from, group })
+            Kind::Leads => receive(from, body, |Leads { stream, term, group, is_r1 }| {
+                to.streams.routes().record_announcement(stream, LeaderAnnouncement { term, node: from, group, is_r1 })
             }),
             Kind::Leaving => receive(from, body, |Leaving| to.nodes.mark_leaving(from)),
             Kind::Synced => receive(from, body, |synced| self.admission.on_wal_synced(from, synced)),

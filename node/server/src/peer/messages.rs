@@ -11,13 +11,14 @@ use headwater_transport::Kind;
 
 use super::{Malformed, Message, Payload, words};
 
-/// `stream u64 | term u64 | group u64`: the sender leads this stream. Builds without format level 4 neither send nor
-/// read the group.
+/// `stream u64 | term u64 | group u64 | is_r1 u64`: the sender leads this stream. Builds without format level 4 neither
+/// send nor read the group, and those without level 5 the last word.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Leads {
     pub(crate) stream: StreamId,
     pub(crate) term: Term,
     pub(crate) group: Option<GroupId>,
+    pub(crate) is_r1: bool,
 }
 
 impl Message for Leads {
@@ -26,12 +27,13 @@ impl Message for Leads {
 
 impl Payload for Leads {
     fn encode(&self) -> Bytes {
-        words([self.stream.get(), self.term.get(), self.group.map_or(0, GroupId::get)])
+        words([self.stream.get(), self.term.get(), self.group.map_or(0, GroupId::get), self.is_r1.into()])
     }
 
     fn decode(body: Bytes) -> Result<Self, Malformed> {
         let mut body = SharedReader::new(body);
-        Ok(Self { stream: StreamId::new(body.u64()?), term: Term::new(body.u64()?), group: last_group(&mut body) })
+        let (stream, term) = (StreamId::new(body.u64()?), Term::new(body.u64()?));
+        Ok(Self { stream, term, group: last_group(&mut body), is_r1: last_flag(&mut body) })
     }
 }
 
@@ -113,6 +115,8 @@ pub(crate) struct LeaderAnnouncement {
     pub(crate) term: Term,
     pub(crate) node: NodeId,
     pub(crate) group: Option<GroupId>,
+    /// It has no Raft group. The catalog may already list more replicas.
+    pub(crate) is_r1: bool,
 }
 
 impl LeaderAnnouncement {
@@ -130,6 +134,10 @@ fn last_group(body: &mut SharedReader) -> Option<GroupId> {
     body.u64().ok().filter(|group| *group != 0).map(GroupId::new)
 }
 
+fn last_flag(body: &mut SharedReader) -> bool {
+    body.u64().is_ok_and(|flag| flag != 0)
+}
+
 /// Distinguishes the pauses of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PauseId(pub(crate) u64);
@@ -143,8 +151,8 @@ pub(crate) enum PauseStep {
     Resume = 2,
 }
 
-/// `step u64 | stream u64 | pause u64 | term u64 | leader u64 | group u64`, around a leadership transfer. Format level
-/// 3, and the group as in [`Leads`].
+/// `step u64 | stream u64 | pause u64 | term u64 | leader u64 | group u64 | is_r1 u64`, around a leadership transfer.
+/// Format level 3, and the last two words as in [`Leads`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TransferStep {
     pub(crate) step: PauseStep,
@@ -163,7 +171,8 @@ impl Payload for TransferStep {
         let (term, leader) =
             self.announcement.map_or((0, 0), |announcement| (announcement.term.get(), announcement.node.get()));
         let group = self.announcement.and_then(|announcement| announcement.group).map_or(0, GroupId::get);
-        words([self.step as u64, self.stream.get(), self.pause.0, term, leader, group])
+        let is_r1 = self.announcement.is_some_and(|announcement| announcement.is_r1);
+        words([self.step as u64, self.stream.get(), self.pause.0, term, leader, group, is_r1.into()])
     }
 
     fn decode(body: Bytes) -> Result<Self, Malformed> {
@@ -176,7 +185,7 @@ impl Payload for TransferStep {
         };
         let (stream, pause) = (StreamId::new(body.u64()?), PauseId(body.u64()?));
         let (term, node) = (Term::new(body.u64()?), NodeId::new(body.u64()?));
-        let announcement = LeaderAnnouncement { term, node, group: last_group(&mut body) };
+        let announcement = LeaderAnnouncement { term, node, group: last_group(&mut body), is_r1: last_flag(&mut body) };
         Ok(Self { step, stream, pause, announcement: (announcement.node.get() != 0).then_some(announcement) })
     }
 }

@@ -30,8 +30,13 @@ fn le(words: &[u8]) -> Vec<u8> {
 fn payloads_keep_their_wire_format() {
     let (stream, term, node) = (StreamId::new(7), Term::new(3), NodeId::new(9));
     let group = Some(GroupId::new(6));
-    check(Leads { stream, term, group }, &le(&[7, 3, 6]));
-    assert_eq!(Leads::decode(le(&[7, 3]).into()).ok(), Some(Leads { stream, term, group: None }), "of an older build");
+    check(Leads { stream, term, group, is_r1: true }, &le(&[7, 3, 6, 1]));
+    assert_eq!(Leads::decode(le(&[7, 3, 6]).into()).ok(), Some(Leads { stream, term, group, is_r1: false }));
+    assert_eq!(
+        Leads::decode(le(&[7, 3]).into()).ok(),
+        Some(Leads { stream, term, group: None, is_r1: false }),
+        "of an older build"
+    );
     check(Leaving, b"");
     check(WalSynced { boot_epoch: 1, segment: 2, offset: 3 }, &le(&[1, 2, 3]));
     check(ClockQuery, &[1]);
@@ -41,9 +46,12 @@ fn payloads_keep_their_wire_format() {
     let reading = Reading { pressure: Pressure::High, used: 3, limit: 4, rejections: 5 };
     check(LowSpace(false, Some(reading)), &[&[0, 2][..], &le(&[3, 4, 5])].concat());
     let step = |step, announcement| TransferStep { step, stream, pause: PauseId(5), announcement };
-    check(step(PauseStep::Pause, None), &le(&[0, 7, 5, 0, 0, 0]));
-    check(step(PauseStep::Resume, Some(LeaderAnnouncement { term, node, group })), &le(&[2, 7, 5, 3, 9, 6]));
-    let of_older_build = step(PauseStep::Resume, Some(LeaderAnnouncement { term, node, group: None }));
+    check(step(PauseStep::Pause, None), &le(&[0, 7, 5, 0, 0, 0, 0]));
+    check(
+        step(PauseStep::Resume, Some(LeaderAnnouncement { term, node, group, is_r1: true })),
+        &le(&[2, 7, 5, 3, 9, 6, 1]),
+    );
+    let of_older_build = step(PauseStep::Resume, Some(LeaderAnnouncement { term, node, group: None, is_r1: false }));
     assert_eq!(TransferStep::decode(le(&[2, 7, 5, 3, 9]).into()).ok(), Some(of_older_build));
     check(JoinRequest { node_id: node, name: "n".into() }, br#"{"node_id":9,"name":"n"}"#);
     check(

@@ -393,7 +393,7 @@ impl Forwards {
             }
         } else {
             // The stream has been deleted, and its name is not known any more.
-            let error = json::to_string(&error::STREAM_NOT_FOUND);
+            let error = format!(r#"{{"error":{},"stream":"","seq":0}}"#, json::to_string(&error::STREAM_NOT_FOUND));
             for (conn, reply) in answers.into_iter().filter_map(|(waiting, _)| Some((waiting.conn?, waiting.reply))) {
                 let answer = Inbound { subject: &reply, reply: None, headers: &[], payload: error.as_bytes() };
                 self.broker.router(conn.account()).publish(&answer);
@@ -416,7 +416,10 @@ impl Forwards {
     fn send(&self, inner: &mut Inner, stream: StreamId) {
         let Some(line) = inner.lines.get_mut(&stream) else { return };
         let Some(Open { number, builder, waiting }) = line.open.take() else { return };
-        let (body, at) = (builder.finish_fenced(line.tenure.fence), Instant::now());
+        // A batch that is never repeated, and overtakes none that may be, can be stored in any term.
+        let left = waiting.iter().flatten().count();
+        let fence = line.tenure.fence.filter(|_| left > 0 || !line.unanswered.is_empty());
+        let (body, at) = (builder.finish_fenced(fence), Instant::now());
         if self.transport.send(line.tenure.node, Kind::PublishBatch, std::slice::from_ref(&body)).is_err() {
             let (_, _, messages) = read_batch(body).expect("built above");
             for (m, waiting) in messages.iter().zip(&waiting) {
@@ -426,7 +429,6 @@ impl Forwards {
             }
             return;
         }
-        let left = waiting.iter().flatten().count();
         if left > 0 {
             let bytes = body.len().max(BATCH_BYTES_MIN) + left * WAITING_BYTES;
             self.in_flight_bytes.add(bytes);

@@ -119,9 +119,9 @@ impl Leadership {
 
     /// Tells every peer that this node leads the stream.
     pub(super) fn announce(&self, replica: &Replica, term: Term) {
-        let (stream, group) = (replica.spec().stream, Some(replica.spec().group));
-        self.routes.record_announcement(stream, LeaderAnnouncement { term, node: self.nodes.own_id(), group });
-        peer::broadcast(&self.transport, &Leads { stream, term, group });
+        let (stream, group, is_r1) = (replica.spec().stream, Some(replica.spec().group), !replica.is_replicated());
+        self.routes.record_announcement(stream, LeaderAnnouncement { term, node: self.nodes.own_id(), group, is_r1 });
+        peer::broadcast(&self.transport, &Leads { stream, term, group, is_r1 });
     }
 
     /// Repeats the announcement for a peer whose link has come up, if the replica leads.
@@ -130,8 +130,8 @@ impl Leadership {
         if replica.leads() && state.as_ref().is_none_or(|state| state.role == Role::Leader) {
             // An R1 stream has no Raft group, and so no term of its own.
             let term = state.map_or(Term::new(1), |state| state.term);
-            let spec = replica.spec();
-            peer::send(&self.transport, to, &Leads { stream: spec.stream, term, group: Some(spec.group) });
+            let (spec, is_r1) = (replica.spec(), !replica.is_replicated());
+            peer::send(&self.transport, to, &Leads { stream: spec.stream, term, group: Some(spec.group), is_r1 });
         }
     }
 

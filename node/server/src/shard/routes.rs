@@ -150,7 +150,8 @@ impl Routes {
             return None;
         }
         if let Some(announced) = route.announcement.filter(|announced| announced.node == node) {
-            return Some(TermFence { group: announced.group?, term: announced.term });
+            // An R1 replica that reopens with a group holds the publishes of that time for its next term.
+            return announced.group.filter(|_| !announced.is_r1).map(|group| TermFence { group, term: announced.term });
         }
         let replica = route.replica.as_ref().filter(|replica| replica.followed_leader() == Some(node.untyped()))?;
         Some(TermFence { group: replica.spec().group, term: replica.raft()?.role_state().term })
@@ -291,7 +292,7 @@ mod tests {
         let announce = |term, node| {
             routes.record_announcement(
                 stream,
-                LeaderAnnouncement { term: Term::new(term), node: NodeId::new(node), group: None },
+                LeaderAnnouncement { term: Term::new(term), node: NodeId::new(node), group: None, is_r1: false },
             )
         };
         announce(3, 30);
@@ -309,7 +310,7 @@ mod tests {
         routes.upsert(stream, &Account::GLOBAL, "S", None);
         for (group, term, node, leader) in [(4, 9, 20, 20), (5, 2, 30, 30), (4, 10, 40, 30), (5, 1, 40, 30)] {
             let (term, node, group) = (Term::new(term), NodeId::new(node), Some(GroupId::new(group)));
-            routes.record_announcement(stream, LeaderAnnouncement { term, node, group });
+            routes.record_announcement(stream, LeaderAnnouncement { term, node, group, is_r1: false });
             assert!(matches!(routes.leader(stream), LeaderLocation::Node(node) if node.get() == leader));
         }
     }

@@ -41,7 +41,7 @@ impl Ingress {
         for stream in self.streams.forwards().claim_doubts() {
             self.at_home(stream, move |this| drop(spawn(Arc::clone(this).settle_publishes(stream))));
         }
-        // Acks go first, because they make room under `max_ack_pending`.
+        // Acks go first, because they free capacity under `max_ack_pending`.
         for (account, stream) in self.outstanding.acks.claim_doubts(routes) {
             self.at_home(stream, move |this| this.repeat_acks(account, stream));
         }
