@@ -115,7 +115,7 @@ pub(crate) struct LeaderAnnouncement {
     pub(crate) term: Term,
     pub(crate) node: NodeId,
     pub(crate) group: Option<GroupId>,
-    /// It has no Raft group. The catalog may already list more replicas.
+    /// It has no Raft group, or is about to reopen without one. The catalog may say otherwise at that time.
     pub(crate) is_r1: bool,
 }
 

@@ -174,6 +174,14 @@ impl Leadership {
             let pauses = replica.leads() && this.formats.allows(FormatLevel::STREAM_FEATURES);
             let _pause = if pauses { Some((replica.park_consumers(), this.quiesce(&replica).await)) } else { None };
             replica.close_intake();
+            // The end of the pause carries this to the peers. What they forward next waits here for the R1 replica.
+            let (stream, own) = (replica.spec().stream, this.nodes.own_id());
+            if pauses
+                && replica.raft().is_some_and(|raft| raft.state().members.nodes.len() == 1)
+                && let Some(announced) = this.routes.announcement(stream).filter(|announced| announced.node == own)
+            {
+                this.routes.record_announcement(stream, LeaderAnnouncement { is_r1: true, ..announced });
+            }
         };
         self.threads.run(home, Box::pin(close)).await;
     }

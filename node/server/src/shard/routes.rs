@@ -150,7 +150,7 @@ impl Routes {
             return None;
         }
         if let Some(announced) = route.announcement.filter(|announced| announced.node == node) {
-            // An R1 replica that reopens with a group holds the publishes of that time for its next term.
+            // A replica that reopens with or without a group holds the publishes of that time for its next term.
             return announced.group.filter(|_| !announced.is_r1).map(|group| TermFence { group, term: announced.term });
         }
         let replica = route.replica.as_ref().filter(|replica| replica.followed_leader() == Some(node.untyped()))?;
