@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _};
-use headwater_core::cluster::fitness::Condition;
+use headwater_core::cluster::fitness::{Condition, FRESH_MS};
 use headwater_core::ids::NodeId;
 use headwater_transport::Socket;
 use parking_lot::Mutex;
@@ -102,6 +102,17 @@ impl Liveness {
     /// Whether `node` answers this node's probes, and its own arrive here.
     pub fn is_two_way(&self, node: NodeId) -> bool {
         self.0.lock().is_two_way(node)
+    }
+
+    /// Whether the probes of `node` arrive here.
+    pub fn hears(&self, node: NodeId) -> bool {
+        self.0.lock().promised.get(&node).is_some_and(promises::Promised::is_heard)
+    }
+
+    /// Whether a peer has just reported more links than this node has.
+    pub fn has_better_linked_peer(&self) -> bool {
+        let peers = Vec::from_iter(self.0.lock().conditions.keys().copied());
+        self.most_links(peers.into_iter(), Duration::from_millis(FRESH_MS.into())) > Some(self.own().links)
     }
 
     async fn send(&self, socket: &mut Socket, number: u64) -> io::Result<()> {

@@ -18,15 +18,42 @@ use super::incoming::Incoming;
 use super::keepalive::{Busy, Pulse};
 use super::link_threads::{Direction, MovableTcp, Mover};
 use super::outqueue::OutQueue;
+use super::switch::{Switch, switchable};
 use super::tls::{self, Socket};
 use super::traffic::Tally;
-use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response};
+use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response, relay};
 
 /// Longest header in front of a bulk stream.
 pub(super) const BULK_HEADER_BYTES_MAX: usize = 1 << 20;
 /// Frames handled before other tasks run. One read can hold 50,000.
 const TURN_FRAMES_MAX: usize = 2048;
+/// A direct connection proves itself for this long, until the peer's probes have found it too.
+const SWITCH_IS_RECENT: Duration = Duration::from_millis(2_500);
 const BEHIND_POLL: Duration = Duration::from_millis(1);
+
+/// A link that a peer has opened to this node.
+pub(super) struct Caller {
+    pub(super) peer: PeerHello,
+    /// Closes the link.
+    pub(super) stop: CancellationToken,
+    /// The source address, unless it is a relay's.
+    pub(super) addr: Option<SocketAddr>,
+    /// `None` unless it was opened through a relay.
+    relayed: Option<Relayed>,
+}
+
+struct Relayed {
+    opened: Instant,
+    switch: Option<Switch>,
+    switched: Option<Instant>,
+}
+
+impl Caller {
+    pub(super) fn relayed_age(&self) -> Option<Duration> {
+        let Relayed { opened, switched, .. } = self.relayed.as_ref()?;
+        switched.is_none_or(|at| at.elapsed() < SWITCH_IS_RECENT).then(|| opened.elapsed())
+    }
+}
 
 /// The one answer to a request; dropping it answers with an error.
 #[derive(Debug)]
@@ -104,7 +131,28 @@ async fn serve(inner: Arc<Inner>, stream: TcpStream) {
     };
     match purpose {
         Purpose::Bulk => serve_bulk(&inner, stream, peer.node_id).await,
-        Purpose::Link => serve_link(&inner, stream, &mover, addr, &peer, stop).await,
+        Purpose::Link => serve_link(&inner, stream, &mover, Caller { peer, stop, addr, relayed: None }).await,
+        Purpose::RelayedLink => {
+            let (stream, switch) = switchable(stream);
+            let relayed = Some(Relayed { opened: Instant::now(), switch: Some(switch), switched: None });
+            serve_link(&inner, stream, &mover, Caller { peer, stop, addr: None, relayed }).await;
+        }
+        Purpose::Switch => {
+            if let Some(Caller { addr: source, relayed: Some(relayed), .. }) =
+                inner.incoming.lock().get_mut(&peer.node_id)
+                && let Some(switch) = relayed.switch.take()
+            {
+                inner.link_threads.prepare(&mover);
+                let _link_has_ended = switch.send(stream);
+                (*source, relayed.switched) = (addr, Some(Instant::now()));
+            }
+        }
+        Purpose::Relay => {
+            if let Err(error) = relay::serve(&inner, peer.node_id, stream, &mover).await {
+                tracing::debug!(peer = %peer.node_name, %error, "a relayed connection has failed");
+            }
+        }
+        Purpose::Check => {}
     }
 }
 
@@ -150,19 +198,13 @@ async fn read_bulk_header(stream: &mut Socket) -> io::Result<Bytes> {
     Ok(Bytes::from(header))
 }
 
-async fn serve_link(
-    inner: &Inner,
-    stream: Socket,
-    mover: &Mover,
-    addr: Option<SocketAddr>,
-    peer: &PeerHello,
-    stop: CancellationToken,
-) {
+async fn serve_link(inner: &Inner, stream: Socket, mover: &Mover, caller: Caller) {
+    let (peer, stop) = (&caller.peer.clone(), caller.stop.clone());
     // A peer that dials again has abandoned its old link. Close that link, so that its unread frames are not handled
     // after newer ones.
-    let replaced = inner.incoming.lock().insert(peer.node_id, (peer.clone(), stop.clone(), addr));
-    if let Some((_, old, _)) = replaced {
-        old.cancel();
+    let replaced = inner.incoming.lock().insert(peer.node_id, caller);
+    if let Some(old) = replaced {
+        old.stop.cancel();
     }
     inner.handler.on_called(peer);
     // If the peer has restarted, the outgoing link to its previous process is dead, even if no timeout has shown that

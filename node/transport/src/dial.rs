@@ -1,48 +1,27 @@
 //! Links this node opens to its peers, one task per target.
 
+mod detour;
+
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::{FusedFuture as _, FutureExt as _};
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
-use tokio::io::{AsyncWriteExt as _, ReadHalf, WriteHalf};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::accept::BULK_HEADER_BYTES_MAX;
-use super::frame::{FrameBuffer, Role};
-use super::hello::{self, HandshakeError, PeerHello, Purpose};
-use super::keepalive::{Pulse, Timing};
-use super::link_threads::{Direction, Mover};
-use super::outqueue::OutQueue;
-use super::pending::PendingRequests;
+use super::connect::open;
+use super::hello::{self, HandshakeError, Purpose};
+use super::link::{Link, Route};
+use super::link_threads::Mover;
+use super::switch::switchable;
 use super::tls::{self, Socket};
-use super::traffic::Tally;
-use super::{Inner, NodeId, QUEUE_BYTES_MAX, Rejection, RequestError, Target};
-
-/// Resolved addresses of one target tried per dial.
-const ADDRESSES_MAX: usize = 4;
+use super::{Inner, NodeId, Target, relay};
 
 /// Longest pause between two dials of a node that has a link to this one.
 const CALLER_PAUSE_MAX: Duration = Duration::from_millis(200);
-
-/// An outgoing link that is up.
-#[derive(Debug)]
-pub(super) struct Link {
-    pub(super) peer: PeerHello,
-    /// Address the link was dialed at; bulk connections go there too.
-    pub(super) addr: String,
-    pub(super) since: Instant,
-    pub(super) out: OutQueue,
-    pub(super) pending: PendingRequests,
-    /// Cancelled when the peer is found to have restarted since this link came up.
-    pub(super) peer_restarted: CancellationToken,
-    pulse: Pulse,
-}
 
 /// Reserves the single outgoing link to a node, because two targets may lead to the same node.
 struct Claim<'a> {
@@ -63,10 +42,21 @@ impl Drop for Claim<'_> {
     }
 }
 
-impl Link {
-    pub(super) fn note_sent(&self) {
-        self.pulse.note_sent();
-    }
+/// Where one dial goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Path {
+    Configured,
+    /// The source address of the peer's own link.
+    Back,
+    Relay(NodeId),
+}
+
+/// A link whose handshake has ended.
+struct Linked<'a> {
+    link: Arc<Link>,
+    claim: Claim<'a>,
+    stream: Socket,
+    mover: Mover,
 }
 
 /// Keeps one target dialed.
@@ -79,6 +69,8 @@ pub(super) struct Dialer {
     answered: Mutex<Option<Target>>,
     /// Whether this dialer owns the link to that node.
     linked: AtomicBool,
+    /// Whether either node has refused the last direct handshake. No relay may get around that.
+    is_refused: AtomicBool,
     pub(super) stop: CancellationToken,
 }
 
@@ -108,6 +100,7 @@ impl Dialer {
             reached: Mutex::new(None),
             answered: Mutex::new(None),
             linked: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
             stop,
         })
     }
@@ -134,90 +127,106 @@ impl Dialer {
 
     /// Dials, serves the link, and dials again, until stopped.
     pub(super) async fn run(self: Arc<Self>, inner: Arc<Inner>) {
-        let mut backoff = inner.timing.backoff_min;
-        let mut failing = false;
-        let mut address_failed = false;
-        while !self.stop.is_cancelled() {
-            // DNS may still have the address of the peer's previous pod. Attempts alternate, because behind NAT or a
-            // proxy only the configured address works.
-            let target = self.target();
-            let back = if address_failed { dial_back(&inner, &target) } else { None };
-            let is_dial_back = back.is_some();
-            let target = back.unwrap_or(target);
-            // Listen before dialing, so that a peer that returns during this attempt is dialed again without a pause.
-            let mut changed = std::pin::pin!(inner.links_changed.notified());
-            changed.as_mut().enable();
-            let mover = Mover::default();
+        let (mut is_redial, mut relay) = (false, None);
+        loop {
             let linked = tokio::select! {
+                biased;
                 () = self.stop.cancelled() => return,
-                linked = self.connect(&inner, &target, is_dial_back, &mover) => linked,
+                linked = self.dial_directly(&inner, is_redial) => linked,
+                linked = self.dial_through_relay(&inner, relay) => linked,
             };
-            address_failed = linked.is_err() && !is_dial_back;
-            match linked {
-                Ok((link, claim, stream)) => {
-                    backoff = inner.timing.backoff_min;
-                    failing = false;
-                    self.serve(&inner, link, stream, &mover).await;
-                    drop(claim);
-                    inner.links_changed.notify_waiters();
-                    changed.set(inner.links_changed.notified());
+            (is_redial, relay) = (true, self.serve(&inner, linked).await);
+            inner.links_changed.notify_waiters();
+        }
+    }
+
+    async fn dial_directly<'a>(&self, inner: &'a Inner, is_redial: bool) -> Linked<'a> {
+        let (mut backoff, mut failing, mut address_failed) = (inner.timing.backoff_min, false, false);
+        if is_redial {
+            self.pause(inner, &mut backoff, inner.links_changed.notified()).await;
+        }
+        loop {
+            let (target, path) = self.direct_target(inner, address_failed);
+            // Listen before dialing, so that a peer that returns during this attempt is dialed again without a pause.
+            let changed = inner.links_changed.notified();
+            match self.connect(inner, &target, path).await {
+                Ok(linked) => {
+                    self.is_refused.store(false, Ordering::Relaxed);
+                    return linked;
                 }
-                Err(NoLink::NotNeeded) => {
-                    backoff = inner.timing.backoff_max;
-                    failing = false;
-                }
+                Err(NoLink::NotNeeded) => (backoff, failing) = (inner.timing.backoff_max, false),
                 Err(NoLink::Failed(error)) => {
-                    if matches!(error, HandshakeError::RefusedByPeer(_) | HandshakeError::RefusedHere(_)) {
-                        inner.refused(&target.addr, &error);
-                    } else if !failing {
+                    if !self.note_failure(inner, &target, &error) && !failing {
                         tracing::info!(peer = %target.name, addr = %target.addr, error = %chain(&error), "peer not reached");
                     }
                     failing = true;
                 }
             }
-            let has_incoming = inner.incoming.lock().values().any(|(peer, ..)| peer.node_name == target.name);
-            // A peer with a link to this node is running, so retry soon: only its address is unknown.
-            let pause = if has_incoming { backoff.min(CALLER_PAUSE_MAX) } else { backoff };
-            // Jitter, so that nodes that lost their links at the same time do not redial in step.
-            let pause = pause.mul_f64(0.75 + (tokio::random() % 500) as f64 / 1000.0);
-            backoff = (backoff * 2).min(inner.timing.backoff_max);
-            tokio::select! {
-                () = self.stop.cancelled() => return,
-                () = changed => {}
-                () = tokio::time::sleep(pause) => {}
-            }
+            address_failed = path == Path::Configured;
+            self.pause(inner, &mut backoff, changed).await;
         }
     }
 
-    async fn connect<'a>(
-        &self,
-        inner: &'a Inner,
-        target: &Target,
-        is_dial_back: bool,
-        mover: &Mover,
-    ) -> Result<(Arc<Link>, Claim<'a>, Socket), NoLink> {
-        let mut stream = open(inner, &target.addr, mover).await?;
-        let handshake = self.handshake(inner, target, is_dial_back, &mut stream);
+    /// DNS may still have the address of the peer's previous pod. Attempts alternate, because behind NAT or a proxy only
+    /// the configured address works.
+    fn direct_target(&self, inner: &Inner, address_failed: bool) -> (Target, Path) {
+        let target = self.target();
+        let back = if address_failed { dial_back(inner, &target) } else { None };
+        back.map_or((target, Path::Configured), |back| (back, Path::Back))
+    }
+
+    /// Records why a direct dial has failed. Returns whether it was refused, which is logged.
+    fn note_failure(&self, inner: &Inner, target: &Target, error: &HandshakeError) -> bool {
+        let is_refused = matches!(error, HandshakeError::RefusedByPeer(_) | HandshakeError::RefusedHere(_));
+        self.is_refused.store(is_refused && !tls::is_unanswered(error), Ordering::Relaxed);
+        if is_refused {
+            inner.refused(&target.addr, error);
+        }
+        is_refused
+    }
+
+    async fn pause(&self, inner: &Inner, backoff: &mut Duration, changed: impl Future<Output = ()>) {
+        let name = self.target().name;
+        let has_incoming = inner.incoming.lock().values().any(|caller| caller.peer.node_name == name);
+        // A peer with a link to this node is running, so retry soon: only its address is unknown.
+        let pause = if has_incoming { CALLER_PAUSE_MAX.min(*backoff) } else { *backoff };
+        // Jitter, so that nodes that lost their links at the same time do not redial in step.
+        let pause = pause.mul_f64(0.75 + (tokio::random() % 500) as f64 / 1000.0);
+        *backoff = (*backoff * 2).min(inner.timing.backoff_max);
+        let _unchanged = timeout(pause, changed).await;
+    }
+
+    async fn connect<'a>(&self, inner: &'a Inner, target: &Target, path: Path) -> Result<Linked<'a>, NoLink> {
+        let mover = Mover::default();
+        let mut stream = match path {
+            Path::Relay(relay) => relay::open_through(inner, relay, &target.name, &mover).await?,
+            Path::Configured | Path::Back => open(inner, &target.addr, &mover).await?,
+        };
+        let handshake = self.handshake(inner, target, path, &mut stream);
         let (link, claim) =
             timeout(inner.timing.handshake_max, handshake).await.map_err(|_| HandshakeError::TooSlow)??;
-        Ok((link, claim, stream))
+        Ok(Linked { link, claim, stream, mover })
     }
 
     async fn handshake<'a>(
         &self,
         inner: &'a Inner,
         target: &Target,
-        is_dial_back: bool,
+        path: Path,
         stream: &mut Socket,
     ) -> Result<(Arc<Link>, Claim<'a>), NoLink> {
+        let (purpose, relay) = match path {
+            Path::Relay(relay) => (Purpose::RelayedLink, Some(relay)),
+            Path::Configured | Path::Back => (Purpose::Link, None),
+        };
         let local = inner.handler.local_hello();
-        let peer = hello::introduce(stream, Purpose::Link, &local, inner.handler.secret().as_deref()).await?;
-        if is_dial_back && peer.node_name != target.name {
+        let peer = hello::introduce(stream, purpose, &local, inner.handler.secret().as_deref()).await?;
+        if path != Path::Configured && peer.node_name != target.name {
             hello::decline(stream).await?;
             return Err(io::Error::other("another node answers at this address").into());
         }
         *self.reached.lock() = Some(peer.node_id);
-        if !is_dial_back {
+        if path == Path::Configured {
             *self.answered.lock() = Some(Target { name: peer.node_name.clone(), addr: target.addr.clone() });
         }
         let claim = Claim::new(inner, peer.node_id).filter(|_| peer.node_id != local.node_id);
@@ -230,63 +239,44 @@ impl Dialer {
             return Err(HandshakeError::RefusedHere(refusal).into());
         }
         hello::confirm(stream).await?;
-        let meter = inner.meters.lock().for_link(peer.node_id);
-        let link = Link {
-            out: OutQueue::new(QUEUE_BYTES_MAX, &inner.queues).with_meter(meter).for_peer_at(peer.format_level),
-            peer,
-            addr: target.addr.clone(),
-            since: Instant::now(),
-            pending: PendingRequests::default(),
-            peer_restarted: CancellationToken::new(),
-            pulse: Pulse::default(),
-        };
-        Ok((Arc::new(link), claim))
+        Ok((Link::new(inner, peer, Route { addr: target.addr.clone(), relay }), claim))
     }
 
-    async fn serve(&self, inner: &Inner, link: Arc<Link>, stream: Socket, mover: &Mover) {
-        let node_id = link.peer.node_id;
-        inner.links.lock().insert(node_id, Arc::clone(&link));
-        self.linked.store(true, Ordering::Relaxed);
-        tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), addr = %link.addr, "peer link up");
-        inner.handler.on_up(&link.peer);
-        let (read, write) = tokio::io::split(stream);
-        let place = inner.link_threads.assign(Direction::Outgoing, mover);
-        let watched = place.is_link_thread().then_some(inner.timing);
-        let mut writing = std::pin::pin!(place.run(send(write, Arc::clone(&link), watched)).fuse());
-        let ended = tokio::select! {
-            biased;
-            () = self.stop.cancelled() => Ok(()),
-            () = link.peer_restarted.cancelled() => Err(io::Error::other("the peer has restarted")),
-            ended = place.run(receive(read, Arc::clone(&link), inner.stop.clone())) => ended,
-            ended = &mut writing => ended,
-            () = link.pulse.until_silent(&inner.timing, Some(&link.out)) => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, "peer is silent"))
+    /// Returns the relay for the next link, if this one was given up for it.
+    async fn serve(&self, inner: &Inner, Linked { link, claim, stream, mover }: Linked<'_>) -> Option<NodeId> {
+        let (stream, returning) = if link.relay().is_some() {
+            let (stream, switch) = switchable(stream);
+            (stream, Some(self.leave_relay(inner, &link, switch)))
+        } else {
+            (stream, None)
+        };
+        let mut next_relay = None;
+        let closed = async {
+            tokio::select! {
+                biased;
+                () = self.stop.cancelled() => Ok(()),
+                Some(Err(error)) = OptionFuture::from(returning) => Err(io::Error::other(error)),
+                relay = self.until_bypassed(inner, &link) => {
+                    next_relay = Some(relay);
+                    Err(io::Error::new(io::ErrorKind::TimedOut, "peer is silent, but answers through a relay"))
+                }
             }
         };
-        inner.links.lock().remove(&node_id);
+        self.linked.store(true, Ordering::Relaxed);
+        link.serve(inner, (stream, &mover), Box::pin(closed)).await;
         self.linked.store(false, Ordering::Relaxed);
-        link.out.close();
-        if inner.stop.is_cancelled() && !writing.is_terminated() {
-            // Flush the frames that were queued just before the shutdown. The peer may already be gone.
-            let _ = timeout(inner.timing.ping_after, writing).await;
-        }
-        link.pending.fail_all();
-        match ended {
-            Ok(()) => tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), "peer link closed"),
-            Err(error) => {
-                tracing::info!(peer = %link.peer.node_name, node_id = node_id.get(), %error, "peer link lost")
-            }
-        }
-        inner.handler.on_down(node_id);
+        drop(claim);
+        next_relay
     }
 }
 
-/// The target with the source IP address of its incoming link, if it has such a link and no outgoing one.
+/// The target with the source IP address of its incoming link, if it has such a link and no direct outgoing one.
 fn dial_back(inner: &Inner, target: &Target) -> Option<Target> {
     let port = target.addr.rsplit_once(':')?.1.parse().ok()?;
+    let is_direct = |node| inner.link(node).is_ok_and(|link| link.relay().is_none());
     let incoming = inner.incoming.lock();
-    let callers = incoming.values().filter(|(peer, ..)| peer.node_name == target.name);
-    let mut addr = callers.filter(|(peer, ..)| inner.link(peer.node_id).is_err()).find_map(|(_, _, from)| *from)?;
+    let callers = incoming.values().filter(|caller| caller.peer.node_name == target.name);
+    let mut addr = callers.filter(|caller| !is_direct(caller.peer.node_id)).find_map(|caller| caller.addr)?;
     addr.set_port(port);
     Some(Target { name: target.name.clone(), addr: addr.to_string() })
 }
@@ -300,101 +290,4 @@ fn chain(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
-}
-
-async fn open(inner: &Inner, addr: &str, mover: &Mover) -> Result<Socket, HandshakeError> {
-    tls::dial(inner.handler.tls(), inner.timing.handshake_max, mover, || connect_tcp(addr, &inner.timing)).await
-}
-
-/// Resolves `addr` on every call, and connects to the first address that answers.
-async fn connect_tcp(addr: &str, timing: &Timing) -> io::Result<TcpStream> {
-    let resolving = timeout(timing.handshake_max, tokio::net::lookup_host(addr));
-    let resolved: Vec<SocketAddr> =
-        resolving.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "name not resolved in time"))??.collect();
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "name has no address");
-    for addr in resolved.into_iter().take(ADDRESSES_MAX) {
-        match timeout(timing.connect_max, TcpStream::connect(addr)).await {
-            Ok(Ok(stream)) => {
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Ok(Err(error)) => last = error,
-            Err(_) => last = io::Error::new(io::ErrorKind::TimedOut, "connect timed out"),
-        }
-    }
-    Err(last)
-}
-
-/// With `watched`, it stops if the transport's own thread hangs. The node then handles no peer's requests, and its
-/// appends must not keep their followers from electing another leader.
-async fn send(mut write: WriteHalf<Socket>, link: Arc<Link>, watched: Option<Timing>) -> io::Result<()> {
-    let Some(timing) = watched else { return link.out.write_to(&mut write).await };
-    tokio::select! {
-        biased;
-        ended = link.out.write_to(&mut write) => ended,
-        () = link.pulse.until_unwatched(&timing) => Err(io::Error::other("this node's first data thread has stalled")),
-    }
-}
-
-async fn receive(mut read: ReadHalf<Socket>, link: Arc<Link>, stop: CancellationToken) -> io::Result<()> {
-    let mut buffer = FrameBuffer::default();
-    loop {
-        let filled = buffer.fill(&mut read).await?;
-        if filled.bytes == 0 {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the peer"));
-        }
-        link.pulse.note_received();
-        let mut received = Tally::default();
-        while let Some(frame) = buffer.next().map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
-            received.count_frame(frame.role, frame.body.len());
-            match frame.role {
-                // A keepalive has id 0, which no request has.
-                Role::Response | Role::Pong => link.pending.answer(frame.id, Ok(frame.body)),
-                Role::ResponseError => {
-                    let why = Rejection::decode(&frame.body);
-                    link.pending.answer(frame.id, Err(RequestError::Remote(why)));
-                }
-                Role::OneWay | Role::Request | Role::Ping | Role::Piece => {
-                    return Err(io::Error::new(io::ErrorKind::InvalidData, "request on a link dialed by this node"));
-                }
-            }
-        }
-        link.out.meter.add_received(received);
-        if stop.is_cancelled() {
-            return Ok(());
-        }
-        if filled.more {
-            tokio::task::yield_now().await;
-        }
-    }
-}
-
-/// Opens a bulk connection to `node` at `addr` and sends `header`.
-pub(super) async fn open_bulk(inner: &Inner, node: NodeId, addr: &str, header: &[u8]) -> io::Result<Socket> {
-    let len = u32::try_from(header.len()).ok().filter(|_| header.len() <= BULK_HEADER_BYTES_MAX);
-    let Some(len) = len else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "bulk header is too long"));
-    };
-    let as_io = |error| match error {
-        HandshakeError::Io(error) => error,
-        error => io::Error::other(error),
-    };
-    let mut stream = open(inner, addr, &Mover::default()).await.map_err(as_io)?;
-    let handshake = async {
-        let (local, secret) = (inner.handler.local_hello(), inner.handler.secret());
-        let peer = hello::introduce(&mut stream, Purpose::Bulk, &local, secret.as_deref()).await?;
-        if peer.node_id != node {
-            hello::decline(&mut stream).await?;
-            return Err(HandshakeError::RefusedHere("another node answers at this address".to_owned().into()));
-        }
-        hello::confirm(&mut stream).await?;
-        stream.write_all(&len.to_le_bytes()).await?;
-        stream.write_all(header).await?;
-        Ok(())
-    };
-    match timeout(inner.timing.handshake_max, handshake).await {
-        Ok(Ok(())) => Ok(stream),
-        Ok(Err(error)) => Err(as_io(error)),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "handshake took too long")),
-    }
 }

@@ -82,17 +82,27 @@ impl From<String> for Refusal {
     }
 }
 
-/// What a connection is opened for.
+/// What a connection is opened for. All but the first two need a peer that supports format level 5.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Frames, until one side closes.
-    Link,
+    Link = 0,
     /// One header, then raw bytes.
-    Bulk,
+    Bulk = 1,
+    /// The acceptor is to [relay](super::relay) the connection.
+    Relay = 3,
+    /// A link through a relay.
+    RelayedLink = 4,
+    /// The dialer's relayed link [continues](super::switch) on this connection.
+    Switch = 5,
+    /// Nothing follows the handshake.
+    Check = 6,
 }
 
-const PURPOSE_LINK: u8 = 0;
-const PURPOSE_BULK: u8 = 1;
+impl Purpose {
+    const ALL: [Self; 6] = [Self::Link, Self::Bulk, Self::Relay, Self::RelayedLink, Self::Switch, Self::Check];
+}
+
 /// The dialer proves first that it knows the cluster's secret.
 pub(super) const PURPOSE_PROOF: u8 = 2;
 pub(super) const STATUS_OK: u8 = 0;
@@ -180,11 +190,7 @@ pub(super) async fn introduce(
         Some(secret) => Some(secret::offer(stream, secret, local.node_id).await?),
         None => None,
     };
-    let code = match purpose {
-        Purpose::Link => PURPOSE_LINK,
-        Purpose::Bulk => PURPOSE_BULK,
-    };
-    write_part(stream, code, &serde_json::to_vec(local)?).await?;
+    write_part(stream, purpose as u8, &serde_json::to_vec(local)?).await?;
     match read_part(stream).await? {
         (STATUS_OK, body) => same_node(proven, serde_json::from_slice(&body)?),
         (code, body) => Err(refusal(code, &body)),
@@ -228,12 +234,10 @@ pub(super) async fn receive(
 
 async fn read_hello(stream: &mut (impl AsyncRead + Unpin)) -> Result<(Purpose, PeerHello), HandshakeError> {
     let (code, body) = read_part(stream).await?;
-    let purpose = match code {
-        PURPOSE_LINK => Purpose::Link,
-        PURPOSE_BULK => Purpose::Bulk,
-        PURPOSE_PROOF => return Err(HandshakeError::ProofAsked),
-        _ => return Err(HandshakeError::NotAPeer),
-    };
+    if code == PURPOSE_PROOF {
+        return Err(HandshakeError::ProofAsked);
+    }
+    let purpose = Purpose::ALL.into_iter().find(|purpose| *purpose as u8 == code).ok_or(HandshakeError::NotAPeer)?;
     Ok((purpose, serde_json::from_slice(&body)?))
 }
 
@@ -247,7 +251,7 @@ pub(super) fn decode_any(bytes: &[u8]) {
     let decoded = read_hello(&mut &bytes[..]).now_or_never().expect("reading from memory does not wait");
     if let Ok((purpose, hello)) = decoded {
         let mut wire = Vec::new();
-        let code = if purpose == Purpose::Link { PURPOSE_LINK } else { PURPOSE_BULK };
+        let code = purpose as u8;
         let body = serde_json::to_vec(&hello).expect("a hello is plain data");
         write_part(&mut wire, code, &body).now_or_never().expect("writing to memory does not wait").expect("memory");
         let again = read_hello(&mut &wire[..]).now_or_never().expect("reading from memory does not wait");

@@ -51,6 +51,11 @@ impl Pulse {
         self.reads.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// A number that changes whenever bytes arrive.
+    pub(super) fn reads(&self) -> u64 {
+        self.reads.load(Ordering::Relaxed)
+    }
+
     pub(super) fn note_sent(&self) {
         self.sent.store(true, Ordering::Relaxed);
     }

@@ -5,8 +5,11 @@
 //! leaves in one vectored write, unless a link thread starts on it sooner.
 //!
 //! The exception to that order is a large frame, which heartbeats, votes and answers overtake (see `outqueue`).
+//!
+//! Two nodes that cannot reach each other are linked through a third (see `relay`).
 
 mod accept;
+mod connect;
 mod decode_any;
 mod dial;
 mod frame;
@@ -15,12 +18,15 @@ pub mod in_account;
 mod incoming;
 mod keepalive;
 mod kind;
+mod link;
 mod link_threads;
 mod one_shot;
 mod outqueue;
 mod pending;
 mod rejection;
+mod relay;
 mod secret;
+mod switch;
 #[cfg(test)]
 mod test_support;
 #[cfg(test)]
@@ -36,7 +42,6 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -52,14 +57,16 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use accept::Caller;
 pub use accept::Respond;
 pub use decode_any::decode_any;
-use dial::{Dialer, Link};
+use dial::Dialer;
 use frame::Role;
 use hello::HandshakeError;
 pub use hello::{LocalHello, PeerHello, Refusal};
 pub use keepalive::Timing;
 pub use kind::Kind;
+use link::Link;
 use link_threads::LinkThreads;
 pub use one_shot::ask_once;
 use outqueue::{NotQueued, QueuePool};
@@ -126,6 +133,16 @@ pub trait PeerHandler: Send + Sync + 'static {
     #[doc(hidden)]
     fn behind_wait_max(&self) -> Duration {
         Duration::from_millis(250)
+    }
+    /// Whether a linked node has stopped answering on direct connections.
+    #[doc(hidden)]
+    fn is_silent(&self, _node: NodeId) -> bool {
+        false
+    }
+    /// The nodes that may be able to relay a link to the one with this name, the likeliest first.
+    #[doc(hidden)]
+    fn relays_to(&self, _name: &str) -> Vec<NodeId> {
+        Vec::new()
     }
     /// A peer opened a bulk connection.
     fn on_bulk(&self, from: NodeId, stream: BulkStream);
@@ -211,8 +228,6 @@ pub struct Transport {
     inner: Arc<Inner>,
 }
 
-type Caller = (PeerHello, CancellationToken, Option<SocketAddr>);
-
 struct Inner {
     handler: Arc<dyn PeerHandler>,
     timing: Timing,
@@ -224,7 +239,6 @@ struct Inner {
     claimed: Mutex<HashSet<NodeId>>,
     links_changed: Notify,
     dialers: Mutex<Vec<Arc<Dialer>>>,
-    /// Links that peers opened to this node: the hello, a token that closes the link, and the source address.
     incoming: Mutex<HashMap<NodeId, Caller>>,
     meters: Mutex<Meters>,
     /// When each refusal was last logged, by host and reason.
@@ -377,7 +391,7 @@ impl Transport {
     /// Queues a one-way message. Parts of 4 KiB and more are not copied.
     pub fn send(&self, to: NodeId, kind: Kind, parts: &[Bytes]) -> Result<(), Unreachable> {
         let link = self.inner.link(to)?;
-        link.note_sent();
+        link.pulse.note_sent();
         Ok(link.out.push(Role::OneWay, kind as u8, 0, parts)?)
     }
 
@@ -395,7 +409,7 @@ impl Transport {
         let link = self.inner.link(to).map_err(RequestError::Unreachable)?;
         let (id, answer) = link.pending.register().ok_or(RequestError::LinkLost)?;
         let asked = Asked { link, id, answer };
-        asked.link.note_sent();
+        asked.link.pulse.note_sent();
         asked.link.out.push(role, kind, id, parts).map_err(|why| RequestError::Unreachable(why.into()))?;
         Ok(asked)
     }
@@ -438,13 +452,13 @@ impl Transport {
 
     /// The hellos of the nodes that have a link to this one.
     pub fn callers(&self) -> Vec<PeerHello> {
-        self.inner.incoming.lock().values().map(|(peer, ..)| peer.clone()).collect()
+        self.inner.incoming.lock().values().map(|caller| caller.peer.clone()).collect()
     }
 
     /// Ends the link that `from` has to this node; it may open another.
     pub fn hang_up(&self, from: NodeId) {
-        if let Some((_, link, _)) = self.inner.incoming.lock().remove(&from) {
-            link.cancel();
+        if let Some(caller) = self.inner.incoming.lock().remove(&from) {
+            caller.stop.cancel();
         }
     }
 
@@ -484,7 +498,32 @@ impl Transport {
     /// Opens a connection of its own to a linked node; `header` (at most 1 MiB) says what it is for.
     pub async fn open_bulk(&self, to: NodeId, header: Bytes) -> io::Result<Socket> {
         let link = self.inner.link(to).map_err(|why| io::Error::new(io::ErrorKind::NotConnected, why))?;
-        dial::open_bulk(&self.inner, to, &link.addr, &header).await
+        connect::open_bulk(&self.inner, &link, link.relay(), &header).await
+    }
+
+    /// As [`Transport::open_bulk`], but never through a relay.
+    #[doc(hidden)]
+    pub async fn open_direct(&self, to: NodeId, header: Bytes) -> io::Result<Socket> {
+        let link = self.inner.link(to).map_err(|why| io::Error::new(io::ErrorKind::NotConnected, why))?;
+        connect::open_bulk(&self.inner, &link, None, &header).await
+    }
+
+    /// The node that the link to `to` leads to first: that node, or a relay. `None` without a link.
+    #[doc(hidden)]
+    pub fn first_hop(&self, to: NodeId) -> Option<NodeId> {
+        self.inner.links.lock().get(&to).map(|link| link.first_hop())
+    }
+
+    /// Whether this node relays a connection to or from `node`.
+    #[doc(hidden)]
+    pub fn is_relaying(&self, node: NodeId) -> bool {
+        self.inner.links.lock().get(&node).is_some_and(|link| Arc::strong_count(&link.relayed) > 1)
+    }
+
+    /// How long ago `from` has opened its link to this node, if that link is relayed or has only just left its relay.
+    #[doc(hidden)]
+    pub fn relayed_caller_age(&self, from: NodeId) -> Option<Duration> {
+        self.inner.incoming.lock().get(&from)?.relayed_age()
     }
 
     /// Closes every link and stops listening and dialing. What is queued is still written if the peer takes it soon.

@@ -45,16 +45,21 @@ impl LinkThreads {
         })
     }
 
+    /// Lets a socket that a link thread will poll next move there.
+    pub(super) fn prepare(&self, mover: &Mover) {
+        // A simulated connection has no descriptor to move.
+        mover.0.store(!self.0.lock().is_empty() && !tokio::simulated::is_active(), Ordering::Relaxed);
+    }
+
     /// Gives a link the thread with the fewest links of its direction, and then the fewest in all.
     pub(super) fn assign(&self, direction: Direction, mover: &Mover) -> Place {
         let load = |thread: &&Thread| {
             let counts = thread.links.each_ref().map(Arc::strong_count);
             (counts[direction as usize], counts[0] + counts[1])
         };
+        self.prepare(mover);
         let threads = self.0.lock();
         let chosen = threads.iter().min_by_key(load);
-        // A simulated connection has no descriptor to move.
-        mover.0.store(chosen.is_some() && !tokio::simulated::is_active(), Ordering::Relaxed);
         Place(chosen.map(|thread| (thread.tasks.clone(), Arc::clone(&thread.links[direction as usize]))))
     }
 }

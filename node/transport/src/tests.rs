@@ -1,3 +1,5 @@
+mod relays;
+
 use std::net::SocketAddr;
 
 use headwater_core::ban::Ban;
@@ -36,6 +38,7 @@ struct Recorder {
     refuse: Mutex<Option<Refusal>>,
     secret: Mutex<Option<Arc<ClusterSecret>>>,
     is_behind: Mutex<bool>,
+    relays: Mutex<Vec<NodeId>>,
 }
 
 impl Recorder {
@@ -61,6 +64,7 @@ impl Recorder {
             refuse: Mutex::default(),
             secret: Mutex::default(),
             is_behind: Mutex::default(),
+            relays: Mutex::default(),
         })
     }
 
@@ -117,6 +121,9 @@ impl PeerHandler for Recorder {
     }
     fn behind_wait_max(&self) -> Duration {
         PATIENCE
+    }
+    fn relays_to(&self, _: &str) -> Vec<NodeId> {
+        self.relays.lock().clone()
     }
     fn on_bulk(&self, from: NodeId, bulk: BulkStream) {
         self.events.lock().push(Event::Bulk(from, bulk.header));

@@ -115,6 +115,11 @@ pub(super) async fn dial<F: Future<Output = io::Result<TcpStream>>>(
     }
 }
 
+/// Whether a dial has failed because its connection ended during the TLS handshake, as a proxy's does in a partition.
+pub(super) fn is_unanswered(error: &HandshakeError) -> bool {
+    matches!(error, HandshakeError::RefusedHere(Refusal::Temporary(why)) if why == TARGET_IS_PLAIN)
+}
+
 /// Secures a connection that a peer has opened.
 pub(super) async fn accept(tls: Option<PeerTls>, stream: MovableTcp) -> Result<Socket, HandshakeError> {
     let Some(tls) = tls else { return Ok(Box::new(stream)) };

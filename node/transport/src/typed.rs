@@ -62,6 +62,26 @@ impl NodeTransport {
     }
 
     #[inline]
+    pub fn open_direct(&self, to: NodeId, header: Bytes) -> impl Future<Output = io::Result<Socket>> {
+        self.0.open_direct(to.untyped(), header)
+    }
+
+    #[inline]
+    pub fn first_hop(&self, to: NodeId) -> Option<NodeId> {
+        self.0.first_hop(to.untyped()).map(NodeId::from_untyped)
+    }
+
+    #[inline]
+    pub fn is_relaying(&self, node: NodeId) -> bool {
+        self.0.is_relaying(node.untyped())
+    }
+
+    #[inline]
+    pub fn relayed_caller_age(&self, from: NodeId) -> Option<Duration> {
+        self.0.relayed_caller_age(from.untyped())
+    }
+
+    #[inline]
     pub fn is_up(&self, node: NodeId) -> bool {
         self.0.is_up(node.untyped())
     }

@@ -106,7 +106,7 @@ impl Liveness {
     async fn keep_connected(&self, transport: &NodeTransport, node: NodeId, header: Bytes) {
         let mut pause = Duration::ZERO;
         loop {
-            if let Ok(socket) = transport.open_bulk(node, header.clone()).await {
+            if let Ok(socket) = transport.open_direct(node, header.clone()).await {
                 let Err(error) = self.probe(node, socket).await;
                 tracing::debug!(%node, %error, "the connection for probes has ended");
                 self.set_connection(node, Connection::Closed);

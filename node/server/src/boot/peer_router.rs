@@ -232,6 +232,15 @@ impl PeerHandler for PeerRouter {
         self.recipients.get().is_some_and(|to| to.broker.is_behind() || to.streams.threads().is_behind())
     }
 
+    fn is_silent(&self, node: UntypedNodeId) -> bool {
+        self.recipients.get().is_some_and(|to| to.nodes.liveness().is_silent(NodeId::from_untyped(node)))
+    }
+
+    fn relays_to(&self, name: &str) -> Vec<UntypedNodeId> {
+        let relays = self.recipients.get().map(|to| to.nodes.relays_to(name));
+        relays.into_iter().flatten().map(NodeId::untyped).collect()
+    }
+
     fn on_bulk(&self, from: UntypedNodeId, bulk: BulkStream) {
         let from = NodeId::from_untyped(from);
         let Some(to) = self.unless_lost(from).cloned() else { return };

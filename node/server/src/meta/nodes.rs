@@ -4,6 +4,7 @@
 //! store keeps its name and gets a new incarnation.
 
 mod peer_info;
+mod relays;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -121,7 +122,9 @@ impl Nodes {
     /// Whether the link to `node` is up, and has not just fallen silent. A message to a silent node may be lost, and
     /// its link takes seconds to time out.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
-        self.is_linked(node) && !self.liveness.is_silent(node)
+        self.transport
+            .first_hop(node)
+            .is_some_and(|hop| !self.liveness.is_silent(hop) && (hop == node || self.has_way_back(node)))
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {
@@ -151,7 +154,7 @@ impl Nodes {
             Fault::MissingLinks | Fault::CutOff => {
                 let is_missing = |node: &NodeId| *node != self.own_id && !self.liveness.is_two_way(*node);
                 let missing = self.meta.current_nodes().into_iter().filter(is_missing);
-                let names: Vec<_> = missing.map(|node| self.node_label(node)).collect();
+                let names: Vec<_> = missing.map(|node| self.label_with_relay(node)).collect();
                 match names.is_empty() {
                     true => "the links to other nodes have only just returned".to_owned(),
                     false => format!("no working link to or from {}, although a peer has more", names.join(", ")),

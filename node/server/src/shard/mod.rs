@@ -162,8 +162,11 @@ impl LocalStreams {
 
     /// The tenure of `node`, which leads the stream and may be this one.
     pub(crate) fn tenure(&self, stream: StreamId, node: NodeId) -> Tenure {
-        let fence = self.formats.allows(FormatLevel::FIVE).then(|| self.routes.fence(stream, node)).flatten();
-        Tenure { node, fence }
+        Tenure { node, fence: self.has_level_five().then(|| self.routes.fence(stream, node)).flatten() }
+    }
+
+    pub(crate) fn has_level_five(&self) -> bool {
+        self.formats.allows(FormatLevel::FIVE)
     }
 
     /// As [`tenure`](Self::tenure), for the result of [`leader`](Self::leader).
@@ -183,7 +186,7 @@ impl LocalStreams {
     /// Whether a stream without a reachable leader may soon have one, because a majority of its replicas' nodes is up.
     pub(crate) fn may_regain_leader(&self, entry: &StreamEntry) -> bool {
         match &entry.replicas[..] {
-            [only] => self.nodes.liveness().is_silent(self.nodes.node_of(only.raft_id)),
+            [only] => self.nodes.may_answer_soon(self.nodes.node_of(only.raft_id)),
             all => 2 * all.iter().filter(|it| self.nodes.is_up(self.nodes.node_of(it.raft_id))).count() > all.len(),
         }
     }

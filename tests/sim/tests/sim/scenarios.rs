@@ -27,6 +27,7 @@ mod puller;
 mod reads;
 mod refills;
 mod rejoins;
+mod relays;
 mod removals;
 mod renewed_pulls;
 mod requests_in_doubt;

@@ -60,7 +60,14 @@ fn routes(config: &NodeConfig, transport: &NodeTransport, broker: &Broker, nodes
     let routes: Vec<Value> = transport
         .peers()
         .iter()
-        .map(|peer| route(config, transport, broker, peer, wants.get(&peer.node_id).copied().unwrap_or(0), subs))
+        .map(|peer| {
+            let mut route =
+                route(config, transport, broker, peer, wants.get(&peer.node_id).copied().unwrap_or(0), subs);
+            if let Some(relay) = nodes.relay_of(peer.node()) {
+                route["relay"] = nodes.node_label(relay).into();
+            }
+            route
+        })
         .collect();
     json!({
         "server_id": server_id(nodes),

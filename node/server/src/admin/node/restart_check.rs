@@ -65,6 +65,9 @@ async fn ask(meta: &Meta, nodes: &Nodes, admin_relay: &AdminRelay) -> Reports {
         others.map(|n| (n.name.as_str().to_owned(), n.id())).collect()
     });
     let asked = others.into_iter().map(|(name, node)| async move {
+        if let Some(why) = nodes.why_relayed(node) {
+            return (name, Err(why.into()));
+        }
         let report = admin_relay.get(node, "/v1/recovery", DEADLINE).await;
         (name, report.map_err(FetchError::from))
     });

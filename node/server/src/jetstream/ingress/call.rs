@@ -101,9 +101,13 @@ impl Ingress {
         let home = match Frame::decode(&body) {
             Err(error) => return tracing::warn!(%error, "service message from a peer does not parse"),
             Ok(Frame::Report(stream, _)) => (stream, Lane::Consumer),
-            Ok(Frame::Call(msg, _)) => match self.key_of(&account, &msg) {
+            Ok(Frame::Call(msg, followed)) => match self.key_of(&account, &msg) {
                 Some(key) => key,
                 None if self.ignores_unknown(&msg) => return,
+                // This node may have just started.
+                None if followed.is_some_and(|followed| followed.ticket.is_renewal) => {
+                    return consumer_input::send_interrupted(&self.broker.router(&account), &msg);
+                }
                 None => return send_no_responders(&self.broker, &account, None, &msg),
             },
         };
@@ -255,7 +259,9 @@ impl Request for Call {
             _ if self.expires().is_some_and(|expires| waited >= expires) => {
                 consumer_input::send_expired(&self.ingress.broker.router(&self.account), &msg)
             }
-            Origin::Peer(Some(_)) => consumer_input::send_interrupted(&self.ingress.broker.router(&self.account), &msg),
+            Origin::Peer(Some(followed)) if followed.is_retried() => {
+                consumer_input::send_interrupted(&self.ingress.broker.router(&self.account), &msg)
+            }
             _ if consumer_input::is_response(msg.subject) => {}
             _ if self.lane == Lane::Read && self.ingress.report_unconfirmed(&self.account, stream, &msg) => {}
             Origin::Client(from) => send_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),

@@ -33,7 +33,8 @@ impl Ingress {
     ) -> Option<Attempt> {
         let inbox = msg.reply?;
         let (tenure, pulls) = (self.streams.tenure_of(stream, leader)?, &self.outstanding.pulls);
-        if tenure.fence.is_none() && pulls.is_empty() {
+        let can_follow = self.takes_tickets(tenure);
+        if !can_follow && pulls.is_empty() {
             return None;
         }
         loop {
@@ -45,7 +46,8 @@ impl Ingress {
                 stream,
                 names,
             };
-            match pulls.admit(puller, tenure, request, || self.broker.router(account).is_subscriber(conn, inbox)) {
+            let can_follow = || can_follow && self.broker.router(account).is_subscriber(conn, inbox);
+            match pulls.admit(puller, tenure, request, can_follow) {
                 Admission::Unfollowed => return None,
                 Admission::AfterRenewal(key) if self.renew(key, leader, tenure) => {}
                 Admission::AfterRenewal(_) => return Some(Attempt::Later),
@@ -62,6 +64,11 @@ impl Ingress {
         }
     }
 
+    /// An R1 stream has no next leader, but the link to its node can break.
+    fn takes_tickets(&self, tenure: Tenure) -> bool {
+        tenure.fence.is_some() || (tenure.node != self.own_id && self.streams.has_level_five())
+    }
+
     fn pass_pull(
         &self,
         account: &Account,
@@ -70,7 +77,7 @@ impl Ingress {
         ticket: Ticket,
         msg: &Inbound<'_>,
     ) -> bool {
-        let followed = to.fence.map(|fence| Followed { ticket, fence });
+        let followed = self.takes_tickets(to).then_some(Followed { ticket, fence: to.fence });
         match leader {
             LeaderLocation::Here(replica) => {
                 consumer_input::take(&self.broker.router(account), replica, msg, followed.map(|it| it.ticket))
@@ -85,23 +92,24 @@ impl Ingress {
         account: &Account,
         stream: StreamId,
         leader: &LeaderLocation,
-        Followed { ticket, fence }: Followed,
+        followed @ Followed { ticket, fence }: Followed,
         msg: &Inbound<'_>,
     ) -> Attempt {
         let router = self.broker.router(account);
         match leader {
-            LeaderLocation::Here(replica) if replica.leads_in(fence) => {
+            LeaderLocation::Here(replica) if fence.is_none_or(|fence| replica.leads_in(fence)) => {
                 if consumer_input::take(&router, replica, msg, Some(ticket)) {
                     return Attempt::Taken;
                 }
                 // The consumer does not exist.
-                if replica.has_leader_lease() {
+                if fence.is_none() || replica.has_leader_lease() {
                     return Attempt::Rejected;
                 }
             }
             LeaderLocation::Unavailable if self.forwarded_without_leader(stream) == Attempt::Later => {
                 return Attempt::Later;
             }
+            _ if !followed.is_retried() => return Attempt::Rejected,
             _ => {}
         }
         consumer_input::send_interrupted(&router, msg);
@@ -117,7 +125,7 @@ impl Ingress {
         let (account, router) = (&puller.account, self.broker.router(&puller.account));
         // A client that has unsubscribed here may have received deliveries through another node.
         let is_present = !puller.conn.is_closed() && router.is_subscriber(&puller.conn, &puller.inbox);
-        for withdrawal in withdrawals.into_iter().filter(|_| is_present && tenure.fence.is_some()) {
+        for withdrawal in withdrawals.into_iter().filter(|_| is_present && self.takes_tickets(tenure)) {
             self.withdraw(&puller, leader, withdrawal);
         }
         let subject = [PULL_PREFIX, &puller.names].concat();

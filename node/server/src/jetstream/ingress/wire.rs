@@ -10,6 +10,7 @@
 //! 1 pull:      ticket u64 | is renewal u8 | group u64 | term u64 | call
 //! 2 withdraw:  stream u64 | ticket u64 | is final u8 | seq u64 | consumer seq u64 | delivery count u32 | consumer's name
 //! 3 acks:      stream u64 | for each: age in ms u32 | subject len u16 | payload len u16 | subject | payload
+//! 4 R1 pull:   ticket u64 | is renewal u8 | call
 //! ```
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -23,12 +24,21 @@ const EXTENDED: [u8; 2] = [0xff; 2];
 const PULL: u8 = 1;
 const WITHDRAW: u8 = 2;
 const ACKS: u8 = 3;
+const R1_PULL: u8 = 4;
 
-/// Marks a pull that its client's node follows, and that only the leader of one term may take.
+/// Marks a pull that its client's node follows.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Followed {
     pub(super) ticket: Ticket,
-    pub(super) fence: TermFence,
+    /// The term whose leader alone may take it. An R1 stream has none.
+    pub(super) fence: Option<TermFence>,
+}
+
+impl Followed {
+    /// Whether that node sends it again if it is told that the pull has missed its leader.
+    pub(super) fn is_retried(self) -> bool {
+        self.fence.is_some() || self.ticket.is_renewal
+    }
 }
 
 /// What a client's node tells a leader about a stream's consumers, apart from its clients' own messages.
@@ -64,9 +74,11 @@ impl<'a> Frame<'a> {
                 let mut out = match followed {
                     None => BytesMut::with_capacity(len),
                     Some(Followed { ticket, fence }) => {
-                        let mut out = extended(PULL, ticket.id, len);
+                        let mut out = extended(if fence.is_some() { PULL } else { R1_PULL }, ticket.id, len);
                         out.put_u8(ticket.is_renewal.into());
-                        fence.put(&mut out);
+                        if let Some(fence) = fence {
+                            fence.put(&mut out);
+                        }
                         out
                     }
                 };
@@ -100,9 +112,10 @@ impl<'a> Frame<'a> {
         let mut from = Reader::new(extended);
         let (kind, number) = (from.u8()?, from.u64()?);
         Ok(match kind {
-            PULL => {
+            PULL | R1_PULL => {
                 let ticket = Ticket { id: number, is_renewal: from.u8()? == 1 };
-                let followed = Followed { ticket, fence: TermFence::read(&mut from)? };
+                let followed =
+                    Followed { ticket, fence: (kind == PULL).then(|| TermFence::read(&mut from)).transpose()? };
                 Self::Call(read_call(from.rest())?, Some(followed))
             }
             WITHDRAW => {
@@ -150,7 +163,7 @@ mod tests {
         let word = u64::to_le_bytes;
         let msg = Inbound { subject: b"s", reply: Some(b"re"), headers: b"", payload: b"5" };
         let call = b"\x01\0\x02\0\0\0\0\0sre5";
-        let fence = TermFence { group: GroupId::new(2), term: Term::new(3) };
+        let fence = Some(TermFence { group: GroupId::new(2), term: Term::new(3) });
         let followed = Followed { ticket: Ticket { id: 7, is_renewal: true }, fence };
         let last = Dispatch { ticket: 7, seq: StreamSeq::new(4), cseq: ConsumerSeq::new(5), deliveries: 6 };
         let withdrawal = Withdrawal { ticket: 7, received: Some(last), is_final: true };
@@ -159,6 +172,10 @@ mod tests {
             (
                 Frame::Call(msg, Some(followed)),
                 [&b"\xff\xff\x01"[..], &word(7), &[1], &word(2), &word(3), call].concat(),
+            ),
+            (
+                Frame::Call(msg, Some(Followed { fence: None, ..followed })),
+                [&b"\xff\xff\x04"[..], &word(7), &[1], call].concat(),
             ),
             (
                 Frame::Report(StreamId::new(9), Report::Withdraw { consumer: "C", withdrawal }),

@@ -1,8 +1,11 @@
-//! The open pulls of this node's clients on replicated streams, by inbox.
+//! The open pulls of this node's clients, by inbox.
 //!
 //! An inbox's pulls share a *ticket* for as long as one leader has them. When they move to the next leader, this node
 //! withdraws the ticket, names the last delivery that has passed, and from then on drops what the former leader sends.
 //! So each delivery has either reached its client or is known to be lost.
+//!
+//! The pulls of an R1 stream on another node are renewed only after a link has broken. No delivery is kept from their
+//! client, because no leader could tell that it was lost.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -51,6 +54,8 @@ struct Inbox {
     pulls: OpenPulls,
     /// It has pulls that this entry does not count, so their statuses cannot be told apart.
     is_shared: bool,
+    /// Its pulls began at an R1 stream, and are still at one.
+    is_r1: bool,
     ticket: u64,
     tenure: Tenure,
     /// When the pulls were passed to that leader, or the inbox last got a pull if it is shared.
@@ -83,8 +88,11 @@ impl Inbox {
     }
 
     fn is_broken(&self, routes: &Routes) -> bool {
-        !self.pulls.is_empty()
-            && (self.interrupted.is_some() || routes.is_in_doubt(self.puller.stream, self.tenure, self.since))
+        let is_in_doubt = || match self.is_r1 {
+            true => routes.link_break(self.tenure.node, self.since).is_some(),
+            false => routes.is_in_doubt(self.puller.stream, self.tenure, self.since),
+        };
+        !self.pulls.is_empty() && (self.interrupted.is_some() || is_in_doubt())
     }
 
     fn withdrawal(&self, is_final: bool) -> Withdrawal {
@@ -146,14 +154,14 @@ impl Pulls {
         self.inboxes.update(key, change, Inbox::is_needed)
     }
 
-    /// Counts a pull that is about to be passed to the leader of `tenure`. `receives` says whether its connection gets
-    /// all messages to its inbox, and is asked for the first pull.
+    /// Counts a pull that is about to be passed to the leader of `tenure`. `can_follow` is asked for the first pull, and
+    /// says whether that leader takes tickets, and the pull's connection gets all messages to its inbox.
     pub(crate) fn admit(
         &self,
         puller: Puller,
         tenure: Tenure,
         request: PullRequest,
-        receives: impl FnOnce() -> bool,
+        can_follow: impl FnOnce() -> bool,
     ) -> Admission {
         let (key, now) = (self.inboxes.key(&puller.account, &puller.inbox), self.began.elapsed());
         let mut request = Some(request);
@@ -170,7 +178,11 @@ impl Pulls {
             if inbox.pulls.is_empty() && (inbox.tenure != tenure || inbox.interrupted.is_some()) {
                 return None;
             }
-            if inbox.tenure != tenure || inbox.is_broken(&self.routes) {
+            let is_broken = inbox.is_broken(&self.routes);
+            if inbox.is_r1 && inbox.tenure != tenure && !is_broken {
+                return None;
+            }
+            if inbox.tenure != tenure || is_broken {
                 return Some(Admission::AfterRenewal(key));
             }
             inbox.pulls.add(request.take()?, now);
@@ -179,7 +191,7 @@ impl Pulls {
         if let Some(admission) = admitted.flatten() {
             return admission;
         }
-        let Some(request) = request.filter(|_| tenure.fence.is_some() && !self.inboxes.is_full() && receives()) else {
+        let Some(request) = request.filter(|_| !self.inboxes.is_full() && can_follow()) else {
             self.inboxes.remove(key);
             return Admission::Unfollowed;
         };
@@ -189,6 +201,7 @@ impl Pulls {
             puller,
             pulls,
             is_shared: false,
+            is_r1: tenure.fence.is_none(),
             ticket,
             tenure,
             since: Instant::now(),
@@ -239,9 +252,13 @@ impl Pulls {
                 return false;
             }
             let (messages, bytes) = (number("Nats-Pending-Messages"), number("Nats-Pending-Bytes").unwrap_or(0));
-            // The clients of a node that stops are told so.
-            let is_leaving =
-                status == (409, "Leadership Change") || (status == (409, "Server Shutdown") && from != self.own);
+            let is_leaving = match status {
+                // The node of an R1 stream says so of a renewal that it cannot take yet.
+                (409, "Leadership Change") => !inbox.is_r1 || !inbox.withdrawals.is_empty(),
+                // The clients of a node that stops are told so.
+                (409, "Server Shutdown") => !inbox.is_r1 && from != self.own,
+                _ => false,
+            };
             if is_leaving && !inbox.pulls.is_empty() {
                 let interrupted = inbox.interrupted.unwrap_or(0).saturating_add(messages.unwrap_or(0));
                 inbox.interrupted = Some(interrupted);
@@ -270,6 +287,9 @@ impl Pulls {
         self.inboxes.retain(|key, inbox| {
             inbox.pulls.forget_expired(now);
             let is_dismissed = !inbox.pulls.is_empty() && inbox.puller.conn.is_dismissed();
+            if is_dismissed && inbox.is_r1 {
+                return false;
+            }
             if !inbox.is_claimed && (is_dismissed || inbox.is_broken(&self.routes)) {
                 inbox.is_claimed = true;
                 let expires = inbox.pulls.first_expiry().map(|at| at.saturating_sub(now));
@@ -297,13 +317,14 @@ impl Pulls {
             }
             // A leader that has kept the pulls may be serving them, and its messages cannot be told from later ones.
             inbox.withdrawals.push(inbox.withdrawal(false));
-            inbox.withdrawals.iter_mut().for_each(|withdrawal| withdrawal.is_final |= !is_same);
+            inbox.withdrawals.iter_mut().for_each(|withdrawal| withdrawal.is_final |= !is_same && !inbox.is_r1);
             let renewals = if inbox.withdrawals.len() > WITHDRAWALS_MAX {
                 inbox.pulls.end().into_iter().map(|left| Renewal::End(Status::LeadershipChange(left))).collect()
             } else {
                 inbox.pulls.renew(self.began.elapsed())
             };
-            let former = Some(inbox.tenure.node).filter(|node| *node != tenure.node);
+            let former = Some(inbox.tenure.node).filter(|node| *node != tenure.node && !inbox.is_r1);
+            inbox.is_r1 &= tenure.fence.is_none();
             inbox.former = former.or(inbox.former).filter(|node| *node != tenure.node);
             (inbox.ticket, inbox.tenure, inbox.since) = (self.next_ticket(), tenure, Instant::now());
             (inbox.interrupted, inbox.is_claimed) = (None, false);
@@ -323,10 +344,11 @@ impl Pulls {
     }
 
     /// As [`end`](Self::end), for a client that will pull again through this node. `None` unless its leader has failed.
+    /// The pulls of an R1 stream keep waiting for its node.
     pub(crate) fn abandon(&self, key: InboxKey) -> Option<Vec<Unserved>> {
         self.update(key, |inbox| {
             inbox.is_claimed = false;
-            inbox.is_broken(&self.routes).then(|| inbox.pulls.end())
+            (!inbox.is_r1 && inbox.is_broken(&self.routes)).then(|| inbox.pulls.end())
         })?
     }
 }

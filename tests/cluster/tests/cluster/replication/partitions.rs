@@ -5,9 +5,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::StreamExt as _;
 use headwater_audit::{Ledger, Outcome, Verifier};
 use headwater_cluster_tests::{Cluster, DIRECT_VIEWS, Load, LoadOptions, Stopwatch, api};
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::links::{status_is, wait_until_failing, wait_until_healthy};
 use crate::{RECOVERED, is_long, resumed, run_on, sleep};
@@ -60,6 +62,41 @@ async fn heal(cluster: &mut Cluster, ledger: &Ledger) -> anyhow::Result<()> {
     cluster.wait_replicas_under_load(STREAM).await
 }
 
+async fn relayed_peers(cluster: &Cluster, node: usize) -> anyhow::Result<String> {
+    let metrics = reqwest::get(format!("{}/metrics", cluster.nodes()[node].http())).await?.text().await?;
+    let count = metrics.lines().find_map(|line| line.strip_prefix("headwater_peers_relayed "));
+    Ok(count.context("no such metric")?.to_owned())
+}
+
+/// Sends core messages over a relayed link until it is direct again. All must arrive, in order.
+async fn heal_under_core_messages(cluster: &mut Cluster, from: usize, to: usize) -> anyhow::Result<()> {
+    let (publisher, subscriber) = (cluster.client(from).await?, cluster.client(to).await?);
+    let (mut news, mut greetings) = (subscriber.subscribe("news").await?, subscriber.subscribe("hello").await?);
+    let is_subscribed = async |_: &mut Cluster| {
+        publisher.publish("hello", "".into()).await?;
+        Ok(timeout(Duration::from_millis(200), greetings.next()).await?)
+    };
+    cluster.until(RECOVERED, "a core message crosses the cut", is_subscribed).await?;
+    ensure!(relayed_peers(cluster, from).await? == "1");
+    cluster.heal()?;
+    let (watch, payload) = (Stopwatch::start(), |number: u32| format!("{number:20000}"));
+    for round in 0.. {
+        let is_direct = relayed_peers(cluster, from).await? == "0";
+        for number in 20 * round..20 * (round + 1) {
+            publisher.publish("news", payload(number).into()).await?;
+        }
+        for number in 20 * round..20 * (round + 1) {
+            let message = timeout(RECOVERED, news.next()).await?.context("the subscription has ended")?;
+            ensure!(message.payload == payload(number), "message {number} is missing");
+        }
+        if is_direct {
+            break;
+        }
+        watch.within(RECOVERED * 2, "leaving the relay")?;
+    }
+    Ok(())
+}
+
 fn both_ways(one: usize, other: usize) -> [(usize, usize); 2] {
     [(one, other), (other, one)]
 }
@@ -108,7 +145,8 @@ fn a_majority_serves_through_a_partition_and_an_isolated_leader_does_not() {
     });
 }
 
-/// The leader and one follower do not hear each other. Both report that in `/healthz`, but stay ready.
+/// The leader and one follower do not hear each other. Both report that in `/healthz`, but stay ready, and the third node
+/// relays between them.
 #[test]
 fn with_one_link_cut_the_third_node_leads_and_all_clients_are_served() {
     run_on(Cluster::on_networks(), async |cluster| {
@@ -130,7 +168,7 @@ fn with_one_link_cut_the_third_node_leads_and_all_clients_are_served() {
         };
         cluster.until(RECOVERED * 2, "the third node leads", &leads).await?;
         for node in [leader, follower] {
-            wait_until_failing(cluster, node, "/healthz", "no working link").await?;
+            wait_until_failing(cluster, node, "/healthz", &format!("(relayed by n{})", third + 1)).await?;
         }
         // The long form outlasts the time after which a node that is cut off disconnects its clients.
         for _ in 0..if is_long() { 15 } else { 2 } {
@@ -140,6 +178,7 @@ fn with_one_link_cut_the_third_node_leads_and_all_clients_are_served() {
             }
         }
         leads(cluster).await.context("the third node has not kept the leadership")?;
+        heal_under_core_messages(cluster, leader, follower).await?;
         heal(cluster, &ledger).await?;
         wait_until_healthy(cluster).await?;
 

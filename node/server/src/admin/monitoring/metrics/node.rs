@@ -76,7 +76,10 @@ impl NodeMetrics {
         gauge(registry, "meta_leader_known", "1 while the catalog has a leader with a quorum", i64::from(known));
         let members = self.meta.current_nodes().len();
         gauge(registry, "members", "Nodes that belong to the cluster, this one included", members);
-        gauge(registry, "peers_up", "Peers this node is connected to", self.transport.peers().len());
+        let peers = self.transport.peers();
+        let relayed = peers.iter().filter(|peer| self.nodes.relay_of(peer.node()).is_some()).count();
+        gauge(registry, "peers_up", "Peers this node is connected to directly", peers.len() - relayed);
+        gauge(registry, "peers_relayed", "Peers this node reaches only through a third node", relayed);
         let is_unfit = i64::from(self.nodes.is_unfit(self.nodes.own_id()));
         gauge(registry, "unfit_to_lead", "1 while a slow disk or a lost link makes this node unfit to lead", is_unfit);
         gauge(registry, "peers_corrupt", "Peers that are down with a corrupt store", self.repairs.corrupt_peers());

@@ -1,0 +1,87 @@
+//! Opens connections to peers.
+
+use std::io;
+use std::net::SocketAddr;
+
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::accept::BULK_HEADER_BYTES_MAX;
+use super::hello::{self, HandshakeError, Purpose};
+use super::keepalive::Timing;
+use super::link::Link;
+use super::link_threads::Mover;
+use super::tls::{self, Socket};
+use super::{Inner, NodeId, relay};
+
+/// Resolved addresses of one target tried per dial.
+const ADDRESSES_MAX: usize = 4;
+
+pub(super) async fn open(inner: &Inner, addr: &str, mover: &Mover) -> Result<Socket, HandshakeError> {
+    tls::dial(inner.handler.tls(), inner.timing.handshake_max, mover, || connect_tcp(addr, &inner.timing)).await
+}
+
+/// Resolves `addr` on every call, and connects to the first address that answers.
+async fn connect_tcp(addr: &str, timing: &Timing) -> io::Result<TcpStream> {
+    let resolving = timeout(timing.handshake_max, tokio::net::lookup_host(addr));
+    let resolved: Vec<SocketAddr> =
+        resolving.await.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "name not resolved in time"))??.collect();
+    let mut last = io::Error::new(io::ErrorKind::NotFound, "name has no address");
+    for addr in resolved.into_iter().take(ADDRESSES_MAX) {
+        match timeout(timing.connect_max, TcpStream::connect(addr)).await {
+            Ok(Ok(stream)) => {
+                stream.set_nodelay(true)?;
+                return Ok(stream);
+            }
+            Ok(Err(error)) => last = error,
+            Err(_) => last = io::Error::new(io::ErrorKind::TimedOut, "connect timed out"),
+        }
+    }
+    Err(last)
+}
+
+/// The whole handshake with a node that is already known.
+pub(super) async fn greet(
+    inner: &Inner,
+    stream: &mut Socket,
+    node: NodeId,
+    purpose: Purpose,
+) -> Result<(), HandshakeError> {
+    let handshake = async {
+        let (local, secret) = (inner.handler.local_hello(), inner.handler.secret());
+        let peer = hello::introduce(stream, purpose, &local, secret.as_deref()).await?;
+        if peer.node_id != node {
+            hello::decline(stream).await?;
+            return Err(io::Error::other("another node answers at this address").into());
+        }
+        Ok(hello::confirm(stream).await?)
+    };
+    timeout(inner.timing.handshake_max, handshake).await.map_err(|_| HandshakeError::TooSlow)?
+}
+
+/// Opens a bulk connection to the peer of `link`, directly or through `relay`, and sends `header`.
+pub(super) async fn open_bulk(inner: &Inner, link: &Link, relay: Option<NodeId>, header: &[u8]) -> io::Result<Socket> {
+    let len = u32::try_from(header.len()).ok().filter(|_| header.len() <= BULK_HEADER_BYTES_MAX);
+    let Some(len) = len else {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "bulk header is too long"));
+    };
+    let opened = async {
+        let mut stream = match relay {
+            Some(relay) => relay::open_through(inner, relay, &link.peer.node_name, &Mover::default()).await?,
+            None => open(inner, &link.addr(), &Mover::default()).await?,
+        };
+        greet(inner, &mut stream, link.peer.node_id, Purpose::Bulk).await?;
+        let sending = async {
+            stream.write_all(&len.to_le_bytes()).await?;
+            stream.write_all(header).await
+        };
+        timeout(inner.timing.handshake_max, sending).await.map_err(|_| HandshakeError::TooSlow)??;
+        Ok(stream)
+    };
+    opened.await.map_err(|error| match error {
+        HandshakeError::Io(error) => error,
+        HandshakeError::TooSlow => io::Error::new(io::ErrorKind::TimedOut, "handshake took too long"),
+        error => io::Error::other(error),
+    })
+}
