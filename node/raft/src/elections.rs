@@ -74,7 +74,7 @@ pub(super) struct VoteSyncs(Arc<Mutex<Syncs>>);
 #[derive(Default)]
 struct Syncs {
     last: VoteSync,
-    /// The term of the last slow fsync that has ended.
+    /// The term of the last slow fsync that has ended, or was expected to be slow.
     slow_term: Option<u64>,
     term: u64,
 }
@@ -121,6 +121,14 @@ impl VoteSyncs {
         match syncs.last {
             VoteSync::Running { since, term } if since.elapsed() >= SLOW_SYNC => Some(term),
             _ => syncs.slow_term,
+        }
+    }
+
+    /// Counts a running fsync as stuck at once, for a disk that is known to be slow.
+    pub(super) fn expect_slow(&self) {
+        let syncs = &mut *self.0.lock();
+        if let VoteSync::Running { term, .. } = syncs.last {
+            syncs.slow_term = Some(term);
         }
     }
 

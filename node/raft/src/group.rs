@@ -49,7 +49,7 @@ const CAMPAIGN_ROUNDS: u32 = 3;
 const REJECTION_BACKOFF: Duration = Duration::from_millis(10);
 
 /// How often a leadership transfer checks whether this member's vote waits for a hung disk.
-const STUCK_POLL: Duration = Duration::from_millis(50);
+const STUCK_POLL: Duration = Duration::from_millis(10);
 
 /// The capacity of a group's request channel, so large that it never fills. Each sender has its own limit. A request
 /// that had to wait for capacity could be overtaken by the next one, and openraft would mistake that for a truncated
@@ -683,7 +683,14 @@ impl RaftGroup {
         let (id, term) = (self.raft_id.get(), self.raft.metrics().borrow_watched().current_term);
         let wait = self.raft.wait(Some(deadline.saturating_duration_since(tokio::time::Instant::now())));
         let stuck = async {
-            while self.shared.vote_syncs.stuck_term() <= Some(term) || !self.shared.liveness.own().is_unfit {
+            loop {
+                let own = self.shared.liveness.own();
+                if own.has_slow_disk() {
+                    self.shared.vote_syncs.expect_slow();
+                }
+                if own.is_unfit && self.shared.vote_syncs.stuck_term() > Some(term) {
+                    break;
+                }
                 tokio::time::sleep(STUCK_POLL).await;
             }
         };

@@ -11,7 +11,7 @@ pub const FRESH_MS: u32 = 200;
 const LOST_LINK_MS: u32 = FRESH_MS + 2 * POLL_MS;
 
 /// A disk counts as slow from this delay on, if a peer's is `SLOW_DISK_RATIO` times as fast.
-const SLOW_DISK_MS: u16 = 800;
+const SLOW_DISK_MS: u16 = 600;
 const SLOW_DISK_RATIO: u16 = 4;
 /// From this delay on, the node's catalog is too far behind for it to take new clients.
 const HUNG_DISK_MS: u16 = 4_000;
@@ -207,10 +207,10 @@ mod tests {
 
     #[test]
     fn a_hung_or_crawling_disk_is_unfit_but_a_busy_one_or_a_short_stall_is_not() {
-        assert!(matches!(unfit_after_ms(u32::MAX, u32::MAX), Some(800..=900)));
+        assert!(matches!(unfit_after_ms(u32::MAX, u32::MAX), Some(600..=700)));
         assert!(matches!(unfit_after_ms(1_100, u32::MAX), Some(..=5_000)));
         assert_eq!(unfit_after_ms(500, u32::MAX), None);
-        assert_eq!(unfit_after_ms(900, 900), None);
+        assert_eq!(unfit_after_ms(700, 700), None);
     }
 
     /// Whether a node that always waits for fsyncs of `own_ms` becomes unfit beside an idle peer, whose fsyncs take
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn no_chain_of_handovers_returns_to_its_start() {
-        let delays = [0, 100, 400, 799, 800, 1_200, 3_200, 10_000];
+        let delays = [0, 100, 400, 599, 600, 1_200, 3_200, 10_000];
         let mut nodes: Vec<_> = delays.into_iter().flat_map(|ms| (0..4).map(move |links| node(ms, links))).collect();
         // A graph without cycles always has a node that keeps its leaders.
         while !nodes.is_empty() {

@@ -16,7 +16,9 @@ use crate::clock::BootInstant;
 
 /// While the connection is open, a promise is withdrawn only after two waits of this length beyond its end. If this
 /// process was paused during the first, it reads during the second what has arrived meanwhile.
-const GRACE: Duration = Duration::from_millis(125);
+const GRACE: Duration = Duration::from_millis(35);
+/// The further wait if those have ended late. Whatever has stalled this process may have stalled the peer too.
+const GRACE_AFTER_STALL: Duration = Duration::from_millis(200);
 
 /// The promises to one peer.
 #[derive(Default)]
@@ -44,7 +46,7 @@ enum Ending {
 
 impl Promised {
     pub(super) fn is_heard(&self) -> bool {
-        self.current.as_ref().is_some_and(|promise| promise.withdrawn.is_none())
+        self.current.as_ref().is_some_and(|promise| promise.withdrawn.is_none() && Instant::now() < promise.until)
     }
 
     fn note_boot(&mut self, boot_epoch: u64) {
@@ -130,6 +132,9 @@ impl Liveness {
                 let silence = async {
                     sleep_until(until + GRACE).await;
                     sleep(GRACE).await;
+                    if until.elapsed() > 3 * GRACE {
+                        sleep(GRACE_AFTER_STALL).await;
+                    }
                     withdraw(Ending::Silence);
                     sleep(SILENCE_MAX).await;
                 };

@@ -50,6 +50,7 @@ impl Fault {
             Self::Kill | Self::KillAndRestart => 700,
             // Unlike TCP, the simulated network keeps delivering the heartbeats of a leader that hears nothing.
             Self::HearsNothing if !is_idle => 2_200,
+            Self::Pause | Self::Isolation if !is_idle => 700,
             _ => 1_000,
         }
     }

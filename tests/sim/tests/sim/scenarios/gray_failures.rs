@@ -58,7 +58,7 @@ fn a_leader_with_a_hung_disk_hands_over_and_still_forwards() {
         ensure!(passes("/readyz", leader).await? == [false, true, true]);
         ensure!(passes("/healthz", leader).await? == [false, true, true]);
         let outcome = load.stop().await?;
-        ensure!(outcome.longest_gap_ms <= HANDED_OVER_MS, "{outcome:?}");
+        ensure!(outcome.longest_gap_ms <= 1_200, "{outcome:?}");
         heal(world).await
     });
 }
