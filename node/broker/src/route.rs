@@ -19,7 +19,7 @@ use crate::message::{Envelope, Inbound, Source};
 use crate::peer_wire::Routed;
 use crate::reply_cache::parent;
 use crate::state::conn::{Conn, ConnHandle};
-use crate::state::handlers::Turn;
+use crate::state::handlers::{JetStream, Turn};
 use crate::state::interest::Interest;
 use crate::state::interest::backlog::Cursor;
 use crate::state::router::{Router, Routes};
@@ -185,8 +185,7 @@ impl Router {
         } else if msg.subject.starts_with(SYSTEM_PREFIX) {
             serviced = self.inner.node.system.get().is_some_and(|system| system.serve(from, msg));
         } else if let Some(stream) = cache.get(msg.subject, self.inner.generation.load(Ordering::Acquire)) {
-            let may_store = self.takes_request(from, msg.reply);
-            if !jetstream.is_some_and(|js| may_store && js.publish(turn, account, Some(from), stream, msg)) {
+            if !jetstream.is_some_and(|js| self.capture(&**js, turn, from, stream, msg)) {
                 self.send_no_responders(from, msg);
             }
             return;
@@ -198,10 +197,9 @@ impl Router {
             && let Some(js) = jetstream
             // A stored subject with wildcards could not be distinguished from a filter.
             && subject::is_valid_literal(msg.subject)
-            && self.takes_request(from, msg.reply)
         {
             for &stream in &after.streams {
-                reached |= js.publish(turn, account, Some(from), stream, msg);
+                reached |= self.capture(&**js, turn, from, stream, msg);
             }
             if !after.has_subscribers
                 && let [stream] = after.streams[..]
@@ -224,6 +222,26 @@ impl Router {
         if let Some(receiver) = after.outcome.behind {
             receiver.keep_if_worst(behind);
         }
+    }
+
+    /// Passes a client's message to `stream`. False counts as no responder.
+    fn capture(
+        &self,
+        jetstream: &dyn JetStream,
+        turn: &mut Turn,
+        from: &ConnHandle,
+        stream: StreamId,
+        msg: &Inbound<'_>,
+    ) -> bool {
+        if from.is_node_leaving() {
+            let is_late = !self.takes_request(from, msg.reply);
+            if jetstream.defer_publish(from, stream, msg, is_late) {
+                return true;
+            } else if is_late {
+                return false;
+            }
+        }
+        jetstream.publish(turn, &self.inner.account, Some(from), stream, msg)
     }
 
     /// Routes a message of this node to subscribers here and on other nodes; false when nobody is interested.

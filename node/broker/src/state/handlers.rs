@@ -31,6 +31,12 @@ pub trait JetStream: Send + Sync + 'static {
     fn passes(&self, _account: &Account, _from: Option<NodeId>, _to: &[u8], _msg: &Inbound<'_>) -> bool {
         true
     }
+    /// Sees a publish from a client of a leaving node, before `publish`. True if it is kept until the client has
+    /// reconnected. `is_late` says that the connection will not stay open for its answer.
+    #[doc(hidden)]
+    fn defer_publish(&self, _from: &ConnHandle, _stream: StreamId, _msg: &Inbound<'_>, _is_late: bool) -> bool {
+        false
+    }
 }
 
 /// The backpressure that one publisher has met in a turn, which is one batch of operations from its socket.

@@ -111,6 +111,10 @@ impl JetStream for Service {
         self.ingress.publish(turn, account, from, stream, msg)
     }
 
+    fn defer_publish(&self, from: &ConnHandle, stream: StreamId, msg: &Inbound<'_>, is_late: bool) -> bool {
+        self.ingress.defer_publish(from, stream, msg, is_late)
+    }
+
     fn turn_end(&self) {
         self.ingress.turn_end();
     }

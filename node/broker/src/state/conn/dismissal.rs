@@ -77,6 +77,13 @@ impl ConnHandle {
         self.is_node_leaving() && self.0.out.lock().is_dismissed
     }
 
+    /// Whether the client is an SDK that reports "no responders" to its application, and still takes a publish's ack
+    /// after it has reconnected. nats.go does the opposite in both.
+    #[doc(hidden)]
+    pub fn awaits_acks_after_reconnect(&self) -> bool {
+        !matches!(self.0.client.lock().lang.as_str(), "" | "go")
+    }
+
     /// Whether the connection takes no more output.
     #[doc(hidden)]
     pub fn is_closed(&self) -> bool {

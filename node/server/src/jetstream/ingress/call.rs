@@ -100,6 +100,7 @@ impl Ingress {
     pub(crate) fn on_service_frame(self: &Arc<Self>, account: Account, body: Bytes) {
         let home = match Frame::decode(&body) {
             Err(error) => return tracing::warn!(%error, "service message from a peer does not parse"),
+            Ok(Frame::Departure { inboxes, is_done }) => return self.on_departure(account, inboxes, is_done),
             Ok(Frame::Report(stream, _)) => (stream, Lane::Consumer),
             Ok(Frame::Call(msg, followed)) => match self.key_of(&account, &msg) {
                 Some(key) => key,
@@ -113,6 +114,7 @@ impl Ingress {
         };
         let (this, threads) = (Arc::clone(self), self.streams.threads());
         threads.post(threads.home(home.0), body.len(), move || match Frame::decode(&body).expect("decoded above") {
+            Frame::Departure { .. } => unreachable!("handled above"),
             Frame::Report(stream, _) => this.on_report(stream, body.clone()),
             // If leadership has moved meanwhile, the request is not forwarded again.
             Frame::Call(msg, followed) => {

@@ -20,10 +20,10 @@ use crate::shard::outstanding::pulls::Claim;
 
 /// How long a closed client has to subscribe on another node.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL: Duration = Duration::from_millis(10);
+pub(super) const POLL: Duration = Duration::from_millis(10);
 /// The memory for requests that wait (I-14). Beyond it, they are served as if their client stayed.
 const BYTES_MAX: usize = 16 << 20;
-const TASK_BYTES: usize = 512;
+pub(super) const TASK_BYTES: usize = 512;
 
 impl Ingress {
     /// Takes a request from a dismissed client, and passes it to `serve` once the client is on another node. A pull ends
@@ -35,7 +35,7 @@ impl Ingress {
         serve: impl FnOnce(&Inbound<'_>) + Send + 'static,
     ) -> bool {
         let Some(inbox) = msg.reply else { return false };
-        if self.transport.peers().is_empty() || self.departing_bytes.load(Relaxed) >= BYTES_MAX {
+        if !self.may_defer() {
             return false;
         }
         match consumer_input::unserved(msg) {
@@ -78,21 +78,31 @@ impl Ingress {
         let (this, conn, bytes) = (Arc::clone(self), conn.clone(), TASK_BYTES + inbox.len() + bytes);
         self.departing_bytes.fetch_add(bytes, Relaxed);
         spawn(async move {
-            while !conn.is_closed() {
-                sleep(POLL).await;
-            }
-            let subscribed = async {
-                while !this.broker.router(conn.account()).has_remote_subscriber(&inbox) {
-                    sleep(POLL).await;
-                }
-            };
-            if timeout(RECONNECT_TIMEOUT, subscribed).await.is_ok() {
-                // The node that answers must have learned of the subscription too.
-                sleep(POLL).await;
+            if this.until_reconnected(&conn, &inbox, RECONNECT_TIMEOUT).await {
                 then();
             }
             this.departing_bytes.fetch_sub(bytes, Relaxed);
         });
+    }
+
+    /// False if no client of another node subscribes to `inbox` within `limit` of the end of `conn`.
+    pub(super) async fn until_reconnected(&self, conn: &ConnHandle, inbox: &[u8], limit: Duration) -> bool {
+        while !conn.is_closed() {
+            sleep(POLL).await;
+        }
+        let subscribed = async {
+            while !self.broker.router(conn.account()).has_remote_subscriber(inbox) {
+                sleep(POLL).await;
+            }
+        };
+        let has_reconnected = timeout(limit, subscribed).await.is_ok();
+        // The node that answers must have learned of the subscription too.
+        sleep(POLL).await;
+        has_reconnected
+    }
+
+    pub(super) fn may_defer(&self) -> bool {
+        !self.transport.peers().is_empty() && self.departing_bytes.load(Relaxed) < BYTES_MAX
     }
 
     /// Whether requests wait for their clients to reconnect.

@@ -1,9 +1,11 @@
 //! The hot path. A publish, pull, ack or direct get is served here, sent to the stream's leader, or held for later.
 
+mod arrivals;
 mod batch;
 mod call;
 mod departures;
 mod handoff;
+mod late_publishes;
 mod linearizable;
 mod publish;
 mod pulls;
@@ -21,7 +23,9 @@ use headwater_core::memory::MemoryBudget;
 use headwater_raft::Role;
 use headwater_transport::NodeTransport;
 
+use self::arrivals::Arrivals;
 use self::handoff::Handoffs;
+use self::late_publishes::LatePublishes;
 use crate::meta::Meta;
 use crate::runtime::Shutdown;
 use crate::shard::LocalStreams;
@@ -50,6 +54,8 @@ pub(crate) struct Ingress {
     outstanding: Outstanding,
     /// The bytes of the requests that wait for their clients to reconnect to another node.
     departing_bytes: AtomicUsize,
+    late_publishes: LatePublishes,
+    arrivals: Arrivals,
 }
 
 impl Ingress {
@@ -74,6 +80,8 @@ impl Ingress {
             own_id,
             outstanding: Outstanding::new(own_id, streams.routes(), budget),
             departing_bytes: AtomicUsize::new(0),
+            late_publishes: LatePublishes::default(),
+            arrivals: Arrivals::default(),
         })
     }
 

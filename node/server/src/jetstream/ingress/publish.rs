@@ -99,7 +99,7 @@ impl Ingress {
         stream: StreamId,
         msg: &Inbound<'_>,
     ) -> Attempt {
-        if self.streams.pauses().is_paused(stream) {
+        if self.streams.pauses().is_paused(stream) || self.arrivals.must_wait(from.conn, stream, msg) {
             return Attempt::Later;
         }
         let fast_reply = msg.reply.filter(|reply| fast_ingest::is_fast(reply));

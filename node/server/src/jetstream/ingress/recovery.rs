@@ -38,6 +38,7 @@ impl Ingress {
 
     fn run_pass(self: &Arc<Self>) {
         let routes = self.streams.routes();
+        self.arrivals.expire();
         for stream in self.streams.forwards().claim_doubts() {
             self.at_home(stream, move |this| drop(spawn(Arc::clone(this).settle_publishes(stream))));
         }

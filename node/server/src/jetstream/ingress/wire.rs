@@ -11,6 +11,7 @@
 //! 2 withdraw:  stream u64 | ticket u64 | is final u8 | seq u64 | consumer seq u64 | delivery count u32 | consumer's name
 //! 3 acks:      stream u64 | for each: age in ms u32 | subject len u16 | payload len u16 | subject | payload
 //! 4 R1 pull:   ticket u64 | is renewal u8 | call
+//! 5 departure: is done u64 | prefix of the client's inboxes
 //! ```
 
 use bytes::{BufMut as _, Bytes, BytesMut};
@@ -25,6 +26,7 @@ const PULL: u8 = 1;
 const WITHDRAW: u8 = 2;
 const ACKS: u8 = 3;
 const R1_PULL: u8 = 4;
+const DEPARTURE: u8 = 5;
 
 /// Marks a pull that its client's node follows.
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +58,11 @@ pub(super) enum Report<'a> {
 pub(super) enum Frame<'a> {
     Call(Inbound<'a>, Option<Followed>),
     Report(StreamId, Report<'a>),
+    /// A leaving node keeps publishes of the client whose inboxes begin with `inboxes`, or has stored them all.
+    Departure {
+        inboxes: &'a [u8],
+        is_done: bool,
+    },
 }
 
 impl<'a> Frame<'a> {
@@ -104,6 +111,11 @@ impl<'a> Frame<'a> {
                 out.extend_from_slice(acks);
                 out.freeze()
             }
+            Self::Departure { inboxes, is_done } => {
+                let mut out = extended(DEPARTURE, is_done.into(), inboxes.len());
+                out.extend_from_slice(inboxes);
+                out.freeze()
+            }
         }
     }
 
@@ -127,6 +139,7 @@ impl<'a> Frame<'a> {
                 Self::Report(StreamId::new(number), Report::Withdraw { consumer, withdrawal })
             }
             ACKS => Self::Report(StreamId::new(number), Report::Acks(from.rest())),
+            DEPARTURE => Self::Departure { inboxes: from.rest(), is_done: number == 1 },
             _ => return Err(DecodeError::Unknown("kind of service frame")),
         })
     }
@@ -182,6 +195,7 @@ mod tests {
                 [&b"\xff\xff\x02"[..], &word(9), &word(7), &[1], &word(4), &word(5), b"\x06\0\0\0C"].concat(),
             ),
             (Frame::Report(StreamId::new(9), Report::Acks(b"x")), [&b"\xff\xff\x03"[..], &word(9), b"x"].concat()),
+            (Frame::Departure { inboxes: b"i.", is_done: true }, [&b"\xff\xff\x05"[..], &word(1), b"i."].concat()),
         ] {
             assert_eq!(frame.encode(), golden);
             assert_eq!(Frame::decode(&golden).unwrap().encode(), golden);

@@ -114,8 +114,8 @@ impl Connection {
         let receivers = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let inbox_prefix = format!("_INBOX.{:x}", random::next());
         let this = Self { host, server, out, receivers, inbox_prefix, next_id: AtomicU64::new(1) };
-        let connect = r#"CONNECT {"verbose":false,"protocol":1,"headers":true,"no_responders":true}"#;
-        this.send(format!("{connect}\r\nSUB {}.* 0\r\n", this.inbox_prefix).into_bytes());
+        this.introduce("");
+        this.send(format!("SUB {}.* 0\r\n", this.inbox_prefix).into_bytes());
         let (pongs, receivers) = (this.out.downgrade(), Arc::clone(&this.receivers));
         tokio::spawn(async move {
             let pong = || drop(pongs.upgrade().map(|out| out.send(b"PONG\r\n".to_vec())));
@@ -126,6 +126,12 @@ impl Connection {
             *receivers.lock() = None;
         });
         Some(Arc::new(this))
+    }
+
+    /// Sends CONNECT as the SDK for `lang` does.
+    pub(crate) fn introduce(&self, lang: &str) {
+        let options = r#""verbose":false,"protocol":1,"headers":true,"no_responders":true"#;
+        self.send(format!("CONNECT {{{options},\"lang\":\"{lang}\"}}\r\n").into_bytes());
     }
 
     pub(crate) fn is_closed(&self) -> bool {

@@ -5,7 +5,7 @@ use headwater_sim::sleep_ms;
 
 use super::puller::{MS, Puller, QUIET_MS, idle, publish};
 use super::*;
-use crate::client::Client;
+use crate::client::{Client, Connection, Message};
 
 #[test]
 fn a_client_gets_the_ack_of_every_stored_publish_before_its_node_closes_it() {
@@ -30,12 +30,87 @@ fn a_client_gets_the_ack_of_every_stored_publish_before_its_node_closes_it() {
         world.run_for(500).await?;
         ensure!(world.stop(host).await?, "the stop was not clean");
         let ends = futures::future::try_join_all(publishers).await?;
-        // SDKs repeat a publish that had no responders.
+        // nats.go repeats a publish that had no responders.
         ensure!(ends.iter().all(|(_, status)| *status == Some(503)), "{ends:?}");
         world.hosts().for_each(|host| world.host(host).sync_ms = 0);
         let (acked, stored) = (ends.iter().map(|(acked, _)| acked).sum::<usize>(), stream.read_all().await?.len());
         ensure!(acked == stored, "{acked} of {stored} were acknowledged");
         world.start(host);
+        Ok(())
+    });
+}
+
+/// Publishes numbered messages as nats.py does, with one subscription for all their acks.
+struct Numbered {
+    subject: String,
+    /// The sequence that each message got.
+    acks: Vec<Option<u64>>,
+}
+
+impl Numbered {
+    /// Keeps eight publishes in flight until the connection ends.
+    async fn until_stopped(world: &Arc<World>, stream: &Stream, host: usize) -> Result<Self> {
+        let mut this = Self { subject: format!("{}.a.0", stream.name), acks: Vec::new() };
+        let connection = Client::new(world).to(host).await.context("it runs")?;
+        connection.introduce("python3");
+        let mut acks = connection.subscribe_to("acks.*", "");
+        (0..8).for_each(|_| this.publish(&connection));
+        while let Some(ack) = acks.next(RESUMED_MS).await {
+            this.note(&ack)?;
+            this.publish(&connection);
+            if this.acks.len() == 100 {
+                world.node(host).context("it runs")?.terminate();
+            }
+        }
+        ensure!(connection.is_closed() && this.acks.contains(&None), "no publish has come late");
+        Ok(this)
+    }
+
+    fn publish(&mut self, connection: &Connection) {
+        connection.publish(&self.subject, Some(&format!("acks.{}", self.acks.len())), &[], b"");
+        self.acks.push(None);
+    }
+
+    fn note(&mut self, ack: &Message) -> Result<()> {
+        let number: usize = ack.subject["acks.".len()..].parse()?;
+        self.acks[number] = Some(ack.acked_seq().with_context(|| format!("{ack:?}"))?);
+        Ok(())
+    }
+}
+
+#[test]
+fn late_publishes_of_an_sdk_that_does_not_retry_are_acknowledged_in_order_where_it_has_reconnected() {
+    each(3, [(0, 1), (1, 0), (1, 2)], async |world, (from, to)| {
+        let (stream, leader, _) = idle(world).await?;
+        let (host, next) = ((leader + from) % 3, (leader + to) % 3);
+        world.hosts().for_each(|host| world.host(host).sync_ms = 30);
+        let mut publisher = Numbered::until_stopped(world, &stream, host).await?;
+        let connection = Client::new(world).to(next).await.context("it runs")?;
+        let mut acks = connection.subscribe_to("acks.*", "");
+        (0..8).for_each(|_| publisher.publish(&connection));
+        while let Some(ack) = acks.next(RESUMED_MS).await {
+            publisher.note(&ack)?;
+        }
+        let is_in_order = publisher.acks.iter().zip(1..).all(|(ack, seq)| *ack == Some(seq));
+        ensure!(is_in_order, "{:?}", publisher.acks);
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        world.until_down(host).await?;
+        world.start(host);
+        Ok(())
+    });
+}
+
+#[test]
+fn late_publishes_of_a_client_that_does_not_reconnect_are_not_stored() {
+    each(3, [()], async |world, ()| {
+        let (stream, _, follower) = idle(world).await?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = 30);
+        let publisher = Numbered::until_stopped(world, &stream, follower).await?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        world.until_down(follower).await?;
+        let (acked, stored) = (publisher.acks.iter().flatten().count(), stream.read_all().await?.len());
+        ensure!(acked == stored, "{acked} of {stored} were acknowledged");
+        world.start(follower);
         Ok(())
     });
 }
