@@ -347,11 +347,21 @@ impl Router {
         awaited.is_none_or(|reply| conn.0.expect_answer(reply))
     }
 
-    /// Whether a client of another node subscribes to `subject`, outside any queue group.
+    /// The filter with which `conn` subscribes to `subject`.
     #[doc(hidden)]
-    pub fn has_remote_subscriber(&self, subject: &[u8]) -> bool {
-        let interest = self.inner.interest.lock();
-        interest.index.filters.matches(subject).iter().any(|all| interest.peers.reachable(&all.plain).next().is_some())
+    pub fn filter_of(&self, conn: &ConnHandle, subject: &[u8]) -> Option<Vec<u8>> {
+        Routes::own_subscription(&self.inner.interest.lock(), &conn.0, subject).map(|own| own.filter.to_vec())
+    }
+
+    /// Whether a client of another node subscribes to `subject` outside any queue group, and with `filter` if given.
+    #[doc(hidden)]
+    pub fn has_remote_subscriber(&self, subject: &[u8], filter: Option<&[u8]>) -> bool {
+        let Interest { index, peers, .. } = &mut *self.inner.interest.lock();
+        let is_remote = |group| peers.reachable(group).next().is_some();
+        match filter {
+            Some(filter) => index.filters.get_mut(filter).is_some_and(|all| is_remote(&all.plain)),
+            None => index.filters.matches(subject).iter().any(|all| is_remote(&all.plain)),
+        }
     }
 
     pub(super) fn route_from_peer(&self, from: NodeId, routed: &Routed<'_>) {

@@ -29,7 +29,7 @@ const LEAVING_DELAY: Duration = Duration::from_millis(100);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The limit for the clients' last answers, and for their move to other nodes.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(6);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const RELEASE_POLL: Duration = Duration::from_millis(10);
 /// Checkpoints in progress at a time. One after the other, a few thousand would not end within the timeout.

@@ -75,30 +75,41 @@ impl Ingress {
         bytes: usize,
         then: impl FnOnce() + Send + 'static,
     ) {
-        let (this, conn, bytes) = (Arc::clone(self), conn.clone(), TASK_BYTES + inbox.len() + bytes);
+        let (this, bytes) = (Arc::clone(self), TASK_BYTES + inbox.len() + bytes);
+        let reconnected = self.until_reconnected(conn, inbox, RECONNECT_TIMEOUT);
         self.departing_bytes.fetch_add(bytes, Relaxed);
         spawn(async move {
-            if this.until_reconnected(&conn, &inbox, RECONNECT_TIMEOUT).await {
+            if reconnected.await {
                 then();
             }
             this.departing_bytes.fetch_sub(bytes, Relaxed);
         });
     }
 
-    /// False if no client of another node subscribes to `inbox` within `limit` of the end of `conn`.
-    pub(super) async fn until_reconnected(&self, conn: &ConnHandle, inbox: &[u8], limit: Duration) -> bool {
-        while !conn.is_closed() {
-            sleep(POLL).await;
-        }
-        let subscribed = async {
-            while !self.broker.router(conn.account()).has_remote_subscriber(inbox) {
+    /// False if the client does not subscribe to `inbox` on another node within `limit` of the end of `conn`.
+    pub(super) fn until_reconnected(
+        &self,
+        conn: &ConnHandle,
+        inbox: Bytes,
+        limit: Duration,
+    ) -> impl Future<Output = bool> + use<> {
+        let (router, conn) = (self.broker.router(conn.account()).into_owned(), conn.clone());
+        // The filter tells the client from somebody who watches all inboxes.
+        let filter = router.filter_of(&conn, &inbox);
+        async move {
+            while !conn.is_closed() {
                 sleep(POLL).await;
             }
-        };
-        let has_reconnected = timeout(limit, subscribed).await.is_ok();
-        // The node that answers must have learned of the subscription too.
-        sleep(POLL).await;
-        has_reconnected
+            let subscribed = async {
+                while !router.has_remote_subscriber(&inbox, filter.as_deref()) {
+                    sleep(POLL).await;
+                }
+            };
+            let has_reconnected = timeout(limit, subscribed).await.is_ok();
+            // The node that answers must have learned of the subscription too.
+            sleep(POLL).await;
+            has_reconnected
+        }
     }
 
     pub(super) fn may_defer(&self) -> bool {

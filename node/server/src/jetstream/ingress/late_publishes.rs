@@ -14,10 +14,10 @@ use headwater_core::ids::{Account, StreamId};
 use headwater_protocol::fast_ingest;
 use headwater_transport::Kind;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::Ingress;
-use super::arrivals::{WAIT_MAX, inboxes_of};
+use super::arrivals::inboxes_of;
 use super::departures::{POLL, TASK_BYTES};
 use super::wire::Frame;
 use crate::runtime::spawn;
@@ -57,7 +57,9 @@ impl Ingress {
         drop(by_connection);
         if let Some(reply) = first_reply {
             self.announce_departure(conn.account(), reply, false);
-            spawn(Arc::clone(self).store_when_reconnected(conn.clone(), Bytes::copy_from_slice(reply)));
+            let (this, conn, reply) = (Arc::clone(self), conn.clone(), Bytes::copy_from_slice(reply));
+            let reconnected = self.until_reconnected(&conn, reply.clone(), RECONNECT_TIMEOUT);
+            spawn(async move { this.store_deferred(&conn, &reply, reconnected.await).await });
         }
         true
     }
@@ -78,19 +80,18 @@ impl Ingress {
         }
     }
 
-    async fn store_when_reconnected(self: Arc<Self>, conn: ConnHandle, reply: Bytes) {
-        let has_reconnected = self.until_reconnected(&conn, &reply, RECONNECT_TIMEOUT).await;
+    async fn store_deferred(self: &Arc<Self>, conn: &ConnHandle, reply: &[u8], has_reconnected: bool) {
         let publishes = self.late_publishes.0.lock().remove(&conn.id()).unwrap_or_default();
         for (stream, msg) in &publishes {
             let msg = msg.get();
             let is_wanted = has_reconnected || msg.reply.is_none();
             if is_wanted && !self.publish(&mut Turn::default(), conn.account(), None, *stream, &msg) {
-                self.reject(*stream, None, &msg);
+                self.reject(*stream, Some(conn), &msg);
             }
         }
         self.turn_end();
-        let _late = timeout(WAIT_MAX, self.until_stored(&publishes)).await;
-        self.announce_departure(conn.account(), &reply, true);
+        self.until_stored(&publishes).await;
+        self.announce_departure(conn.account(), reply, true);
         // The node stays until this notice and the acks have left it.
         sleep(POLL).await;
         let bytes = publishes.iter().map(|(_, msg)| TASK_BYTES + msg.bytes()).sum();

@@ -55,7 +55,7 @@ impl Ingress {
             if when_full == WhenFull::Hold && self.bottleneck(&leader, stream).is_some() {
                 return Attempt::Later;
             }
-            let attempt = self.try_publish(&leader, Publisher { conn: from, retry: None }, stream, msg);
+            let attempt = self.try_publish(&leader, Publisher { conn: from, retry: None }, stream, msg, Duration::ZERO);
             self.note_leader_load(turn, &leader, stream);
             attempt
         });
@@ -98,8 +98,9 @@ impl Ingress {
         from: Publisher<'_>,
         stream: StreamId,
         msg: &Inbound<'_>,
+        waited: Duration,
     ) -> Attempt {
-        if self.streams.pauses().is_paused(stream) || self.arrivals.must_wait(from.conn, stream, msg) {
+        if self.streams.pauses().is_paused(stream) || self.arrivals.must_wait(from.conn, msg, waited) {
             return Attempt::Later;
         }
         let fast_reply = msg.reply.filter(|reply| fast_ingest::is_fast(reply));
@@ -155,7 +156,7 @@ impl Request for HeldPublish {
         if waited < BACKPRESSURE_TIMEOUT && self.ingress.bottleneck(&leader, stream).is_some() {
             return Attempt::Later;
         }
-        self.ingress.try_publish(&leader, self.publisher(), stream, &self.msg.get())
+        self.ingress.try_publish(&leader, self.publisher(), stream, &self.msg.get(), waited)
     }
 
     fn reject(&self, stream: StreamId, _waited: Duration) {

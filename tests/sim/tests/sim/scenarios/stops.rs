@@ -67,7 +67,8 @@ impl Numbered {
     }
 
     fn publish(&mut self, connection: &Connection) {
-        connection.publish(&self.subject, Some(&format!("acks.{}", self.acks.len())), &[], b"");
+        let reply = format!("acks.{}", self.acks.len());
+        connection.publish(&self.subject, Some(&reply), &[], reply.as_bytes());
         self.acks.push(None);
     }
 
@@ -80,11 +81,12 @@ impl Numbered {
 
 #[test]
 fn late_publishes_of_an_sdk_that_does_not_retry_are_acknowledged_in_order_where_it_has_reconnected() {
-    each(3, [(0, 1), (1, 0), (1, 2)], async |world, (from, to)| {
+    each(3, [(0, 1, 30), (1, 0, 30), (1, 2, 30), (1, 0, 550)], async |world, (from, to, sync_ms)| {
         let (stream, leader, _) = idle(world).await?;
         let (host, next) = ((leader + from) % 3, (leader + to) % 3);
         world.hosts().for_each(|host| world.host(host).sync_ms = 30);
         let mut publisher = Numbered::until_stopped(world, &stream, host).await?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = sync_ms);
         let connection = Client::new(world).to(next).await.context("it runs")?;
         let mut acks = connection.subscribe_to("acks.*", "");
         (0..8).for_each(|_| publisher.publish(&connection));
@@ -102,8 +104,10 @@ fn late_publishes_of_an_sdk_that_does_not_retry_are_acknowledged_in_order_where_
 
 #[test]
 fn late_publishes_of_a_client_that_does_not_reconnect_are_not_stored() {
-    each(3, [()], async |world, ()| {
-        let (stream, _, follower) = idle(world).await?;
+    each(3, ["other", "acks.>"], async |world, watched| {
+        let (stream, leader, follower) = idle(world).await?;
+        let watcher = Client::new(world).to(leader).await.context("it runs")?;
+        let _watch = watcher.subscribe_to(watched, "");
         world.hosts().for_each(|host| world.host(host).sync_ms = 30);
         let publisher = Numbered::until_stopped(world, &stream, follower).await?;
         world.hosts().for_each(|host| world.host(host).sync_ms = 0);
