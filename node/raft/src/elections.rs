@@ -3,7 +3,8 @@
 //! An election takes three fsyncs in a row: the candidate's vote, a voter's, and the winner's, which openraft saves
 //! again once a quorum has granted it. If they outlast the election timeout, each election is overtaken by the next and
 //! none ever finishes. A member whose vote was slow to sync therefore gives that election time to end. For two to four
-//! times as long as the fsync took, or until it hears a leader, it neither starts another nor grants a pre-vote.
+//! times as long as the fsync took, it neither starts another nor grants a pre-vote. That pause ends early if it hears a
+//! leader, or if its disk proves to be fast again.
 //!
 //! The followers of a failed node all start a `takeover` at the same moment, and would split the vote. Each therefore
 //! *backs* only the best candidate that it knows of, which may be itself. A rival that it has just backed may already be
@@ -21,6 +22,8 @@ use super::types::LogId;
 const SLOW_SYNC: Duration = Duration::from_millis(200);
 /// Caps the measured duration, so that a disk that has hung once does not delay elections for long.
 const SLOW_SYNC_MAX: Duration = Duration::from_secs(5);
+/// How often a member that pauses tests its disk.
+const RETEST_EVERY: Duration = Duration::from_secs(1);
 
 /// How long a member backs a candidate: time for a slow round trip, in which the vote request arrives.
 const BACKING: Duration = Duration::from_millis(500);
@@ -129,6 +132,29 @@ impl VoteSyncs {
         let syncs = &mut *self.0.lock();
         if let VoteSync::Running { term, .. } = syncs.last {
             syncs.slow_term = Some(term);
+        }
+    }
+
+    /// When the slow fsync of the last vote ended, if the pause after it lasts until another test of the disk.
+    pub(super) fn long_pause_since(&self) -> Option<Instant> {
+        match self.0.lock().last {
+            VoteSync::Slow { ended, pause } if ended.elapsed() + RETEST_EVERY < pause => Some(ended),
+            _ => None,
+        }
+    }
+
+    /// Ends the pause that began at `since` once two fsyncs in a row are fast. Even a slow disk answers quickly now and
+    /// then. `fsync` returns false if it has failed.
+    pub(super) async fn end_pause_when_fast<F: Future<Output = bool>>(self, since: Instant, fsync: impl Fn() -> F) {
+        while self.long_pause_since() == Some(since) {
+            tokio::time::sleep(RETEST_EVERY).await;
+            let began = Instant::now();
+            if fsync().await && began.elapsed() < SLOW_SYNC && fsync().await && began.elapsed() < SLOW_SYNC {
+                let last = &mut self.0.lock().last;
+                if matches!(*last, VoteSync::Slow { ended, .. } if ended == since) {
+                    *last = VoteSync::Fast;
+                }
+            }
         }
     }
 

@@ -194,6 +194,15 @@ impl LogStore {
     }
 }
 
+/// Requests an fsync. False if it fails.
+fn test_disk(wal: &Wal) -> impl Future<Output = bool> + use<> {
+    let (tx, rx) = oneshot::channel();
+    wal.test_disk(Box::new(move |result| {
+        let _gone = tx.send(result.is_ok());
+    }));
+    async { rx.await == Ok(true) }
+}
+
 impl RaftLogReader<TypeConfig> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
@@ -292,14 +301,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let (term, candidate) = (vote.leader_id().term, vote.leader_id().voted_for);
-        let _syncing = self.vote_syncs.begin(term);
+        let syncing = self.vote_syncs.begin(term);
         let before = self.shared.lock().vote.replace(*vote).map_or(0, |before| before.leader_id().term);
         // If a corrupt tail takes this vote, the member skips terms from the one before it, and must get past this one.
         // So a long jump first stops one term short. No peer is told of that vote, and this one proves it fsynced.
         if term >= before + SKIPPED_TERMS / 2 {
             self.sync_vote(&Vote::new(term - 1, candidate)).await?;
         }
-        self.sync_vote(vote).await
+        self.sync_vote(vote).await?;
+        drop(syncing);
+        if let Some(since) = self.vote_syncs.long_pause_since() {
+            let wal = self.wal.clone();
+            tokio::spawn(self.vote_syncs.clone().end_pause_when_fast(since, move || test_disk(&wal)));
+        }
+        Ok(())
     }
 
     /// Not fsynced. If a crash loses the index, the member applies fewer entries at start and learns the rest from a

@@ -29,6 +29,27 @@ fn a_leader_is_elected_although_an_fsync_outlasts_the_election_timeout() {
 }
 
 #[test]
+fn a_failed_election_on_slow_disks_does_not_delay_the_next_once_they_are_fast() {
+    const SYNC_MS: u64 = 5_000;
+    each(3, [1, 2], async |world, offset| {
+        let stream = loaded(world, ALWAYS, 3).await?;
+        let leader = stream.leader()?;
+        let follower = (leader + offset) % 3;
+        world.hosts().for_each(|host| world.host(host).sync_ms = SYNC_MS);
+        world.crash(leader, Crash::Kill);
+        // Both followers have voted by then, and the winner saves its vote again. In one case, it is killed.
+        world.run_for(SYNC_MS * 5 / 2).await?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        world.crash(follower, Crash::Kill);
+        world.start(leader);
+        let has_leader = || stream.replicas().any(|(_, replica)| replica.leads());
+        world.until(SYNC_MS + 2_000, "a member leads", has_leader).await?;
+        world.start(follower);
+        Ok(())
+    });
+}
+
+#[test]
 fn a_leader_keeps_its_lease_while_publishes_wait_for_slow_disks() {
     each(3, 0..2, async |world, _| {
         let stream = loaded(world, ALWAYS, 3).await?;
