@@ -144,12 +144,12 @@ impl VoteSyncs {
     }
 
     /// Ends the pause that began at `since` once two fsyncs in a row are fast. Even a slow disk answers quickly now and
-    /// then. `fsync` returns false if it has failed.
-    pub(super) async fn end_pause_when_fast<F: Future<Output = bool>>(self, since: Instant, fsync: impl Fn() -> F) {
+    /// then. `test` does one, and returns false if it has failed.
+    pub(super) async fn end_pause_when_fast<F: Future<Output = bool>>(self, since: Instant, test: impl Fn() -> F) {
         while self.long_pause_since() == Some(since) {
             tokio::time::sleep(RETEST_EVERY).await;
             let began = Instant::now();
-            if fsync().await && began.elapsed() < SLOW_SYNC && fsync().await && began.elapsed() < SLOW_SYNC {
+            if test().await && began.elapsed() < SLOW_SYNC && test().await && began.elapsed() < SLOW_SYNC {
                 let last = &mut self.0.lock().last;
                 if matches!(*last, VoteSync::Slow { ended, .. } if ended == since) {
                     *last = VoteSync::Fast;
