@@ -1,4 +1,4 @@
-//! When a link takes a [relay](crate::relay), and when it leaves it again (ADR 83).
+//! When a link takes a [relay], and when it leaves it again (ADR 83).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
