@@ -1,6 +1,7 @@
 //! The syntax of admin token and cluster secret files. Nodes, the CLI, the operator and the kubectl plugin all read
 //! them through this module, so they agree on what a credential is. No error quotes a file's content.
 
+mod notes;
 mod stray;
 
 use std::io::{self, Read};
@@ -121,11 +122,13 @@ fn judged_lines(text: &str) -> Vec<(usize, &str, Verdict)> {
     let mut lines: Vec<_> = lines.map(|(number, raw)| (number, raw.trim(), stray::judge(raw))).collect();
     if lines.iter().any(|(_, _, verdict)| matches!(verdict, Verdict::Credential | Verdict::Decorated(_))) {
         let has_random = lines.iter().any(|(_, line, _)| stray::has_random_word(line));
-        let is_word = |line: &str| line.chars().all(char::is_alphabetic) && !stray::has_random_word(line);
+        let is_word = |line: &str| line.chars().all(char::is_alphabetic);
+        let has_parts = |line: &str| line.contains(|c: char| !c.is_alphanumeric());
         for (_, line, verdict) in &mut lines {
             *verdict = match *verdict {
                 Verdict::Doubtful(what) => Verdict::Stray(what),
-                Verdict::Credential if has_random && is_word(line) => Verdict::Decorated("a name"),
+                Verdict::Credential if !has_random || stray::has_random_word(line) => Verdict::Credential,
+                Verdict::Credential if is_word(line) || has_parts(line) => Verdict::Decorated("a name"),
                 other => other,
             };
         }
@@ -194,6 +197,30 @@ mod tests {
         assert!(explain(Error::OnlyComments, "# tokens\rabc\r").starts_with("line 1 ends in CR alone"));
         assert!(warnings("new\rold\r")[0].contains("CR alone"));
         assert_eq!(warnings(&"{\n".repeat(25)).last().unwrap(), "5 more lines look stray");
+    }
+
+    #[test]
+    fn prompts_dates_and_addresses_beside_a_credential_are_skipped() {
+        let notes = "root@host:~# cat admin-token\nroot@host:~#\nroot@3f2a9c1b7d4e:/#\n[ann@ip-10-0-1-23 keys]$ cat t\n\
+            ann@laptop ~ % cat t\n(venv) ann@host:~/src$\nbash-5.1$ cat t\nPS C:\\Users\\ann> type t\nC:\\keys>type t\n\
+            ➜  ~ cat t\n2026-12-01\n2026-12-01T10:00:00Z\n1.12.2026\n12/01/2026 10:00\nalice@example.com\n\
+            https://headwater.example.com/v1\nnats://localhost:4222\n10.0.0.1\n10.0.0.1:8222";
+        for line in notes.lines() {
+            let file = format!("{line}\n{TOKEN}\n");
+            assert_eq!(read(&file).unwrap(), [TOKEN], "{line:?}");
+            assert!(warnings(&file)[0].starts_with("line 1 is ignored"), "{line:?}");
+            assert_eq!((read(line).unwrap(), warnings(line).len()), (vec![line.to_owned()], 1));
+        }
+    }
+
+    #[test]
+    fn other_guessable_lines_beside_a_random_credential_get_a_warning() {
+        let joined = format!("{TOKEN}root@host:~# exit");
+        for line in ["/etc/headwater/admin-token", "prod-cluster", "example.com", "P@ss.word", "v1.2.3", &joined] {
+            let file = format!("{line}\n{TOKEN}\n");
+            assert_eq!(read(&file).unwrap(), [line, TOKEN]);
+            assert!(warnings(&file).first().is_some_and(|it| it.starts_with("line 1 looks like")), "{line:?}");
+        }
     }
 
     #[test]

@@ -70,16 +70,40 @@ pub fn has_wildcards(subject: &[u8]) -> bool {
 pub fn likely_mistake(filter: &str) -> Option<String> {
     const QUOTED_CHARS_MAX: usize = 100;
     let has_inner_wildcard = filter.split(['.', ' ']).any(|token| token.len() > 1 && token.contains(['*', '>']));
-    let why = match (filter.contains(','), has_inner_wildcard) {
+    let why = pasting_mistake(filter).or(match (filter.contains(','), has_inner_wildcard) {
         (true, true) => {
-            "is one subject, with a literal comma and a literal * or > inside a token; list each separately"
+            Some("is one subject, with a literal comma and a literal * or > inside a token; list each separately")
         }
-        (true, false) => "is one subject, with a literal comma; list each separately",
-        (false, true) => "has a literal * or > inside a token; a wildcard must be a whole token, as in orders.*",
-        (false, false) => return None,
-    };
+        (true, false) => Some("is one subject, with a literal comma; list each separately"),
+        (false, true) => Some("has a literal * or > inside a token; a wildcard must be a whole token, as in orders.*"),
+        (false, false) => None,
+    })?;
     let quoted: String = filter.chars().take(QUOTED_CHARS_MAX).collect();
     Some(format!("{quoted:?}{} {why}", if quoted.len() < filter.len() { "..." } else { "" }))
+}
+
+/// What a filter has probably picked up from a web page, a word processor or another broker.
+fn pasting_mistake(filter: &str) -> Option<&'static str> {
+    const QUOTES: [char; 11] = ['"', '\'', '`', '“', '”', '„', '‘', '’', '‚', '«', '»'];
+    // Persian words and emoji contain joiners.
+    let is_joined = |before: char, c: char| !before.is_ascii() && matches!(c, '\u{200c}' | '\u{200d}');
+    let is_invisible = |c: char| {
+        c.is_control()
+            || matches!(u32::from(c), 0xad | 0x61c | 0x180e | 0x200b..=0x200f | 0x202a..=0x202e | 0x2060..=0x206f | 0xfeff)
+    };
+    let mut pairs = std::iter::once('.').chain(filter.chars()).zip(filter.chars());
+    let has_token = |tokens: &[&str]| filter.split(['.', ' ']).any(|token| tokens.contains(&token));
+    Some(match filter {
+        _ if filter.contains(|c: char| c.is_whitespace() && !c.is_ascii()) => "has a non-breaking space; retype it",
+        _ if pairs.any(|(before, c)| !c.is_whitespace() && is_invisible(c) && !is_joined(before, c)) => {
+            "has an invisible character; retype it"
+        }
+        _ if filter.starts_with(QUOTES) || filter.ends_with(QUOTES) => "has quotes that are part of the subject",
+        _ if has_token(&["#", "+", "＊", "＞", "∗", "›", "&gt;"]) => {
+            "has a literal token that looks like a wildcard; the wildcards are * and >"
+        }
+        _ => return None,
+    })
 }
 
 /// Splits off the first token; the rest is `None` after the last one.
@@ -192,6 +216,26 @@ pub struct InvalidSubject;
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn what_a_filter_picks_up_when_it_is_pasted_is_named() {
+        for (filter, why) in [
+            ("\u{a0}secret.>", r#""\u{a0}secret.>" has a non-breaking space"#),
+            ("secret.>\u{202f}", "has a non-breaking space"),
+            ("\u{200b}private.>", r#""\u{200b}private.>" has an invisible character"#),
+            ("pri\u{ad}vate", "has an invisible character"),
+            ("a\u{200d}b", "has an invisible character"),
+            ("“secret.a”", "has quotes"),
+            ("'secret.>'", "has quotes"),
+            ("orders.#", "looks like a wildcard"),
+            ("orders.&gt;", "looks like a wildcard"),
+        ] {
+            assert!(likely_mistake(filter).is_some_and(|it| it.contains(why)), "{filter:?}");
+        }
+        for filter in ["注文.>", "l’été.*", "می\u{200c}خواهم", "lang.c#", "a.> workers", "a.>\tworkers"] {
+            assert_eq!(likely_mistake(filter), None);
+        }
+    }
 
     #[test]
     fn validity_follows_nats_server() {

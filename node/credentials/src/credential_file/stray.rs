@@ -4,6 +4,8 @@
 //! verdict locks its owner out. So a line with a random-looking word is rarely stray, and one that could be a weak
 //! credential is stray only beside a better candidate.
 
+use super::notes::{date_or_address, prompt_user};
+
 /// What a credential is called.
 const CREDENTIAL_WORDS: &str = "token secret password passphrase credential key";
 /// Other words of titles and column headers.
@@ -13,6 +15,7 @@ const TITLE_WORDS: &str = "headwater nats admin administrator api bearer access 
 const SENTENCE_WORDS: &str = "the this these is are for of to on by in with and not do per one below here";
 /// Ends of here-documents, and what tools print for a missing value.
 const NON_VALUES: [&str; 9] = ["EOF", "EOT", "EOL", "EOM", "END", "null", "None", "nil", "undefined"];
+const PROMPT: &str = "a shell prompt";
 
 /// An assigned value of this length is hard to guess even if it consists of words.
 const PASSPHRASE_BYTES_MIN: usize = 24;
@@ -41,7 +44,12 @@ pub(super) fn judge(raw: &str) -> Verdict {
     if line.strip_prefix('"').and_then(|rest| rest.split_once("\":")).is_some_and(|(key, _)| is_name(key)) {
         return Verdict::Stray("JSON");
     }
-    let verdict = syntax(line).map(Verdict::Stray).or_else(|| setting(line, is_nested)).or_else(|| prose(line));
+    if let Some(user) = prompt_user(line) {
+        // A credential precedes the user's name if the file that was printed has no final line feed.
+        return if has_random_word(user) { Verdict::Decorated(PROMPT) } else { Verdict::Doubtful(PROMPT) };
+    }
+    let verdict = syntax(line).map(Verdict::Stray).or_else(|| date_or_address(line).map(Verdict::Doubtful));
+    let verdict = verdict.or_else(|| setting(line, is_nested)).or_else(|| prose(line));
     match verdict {
         Some(Verdict::Stray(what)) if is_nested => Verdict::Stray(what),
         Some(Verdict::Stray(what) | Verdict::Doubtful(what)) if has_random_word(line) => Verdict::Decorated(what),
