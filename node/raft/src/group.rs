@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use headwater_core::cluster::fitness::Condition;
 use headwater_core::cluster::liveness::{CONTACT_PROMISE_MS, follower_promise_ms, quorum_promise_ms, reliable_ms};
 use headwater_core::ids::{GroupId, LogIndex, RaftNodeId, Term};
 use headwater_storage::disk::Disk;
@@ -372,6 +373,22 @@ impl RaftGroup {
         let RoleState { role, term, quorum_ack_ms, .. } = self.role_state();
         let is_answered = quorum_ack_ms.is_some_and(|ms| ms < Timing::of(self.kind).lease);
         role == Role::Leader && is_answered && !self.has_given_up_lease(term)
+    }
+
+    /// Whether no quorum has answered this leader for `silent_ms`, and slow disks do not explain that.
+    #[doc(hidden)]
+    pub fn has_lost_quorum(&self, silent_ms: u64) -> bool {
+        if self.role_state().quorum_ack_ms.is_some_and(|ms| ms < silent_ms) {
+            return false;
+        }
+        let state = self.state();
+        let may_answer = |voter: &&RaftNodeId| {
+            let condition = self.net.node_of(self.group, **voter).and_then(|it| self.shared.liveness.condition_of(it));
+            **voter == self.raft_id
+                || condition.is_some_and(Condition::has_slow_disk)
+                || state.heard_ms.iter().any(|(id, ms)| id == *voter && *ms < silent_ms)
+        };
+        state.members.configs.iter().any(|voters| 2 * voters.iter().filter(may_answer).count() <= voters.len())
     }
 
     /// Makes this leader tell its followers of commits at once, for as long as they may serve reads.

@@ -18,7 +18,7 @@ use crate::{AckTo, PublishOutcome, tags};
 
 /// How long a new leader lets no ack wait end, so that repeated acks and reports of lost deliveries arrive first.
 const REPORTS_WAIT_NS: u64 = 250_000_000;
-/// How long a leader that has no link to a majority waits before it tells its publishers that the outcome is unknown.
+/// How long a leader that is cut off from its quorum waits before it tells its publishers that the outcome is unknown.
 const CUT_OFF_NS: u64 = 3_000_000_000;
 /// Allows for the time that a repeated ack has taken to arrive.
 const ACK_TRANSIT_NS: u64 = 1_000_000_000;
@@ -165,8 +165,8 @@ impl Machine {
         }
     }
 
-    /// Answers the publishes in flight once no majority has been linked for a while. Raft would keep them waiting for
-    /// as long as that lasts.
+    /// Answers the publishes in flight once the quorum has been out of reach for a while. Raft would keep them waiting
+    /// for as long as that lasts.
     pub(crate) fn tick_cut_off(&mut self, is_cut_off: impl FnOnce() -> bool, now: Timestamp, fx: &mut Effects) {
         let Some(leader) = &mut self.leader else { return };
         if leader.in_flight.is_empty() || !is_cut_off() {

@@ -100,7 +100,7 @@ pub(crate) struct Leader {
     pub(super) sole_voter_barrier: Option<LogIndex>,
     /// Frames up to this one get no tag, because their waiters do not list every forwarded publish in them.
     pub(super) untagged_through: Ordinal,
-    /// Since when frames have been in flight without a link to a majority.
+    /// Since when frames have been in flight with the quorum out of reach.
     pub(super) cut_off_since: Option<Timestamp>,
 }
 

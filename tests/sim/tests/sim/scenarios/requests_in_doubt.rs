@@ -9,7 +9,7 @@ use super::puller::{OUTSIDER, QUIET_MS, idle, idle_with, publish};
 use super::steady_load::SteadyLoad;
 use super::*;
 use crate::client::{Connection, Inbox, Message};
-use crate::stream::ALWAYS;
+use crate::stream::{ALWAYS, in_memory};
 
 /// A request must be answered within this time of a leader's failure.
 const ANSWERED_MS: u64 = 1_200;
@@ -145,6 +145,23 @@ fn a_leader_that_has_lost_its_majority_tells_its_publishers_that_the_outcome_is_
         publish(&stream, 1).await?;
         (0..3).filter(|host| *host != leader).for_each(|host| world.crash(host, Crash::Kill));
         let answer = connection.request(&format!("{}.a.0", stream.name), &[], b"late").await.context("no answer")?;
+        ensure!(is_unknown(&answer), "{answer:?}");
+        world.start_all();
+        Ok(())
+    });
+}
+
+/// The follower that is back stays quarantined until it has heard from the other.
+#[test]
+fn a_leader_whose_linked_majority_does_not_answer_tells_its_publishers_that_the_outcome_is_unknown() {
+    each(4, [false, true], async |world, is_local| {
+        let (stream, leader, follower) = idle_with(world, in_memory(ALWAYS)).await?;
+        let connection = stream.client.to(if is_local { leader } else { OUTSIDER }).await.context("it runs")?;
+        publish(&stream, 1).await?;
+        (0..3).filter(|host| *host != leader).for_each(|host| world.crash(host, Crash::Kill));
+        world.start(follower);
+        let mut inbox = send(&connection, &format!("{}.a.0", stream.name), &[], "late");
+        let answer = inbox.next(5_000).await.context("no answer")?;
         ensure!(is_unknown(&answer), "{answer:?}");
         world.start_all();
         Ok(())
