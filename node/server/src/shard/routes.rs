@@ -233,7 +233,7 @@ impl Routes {
     }
 
     /// Wakes the callers of [`Routes::progress`].
-    pub(crate) fn signal_progress(&self, stream: StreamId) {
+    pub(super) fn signal_progress(&self, stream: StreamId) {
         self.copies.note_change(stream);
         if let Some(route) = self.table.read().by_id.get(&stream) {
             route.progress.notify_waiters();

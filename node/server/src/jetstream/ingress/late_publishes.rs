@@ -3,6 +3,7 @@
 //! They are stored only once the client can get their acks on another node. The other nodes are told, so that the
 //! client's next publishes do not overtake them there: see [`arrivals`](super::arrivals).
 
+use std::collections::BTreeSet;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -100,8 +101,8 @@ impl Ingress {
 
     async fn until_stored(&self, publishes: &[Publish]) {
         self.streams.threads().finish_posted().await;
-        for (stream, _) in publishes {
-            self.streams.held().until_drained((*stream, Lane::Publish)).await;
+        for stream in BTreeSet::from_iter(publishes.iter().map(|(stream, _)| *stream)) {
+            self.streams.held().until_drained((stream, Lane::Publish)).await;
         }
         self.streams.forwards().until_answered(Instant::now()).await;
     }
