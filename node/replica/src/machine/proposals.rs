@@ -71,15 +71,15 @@ impl Machine {
         leader.undecided -= 1;
         if !matches!(verdict, Proposed::Applied) && !leader.admission.is_halted() {
             leader.admission.refused(ordinal);
-            // After a rejection every later frame is void, so publishers can safely retry. After an unknown outcome,
+            // After a rejection every later frame is void, so clients can safely retry. After an unknown outcome,
             // this frame and the later ones may still take effect.
-            let outcome = if matches!(verdict, Proposed::Refused) {
-                PublishOutcome::not_ready()
-            } else {
-                PublishOutcome::Unknown
-            };
+            let is_void = matches!(verdict, Proposed::Refused);
+            let outcome = if is_void { PublishOutcome::not_ready() } else { PublishOutcome::Unknown };
             let earlier = leader.in_flight.partition_point(|(other, _)| *other < ordinal);
-            for (_, waiters) in leader.in_flight.drain(earlier..) {
+            for (_, mut waiters) in leader.in_flight.drain(earlier..) {
+                if let Some(waiter) = waiters.command.take_if(|_| is_void) {
+                    fx.push(Effect::CommandDone(waiter, Err(CommandError::NotLeader)));
+                }
                 leader.pumps.refuse(waiters.abandon(&outcome, fx));
             }
         }

@@ -115,6 +115,9 @@ impl ApiRelay {
                     // Leadership moved while the request was handled, and nothing was done. Retry.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE => return unavailable(may_have_changed),
+                    Err(e) if e == error::outcome_unknown() && creates_named_ephemeral(&route, payload) => {
+                        may_have_changed = true;
+                    }
                     Ok(body) => return Ok(Bytes::from(body)),
                     Err(e) => return fail(&e),
                 },
@@ -228,6 +231,10 @@ impl ApiRelay {
         let Some(stream) = stream_of(route) else { return Place::Here };
         match self.meta.stream_id(account, stream) {
             Some(id) => match self.streams.leader(id) {
+                // A transfer of leadership would leave the change in doubt.
+                LeaderLocation::Here(_) if is_logged(route) && self.streams.pauses().is_paused(id) => {
+                    Place::Unavailable
+                }
                 LeaderLocation::Here(replica) if replica.has_leader_lease() => Place::Here,
                 // Without the lease, another leader may have been elected while this one was paused. Retry.
                 LeaderLocation::Here(_) => Place::Unavailable,
@@ -264,6 +271,22 @@ fn is_repeatable(route: &ApiRoute<'_>) -> bool {
             | R::ConsumerNames { .. }
             | R::ConsumerList { .. }
             | R::ConsumerInfo { .. }
+    )
+}
+
+/// Whether a request becomes an entry in its stream's log.
+fn is_logged(route: &ApiRoute<'_>) -> bool {
+    use ApiRoute as R;
+    matches!(
+        route,
+        R::StreamPurge { .. }
+            | R::StreamMsgDelete { .. }
+            | R::ConsumerCreate { .. }
+            | R::ConsumerDurableCreate { .. }
+            | R::ConsumerDelete { .. }
+            | R::ConsumerPause { .. }
+            | R::ConsumerReset { .. }
+            | R::ConsumerUnpin { .. }
     )
 }
 

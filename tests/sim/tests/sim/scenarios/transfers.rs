@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use serde_json::Value;
 use tokio::time::timeout;
 
 use super::*;
@@ -48,6 +49,37 @@ fn a_pause_ends_when_the_leader_that_began_it_restarts() {
             world.run_for(50).await?;
         }
         world.until_healthy(RECOVERED_MS).await
+    });
+}
+
+#[test]
+fn changes_of_consumers_succeed_while_leadership_moves() {
+    each(3, [0, 5], async |world, sync_ms| {
+        let stream = Stream::create(world, config(ALWAYS), 0..3).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = sync_ms);
+        let (name, end_ms) = (&stream.name, world.now_ms() + 2_000);
+        let change = async |host: usize| {
+            let connection = stream.client.to(host).await.context("it runs")?;
+            let create = json!({"stream_name": name, "config": {"durable_name": format!("c{host}")}});
+            while world.now_ms() < end_ms {
+                for (verb, body) in [("CREATE", &create), ("DELETE", &Value::Null)] {
+                    let answer = connection.api(&format!("CONSUMER.{verb}.{name}.c{host}"), body).await;
+                    ensure!(answer.as_ref().is_some_and(|it| it["error"].is_null()), "{verb}: {answer:?}");
+                }
+            }
+            Ok(())
+        };
+        let step_downs = async {
+            while world.now_ms() < end_ms {
+                begin_step_down(&stream, stream.leader()?).await?;
+                world.run_for(200).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(change(0), change(1), change(2), step_downs)?;
+        world.hosts().for_each(|host| world.host(host).sync_ms = 0);
+        Ok(())
     });
 }
 
