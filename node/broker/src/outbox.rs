@@ -74,6 +74,8 @@ pub(super) struct OutState<S> {
     pub(super) unanswered: BTreeSet<Box<[u8]>>,
     /// The connection ends once those are answered.
     pub(super) is_dismissed: bool,
+    /// Although it is dismissed, its requests are still taken while it is watched for a gap between them.
+    pub(super) awaits_gap: bool,
 }
 
 impl<S> OutState<S> {
@@ -155,6 +157,7 @@ impl<S> Outbox<S> {
             replies: ReplyCache::new(),
             unanswered: BTreeSet::new(),
             is_dismissed: false,
+            awaits_gap: false,
         });
         let (memory, is_held_up) = (Arc::clone(memory), AtomicBool::new(false));
         Outbox { state, memory, pending_bytes_max, is_held_up, wake: Notify::new(), drained: Notify::new() }

@@ -103,18 +103,24 @@ pub(super) async fn run<O: Output>(
         conn: conn.clone(),
         broker: broker.clone(),
     };
-    let stopped = conn.stopped().clone();
+    let stopped = async {
+        conn.stopped().cancelled().await;
+        if conn.is_dismissed() {
+            // The client writes until it has read the end, and will not send any of that again.
+            tokio::time::sleep(LINGER).await;
+        }
+    };
     tokio::select! {
         // Any other reason for ending has been recorded by now.
         () = session.serve(challenge, &mut read, &pool) => conn.closing(CloseReason::ClientClosed),
-        () = stopped.cancelled() => {}
+        () = stopped => {}
         () = shutdown.cancelled() => conn.closing(CloseReason::ServerShutdown),
     }
     // The writer still sends the queued output, as long as the client keeps reading.
     conn.finish();
     // The writer only fails by a panic, which the runtime has reported.
     let _ = writer.await;
-    if session.refused || O::AWAITS_CLOSE || conn.is_dismissed() {
+    if session.refused || O::AWAITS_CLOSE || (conn.is_dismissed() && shutdown.is_cancelled()) {
         // Closing a socket with unread input resets the connection, and the client might never see the last output.
         let _ = timeout(LINGER, drain(&mut read, &pool)).await;
     }

@@ -1,11 +1,13 @@
 //! Closes one client of a node that is leaving, once the requests that JetStream has taken from it are answered.
 //!
-//! What a client writes before it notices the end is lost, and most write their next request as soon as they get an
-//! answer. So the connection stays open until the client has paused.
+//! An SDK drops what it has not flushed when it notices the end, and most write their next request as soon as they get
+//! an answer. So the connection stays open until the client has paused.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
 
 use super::{CloseReason, Conn, ConnHandle};
 
@@ -16,6 +18,11 @@ const PAUSE: Duration = Duration::from_millis(20);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// Clients repeat a rejected publish after 250 ms, and should be on another node by then.
 const PAUSE_CHECKS_MAX: usize = 4;
+/// How long to look for a gap between a client's requests, and how long each attempt waits for its next one.
+const GAP_TIMEOUT: Duration = Duration::from_millis(300);
+const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_millis(50);
+/// The time that a client gets to handle its last answer, besides its round trip.
+const GAP: Duration = Duration::from_millis(5);
 /// Beyond this many, the earlier publishes are forgotten. A stream answers them before the later ones.
 const UNANSWERED_MAX: usize = 1024;
 
@@ -23,7 +30,7 @@ impl Conn {
     /// Notes an answer that the client of a leaving node awaits. False if it is too late for that.
     pub(crate) fn expect_answer(&self, reply: &[u8]) -> bool {
         let mut out = self.out.lock();
-        if out.is_dismissed {
+        if out.is_dismissed && !out.awaits_gap {
             return false;
         }
         if out.unanswered.len() >= UNANSWERED_MAX {
@@ -37,28 +44,58 @@ impl Conn {
 impl ConnHandle {
     /// Starts to close the connection. False if it is closing already.
     pub(crate) fn dismiss(&self) -> bool {
+        // nats.go fails every asynchronous publish that has no ack when the connection ends.
+        let needs_gap = self.0.client.lock().lang == "go";
         let mut out = self.0.out.lock();
         if out.is_finished() || std::mem::replace(&mut out.is_dismissed, true) {
             return false;
         }
+        out.awaits_gap = needs_gap;
         drop(out);
         self.0.global.inner.node.dismissed.notify_one();
         let conn = self.clone();
         self.0.global.inner.node.runtime.spawn(async move {
-            let answered = conn.0.out.until(|out| out.unanswered.is_empty() || out.is_finished());
-            let _timed_out = tokio::time::timeout(ANSWER_TIMEOUT, answered).await;
-            conn.until_paused().await;
+            if !needs_gap || timeout(GAP_TIMEOUT, conn.until_gap()).await.is_err() {
+                conn.0.out.lock().awaits_gap = false;
+                let answered = conn.0.out.until(|out| out.unanswered.is_empty() || out.is_finished());
+                let _timed_out = timeout(ANSWER_TIMEOUT, answered).await;
+                conn.until_paused().await;
+            }
             conn.closing(CloseReason::ServerShutdown);
             conn.finish();
         });
         true
     }
 
+    fn round_trip(&self) -> Duration {
+        self.0.activity.lock().rtt.unwrap_or_default().min(ROUND_TRIP_MAX)
+    }
+
+    /// Returns when the client awaits no answer, and takes no further request from it.
+    async fn until_gap(&self) {
+        let received = || self.0.in_messages.load(Relaxed);
+        // Its pulls are withdrawn meanwhile.
+        sleep(PAUSE).await;
+        loop {
+            // A steady publisher is furthest from its next publish just after an ack.
+            let before = received();
+            let answered = self.0.out.until(|out| out.unanswered.is_empty() && received() != before);
+            let _idle = timeout(NEXT_REQUEST_TIMEOUT, answered).await;
+            let (before, was_answered) = (received(), self.0.out.lock().unanswered.is_empty());
+            sleep(GAP + self.round_trip()).await;
+            let mut out = self.0.out.lock();
+            if was_answered && out.unanswered.is_empty() && received() == before {
+                out.awaits_gap = false;
+                return;
+            }
+        }
+    }
+
     async fn until_paused(&self) {
-        let pause = PAUSE + self.0.activity.lock().rtt.unwrap_or_default().min(ROUND_TRIP_MAX);
+        let pause = PAUSE + self.round_trip();
         for _ in 0..PAUSE_CHECKS_MAX {
             let before = self.0.in_messages.load(Relaxed);
-            tokio::time::sleep(pause).await;
+            sleep(pause).await;
             if self.0.in_messages.load(Relaxed) == before {
                 return;
             }
@@ -98,7 +135,6 @@ mod tests {
 
     use futures::future::BoxFuture;
     use headwater_core::ids::{Account, StreamId};
-    use tokio::time::sleep;
     use tokio_util::sync::CancellationToken;
 
     use super::*;

@@ -18,8 +18,9 @@ use crate::runtime::spawn;
 use crate::shard::held::OwnedMessage;
 use crate::shard::outstanding::pulls::Claim;
 
-/// How long a closed client has to subscribe on another node.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a closed client has to subscribe on another node. An SDK that knows only one address, such as a proxy's,
+/// waits 2 s before it dials that again.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const POLL: Duration = Duration::from_millis(10);
 /// The memory for requests that wait (I-14). Beyond it, they are served as if their client stayed.
 const BYTES_MAX: usize = 16 << 20;
@@ -76,7 +77,7 @@ impl Ingress {
         then: impl FnOnce() + Send + 'static,
     ) {
         let (this, bytes) = (Arc::clone(self), TASK_BYTES + inbox.len() + bytes);
-        let reconnected = self.until_reconnected(conn, inbox, RECONNECT_TIMEOUT);
+        let reconnected = self.until_reconnected(conn, inbox);
         self.departing_bytes.fetch_add(bytes, Relaxed);
         spawn(async move {
             if reconnected.await {
@@ -86,13 +87,8 @@ impl Ingress {
         });
     }
 
-    /// False if the client does not subscribe to `inbox` on another node within `limit` of the end of `conn`.
-    pub(super) fn until_reconnected(
-        &self,
-        conn: &ConnHandle,
-        inbox: Bytes,
-        limit: Duration,
-    ) -> impl Future<Output = bool> + use<> {
+    /// False if the client does not subscribe to `inbox` on another node soon after the end of `conn`.
+    pub(super) fn until_reconnected(&self, conn: &ConnHandle, inbox: Bytes) -> impl Future<Output = bool> + use<> {
         let (router, conn) = (self.broker.router(conn.account()).into_owned(), conn.clone());
         // The filter tells the client from somebody who watches all inboxes.
         let filter = router.filter_of(&conn, &inbox);
@@ -105,7 +101,7 @@ impl Ingress {
                     sleep(POLL).await;
                 }
             };
-            let has_reconnected = timeout(limit, subscribed).await.is_ok();
+            let has_reconnected = timeout(RECONNECT_TIMEOUT, subscribed).await.is_ok();
             // The node that answers must have learned of the subscription too.
             sleep(POLL).await;
             has_reconnected

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::collections::hash_map::{Entry, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use headwater_broker::{ConnHandle, Inbound, Turn};
@@ -23,9 +23,6 @@ use super::departures::{POLL, TASK_BYTES};
 use super::wire::Frame;
 use crate::runtime::spawn;
 use crate::shard::held::{Lane, OwnedMessage};
-
-/// An SDK that knows only one address waits 2 s before it dials that again.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Publish = (StreamId, OwnedMessage);
 
@@ -49,7 +46,9 @@ impl Ingress {
         let mut by_connection = self.late_publishes.0.lock();
         let (queue, first_reply) = match by_connection.entry(conn.id()) {
             Entry::Occupied(queue) => (queue.into_mut(), None),
-            Entry::Vacant(_) if first_reply.is_none() => return false,
+            Entry::Vacant(_) if first_reply.is_none() => {
+                return is_late && conn.is_closed() && self.reject_when_reconnected(conn, stream, msg);
+            }
             Entry::Vacant(queue) => (queue.insert(Vec::new()), first_reply),
         };
         let msg = OwnedMessage::new(msg);
@@ -59,10 +58,15 @@ impl Ingress {
         if let Some(reply) = first_reply {
             self.announce_departure(conn.account(), reply, false);
             let (this, conn, reply) = (Arc::clone(self), conn.clone(), Bytes::copy_from_slice(reply));
-            let reconnected = self.until_reconnected(&conn, reply.clone(), RECONNECT_TIMEOUT);
+            let reconnected = self.until_reconnected(&conn, reply.clone());
             spawn(async move { this.store_deferred(&conn, &reply, reconnected.await).await });
         }
         true
+    }
+
+    fn reject_when_reconnected(self: &Arc<Self>, conn: &ConnHandle, stream: StreamId, msg: &Inbound<'_>) -> bool {
+        let (this, from) = (Arc::clone(self), conn.clone());
+        self.defer_until_reconnected(conn, msg, move |msg| this.reject(stream, Some(&from), msg))
     }
 
     /// The next node knows the client only by the subscription that covers all its inboxes.

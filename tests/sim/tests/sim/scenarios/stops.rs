@@ -1,11 +1,14 @@
 //! What the clients of a node see when it is stopped on purpose, and when they leave a queue group.
 
 use anyhow::{Context as _, ensure};
-use headwater_sim::sleep_ms;
+use headwater_sim::{Net, sleep_ms};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use super::puller::{MS, Puller, QUIET_MS, idle, publish};
 use super::*;
 use crate::client::{Client, Connection, Message};
+use crate::machine::CLIENT_PORT;
 
 #[test]
 fn a_client_gets_the_ack_of_every_stored_publish_before_its_node_closes_it() {
@@ -158,6 +161,64 @@ fn a_request_that_comes_too_late_for_a_stopping_node_is_answered_where_its_clien
         ensure!(answer.as_ref().is_some_and(|info| info["config"]["name"] == *stream.name), "{answer:?}");
         world.until_down(follower).await?;
         world.start(follower);
+        Ok(())
+    });
+}
+
+/// An SDK that knows only a proxy's address dials it again after 2 s.
+#[test]
+fn what_a_client_writes_before_it_notices_the_close_is_answered_where_it_has_reconnected() {
+    each(3, [("go", 0), ("python3", 0), ("go", 2_100)], async |world, (lang, away_ms)| {
+        let (stream, leader, follower) = idle(world).await?;
+        let (mut socket, name) = (TcpStream::connect(Net::addr(follower, CLIENT_PORT)).await?, &stream.name);
+        let options = json!({"verbose": false, "headers": true, "no_responders": true, "lang": lang});
+        socket.write_all(format!("CONNECT {options}\r\nSUB acks.* 1\r\n").as_bytes()).await?;
+        world.run_for(QUIET_MS).await?;
+        world.node(follower).context("it runs")?.terminate();
+        socket.read_to_end(&mut Vec::new()).await?;
+        sleep_ms(QUIET_MS).await;
+        let late = format!("PUB {name}.a.0 acks.0 1\r\nx\r\nPUB $JS.API.STREAM.INFO.{name} acks.1 0\r\n\r\n");
+        socket.write_all(late.as_bytes()).await?;
+        drop(socket);
+        sleep_ms(away_ms).await;
+        let other = Client::new(world).to(leader).await.context("it runs")?;
+        let (mut inbox, mut answers) = (other.subscribe_to("acks.*", ""), Vec::new());
+        for _ in 0..2 {
+            answers.push(inbox.next(1_000).await.context("a request gets no answer")?);
+        }
+        answers.sort_by(|a, b| a.subject.cmp(&b.subject));
+        let expected = if lang == "go" { (Some(503), None) } else { (None, Some(1)) };
+        ensure!((answers[0].status(), answers[0].acked_seq()) == expected, "{answers:?}");
+        ensure!(answers[1].json().is_some_and(|info| info["config"]["name"] == **name), "{answers:?}");
+        world.until_down(follower).await?;
+        world.start(follower);
+        Ok(())
+    });
+}
+
+/// nats.go fails every asynchronous publish that has no ack when the connection ends.
+#[test]
+fn a_steady_publisher_of_nats_go_is_closed_between_an_ack_and_its_next_publish() {
+    each(3, pairs([0, 1], [20, 35]), async |world, (offset, every_ms)| {
+        let (stream, leader, _) = idle(world).await?;
+        let host = (leader + offset) % 3;
+        let connection = Client::new(world).to(host).await.context("it runs")?;
+        connection.introduce("go");
+        let mut publisher = Numbered { subject: format!("{}.a.0", stream.name), acks: Vec::new() };
+        let mut acks = connection.subscribe_to("acks.*", "");
+        while !connection.is_closed() {
+            publisher.publish(&connection);
+            if publisher.acks.len() == 10 {
+                world.node(host).context("it runs")?.terminate();
+            }
+            sleep_ms(every_ms).await;
+        }
+        while let Some(ack) = acks.next(QUIET_MS).await {
+            publisher.note(&ack)?;
+        }
+        ensure!(!publisher.acks.contains(&None), "{:?}", publisher.acks);
+        world.until_down(host).await?;
+        world.start(host);
         Ok(())
     });
 }
