@@ -15,6 +15,7 @@ use headwater_transport::NodeTransport;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::jetstream::client_api::ClientApi;
 use crate::jetstream::ingress::Ingress;
 use crate::meta::Meta;
 use crate::peer;
@@ -45,10 +46,12 @@ pub(crate) struct Stopper {
     meta: Arc<Meta>,
     streams: Arc<LocalStreams>,
     ingress: Arc<Ingress>,
+    client_api: Arc<ClientApi>,
     shutdown: Shutdown,
 }
 
 impl Stopper {
+    #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
         store: &Arc<Store>,
         transport: &NodeTransport,
@@ -56,6 +59,7 @@ impl Stopper {
         meta: &Arc<Meta>,
         streams: &Arc<LocalStreams>,
         ingress: &Arc<Ingress>,
+        client_api: &Arc<ClientApi>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -65,6 +69,7 @@ impl Stopper {
             meta: Arc::clone(meta),
             streams: Arc::clone(streams),
             ingress: Arc::clone(ingress),
+            client_api: Arc::clone(client_api),
             shutdown: shutdown.clone(),
         })
     }
@@ -119,10 +124,12 @@ impl Stopper {
         let _late = drained.await;
         loop {
             self.broker.close_oldest_clients(usize::MAX);
-            if !self.broker.has_open_clients() && !self.ingress.has_departures() {
+            let is_busy = self.broker.has_open_clients() || self.ingress.has_departures() || self.client_api.is_busy();
+            // After the last answer, this is the time in which it leaves the node.
+            tokio::time::sleep(RELEASE_POLL).await;
+            if !is_busy {
                 return;
             }
-            tokio::time::sleep(RELEASE_POLL).await;
         }
     }
 

@@ -359,7 +359,7 @@ pub(super) fn assemble(
         )),
         joiner: Arc::clone(&joiner),
         member_tasks,
-        stopper: Stopper::new(&store, &transport, &broker, &meta, &streams, &ingress, &shutdown),
+        stopper: Stopper::new(&store, &transport, &broker, &meta, &streams, &ingress, &client_api, &shutdown),
     };
 
     broker.set_jetstream(Service::new(&wal, &broker, &streams, &client_api, &ingress, &snapshot_api));

@@ -80,6 +80,11 @@ impl ClientApi {
         })
     }
 
+    /// Whether any request has yet to be answered.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.in_progress.get() > 0
+    }
+
     /// `from` is `None` if the node itself published the request.
     pub(super) fn serve(self: &Arc<Self>, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         if !self.in_progress.admit(usize::MAX) {

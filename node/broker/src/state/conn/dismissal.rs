@@ -18,9 +18,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// Clients repeat a rejected publish after 250 ms, and should be on another node by then.
 const PAUSE_CHECKS_MAX: usize = 4;
-/// How long to look for a gap between a client's requests, and how long each attempt waits for its next one.
+/// How long to look for a gap between a client's requests, and how long to wait for the first.
 const GAP_TIMEOUT: Duration = Duration::from_millis(300);
-const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_millis(50);
+const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time that a client gets to handle its last answer, besides its round trip.
 const GAP: Duration = Duration::from_millis(5);
 /// Beyond this many, the earlier publishes are forgotten. A stream answers them before the later ones.
@@ -76,15 +76,15 @@ impl ConnHandle {
         let received = || self.0.in_messages.load(Relaxed);
         // Its pulls are withdrawn meanwhile.
         sleep(PAUSE).await;
+        // A steady publisher is furthest from its next publish just after an ack.
+        let before = received();
+        let _idle = timeout(NEXT_REQUEST_TIMEOUT, self.0.out.until(|_| received() != before)).await;
         loop {
-            // A steady publisher is furthest from its next publish just after an ack.
+            self.0.out.until(|out| out.unanswered.is_empty()).await;
             let before = received();
-            let answered = self.0.out.until(|out| out.unanswered.is_empty() && received() != before);
-            let _idle = timeout(NEXT_REQUEST_TIMEOUT, answered).await;
-            let (before, was_answered) = (received(), self.0.out.lock().unanswered.is_empty());
             sleep(GAP + self.round_trip()).await;
             let mut out = self.0.out.lock();
-            if was_answered && out.unanswered.is_empty() && received() == before {
+            if out.unanswered.is_empty() && received() == before {
                 out.awaits_gap = false;
                 return;
             }

@@ -21,6 +21,8 @@ use crate::shard::outstanding::pulls::Claim;
 /// How long a closed client has to subscribe on another node. An SDK that knows only one address, such as a proxy's,
 /// waits 2 s before it dials that again.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the node stays after it has served a request, because a linearizable read first asks the leader.
+const READ_TIME: Duration = Duration::from_millis(100);
 pub(super) const POLL: Duration = Duration::from_millis(10);
 /// The memory for requests that wait (I-14). Beyond it, they are served as if their client stayed.
 const BYTES_MAX: usize = 16 << 20;
@@ -82,6 +84,7 @@ impl Ingress {
         spawn(async move {
             if reconnected.await {
                 then();
+                sleep(READ_TIME).await;
             }
             this.departing_bytes.fetch_sub(bytes, Relaxed);
         });
