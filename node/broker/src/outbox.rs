@@ -74,7 +74,7 @@ pub(super) struct OutState<S> {
     pub(super) unanswered: BTreeSet<Box<[u8]>>,
     /// The connection ends once those are answered.
     pub(super) is_dismissed: bool,
-    /// Although it is dismissed, its requests are still taken while it is watched for a gap between them.
+    /// Although it is dismissed, its publishes are still taken while it is watched for a gap between them.
     pub(super) awaits_gap: bool,
 }
 

@@ -234,7 +234,7 @@ impl Router {
         msg: &Inbound<'_>,
     ) -> bool {
         if from.is_node_leaving() {
-            let is_late = !self.takes_request(from, msg.reply);
+            let is_late = !self.takes(from, msg.reply, true);
             if jetstream.defer_publish(from, stream, msg, is_late) {
                 return true;
             } else if is_late {
@@ -343,8 +343,12 @@ impl Router {
     /// it is too late for that.
     #[doc(hidden)]
     pub fn takes_request(&self, conn: &ConnHandle, reply: Option<&[u8]>) -> bool {
+        self.takes(conn, reply, false)
+    }
+
+    fn takes(&self, conn: &ConnHandle, reply: Option<&[u8]>, is_publish: bool) -> bool {
         let awaited = reply.filter(|reply| conn.is_node_leaving() && self.is_subscriber(conn, reply));
-        awaited.is_none_or(|reply| conn.0.expect_answer(reply))
+        awaited.is_none_or(|reply| conn.0.expect_answer(reply, is_publish))
     }
 
     /// The filter with which `conn` subscribes to `subject`.

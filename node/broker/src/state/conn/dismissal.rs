@@ -13,13 +13,13 @@ use super::{CloseReason, Conn, ConnHandle};
 
 /// Some publishes are never answered, such as those to a stream with `no_ack`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A client has paused if it sends nothing for this long plus its round trip.
+/// A client has paused if it sends and is sent nothing for this long plus its round trip.
 const PAUSE: Duration = Duration::from_millis(20);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// Clients repeat a rejected publish after 250 ms, and should be on another node by then.
 const PAUSE_CHECKS_MAX: usize = 4;
-/// How long to look for a gap between a client's requests, and how long to wait for the first.
-const GAP_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long to look for a gap between a client's publishes, and how long to wait for the first.
+const GAP_TIMEOUT: Duration = Duration::from_millis(400);
 const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time that a client gets to handle its last answer, besides its round trip.
 const GAP: Duration = Duration::from_millis(5);
@@ -28,9 +28,9 @@ const UNANSWERED_MAX: usize = 1024;
 
 impl Conn {
     /// Notes an answer that the client of a leaving node awaits. False if it is too late for that.
-    pub(crate) fn expect_answer(&self, reply: &[u8]) -> bool {
+    pub(crate) fn expect_answer(&self, reply: &[u8], is_publish: bool) -> bool {
         let mut out = self.out.lock();
-        if out.is_dismissed && !out.awaits_gap {
+        if out.is_dismissed && !(is_publish && out.awaits_gap) {
             return false;
         }
         if out.unanswered.len() >= UNANSWERED_MAX {
@@ -71,11 +71,11 @@ impl ConnHandle {
         self.0.activity.lock().rtt.unwrap_or_default().min(ROUND_TRIP_MAX)
     }
 
-    /// Returns when the client awaits no answer, and takes no further request from it.
+    /// Returns when the client awaits no answer, and takes no further publish from it.
     async fn until_gap(&self) {
         let received = || self.0.in_messages.load(Relaxed);
-        // Its pulls are withdrawn meanwhile.
-        sleep(PAUSE).await;
+        // Its pulls are withdrawn meanwhile, and a read of a small object ends.
+        self.until_paused().await;
         // A steady publisher is furthest from its next publish just after an ack.
         let before = received();
         let _idle = timeout(NEXT_REQUEST_TIMEOUT, self.0.out.until(|_| received() != before)).await;
@@ -93,10 +93,11 @@ impl ConnHandle {
 
     async fn until_paused(&self) {
         let pause = PAUSE + self.round_trip();
+        let traffic = || (self.0.in_messages.load(Relaxed), self.0.out.lock().messages);
         for _ in 0..PAUSE_CHECKS_MAX {
-            let before = self.0.in_messages.load(Relaxed);
+            let before = traffic();
             sleep(pause).await;
-            if self.0.in_messages.load(Relaxed) == before {
+            if traffic() == before {
                 return;
             }
         }
@@ -168,6 +169,19 @@ mod tests {
         assert_eq!(broker.info_for(false).connect_urls.len(), 2);
         broker.lame_duck();
         assert_eq!(broker.info_for(false).connect_urls, ["two:4222"]);
+    }
+
+    /// A request could start an object read, whose last chunks would then be lost.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_is_watched_for_a_gap_gets_only_its_publishes_served() {
+        let broker = Broker::new(ServerInfo::new("SID", "one"));
+        let conn = broker.connect(false, None, CancellationToken::new()).unwrap();
+        "go".clone_into(&mut conn.0.client.lock().lang);
+        broker.lame_duck();
+        conn.dismiss();
+        assert_eq!([false, true].map(|is_publish| conn.0.expect_answer(b"inbox", is_publish)), [false, true]);
+        sleep(GAP_TIMEOUT + GAP).await;
+        assert!(!conn.0.expect_answer(b"other", true));
     }
 
     #[tokio::test(start_paused = true)]
