@@ -13,6 +13,8 @@ use crate::world::World;
 
 /// The time that a node has for its answer, not counting the time for which it is excused.
 const ANSWER_MS: u64 = 15_000;
+/// The creation or update of a stream waits for the catalog first, and then for the stream's leader.
+const STREAM_CHANGE_MS: u64 = 25_000;
 const STEP_MS: u64 = 250;
 const SLOW_FSYNC_MS: u64 = 200;
 
@@ -43,14 +45,15 @@ impl Server {
 
     /// Keeps waiting for the answer to a request that its client has given up.
     pub(super) async fn await_overdue(self, subject: String, mut inbox: Inbox) {
-        let mut waited_ms = REQUEST_TIMEOUT_MS;
-        while waited_ms < ANSWER_MS {
+        let changes_stream = ["CREATE", "UPDATE"].iter().any(|it| subject.starts_with(&format!("$JS.API.STREAM.{it}")));
+        let (mut waited_ms, limit_ms) = (REQUEST_TIMEOUT_MS, if changes_stream { STREAM_CHANGE_MS } else { ANSWER_MS });
+        while waited_ms < limit_ms {
             let is_over = inbox.next(STEP_MS).await.is_some() || inbox.is_closed();
             let Some(is_excused) = self.is_excused().filter(|_| !is_over) else { return };
             waited_ms += if is_excused { 0 } else { STEP_MS };
         }
         if let Some(world) = self.world.upgrade() {
-            world.journal.check(Err(anyhow!("n{} has not answered {subject} within {ANSWER_MS} ms", self.host)));
+            world.journal.check(Err(anyhow!("n{} has not answered {subject} within {limit_ms} ms", self.host)));
         }
     }
 }
