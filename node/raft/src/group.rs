@@ -375,9 +375,10 @@ impl RaftGroup {
         role == Role::Leader && is_answered && !self.has_given_up_lease(term)
     }
 
-    /// Whether no quorum has answered this leader for `silent_ms`, and slow disks do not explain that.
+    /// Whether no quorum has answered this leader for most of a lease, and slow disks do not explain that.
     #[doc(hidden)]
-    pub fn has_lost_quorum(&self, silent_ms: u64) -> bool {
+    pub fn has_silent_quorum(&self) -> bool {
+        let silent_ms = Timing::of(self.kind).lease * 2 / 3;
         if self.role_state().quorum_ack_ms.is_some_and(|ms| ms < silent_ms) {
             return false;
         }

@@ -23,8 +23,6 @@ use crate::ticks::LATER_TICKS;
 
 /// Ticks are skipped only if nothing is due within this time, which exceeds the pause between an idle replica's ticks.
 const IDLE_NS: u64 = 3_000_000_000;
-/// A leader whose quorum is linked, but has been silent for this long, counts as cut off.
-const UNANSWERED_MS: u64 = 500;
 
 impl Driver {
     /// Makes a replica that skips ticks take part in the next one.
@@ -52,7 +50,7 @@ impl Driver {
     fn is_cut_off(&self, group: &LogState) -> bool {
         let is_linked = |voter: &&RaftNodeId| **voter == self.spec.raft_id || self.env.is_up(self.env.node_of(**voter));
         group.members.configs.iter().any(|voters| 2 * voters.iter().filter(is_linked).count() <= voters.len())
-            || self.log.group().is_some_and(|group| group.has_lost_quorum(UNANSWERED_MS))
+            || self.log.group().is_some_and(|group| group.has_silent_quorum())
     }
 
     pub(crate) fn tick(self: &Arc<Self>) {

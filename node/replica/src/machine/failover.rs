@@ -165,13 +165,14 @@ impl Machine {
         }
     }
 
-    /// Answers the publishes in flight once the quorum has been out of reach for a while. Raft would keep them waiting
-    /// for as long as that lasts.
+    /// Answers the publishes in flight once the quorum has been out of reach for a while, and no frame has committed.
+    /// Raft would keep them waiting for as long as that lasts.
     pub(crate) fn tick_cut_off(&mut self, is_cut_off: impl FnOnce() -> bool, now: Timestamp, fx: &mut Effects) {
         let Some(leader) = &mut self.leader else { return };
-        if leader.in_flight.is_empty() || !is_cut_off() {
-            leader.cut_off_since = None;
-        } else if now.since_ns(*leader.cut_off_since.get_or_insert(now)) >= CUT_OFF_NS {
+        let stuck = leader.in_flight.front().map(|(oldest, _)| *oldest).filter(|_| is_cut_off());
+        if stuck != leader.cut_off.map(|(oldest, _)| oldest) {
+            leader.cut_off = stuck.map(|oldest| (oldest, now));
+        } else if leader.cut_off.is_some_and(|(_, since)| now.since_ns(since) >= CUT_OFF_NS) {
             leader.untagged_through = leader.admission.newest_in_flight().unwrap_or(leader.untagged_through);
             let is_publisher = |ack: &mut PendingAck| matches!(ack.to, Recipient::Publisher(_));
             let acks = leader.in_flight.iter_mut().flat_map(|(_, waiters)| waiters.acks.extract_if(.., is_publisher));

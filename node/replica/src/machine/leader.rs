@@ -100,8 +100,8 @@ pub(crate) struct Leader {
     pub(super) sole_voter_barrier: Option<LogIndex>,
     /// Frames up to this one get no tag, because their waiters do not list every forwarded publish in them.
     pub(super) untagged_through: Ordinal,
-    /// Since when frames have been in flight with the quorum out of reach.
-    pub(super) cut_off_since: Option<Timestamp>,
+    /// The oldest frame in flight while the quorum is out of reach, and since when it has been that.
+    pub(super) cut_off: Option<(Ordinal, Timestamp)>,
 }
 
 impl Leader {
@@ -117,7 +117,7 @@ impl Leader {
             capacity,
             sole_voter_barrier: None,
             untagged_through: Ordinal::default(),
-            cut_off_since: None,
+            cut_off: None,
         }
     }
 

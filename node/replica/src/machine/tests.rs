@@ -413,3 +413,21 @@ fn bytes_count_as_replayed_until_their_checkpoint_is_complete_and_a_limit_starts
     rig.flush();
     assert!(both > first && rig.machine.flush.replay_bytes() == both - first);
 }
+
+/// Over a slow link, the newest answer of the quorum is always old, and frames are always in flight.
+#[test]
+fn a_leader_gives_up_on_its_publishes_only_if_its_frames_have_stopped_committing() {
+    let mut rig = Rig::in_group(0);
+    let mut in_flight = None;
+    let mut is_given_up_at = |second: u64, commits: bool| {
+        rig.publish();
+        let sealed = rig.machine.seal_for_raft(&mut rig.fx);
+        if let Some((term, _, frame)) = std::mem::replace(&mut in_flight, sealed).filter(|_| commits) {
+            rig.append(term, Committed::Command(&frame));
+        }
+        rig.machine.tick_cut_off(|| true, NOW.plus_ns(second * 1_000_000_000), &mut rig.fx);
+        rig.acks().contains(&PublishOutcome::Unknown)
+    };
+    assert!(!(0..10).any(|second| is_given_up_at(second, true)));
+    assert_eq!((10..20).find(|second| is_given_up_at(*second, false)), Some(12));
+}
