@@ -216,7 +216,8 @@ mod tests {
     #[test]
     fn other_guessable_lines_beside_a_random_credential_get_a_warning() {
         let joined = format!("{TOKEN}root@host:~# exit");
-        for line in ["/etc/headwater/admin-token", "prod-cluster", "example.com", "P@ss.word", "v1.2.3", &joined] {
+        let phrase = "2026-12-01 correct horse battery staple";
+        for line in ["/etc/headwater/token", "prod-cluster", "example.com", "P@ss.word", "v1.2.3", phrase, &joined] {
             let file = format!("{line}\n{TOKEN}\n");
             assert_eq!(read(&file).unwrap(), [line, TOKEN]);
             assert!(warnings(&file).first().is_some_and(|it| it.starts_with("line 1 looks like")), "{line:?}");

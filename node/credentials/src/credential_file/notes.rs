@@ -46,8 +46,9 @@ fn is_domain(text: &str) -> bool {
 
 /// A numeric date with the year first or last. A time may follow.
 fn is_date(line: &str) -> bool {
-    let date = line.split(['T', ' ']).next().unwrap_or_default();
+    let (date, time) = line.split_once(['T', ' ']).unwrap_or((line, ""));
+    let is_time = time.chars().all(|c| c.is_ascii_digit() || ":.+- ZUTCAPM".contains(c));
     let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit()).then_some(part.len());
     let lengths: Option<Vec<usize>> = date.split(['-', '/', '.']).map(digits).collect();
-    matches!(lengths.as_deref(), Some([4, 1..=2, 1..=2] | [1..=2, 1..=2, 4]))
+    is_time && matches!(lengths.as_deref(), Some([4, 1..=2, 1..=2] | [1..=2, 1..=2, 4]))
 }
