@@ -287,10 +287,10 @@ impl Broker {
         self.inner.dismissed.notified().await;
     }
 
-    /// Whether any client has yet to be sent its last output, or may still send requests.
+    /// Whether any client has yet to be sent its last output.
     #[doc(hidden)]
     pub fn has_open_clients(&self) -> bool {
-        !self.inner.conns.lock().is_empty()
+        self.inner.all_conns().into_iter().any(|conn| !ConnHandle(conn).is_closed())
     }
 
     /// Tells clients that this node will leave.

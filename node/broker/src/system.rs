@@ -46,6 +46,8 @@ impl Broker {
     pub fn kick(&self, cid: u64) -> bool {
         let Some(conn) = self.inner.conns.lock().get(&cid).cloned().map(ConnHandle) else { return false };
         conn.closing(CloseReason::Kicked);
+        // A leaving node would otherwise serve its input a little longer.
+        conn.0.revoke();
         conn.close();
         true
     }

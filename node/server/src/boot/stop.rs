@@ -32,6 +32,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The limit for the clients' last answers, and for their move to other nodes.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(8);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a client that has been closed may still send requests.
+const LAST_INPUT_TIMEOUT: Duration = Duration::from_millis(500);
 const RELEASE_POLL: Duration = Duration::from_millis(10);
 /// Checkpoints in progress at a time. One after the other, a few thousand would not end within the timeout.
 const CHECKPOINTS_MAX: usize = 32;
@@ -122,9 +124,14 @@ impl Stopper {
         // Only the publishes since the start of lame duck mode keep a client open.
         let drained = timeout(DRAIN_TIMEOUT, self.streams.forwards().until_answered(Instant::now()));
         let _late = drained.await;
+        let mut last_open = Instant::now();
         loop {
             self.broker.close_oldest_clients(usize::MAX);
-            let is_busy = self.broker.has_open_clients() || self.ingress.has_departures() || self.client_api.is_busy();
+            if self.broker.has_open_clients() {
+                last_open = Instant::now();
+            }
+            let may_get_input = self.broker.client_count() > 0 && last_open.elapsed() < LAST_INPUT_TIMEOUT;
+            let is_busy = may_get_input || self.ingress.has_departures() || self.client_api.is_busy();
             // After the last answer, this is the time in which it leaves the node.
             tokio::time::sleep(RELEASE_POLL).await;
             if !is_busy {

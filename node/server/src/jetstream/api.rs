@@ -35,7 +35,8 @@ const RETRY: Duration = Duration::from_millis(50);
 /// The result of one request: the JSON after `type`, or an error. Two errors share the code 10008:
 ///
 /// - [`error::CLUSTER_NOT_AVAILABLE`] says that nothing was changed. The relay executes the request again.
-/// - [`error::outcome_unknown`] says that a change may have taken effect. The relay passes it to the client.
+/// - [`error::outcome_unknown`] says that a change may have taken effect. The relay passes it to the client, unless the
+///   change is safe to repeat.
 pub(crate) type Answer = Result<String, ApiError>;
 
 /// The body of a response: `Err` if the request failed.
@@ -115,7 +116,9 @@ impl ApiRelay {
                     // Leadership moved while the request was handled, and nothing was done. Retry.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE => return unavailable(may_have_changed),
-                    Err(e) if e == error::outcome_unknown() && creates_named_ephemeral(&route, payload) => {
+                    Err(e)
+                        if hops == 0 && e == error::outcome_unknown() && creates_named_ephemeral(&route, payload) =>
+                    {
                         may_have_changed = true;
                     }
                     Ok(body) => return Ok(Bytes::from(body)),
@@ -124,18 +127,22 @@ impl ApiRelay {
                 Place::Node(node) if hops < HOPS_MAX => {
                     let [subject, headers, payload] = [subject, headers, payload].map(Bytes::copy_from_slice);
                     let request = ApiCall { hops: hops + 1, subject, headers, payload };
-                    let repeats = is_repeatable(&route) || creates_named_ephemeral(&route, &request.payload);
+                    let is_safe_change = creates_named_ephemeral(&route, &request.payload);
+                    let repeats = is_repeatable(&route) || is_safe_change;
                     let answer = tokio::select! {
                         biased;
                         answer = peer::call_in(&self.transport, account, node, &request, CALL_TIMEOUT) => answer,
                         () = self.until_replaced(account, &route, node) => Err(RequestError::LinkLost.into()),
                     };
                     match answer {
+                        Ok(body) if hops == 0 && is_safe_change && unavailable(true).is_err_and(|it| it == body) => {
+                            may_have_changed = true;
+                        }
                         Ok(body) if envelope::is_failure(route.response_type(), &body) => return Err(body),
                         Ok(body) if !body.is_empty() => return Ok(body),
                         Ok(_) => {}
                         Err(e) if is_answer_lost(&e) && !repeats => return fail(&error::outcome_unknown()),
-                        Err(e) if is_answer_lost(&e) => may_have_changed = !is_repeatable(&route),
+                        Err(e) if is_answer_lost(&e) => may_have_changed = is_safe_change,
                         Err(error) => tracing::debug!(%error, %node, "api call to a peer failed"),
                     }
                 }

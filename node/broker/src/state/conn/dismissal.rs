@@ -19,7 +19,7 @@ const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// Clients repeat a rejected publish after 250 ms, and should be on another node by then.
 const PAUSE_CHECKS_MAX: usize = 4;
 /// How long to look for a gap between a client's publishes, and how long to wait for the first.
-const GAP_TIMEOUT: Duration = Duration::from_millis(400);
+const GAP_TIMEOUT: Duration = Duration::from_millis(300);
 const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time that a client gets to handle its last answer, besides its round trip.
 const GAP: Duration = Duration::from_millis(5);
@@ -55,6 +55,10 @@ impl ConnHandle {
         self.0.global.inner.node.dismissed.notify_one();
         let conn = self.clone();
         self.0.global.inner.node.runtime.spawn(async move {
+            if needs_gap {
+                // Its pulls are withdrawn meanwhile, and a read of a small object ends.
+                conn.until_paused().await;
+            }
             if !needs_gap || timeout(GAP_TIMEOUT, conn.until_gap()).await.is_err() {
                 conn.0.out.lock().awaits_gap = false;
                 let answered = conn.0.out.until(|out| out.unanswered.is_empty() || out.is_finished());
@@ -74,8 +78,6 @@ impl ConnHandle {
     /// Returns when the client awaits no answer, and takes no further publish from it.
     async fn until_gap(&self) {
         let received = || self.0.in_messages.load(Relaxed);
-        // Its pulls are withdrawn meanwhile, and a read of a small object ends.
-        self.until_paused().await;
         // A steady publisher is furthest from its next publish just after an ack.
         let before = received();
         let _idle = timeout(NEXT_REQUEST_TIMEOUT, self.0.out.until(|_| received() != before)).await;
@@ -180,7 +182,7 @@ mod tests {
         broker.lame_duck();
         conn.dismiss();
         assert_eq!([false, true].map(|is_publish| conn.0.expect_answer(b"inbox", is_publish)), [false, true]);
-        sleep(GAP_TIMEOUT + GAP).await;
+        sleep(PAUSE + GAP_TIMEOUT + GAP).await;
         assert!(!conn.0.expect_answer(b"other", true));
     }
 

@@ -69,13 +69,16 @@ impl Ingress {
         self.defer_until_reconnected(conn, msg, move |msg| this.reject(stream, Some(&from), msg))
     }
 
-    /// The next node knows the client only by the subscription that covers all its inboxes.
+    /// The next node knows the client only by the subscription that covers all its inboxes. If the client is there
+    /// already, its later publishes may have been stored.
     fn can_be_acked_elsewhere(&self, conn: &ConnHandle, reply: &[u8]) -> bool {
         let other_inbox = [inboxes_of(reply), b"_"].concat();
+        let router = self.broker.router(conn.account());
         conn.awaits_acks_after_reconnect()
             && self.streams.has_level_five()
             && !fast_ingest::is_fast(reply)
-            && self.broker.router(conn.account()).is_subscriber(conn, &other_inbox)
+            && router.is_subscriber(conn, &other_inbox)
+            && !router.has_remote_subscriber(reply, router.filter_of(conn, reply).as_deref())
     }
 
     fn announce_departure(&self, account: &Account, reply: &[u8], is_done: bool) {

@@ -168,32 +168,38 @@ fn a_request_that_comes_too_late_for_a_stopping_node_is_answered_where_its_clien
 /// An SDK that knows only a proxy's address dials it again after 2 s.
 #[test]
 fn what_a_client_writes_before_it_notices_the_close_is_answered_where_it_has_reconnected() {
-    each(3, [("go", 0), ("python3", 0), ("go", 2_100)], async |world, (lang, away_ms)| {
-        let (stream, leader, follower) = idle(world).await?;
-        let (mut socket, name) = (TcpStream::connect(Net::addr(follower, CLIENT_PORT)).await?, &stream.name);
-        let options = json!({"verbose": false, "headers": true, "no_responders": true, "lang": lang});
-        socket.write_all(format!("CONNECT {options}\r\nSUB acks.* 1\r\n").as_bytes()).await?;
-        world.run_for(QUIET_MS).await?;
-        world.node(follower).context("it runs")?.terminate();
-        socket.read_to_end(&mut Vec::new()).await?;
-        sleep_ms(QUIET_MS).await;
-        let late = format!("PUB {name}.a.0 acks.0 1\r\nx\r\nPUB $JS.API.STREAM.INFO.{name} acks.1 0\r\n\r\n");
-        socket.write_all(late.as_bytes()).await?;
-        drop(socket);
-        sleep_ms(away_ms).await;
-        let other = Client::new(world).to(leader).await.context("it runs")?;
-        let (mut inbox, mut answers) = (other.subscribe_to("acks.*", ""), Vec::new());
-        for _ in 0..2 {
-            answers.push(inbox.next(1_000).await.context("a request gets no answer")?);
-        }
-        answers.sort_by(|a, b| a.subject.cmp(&b.subject));
-        let expected = if lang == "go" { (Some(503), None) } else { (None, Some(1)) };
-        ensure!((answers[0].status(), answers[0].acked_seq()) == expected, "{answers:?}");
-        ensure!(answers[1].json().is_some_and(|info| info["config"]["name"] == **name), "{answers:?}");
-        world.until_down(follower).await?;
-        world.start(follower);
-        Ok(())
-    });
+    // `None`: the client has reconnected before its input arrives, so its later publishes may be stored already.
+    each(
+        3,
+        [("go", Some(0)), ("python3", Some(50)), ("go", Some(2_100)), ("python3", None)],
+        async |world, (lang, away_ms)| {
+            let (stream, leader, follower) = idle(world).await?;
+            let (mut socket, name) = (TcpStream::connect(Net::addr(follower, CLIENT_PORT)).await?, &stream.name);
+            let options = json!({"verbose": false, "headers": true, "no_responders": true, "lang": lang});
+            socket.write_all(format!("CONNECT {options}\r\nSUB acks.* 1\r\n").as_bytes()).await?;
+            world.run_for(QUIET_MS).await?;
+            world.node(follower).context("it runs")?.terminate();
+            socket.read_to_end(&mut Vec::new()).await?;
+            let other = Client::new(world).to(leader).await.context("it runs")?;
+            let early = away_ms.is_none().then(|| other.subscribe_to("acks.*", ""));
+            sleep_ms(QUIET_MS).await;
+            let late = format!("PUB {name}.a.0 acks.0 1\r\nx\r\nPUB $JS.API.STREAM.INFO.{name} acks.1 0\r\n\r\n");
+            socket.write_all(late.as_bytes()).await?;
+            drop(socket);
+            sleep_ms(away_ms.unwrap_or(0)).await;
+            let (mut inbox, mut answers) = (early.unwrap_or_else(|| other.subscribe_to("acks.*", "")), Vec::new());
+            for _ in 0..2 {
+                answers.push(inbox.next(1_000).await.context("a request gets no answer")?);
+            }
+            answers.sort_by(|a, b| a.subject.cmp(&b.subject));
+            let expected = if lang == "go" || away_ms.is_none() { (Some(503), None) } else { (None, Some(1)) };
+            ensure!((answers[0].status(), answers[0].acked_seq()) == expected, "{answers:?}");
+            ensure!(answers[1].json().is_some_and(|info| info["config"]["name"] == **name), "{answers:?}");
+            world.until_down(follower).await?;
+            world.start(follower);
+            Ok(())
+        },
+    );
 }
 
 /// nats.go fails every asynchronous publish that has no ack when the connection ends.
