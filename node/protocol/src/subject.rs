@@ -232,7 +232,7 @@ mod tests {
         ] {
             assert!(likely_mistake(filter).is_some_and(|it| it.contains(why)), "{filter:?}");
         }
-        for filter in ["注文.>", "l’été.*", "می\u{200c}خواهم", "lang.c#", "a.> workers", "a.>\tworkers"] {
+        for filter in ["注文.>", "l’été.*", "می\u{200c}خواهم", "lang.c#", "a.> workers", "a\tworkers"] {
             assert_eq!(likely_mistake(filter), None);
         }
     }
