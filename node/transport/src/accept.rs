@@ -225,7 +225,7 @@ async fn serve_link(inner: &Inner, stream: Socket, mover: &Mover, caller: Caller
     let ended = tokio::select! {
         biased;
         () = stop.cancelled() => Ok(()),
-        ended = receive(inner, incoming, peer.node_id, &out, &pulse, &stop) => ended,
+        ended = receive(inner, incoming, peer, &out, &pulse, &stop) => ended,
         ended = &mut writing => ended,
         () = pulse.until_silent(&inner.timing, None) => Err(io::Error::new(io::ErrorKind::TimedOut, "peer is silent")),
     };
@@ -258,13 +258,17 @@ async fn end_turn(inner: &Inner, from: NodeId, busy: &mut Busy<'_>) {
 async fn receive(
     inner: &Inner,
     mut incoming: Incoming,
-    from: NodeId,
+    peer: &PeerHello,
     out: &Arc<OutQueue>,
     pulse: &Pulse,
     stop: &CancellationToken,
 ) -> io::Result<()> {
     let mut busy = Busy::new(pulse, out, &inner.timing);
+    let (from, mut is_first) = (peer.node_id, true);
     while let Some(has_more) = incoming.fill().await? {
+        if std::mem::take(&mut is_first) {
+            inner.handler.on_first_bytes(peer);
+        }
         let (mut handled, mut received) = (0, Tally::default());
         while let Some(frame) = incoming.next()? {
             if stop.is_cancelled() {

@@ -114,6 +114,9 @@ pub trait PeerHandler: Send + Sync + 'static {
     fn on_banned(&self, ban: &Ban);
     /// A peer has opened a link to this node; see [`Transport::callers`].
     fn on_called(&self, peer: &PeerHello);
+    /// The first bytes have arrived on a link that the peer has opened. What it tried to send before is lost.
+    #[doc(hidden)]
+    fn on_first_bytes(&self, _peer: &PeerHello) {}
     /// The outgoing link to `peer` is up. Also called after a reconnect.
     fn on_up(&self, peer: &PeerHello);
     /// The outgoing link to the node is gone.

@@ -51,7 +51,7 @@ pub(super) struct PeerRouter {
     admission: Arc<PeerAdmission>,
     budget: Arc<MemoryBudget>,
     recipients: OnceLock<Arc<Recipients>>,
-    /// The boot epoch with which each peer last opened a link to this node.
+    /// The boot epoch with which each peer last used a link to this node.
     callers: Mutex<BTreeMap<NodeId, u64>>,
 }
 
@@ -144,14 +144,19 @@ impl PeerHandler for PeerRouter {
     }
 
     fn on_called(&self, peer: &PeerHello) {
-        let replaces_link = self.callers.lock().insert(peer.node(), peer.boot_epoch) == Some(peer.boot_epoch);
         if let Some(to) = self.recipients.get() {
-            if replaces_link {
-                to.streams.routes().note_link_break(peer.node());
-            }
             to.receiver.liveness().on_called(peer.node(), peer.boot_epoch);
             // The caller may be new or have a new address, so the dial targets are recomputed.
             to.meta.replica().notify_changed();
+        }
+    }
+
+    fn on_first_bytes(&self, peer: &PeerHello) {
+        let replaces_link = self.callers.lock().insert(peer.node(), peer.boot_epoch) == Some(peer.boot_epoch);
+        match self.recipients.get().map(|to| to.streams.routes()) {
+            Some(routes) if replaces_link => routes.note_link_break(peer.node()),
+            Some(routes) => routes.note_first_link(peer.node()),
+            None => {}
         }
     }
 

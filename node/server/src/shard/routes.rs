@@ -35,6 +35,15 @@ pub(crate) enum LeaderLocation {
     Unavailable,
 }
 
+/// When requests to a node, or its answers, may last have been lost.
+#[derive(Clone, Copy, Default)]
+struct LinkHistory {
+    /// A link to or from the node broke.
+    broke: Option<Instant>,
+    /// Its process opened its first link to this node. Answers travel on that link.
+    began: Option<Instant>,
+}
+
 /// The routing table. A lookup is one hash probe under a read lock.
 pub(crate) struct Routes {
     own: NodeId,
@@ -42,8 +51,7 @@ pub(crate) struct Routes {
     /// The catalog index up to which the routes are current. `None` until the first reconciliation has ended.
     reconciled: tokio::sync::watch::Sender<Option<LogIndex>>,
     pub(super) copies: Copies,
-    /// When a link to or from each node last broke, which may have lost requests or their answers.
-    link_breaks: RwLock<BTreeMap<NodeId, Instant>>,
+    links: RwLock<BTreeMap<NodeId, LinkHistory>>,
     /// Signals a new leader or a broken link.
     disrupted: Notify,
 }
@@ -76,7 +84,7 @@ impl Routes {
             table: RwLock::default(),
             reconciled: Default::default(),
             copies: Copies::default(),
-            link_breaks: RwLock::default(),
+            links: RwLock::default(),
             disrupted: Notify::new(),
         })
     }
@@ -170,13 +178,23 @@ impl Routes {
     }
 
     pub(crate) fn note_link_break(&self, node: NodeId) {
-        self.link_breaks.write().insert(node, Instant::now());
+        self.links.write().entry(node).or_default().broke = Some(Instant::now());
         self.disrupted.notify_one();
     }
 
-    /// When a link to or from `node` last broke, unless that was before `since`.
+    pub(crate) fn note_first_link(&self, node: NodeId) {
+        self.links.write().entry(node).or_default().began = Some(Instant::now());
+        self.disrupted.notify_one();
+    }
+
+    /// Whether `node` has opened its first link after `since`, and no link has broken.
+    pub(crate) fn was_only_linked_late(&self, node: NodeId, since: Instant) -> bool {
+        self.links.read().get(&node).is_some_and(|link| link.began >= Some(since) && link.broke < Some(since))
+    }
+
+    /// When a link to or from `node` last broke or was still missing, unless that was before `since`.
     pub(crate) fn link_break(&self, node: NodeId, since: Instant) -> Option<Instant> {
-        self.link_breaks.read().get(&node).copied().filter(|at| *at >= since)
+        self.links.read().get(&node).and_then(|link| link.broke.max(link.began)).filter(|at| *at >= since)
     }
 
     /// Whether a request that was passed on at `sent` may never be answered.

@@ -48,7 +48,11 @@ impl Ingress {
         if self.streams.pauses().is_paused(stream) || (!is_replaced && began.elapsed() < SAME_LEADER_WAIT) {
             return None;
         }
-        let Some(query) = &doubt.query else { return Some(Verdict::default()) };
+        let Some(query) = &doubt.query else {
+            // A leader holds a batch for a while if it has no link for the acks, so they are probably still to come.
+            let may_be_acked = !is_replaced && routes.was_only_linked_late(doubt.tenure.node, doubt.oldest);
+            return (!may_be_acked).then(Verdict::default);
+        };
         let tenure = tenure?;
         let asked = async {
             match &leader {

@@ -117,6 +117,31 @@ fn a_leader_that_has_restarted_since_a_publish_does_not_claim_that_it_was_not_st
     });
 }
 
+/// Acks travel on the leader's own link, which it has not had since its start. It waits 2 s for that, and then stores
+/// the message anyway. No third node can relay the link.
+#[test]
+fn a_publish_is_answered_once_a_restarted_leader_can_dial_back() {
+    each(2, [(500, true), (2_500, false)], async |world, (refused_ms, is_acked)| {
+        let stream = Stream::create(world, config(ALWAYS), 0..1).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        world.crash_all(Crash::Kill);
+        world.net.refuse(0, 1);
+        world.start_all();
+        world.run_for(5_000).await?;
+        world.host(0).sync_ms = 300;
+        let connection = stream.client.to(1).await.context("it runs")?;
+        let mut inbox = send(&connection, &format!("{}.a.0", stream.name), &[], "once");
+        ensure!(inbox.next(refused_ms).await.is_none(), "it was answered without a link");
+        world.heal();
+        let answer = inbox.next(2_500).await.context("no answer")?;
+        ensure!(if is_acked { answer.acked_seq() == Some(1) } else { is_unknown(&answer) }, "{answer:?}");
+        world.host(0).sync_ms = 0;
+        world.until_healthy(RECOVERED_MS).await?;
+        ensure!(stream.read_all().await?.len() == 1);
+        Ok(())
+    });
+}
+
 #[test]
 fn a_steady_publisher_loses_nothing_to_links_that_are_reset() {
     each(3, [()], async |world, ()| {
