@@ -59,7 +59,7 @@ pub enum Standing {
     },
     /// It is quarantined because its store or its Raft log is unusable.
     Damaged,
-    /// It is a learner: a new member that has not been promoted yet.
+    /// It has no vote: it is a new member that has not been promoted yet, or a former voter that is leaving.
     Rejoining,
 }
 

@@ -7,8 +7,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_core::catalog::StreamEntry;
 use headwater_core::ids::RaftNodeId;
 use headwater_core::rejoin::{Next, Standing, decide_by_leader};
+use headwater_raft::GroupState;
 use tokio::time::Instant;
 
 use super::Driver;
@@ -25,7 +27,8 @@ impl Driver {
             env.pause(POLL).await;
             let Some(entry) = env.entry(self.spec.stream).filter(|_| self.unreadmitted().is_some()) else { return };
             let others = env.ask_standings(&entry, own).await;
-            let Some(standing) = self.unreadmitted() else { return };
+            // A removed member stays open, because only its Raft task knows that it must not be chosen.
+            let Some(standing) = self.unreadmitted().filter(|_| !self.has_lost_its_vote()) else { return };
             let is_hopeless = match decide_by_leader(own, standing, &others, resumed.elapsed()) {
                 // A peer leads.
                 Next::Rejoin | Next::RejoinWithout(_) => false,
@@ -41,6 +44,24 @@ impl Driver {
                 });
             }
         }
+    }
+
+    /// Whether this leaving member has applied the membership that takes its vote, and so can never be elected. Most of
+    /// the remaining voters have fsynced that entry, and can elect a leader without it. While it still leads, its peers
+    /// must wait for it like for any leader.
+    ///
+    /// An in-memory stream needs no election to continue from a log, so this is never true of its members.
+    pub(crate) fn has_lost_its_vote(&self) -> bool {
+        let own = self.spec.raft_id;
+        let has_no_vote = |group: GroupState| {
+            group.members.at.is_some_and(|at| at.index <= group.applied)
+                && !group.members.voters().contains(&own)
+                && !group.leads_a_majority()
+        };
+        let is_leaving = |entry: &StreamEntry| entry.leaving.iter().any(|member| member.raft_id == own);
+        !self.env.is_in_memory()
+            && self.env.read_catalog(|catalog| catalog.stream(self.spec.stream).is_some_and(is_leaving))
+            && self.log.state().is_some_and(has_no_vote)
     }
 
     /// What this replica tells its peers. `None` once it is readmitted or has ended.

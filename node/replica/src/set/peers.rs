@@ -61,7 +61,13 @@ impl Replicas {
     async fn answer_inquiry(&self, stream: StreamId, member: RaftNodeId, inquiry: Inquiry) -> Vec<u8> {
         let asked = || self.get(stream).filter(|replica| replica.spec().raft_id == member);
         match inquiry {
-            Inquiry::Standing => serde_json::to_vec(&self.standing_as(stream, member)).expect("plain data"),
+            Inquiry::Standing => {
+                // Peers that resumed from the log of a removed member would never have a leader. A forced recovery
+                // needs no election, so it may still use that log.
+                let is_removed = asked().is_some_and(|replica| !replica.is_stopped() && replica.0.has_lost_its_vote());
+                let standing = if is_removed { Some(Standing::Rejoining) } else { self.standing_as(stream, member) };
+                serde_json::to_vec(&standing).expect("plain data")
+            }
             Inquiry::Losses(theirs) => {
                 let saved = match asked() {
                     Some(replica) => replica.0.adopt_losses(theirs).await,

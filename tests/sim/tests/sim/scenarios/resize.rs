@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use headwater_core::catalog::{CatalogCommand, Replica};
 use headwater_storage::disk::Fault;
 
@@ -173,6 +173,35 @@ fn a_replica_that_stays_is_killed_while_another_leaves() {
         world.crash(victim, Crash::Kill);
         world.run_for(down_ms).await?;
         world.start(victim);
+        world.until_healthy(REJOINED_MS).await
+    });
+}
+
+/// A leader removes itself when it finishes its predecessor's change. Its log is then as long as any, and its Raft id
+/// wins the tie, but it cannot be elected.
+#[test]
+fn the_voters_resume_without_the_log_of_a_replica_that_has_just_been_removed() {
+    each(3, [false, true], async |world, crashes_too| {
+        let stream = Stream::create(world, config(NO_WAIT), 0..3).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        let (entry, mut replicas) = (stream.entry(), stream.entry().replicas);
+        replicas.sort_by_key(|replica| replica.raft_id);
+        let removed = host_of(&replicas.pop().expect("it has three").node);
+        transfer(&stream, removed).await?;
+        world.run_for(1000).await?;
+        *world.is_proposal_lost.lock() = Some(|command| matches!(command, CatalogCommand::ResizeStream { .. }));
+        stream.resize(2).await?;
+        let voters = replicas.iter().map(|replica| replica.raft_id).collect();
+        let raft = stream.replica(removed).and_then(|replica| replica.raft()).context("it runs")?;
+        world.commit(CatalogCommand::ResizeStream { id: entry.id, from: entry.group, replicas }).await?;
+        raft.set_voters(voters).await?;
+        world.hosts().filter(|host| *host != removed).for_each(|host| world.crash(host, Crash::Kill));
+        *world.is_proposal_lost.lock() = None;
+        world.run_for(3000).await?;
+        if crashes_too {
+            world.crash(removed, Crash::Kill);
+        }
+        world.start_all();
         world.until_healthy(REJOINED_MS).await
     });
 }
