@@ -161,9 +161,8 @@ impl MemoryAudit {
     /// The catalog's record has changed. The stream starts empty only if no member holds a message.
     pub(crate) fn on_entry(&mut self, before: &StreamEntry, after: &StreamEntry, journal: &Journal) -> Result<()> {
         // The source of the last change of groups may not have converted its files yet.
-        let is_member = |id: RaftNodeId| {
-            before.members().any(|member| member.raft_id == id) || before.regrouped.is_some_and(|r| r.source == id)
-        };
+        let successor = |id: RaftNodeId| before.regrouped.filter(|it| it.source == id).map_or(id, |it| it.founder);
+        let is_member = |id: RaftNodeId| before.members().any(|member| member.raft_id == successor(id));
         let survivors = self.held.values().filter(|held| is_member(held.raft_id));
         let last_seq = survivors.map(|held| held.last_seq).max().unwrap_or(0);
         let is_resize = !after.is_replicated() || after.regrouped.is_some_and(|regrouped| regrouped.had_no_log);
