@@ -1,9 +1,10 @@
 """The WebSocket port behind Debian's nginx."""
 
 import socket
+import time
 
 from frames import Socket
-from launch import Case
+from launch import Case, page
 from lib.processes import run
 from lib.programs import find_nats_cli, find_nginx
 from lib.waiting import eventually
@@ -43,3 +44,30 @@ class Proxy(Case):
             page.flush()
             run([find_nats_cli(), "--no-context", "--server", "ws://secret@127.0.0.1:8000", "pub", "greetings", "hi"])
             self.assertEqual(page.flush(), [b"MSG greetings 1 2", b"hi"])
+
+    def test_what_a_client_writes_before_it_notices_a_stop_reaches_its_subscribers(self):
+        self.write("nginx.conf", NGINX)
+        peers = "n1=127.0.0.1:6221,n2=127.0.0.1:6222"
+        stopping, _ = (
+            self.start(
+                f"node --name n{n} --store-dir d{n} --peers {peers} --cluster-listen 127.0.0.1:622{n} --threads 1 "
+                f"--listen 127.0.0.1:422{n} --http 127.0.0.1:822{n} --websocket-listen 127.0.0.1:{8079 + n}"
+            )
+            for n in (1, 2)
+        )
+        self.start(f"-p {self.directory} -c nginx.conf", find_nginx())
+        eventually(lambda: all(page("/readyz", 8220 + n) for n in (1, 2)))
+        eventually(lambda: self.enterContext(socket.create_connection(("127.0.0.1", 8000))))
+
+        with Socket(port=8081) as subscriber, Socket(port=8000) as publisher:
+            subscriber.login()
+            subscriber.send("SUB early 1\r\nSUB late 2\r\n")
+            publisher.login()
+            eventually(lambda: publisher.send("PUB early 0\r\n\r\n") or subscriber.flush())
+            subscriber.send("UNSUB 1\r\n")
+            subscriber.flush()
+            stopping.process.terminate()
+            self.assertEqual(publisher.end(), (1001, "Server Shutdown"))
+            time.sleep(0.05)  # in which nginx would end the connection
+            publisher.send("PUB late 2\r\nhi\r\n")
+            self.assertEqual(eventually(subscriber.flush), [b"MSG late 2 2", b"hi"])

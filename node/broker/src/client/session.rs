@@ -105,8 +105,7 @@ pub(super) async fn run<O: Output>(
     };
     let stopped = async {
         conn.stopped().cancelled().await;
-        if conn.is_dismissed() {
-            // The client writes until it has read the end, and will not send any of that again.
+        if conn.is_read_after_close() {
             tokio::time::sleep(LINGER).await;
         }
     };

@@ -47,7 +47,8 @@ impl<W: AsyncWrite + Send + Unpin + 'static> Output for Plain<W> {
 }
 
 /// Runs until the output is finished and written, the connection is stopped, or the client stops reading.
-pub(super) async fn run(conn: ConnHandle, mut to: impl Output, limits: ClientLimits) {
+/// Returns `to`, because dropping it shuts the socket down even if [`Output::close`] has left it open.
+pub(super) async fn run<O: Output>(conn: ConnHandle, mut to: O, limits: ClientLimits) -> O {
     let stopped = conn.stopped().clone();
     tokio::select! {
         () = write_all(&conn, &mut to, &limits) => {}
@@ -57,6 +58,7 @@ pub(super) async fn run(conn: ConnHandle, mut to: impl Output, limits: ClientLim
     // The client may already be gone.
     let _ = timeout(limits.write_deadline, to.close()).await;
     conn.close();
+    to
 }
 
 async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimits) {

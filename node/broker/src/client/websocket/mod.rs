@@ -55,7 +55,7 @@ struct Control {
     /// Only the latest ping is answered, so a flood of them queues nothing.
     ping: Option<Vec<u8>>,
     close: Option<Close>,
-    is_close_sent: bool,
+    discards_input: bool,
 }
 
 type SharedControl = Arc<Mutex<Control>>;

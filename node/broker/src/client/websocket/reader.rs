@@ -22,7 +22,8 @@ const COMPRESSED_READ_BYTES_MAX: usize = 16 << 10;
 const INPUT_SHARES_MAX: usize = 3;
 const OUT_OF_MEMORY: Close = Close { code: CloseCode::Again, reason: "the node is short of memory" };
 
-/// Once a close frame has been sent, it discards its input until the client closes the socket.
+/// Once a close frame has been sent, it discards its input until the client closes the socket, unless the node is
+/// leaving.
 pub(super) struct Reader<R> {
     from: R,
     decoder: Decoder,
@@ -81,7 +82,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let is_open = !this.control.lock().is_close_sent;
+        let is_open = !this.control.lock().discards_input;
         if is_open && let Some(decoded) = this.decode(buf) {
             return Poll::Ready(decoded);
         }

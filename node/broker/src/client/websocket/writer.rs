@@ -106,11 +106,16 @@ impl<W: AsyncWrite + Send + Unpin + 'static> Output for Writer<W> {
 
     async fn close(&mut self) -> io::Result<()> {
         let Close { code, reason } = self.why_closed();
-        self.control.lock().is_close_sent = true;
+        let reads_on = self.conn.as_ref().is_some_and(ConnHandle::is_read_after_close);
+        self.control.lock().discards_input = !reads_on;
         if !self.is_mid_frame {
             let payload = [u16::from(code).to_be_bytes().as_slice(), reason.as_bytes()].concat();
             // A client that does not read must not hold up a stop.
-            let _gone = timeout(LINGER, self.send(OpCode::Control(Control::Close), false, &payload)).await;
+            let sent = timeout(LINGER, self.send(OpCode::Control(Control::Close), false, &payload)).await;
+            if reads_on && matches!(sent, Ok(Ok(()))) {
+                // A proxy ends both directions when it reads the end of one.
+                return Ok(());
+            }
         }
         self.to.shutdown().await
     }
