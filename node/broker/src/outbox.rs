@@ -76,6 +76,8 @@ pub(super) struct OutState<S> {
     pub(super) is_dismissed: bool,
     /// Although it is dismissed, its publishes are still taken while it is watched for a gap between them.
     pub(super) awaits_gap: bool,
+    /// A request has come too late to be served on this connection.
+    pub(super) has_late_request: bool,
 }
 
 impl<S> OutState<S> {
@@ -158,6 +160,7 @@ impl<S> Outbox<S> {
             unanswered: BTreeSet::new(),
             is_dismissed: false,
             awaits_gap: false,
+            has_late_request: false,
         });
         let (memory, is_held_up) = (Arc::clone(memory), AtomicBool::new(false));
         Outbox { state, memory, pending_bytes_max, is_held_up, wake: Notify::new(), drained: Notify::new() }
@@ -271,6 +274,11 @@ impl<S> Outbox<S> {
             state.written + state.pending as u64
         };
         self.until(|state| state.written >= end || !self.is_behind(state.pending)).await;
+    }
+
+    /// Makes [`until`](Self::until) check its condition now.
+    pub(super) fn recheck(&self) {
+        self.drained.notify_waiters();
     }
 
     /// Returns once `holds`, which is checked after each write.

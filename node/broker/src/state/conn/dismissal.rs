@@ -1,7 +1,7 @@
 //! Closes one client of a node that is leaving, once the requests that JetStream has taken from it are answered.
 //!
-//! An SDK drops what it has not flushed when it notices the end, and most write their next request as soon as they get
-//! an answer. So the connection stays open until the client has paused.
+//! An SDK drops what it has not flushed when it notices the end. So the connection stays open until the client is
+//! unlikely to write. The best moment is while it waits for the answer to a late request, or waits to repeat one.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,6 +11,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{CloseReason, Conn, ConnHandle};
 
+/// The `lang` in its CONNECT.
+const NATS_GO: &str = "go";
 /// Some publishes are never answered, such as those to a stream with `no_ack`.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A client has paused if it sends and is sent nothing for this long plus its round trip.
@@ -18,19 +20,29 @@ const PAUSE: Duration = Duration::from_millis(20);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 /// Clients repeat a rejected publish after 250 ms, and should be on another node by then.
 const PAUSE_CHECKS_MAX: usize = 4;
-/// How long to look for a gap between a client's publishes, and how long to wait for the first.
+/// How long to look for a gap between a client's asynchronous publishes.
 const GAP_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long to wait for a client's next request.
 const NEXT_REQUEST_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time that a client gets to handle its last answer, besides its round trip.
 const GAP: Duration = Duration::from_millis(5);
 /// Beyond this many, the earlier publishes are forgotten. A stream answers them before the later ones.
 const UNANSWERED_MAX: usize = 1024;
 
+/// nats.go gets the acks of `PublishAsync` below a token of 6 characters. Its other inboxes have one of 22.
+fn is_for_asynchronous_acks(filter: &[u8]) -> bool {
+    let mut tokens = filter.rsplit(|byte| *byte == b'.');
+    filter.starts_with(b"_INBOX") && matches!((tokens.next(), tokens.next()), (Some(b"*"), Some([_, _, _, _, _, _])))
+}
+
 impl Conn {
     /// Notes an answer that the client of a leaving node awaits. False if it is too late for that.
     pub(crate) fn expect_answer(&self, reply: &[u8], is_publish: bool) -> bool {
         let mut out = self.out.lock();
         if out.is_dismissed && !(is_publish && out.awaits_gap) {
+            out.has_late_request = true;
+            drop(out);
+            self.out.recheck();
             return false;
         }
         if out.unanswered.len() >= UNANSWERED_MAX {
@@ -45,7 +57,8 @@ impl ConnHandle {
     /// Starts to close the connection. False if it is closing already.
     pub(crate) fn dismiss(&self) -> bool {
         // nats.go fails every asynchronous publish that has no ack when the connection ends.
-        let needs_gap = self.0.client.lock().lang == "go";
+        let is_nats_go = self.0.client.lock().lang == NATS_GO;
+        let needs_gap = is_nats_go && self.publishes_asynchronously();
         let mut out = self.0.out.lock();
         if out.is_finished() || std::mem::replace(&mut out.is_dismissed, true) {
             return false;
@@ -63,6 +76,7 @@ impl ConnHandle {
                 conn.0.out.lock().awaits_gap = false;
                 let answered = conn.0.out.until(|out| out.unanswered.is_empty() || out.is_finished());
                 let _timed_out = timeout(ANSWER_TIMEOUT, answered).await;
+                let _idle = timeout(NEXT_REQUEST_TIMEOUT, conn.0.out.until(|out| out.has_late_request)).await;
                 conn.until_paused().await;
             }
             conn.closing(CloseReason::ServerShutdown);
@@ -73,6 +87,11 @@ impl ConnHandle {
 
     fn round_trip(&self) -> Duration {
         self.0.activity.lock().rtt.unwrap_or_default().min(ROUND_TRIP_MAX)
+    }
+
+    fn publishes_asynchronously(&self) -> bool {
+        let interest = self.0.router().inner.interest.lock();
+        interest.subscriptions_of(&self.0).any(|subscription| is_for_asynchronous_acks(&subscription.filter))
     }
 
     /// Returns when the client awaits no answer, and takes no further publish from it.
@@ -117,11 +136,17 @@ impl ConnHandle {
         self.is_node_leaving() && self.0.out.lock().is_dismissed
     }
 
+    /// Whether the node has closed this connection because it is leaving. The client writes until it has read the end,
+    /// and will not send any of that again, so its input is still served for a moment.
+    pub(crate) fn is_read_after_close(&self) -> bool {
+        self.is_dismissed() && self.0.close_reason() == CloseReason::ServerShutdown
+    }
+
     /// Whether the client is an SDK that reports "no responders" to its application, and still takes a publish's ack
     /// after it has reconnected. nats.go does the opposite in both.
     #[doc(hidden)]
     pub fn awaits_acks_after_reconnect(&self) -> bool {
-        !matches!(self.0.client.lock().lang.as_str(), "" | "go")
+        !matches!(self.0.client.lock().lang.as_str(), "" | NATS_GO)
     }
 
     /// Whether the connection takes no more output.
@@ -179,6 +204,7 @@ mod tests {
         let broker = Broker::new(ServerInfo::new("SID", "one"));
         let conn = broker.connect(false, None, CancellationToken::new()).unwrap();
         "go".clone_into(&mut conn.0.client.lock().lang);
+        broker.global.subscribe(&conn, b"_INBOX.Ab3dEf.*", None, b"1").unwrap();
         broker.lame_duck();
         conn.dismiss();
         assert_eq!([false, true].map(|is_publish| conn.0.expect_answer(b"inbox", is_publish)), [false, true]);
@@ -213,6 +239,7 @@ mod tests {
             sleep(time).await;
             conns.each_ref().map(|conn| conn.0.out.lock().is_finished())
         };
+        assert_eq!(closed_after(NEXT_REQUEST_TIMEOUT).await, [false; 3]);
         for (reply, is_last) in [("inbox.2", false), ("inbox.1", true)] {
             assert!(answered.reply_direct(reply.as_bytes(), b"", b"ack"));
             let mut batch = Vec::new();

@@ -177,8 +177,9 @@ impl Ingress {
         if let Some(replica) = &follower {
             match replica.read_from() {
                 ReadFrom::Replica => return taken_if(direct::serve(&self.broker.router(account), replica, msg)),
-                ReadFrom::Nobody => return Attempt::Later,
-                ReadFrom::Leader => {}
+                // A stopping node holds no requests, so it leaves the get to the leader.
+                ReadFrom::Nobody if !self.shutdown.requested.is_cancelled() => return Attempt::Later,
+                ReadFrom::Nobody | ReadFrom::Leader => {}
             }
         }
         match self.streams.leader(stream) {

@@ -1,14 +1,16 @@
 //! What the clients of a node see when it is stopped on purpose, and when they leave a queue group.
 
 use anyhow::{Context as _, ensure};
+use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_sim::{Net, sleep_ms};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::puller::{MS, Puller, QUIET_MS, idle, publish};
+use super::puller::{MS, Puller, QUIET_MS, idle, idle_with, publish};
 use super::*;
 use crate::client::{Client, Connection, Message};
 use crate::machine::CLIENT_PORT;
+use crate::stream::ALWAYS;
 
 #[test]
 fn a_client_gets_the_ack_of_every_stored_publish_before_its_node_closes_it() {
@@ -210,6 +212,7 @@ fn a_steady_publisher_of_nats_go_is_closed_between_an_ack_and_its_next_publish()
         let host = (leader + offset) % 3;
         let connection = Client::new(world).to(host).await.context("it runs")?;
         connection.introduce("go");
+        let _inbox_of_publish_async = connection.subscribe_to("_INBOX.Ab3dEf.*", "");
         let mut publisher = Numbered { subject: format!("{}.a.0", stream.name), acks: Vec::new() };
         let mut acks = connection.subscribe_to("acks.*", "");
         while !connection.is_closed() {
@@ -226,6 +229,49 @@ fn a_steady_publisher_of_nats_go_is_closed_between_an_ack_and_its_next_publish()
         ensure!(publisher.acks.iter().rev().skip(1).all(Option::is_some), "{:?}", publisher.acks);
         world.until_down(host).await?;
         world.start(host);
+        Ok(())
+    });
+}
+
+/// An SDK drops what it has not flushed when it notices the close. It writes nothing while it waits.
+#[test]
+fn a_synchronous_publisher_is_closed_while_it_waits_for_an_answer_or_to_retry() {
+    each(3, pairs(["go", "python3"], [10, 33, 80]), async |world, (lang, pause_ms)| {
+        let (stream, _, follower) = idle(world).await?;
+        let connection = Client::new(world).to(follower).await.context("it runs")?;
+        connection.introduce(lang);
+        let mut acks = connection.subscribe_to("acks.*", "");
+        world.node(follower).context("it runs")?.terminate();
+        for number in 0.. {
+            ensure!(!connection.is_closed(), "it was closed between two publishes");
+            let (reply, sent_ms) = (format!("acks.{number}"), world.now_ms());
+            connection.publish(&format!("{}.a.0", stream.name), Some(&reply), &[], reply.as_bytes());
+            if acks.next(RESUMED_MS).await.is_none_or(|answer| answer.status() == Some(503)) {
+                world.until(250, "it is closed before it retries", || connection.is_closed()).await?;
+                ensure!(world.now_ms() >= sent_ms + 10, "its last publish has crossed the close");
+                break;
+            }
+            sleep_ms(pause_ms).await;
+        }
+        world.until_down(follower).await?;
+        world.start(follower);
+        Ok(())
+    });
+}
+
+/// The follower has not been read from, so it has no read lease.
+#[test]
+fn a_stopping_follower_answers_a_direct_get() {
+    each(3, [()], async |world, ()| {
+        let (stream, _, follower) = idle_with(world, StreamConfig { allow_direct: true, ..config(ALWAYS) }).await?;
+        publish(&stream, 1).await?;
+        let connection = Client::new(world).to(follower).await.context("it runs")?;
+        world.node(follower).context("it runs")?.terminate();
+        sleep_ms(10).await;
+        let answer = connection.request(&format!("$JS.API.DIRECT.GET.{}", stream.name), &[], br#"{"seq":1}"#).await;
+        ensure!(answer.as_ref().is_some_and(|answer| answer.header("Nats-Sequence") == Some("1")), "{answer:?}");
+        world.until_down(follower).await?;
+        world.start(follower);
         Ok(())
     });
 }
