@@ -3,8 +3,8 @@
 //! A report shows the group as one replica knows it, so only that of a leader with a lease has to be current.
 
 use anyhow::{Result, ensure};
-use headwater_admin::ReplicaRole;
 use headwater_admin::wire::{self, GroupReport};
+use headwater_admin::{ReplicaPhase, ReplicaRole};
 use headwater_core::durability::{Durability, FlushMode, SyncMode};
 use headwater_replica::Replica;
 
@@ -45,6 +45,8 @@ impl Moment {
 /// A replica uses new settings from its grant on.
 fn settings_in_use(replica: &Replica) -> Durability {
     let spec = replica.spec();
+    // After a restart it may not have reached its grant again. It answers no publish before it has.
+    let replays = replica.report().phase == ReplicaPhase::ReplayingLog;
     replica.read(|view| {
         let change = view.state.durability();
         let is_granted = change.replicas().get(&spec.raft_id).is_some_and(|own| own.granted.is_some());
@@ -52,7 +54,7 @@ fn settings_in_use(replica: &Replica) -> Durability {
         let settings = settings.effective(spec.is_replicated, view.state.settings().storage).durability;
         // Until it applies the first configuration, a replica acknowledges log entries but has no message to flush.
         let is_configured = view.state.generation().get() > 0;
-        if is_configured { settings } else { Durability { flush: FlushMode::Sync, ..settings } }
+        if is_configured && !replays { settings } else { Durability { flush: FlushMode::Sync, ..settings } }
     })
 }
 
