@@ -1,9 +1,11 @@
 //! What a member knows beyond openraft's state, and when its election timer runs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use headwater_core::ids::RaftNodeId;
 use openraft::rt::watch::{Watch as _, WatchSender as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -68,6 +70,8 @@ pub(super) struct MemberState {
     /// The last term in which this member has sent a leadership transfer.
     pub(super) transferred_term: AtomicU64,
     is_removed: AtomicBool,
+    /// The members whose nodes answered the last heartbeat, but do not run them, as during a quarantine.
+    absent: Mutex<BTreeSet<RaftNodeId>>,
     /// openraft's membership as last seen, and its conversion.
     members: Mutex<Option<(Arc<StoredMembership>, Arc<Members>)>>,
 }
@@ -97,6 +101,15 @@ impl MemberState {
     /// The highest commit index that a leader has proven, or 0 if none has.
     pub(super) fn leader_commit(&self) -> u64 {
         self.leader_commit.load(Ordering::Acquire)
+    }
+
+    pub(super) fn record_absence(&self, member: RaftNodeId, is_absent: bool) {
+        let mut absent = self.absent.lock();
+        let _changed = if is_absent { absent.insert(member) } else { absent.remove(&member) };
+    }
+
+    pub(super) fn is_absent(&self, member: RaftNodeId) -> bool {
+        self.absent.lock().contains(&member)
     }
 
     /// Must be called before an append or a heartbeat with this commit index is sent.

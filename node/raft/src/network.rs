@@ -32,6 +32,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::codec;
 use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
+use super::member::NotServed;
 use super::member_state::MemberState;
 use super::notices::Notices;
 use super::snapshot_sender::{Attempts, SnapshotSender};
@@ -238,13 +239,23 @@ impl Client {
         let request: BytesMut = codec::append_request(self.head(), rpc).iter().flatten().copied().collect();
         if self.shared.sleep.is_urgent() {
             let answer = transport.request(node, Kind::AppendUnary, &[request.freeze()], timeout).await;
-            return codec::read_append_result(&mut SharedReader::new(answer.map_err(unreachable)?)).map_err(bad);
+            return self.read_beat(answer);
         }
         let send_frame = move |body: Bytes| async move {
             transport.request(node, Kind::Heartbeats, &[body], timeout).await.map_err(Rejection::failed)
         };
-        let answer = self.net.heartbeats.beat(node, request.freeze(), send_frame).await.map_err(unreachable)?;
-        codec::read_append_result(&mut SharedReader::new(answer)).map_err(bad)
+        self.read_beat(self.net.heartbeats.beat(node, request.freeze(), send_frame).await)
+    }
+
+    fn read_beat(
+        &self,
+        answer: Result<Bytes, impl std::fmt::Display>,
+    ) -> Result<codec::AppendResult, RPCError<TypeConfig>> {
+        // A rejection crosses the link as text.
+        let not_here = || NotServed::NoMember { group: self.group, target: self.target }.to_string();
+        self.shared
+            .record_absence(self.target, answer.as_ref().is_err_and(|why| why.to_string().contains(&not_here())));
+        codec::read_append_result(&mut SharedReader::new(answer.map_err(unreachable)?)).map_err(bad)
     }
 
     async fn unary(
