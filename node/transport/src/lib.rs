@@ -433,6 +433,12 @@ impl Transport {
         self.inner.links.lock().contains_key(&node)
     }
 
+    /// Whether `node` has a link to this one.
+    #[doc(hidden)]
+    pub fn is_called_by(&self, node: NodeId) -> bool {
+        self.inner.incoming.lock().contains_key(&node)
+    }
+
     /// Whether `node` is linked, and lacks the format level for a client's message of this size.
     #[doc(hidden)]
     pub fn is_too_large_for(&self, node: NodeId, bytes: usize) -> bool {

@@ -49,6 +49,11 @@ impl Ingress {
         for request in self.outstanding.requests.take_doubtful(routes) {
             self.at_home(request.key.0, move |this| this.repeat(request));
         }
+        for Forwarded { account, key, conn, msg, .. } in self.outstanding.requests.take_unanswerable(&self.transport) {
+            if !self.report_unconfirmed(&account, key.0, &msg.get()) {
+                send_no_responders(&self.broker, &account, conn.as_ref(), &msg.get());
+            }
+        }
         for claim in self.outstanding.pulls.claim_doubts() {
             if claim.puller.conn.is_dismissed() {
                 self.end_pulls_of_dismissed(&claim);

@@ -96,8 +96,11 @@ impl Forwards {
             let inner = &mut *shard.lock();
             for (stream, line) in inner.lines.iter_mut().filter(|(_, line)| line.doubt != Some(Stage::Claimed)) {
                 let oldest = line.unanswered.front().and_then(|number| inner.sent.get(number)).map(|sent| sent.at);
-                let is_lost =
-                    |at: Instant| at.elapsed() > BATCH_TIMEOUT || self.routes.is_in_doubt(*stream, line.tenure, at);
+                let is_lost = |at: Instant| {
+                    at.elapsed() > BATCH_TIMEOUT
+                        || self.routes.is_in_doubt(*stream, line.tenure, at)
+                        || line.tenure.cannot_answer(&self.transport, at)
+                };
                 if line.doubt.is_some() || oldest.is_some_and(is_lost) {
                     line.doubt = Some(Stage::Claimed);
                     claimed.push(*stream);

@@ -193,6 +193,48 @@ fn a_leader_whose_linked_majority_does_not_answer_tells_its_publishers_that_the_
     });
 }
 
+/// A slow disk can explain the silence of a follower, but not of one that is quarantined.
+#[test]
+fn a_quarantined_follower_with_a_slow_disk_keeps_no_publisher_waiting() {
+    each(5, [()], async |world, ()| {
+        let (stream, leader, follower) = idle_with(world, in_memory(ALWAYS)).await?;
+        // Its writes show how slow the disks are.
+        Stream::create(world, config(ALWAYS), [follower, 3, 4]).await?.start_publisher(100);
+        let connection = stream.client.to(OUTSIDER).await.context("it runs")?;
+        publish(&stream, 1).await?;
+        (0..3).filter(|host| *host != leader).for_each(|host| world.crash(host, Crash::Kill));
+        world.start(follower);
+        let mut inbox = send(&connection, &format!("{}.a.0", stream.name), &[], "late");
+        world.run_for(500).await?;
+        world.host(follower).sync_ms = 1_500;
+        let answer = inbox.next(5_000).await.context("no answer")?;
+        ensure!(is_unknown(&answer), "{answer:?}");
+        world.host(follower).sync_ms = 0;
+        world.start_all();
+        Ok(())
+    });
+}
+
+/// The leader's acks are lost, but it can answer questions on the links of the client's node. No third node relays.
+#[test]
+fn requests_through_a_node_that_cannot_be_dialed_are_answered() {
+    each(2, [1, 2], async |world, replicas| {
+        let stream = Stream::create(world, StreamConfig { allow_direct: true, ..config(ALWAYS) }, 0..replicas).await?;
+        world.until_healthy(RECOVERED_MS).await?;
+        let (leader, name) = (stream.leader()?, &stream.name);
+        let connection = stream.client.to(1 - leader).await.context("it runs")?;
+        world.run_for(2_000).await?;
+        world.net.refuse(leader, 1 - leader);
+        world.net.reset(leader, 1 - leader);
+        let get = send(&connection, &format!("$JS.API.DIRECT.GET.{name}"), &[], r#"{"seq":1}"#);
+        for mut inbox in [send(&connection, &format!("{name}.a.0"), &[], "once"), get] {
+            inbox.next(5_000).await.context("no answer")?;
+        }
+        world.heal();
+        Ok(())
+    });
+}
+
 #[test]
 fn reads_and_the_creation_of_an_ordered_consumer_are_repeated_at_the_next_leader() {
     each(4, [()], async |world, ()| {
