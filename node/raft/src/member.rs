@@ -31,7 +31,7 @@ pub(super) enum NotServed {
     Malformed(#[from] codec::BadMessage),
     #[error(transparent)]
     Group(#[from] GroupError),
-    #[error("member {target} of group {group} is not here")]
+    #[error("{}", super::member_state::not_here(*.group, *.target))]
     NoMember { group: GroupId, target: RaftNodeId },
     #[error("the member has committed other entries")]
     Diverged,

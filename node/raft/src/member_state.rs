@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use headwater_core::ids::RaftNodeId;
+use headwater_core::ids::{GroupId, RaftNodeId};
 use openraft::rt::watch::{Watch as _, WatchSender as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,6 +21,11 @@ use super::timing::{ELECTION_TIMER_AFTER, UNFIT_ELECTION_TIMER_AFTER};
 use super::transfer::Failures;
 use super::types::{GroupKind, LogId, Members, StoredMembership, from_stored};
 use super::watch::{self, Watch};
+
+/// The rejection of a request for a member that its node does not run. It crosses the link as text.
+pub(super) fn not_here(group: GroupId, member: RaftNodeId) -> String {
+    format!("member {member} of group {group} is not here")
+}
 
 /// At a leader: until when its followers may be serving reads.
 pub(super) struct ExpectedReads(watch::Sender<Option<Instant>>);

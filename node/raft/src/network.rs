@@ -32,8 +32,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::codec;
 use super::heartbeats::Heartbeats;
 use super::machine::SnapshotBody;
-use super::member::NotServed;
-use super::member_state::MemberState;
+use super::member_state::{MemberState, not_here};
 use super::notices::Notices;
 use super::snapshot_sender::{Attempts, SnapshotSender};
 use super::transfers::{TransferStats, Transfers};
@@ -251,10 +250,8 @@ impl Client {
         &self,
         answer: Result<Bytes, impl std::fmt::Display>,
     ) -> Result<codec::AppendResult, RPCError<TypeConfig>> {
-        // A rejection crosses the link as text.
-        let not_here = || NotServed::NoMember { group: self.group, target: self.target }.to_string();
-        self.shared
-            .record_absence(self.target, answer.as_ref().is_err_and(|why| why.to_string().contains(&not_here())));
+        let is_absent = answer.as_ref().is_err_and(|why| why.to_string().contains(&not_here(self.group, self.target)));
+        self.shared.record_absence(self.target, is_absent);
         codec::read_append_result(&mut SharedReader::new(answer.map_err(unreachable)?)).map_err(bad)
     }
 
