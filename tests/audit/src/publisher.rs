@@ -174,7 +174,7 @@ impl Publisher {
         stream: &str,
         ledger: &Ledger,
         mut subject_of: impl FnMut(u64) -> String,
-        until_is_reached_by_the_count_or_the_stop_flag: &Until,
+        until: &Until,
     ) -> Result<Published, PublisherError> {
         let closed = |what: &str| PublisherError(format!("{what}: the client is closed"));
         let inbox = client.new_inbox();
@@ -193,7 +193,7 @@ impl Publisher {
 
         loop {
             let sent = ledger.next_number(self.id) - first;
-            let stopped = until_is_reached_by_the_count_or_the_stop_flag.reached(sent);
+            let stopped = until.reached(sent);
             if stopped && in_flight.is_empty() {
                 break;
             }
@@ -453,12 +453,9 @@ mod tests {
     #[test]
     fn until_is_reached_by_the_count_or_the_stop_flag() {
         let stop = Arc::new(AtomicBool::new(false));
-        let until_is_reached_by_the_count_or_the_stop_flag = Until::count_or_stopped(2, Arc::clone(&stop));
-        assert!(
-            !until_is_reached_by_the_count_or_the_stop_flag.reached(1)
-                && until_is_reached_by_the_count_or_the_stop_flag.reached(2)
-        );
+        let until = Until::count_or_stopped(2, Arc::clone(&stop));
+        assert!(!until.reached(1) && until.reached(2));
         stop.store(true, Ordering::Relaxed);
-        assert!(until_is_reached_by_the_count_or_the_stop_flag.reached(0));
+        assert!(until.reached(0));
     }
 }
