@@ -187,9 +187,9 @@ impl Routes {
         self.disrupted.notify_one();
     }
 
-    /// Whether `node` has opened its first link after `since`, and no link has broken.
-    pub(crate) fn was_only_linked_late(&self, node: NodeId, since: Instant) -> bool {
-        self.links.read().get(&node).is_some_and(|link| link.began >= Some(since) && link.broke < Some(since))
+    /// How long after `since` `node` opened its first link. `None` if it did so before, or a link has broken since.
+    pub(crate) fn first_link_delay(&self, node: NodeId, since: Instant) -> Option<Duration> {
+        self.links.read().get(&node).filter(|link| link.broke < Some(since))?.began?.checked_duration_since(since)
     }
 
     /// When a link to or from `node` last broke or was still missing, unless that was before `since`.

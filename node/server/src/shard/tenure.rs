@@ -17,12 +17,17 @@ pub(crate) struct Tenure {
 }
 
 /// Longer than a relay takes to replace a link, and than a leader holds a batch for which it has none.
-const UNLINKED_AFTER: Duration = Duration::from_millis(2500);
+pub(super) const UNLINKED_AFTER: Duration = Duration::from_millis(2500);
 
 impl Tenure {
     /// Whether a request from `sent` is overdue, and the leader has no link on which it could answer.
     pub(crate) fn cannot_answer(self, transport: &NodeTransport, sent: Instant) -> bool {
         sent.elapsed() > UNLINKED_AFTER && !transport.is_called_by(self.node.untyped())
+    }
+
+    /// Whether the leader can be reached, but has no link on which it could answer.
+    pub(super) fn is_linked_one_way(self, transport: &NodeTransport) -> bool {
+        !transport.is_called_by(self.node.untyped()) && transport.is_up(self.node)
     }
 
     /// Whether a newer leader has announced itself, which may be the same node in a later term.

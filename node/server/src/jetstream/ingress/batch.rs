@@ -16,7 +16,7 @@ use crate::shard::held::{Attempt, Lane, Request};
 use crate::shard::routes::LeaderLocation;
 
 /// How long a forwarded batch waits for the link that its acks need. After that it is stored anyway.
-const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Publishes that another node forwarded.
 struct Batch {

@@ -54,7 +54,7 @@ impl Ingress {
                 send_no_responders(&self.broker, &account, conn.as_ref(), &msg.get());
             }
         }
-        for claim in self.outstanding.pulls.claim_doubts() {
+        for claim in self.outstanding.pulls.claim_doubts(&self.transport) {
             if claim.puller.conn.is_dismissed() {
                 self.end_pulls_of_dismissed(&claim);
             } else {

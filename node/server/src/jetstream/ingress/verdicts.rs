@@ -9,6 +9,7 @@ use headwater_replica::verdict::{Query, Verdict};
 use headwater_transport::{Kind, Rejection, Respond};
 
 use super::Ingress;
+use super::batch::RETURN_LINK_TIMEOUT;
 use crate::runtime::spawn;
 use crate::shard::forwards::doubts::{Doubt, RETRY_FOR};
 use crate::shard::held::Lane;
@@ -50,7 +51,8 @@ impl Ingress {
         }
         let Some(query) = &doubt.query else {
             // A leader holds a batch for a while if it has no link for the acks, so they are probably still to come.
-            let may_be_acked = !is_replaced && routes.was_only_linked_late(doubt.tenure.node, doubt.oldest);
+            let delay = routes.first_link_delay(doubt.tenure.node, doubt.oldest);
+            let may_be_acked = !is_replaced && delay.is_some_and(|delay| delay < RETURN_LINK_TIMEOUT);
             return (!may_be_acked).then(Verdict::default);
         };
         let tenure = tenure?;

@@ -5,7 +5,7 @@ use headwater_core::durability::FlushMode;
 use headwater_core::format_level::FormatLevel;
 use headwater_protocol::api::stream_config::StreamConfig;
 
-use super::puller::{OUTSIDER, QUIET_MS, idle, idle_with, publish};
+use super::puller::{Got, OUTSIDER, Puller, QUIET_MS, idle, idle_with, publish};
 use super::steady_load::SteadyLoad;
 use super::*;
 use crate::client::{Connection, Inbox, Message};
@@ -117,20 +117,27 @@ fn a_leader_that_has_restarted_since_a_publish_does_not_claim_that_it_was_not_st
     });
 }
 
+/// Restarts both nodes, after which the first cannot dial the second. No third node can relay the link.
+async fn restart_with_one_link(world: &Arc<World>) -> Result<()> {
+    world.until_healthy(RECOVERED_MS).await?;
+    world.crash_all(Crash::Kill);
+    world.net.refuse(0, 1);
+    world.start_all();
+    world.run_for(5_000).await
+}
+
 /// Acks travel on the leader's own link, which it has not had since its start. It waits 2 s for that, and then stores
-/// the message anyway. No third node can relay the link.
+/// the message anyway.
 #[test]
 fn a_publish_is_answered_once_a_restarted_leader_can_dial_back() {
-    each(2, [(500, true), (2_500, false)], async |world, (refused_ms, is_acked)| {
+    let (plain, with_id): (&[_], &[_]) = (&[], &[("Nats-Msg-Id", "1")]);
+    let cases = [(500, 300, plain, true), (2_100, 0, plain, false), (2_100, 0, with_id, true)];
+    each(2, cases, async |world, (refused_ms, sync_ms, headers, is_acked)| {
         let stream = Stream::create(world, config(ALWAYS), 0..1).await?;
-        world.until_healthy(RECOVERED_MS).await?;
-        world.crash_all(Crash::Kill);
-        world.net.refuse(0, 1);
-        world.start_all();
-        world.run_for(5_000).await?;
-        world.host(0).sync_ms = 300;
+        restart_with_one_link(world).await?;
+        world.host(0).sync_ms = sync_ms;
         let connection = stream.client.to(1).await.context("it runs")?;
-        let mut inbox = send(&connection, &format!("{}.a.0", stream.name), &[], "once");
+        let mut inbox = send(&connection, &format!("{}.a.0", stream.name), headers, "once");
         ensure!(inbox.next(refused_ms).await.is_none(), "it was answered without a link");
         world.heal();
         let answer = inbox.next(2_500).await.context("no answer")?;
@@ -138,6 +145,22 @@ fn a_publish_is_answered_once_a_restarted_leader_can_dial_back() {
         world.host(0).sync_ms = 0;
         world.until_healthy(RECOVERED_MS).await?;
         ensure!(stream.read_all().await?.len() == 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_get_is_repeated_once_a_restarted_leader_can_dial_back() {
+    each(2, [()], async |world, ()| {
+        let stream = Stream::create(world, StreamConfig { allow_direct: true, ..config(ALWAYS) }, 0..1).await?;
+        publish(&stream, 1).await?;
+        restart_with_one_link(world).await?;
+        let connection = stream.client.to(1).await.context("it runs")?;
+        let mut inbox = send(&connection, &format!("$JS.API.DIRECT.GET.{}", stream.name), &[], r#"{"seq":1}"#);
+        ensure!(inbox.next(500).await.is_none(), "it was answered without a link");
+        world.heal();
+        let answer = inbox.next(2_000).await.context("no answer")?;
+        ensure!(answer.header("Nats-Sequence") == Some("1"), "{answer:?}");
         Ok(())
     });
 }
@@ -215,23 +238,32 @@ fn a_quarantined_follower_with_a_slow_disk_keeps_no_publisher_waiting() {
     });
 }
 
-/// The leader's acks are lost, but it can answer questions on the links of the client's node. No third node relays.
+/// No other node can dial the client's, so none can relay. The leader of a replicated stream still says on the links of
+/// that node what it has stored.
 #[test]
 fn requests_through_a_node_that_cannot_be_dialed_are_answered() {
-    each(2, [1, 2], async |world, replicas| {
+    each(4, [1, 3], async |world, replicas| {
         let stream = Stream::create(world, StreamConfig { allow_direct: true, ..config(ALWAYS) }, 0..replicas).await?;
         world.until_healthy(RECOVERED_MS).await?;
-        let (leader, name) = (stream.leader()?, &stream.name);
-        let connection = stream.client.to(1 - leader).await.context("it runs")?;
+        let (name, mut puller) = (&stream.name, Puller::ordered(&stream, OUTSIDER).await?);
+        puller.pull(1);
         world.run_for(2_000).await?;
-        world.net.refuse(leader, 1 - leader);
-        world.net.reset(leader, 1 - leader);
-        let get = send(&connection, &format!("$JS.API.DIRECT.GET.{name}"), &[], r#"{"seq":1}"#);
-        for mut inbox in [send(&connection, &format!("{name}.a.0"), &[], "once"), get] {
-            inbox.next(5_000).await.context("no answer")?;
+        for host in 0..OUTSIDER {
+            world.net.refuse(host, OUTSIDER);
+            world.net.reset(host, OUTSIDER);
         }
+        let mut get = send(&puller.connection, &format!("$JS.API.DIRECT.GET.{name}"), &[], r#"{"seq":1}"#);
+        let mut ack = send(&puller.connection, &format!("{name}.a.0"), &[], "once");
+        world.run_for(4_800).await?;
+        let ack = ack.next(1).await.context("the publish has no answer")?;
+        ensure!(if replicas == 1 { is_unknown(&ack) } else { ack.acked_seq() == Some(1) }, "{ack:?}");
+        let get = get.next(1).await.context("the get has no answer")?;
+        ensure!(get.status() == Some(503), "{get:?}");
+        puller.expect(&[Got::Status(409)]).await?;
+        puller.pull(1);
         world.heal();
-        Ok(())
+        world.run_for(2_500).await?;
+        puller.expect(&[Got::Delivery(1, 1)]).await
     });
 }
 
