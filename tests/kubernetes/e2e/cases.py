@@ -29,6 +29,7 @@ import user_objects
 from client import Client, LoginRefused, certificate, takes_changes
 from changed_stream import recovers_as_always
 from dead_nodes import replace_pods
+from lib.connection import Conn
 from lost_stream import volume_lost_with_r1_stream
 from replica_files import interval_replica_is_kept
 from world import (CLUSTERS, IMAGE, LONGEST_GAP, NEXT_IMAGE, OPERATOR_SPACE, ROOT, SPACE, STREAMS, TIMEOUT, Failed, Ledgers, cluster_tool, condition,
@@ -489,8 +490,9 @@ def all_pods_are_deleted_at_once_and_recover(world):
     all_new(world, before)
 
 
-# Publishers that are connected to that machine have to notice by themselves, again and again.
-@functools.partial(under_load, longest_gap=10)
+# A publisher can stay on that machine, or return to it, through all 10 s of flapping. TCP's retransmissions can miss every
+# second in which the link is up, and the node's links then time out 5 s after the last cut.
+@functools.partial(under_load, longest_gap=20)
 @on_our_own
 def replicas_recover_from_a_flapping_link(world):
     """the machine that leads is cut off and back five times in a row: every group goes on, and every replica is whole again"""
@@ -498,19 +500,29 @@ def replicas_recover_from_a_flapping_link(world):
         leader = groups().get("ORDERS")
         machine = leader and machine_of(world, leader["leader"])
         return machine if machine != world.ledger.machine else None
+
+    def is_stored(conn):
+        *_, status, ack = conn.request("orders.flapping", timeout=LONGEST_GAP)
+        expect(not status and "error" not in json.loads(ack), f"the reply is {status or ack}")
+        return True
+
     # The publishers themselves are not to be cut off.
     kubectl("cordon", world.ledger.machine)
     try:
         machine = wait_until(TIMEOUT, "another machine leads", leader_elsewhere)
     finally:
         kubectl("uncordon", world.ledger.machine)
-    for _ in range(5):
-        try:
-            cluster_tool("link", machine, "down")
+    healthy = next(pod for pod in world.pods().values() if pod["spec"]["nodeName"] != machine)
+    with Conn((healthy["status"]["podIP"], 4222)) as conn:
+        for cut in range(1, 6):
+            try:
+                cluster_tool("link", machine, "down")
+                until = time.monotonic() + 1
+                wait_until(LONGEST_GAP, f"a healthy pod stores a message in cut {cut}", functools.partial(is_stored, conn))
+                time.sleep(max(0, until - time.monotonic()))
+            finally:
+                cluster_tool("link", machine, "up")
             time.sleep(1)
-        finally:
-            cluster_tool("link", machine, "up")
-        time.sleep(1)
 
 
 shard("scale")
