@@ -433,10 +433,13 @@ impl Transport {
         self.inner.links.lock().contains_key(&node)
     }
 
-    /// Whether `node` has a link to this one.
+    /// The peers to which this node has a link, but which have none to this node.
     #[doc(hidden)]
-    pub fn is_called_by(&self, node: NodeId) -> bool {
-        self.inner.incoming.lock().contains_key(&node)
+    pub fn one_way_peers(&self) -> Vec<NodeId> {
+        let mut peers: Vec<NodeId> = self.inner.links.lock().keys().copied().collect();
+        let incoming = self.inner.incoming.lock();
+        peers.retain(|peer| !incoming.contains_key(peer));
+        peers
     }
 
     /// Whether `node` is linked, and lacks the format level for a client's message of this size.

@@ -86,6 +86,10 @@ impl NodeTransport {
         self.0.is_up(node.untyped())
     }
 
+    pub fn one_way_peers(&self) -> Vec<NodeId> {
+        self.0.one_way_peers().into_iter().map(NodeId::from_untyped).collect()
+    }
+
     #[inline]
     pub fn is_too_large_for(&self, node: NodeId, bytes: usize) -> bool {
         self.0.is_too_large_for(node.untyped(), bytes)

@@ -24,6 +24,8 @@ const EARLY_ANNOUNCEMENTS_MAX: usize = 1 << 16;
 const RECHECK: Duration = Duration::from_millis(20);
 /// Requests that find no leader this far apart belong to different outages. A silent leader returns unannounced.
 const OUTAGE_GAP: Duration = Duration::from_secs(2);
+/// Longer than a relay takes to replace a link, and than a leader holds a batch for which it has none.
+const ONE_WAY_MAX: Duration = Duration::from_millis(2500);
 
 /// Where a stream's leader is.
 pub(crate) enum LeaderLocation {
@@ -42,6 +44,8 @@ struct LinkHistory {
     broke: Option<Instant>,
     /// Its process opened its first link to this node. Answers travel on that link.
     began: Option<Instant>,
+    /// Since when it has been seen to be reachable, but without a link to this node.
+    one_way: Option<Instant>,
 }
 
 /// The routing table. A lookup is one hash probe under a read lock.
@@ -178,18 +182,43 @@ impl Routes {
     }
 
     pub(crate) fn note_link_break(&self, node: NodeId) {
-        self.links.write().entry(node).or_default().broke = Some(Instant::now());
-        self.disrupted.notify_one();
+        self.note_link_change(node, |link| link.broke = Some(Instant::now()));
     }
 
     pub(crate) fn note_first_link(&self, node: NodeId) {
-        self.links.write().entry(node).or_default().began = Some(Instant::now());
+        self.note_link_change(node, |link| link.began = Some(Instant::now()));
+    }
+
+    fn note_link_change(&self, node: NodeId, change: impl FnOnce(&mut LinkHistory)) {
+        let mut links = self.links.write();
+        let link = links.entry(node).or_default();
+        link.one_way = None;
+        change(link);
         self.disrupted.notify_one();
     }
 
-    /// How long after `since` `node` opened its first link. `None` if it did so before, or a link has broken since.
-    pub(crate) fn first_link_delay(&self, node: NodeId, since: Instant) -> Option<Duration> {
-        self.links.read().get(&node).filter(|link| link.broke < Some(since))?.began?.checked_duration_since(since)
+    /// Records the `nodes` that this one can reach, but that have no link to it.
+    pub(crate) fn note_one_way(&self, nodes: &[NodeId]) {
+        let mut links = self.links.write();
+        links.iter_mut().filter(|(node, _)| !nodes.contains(node)).for_each(|(_, link)| link.one_way = None);
+        for node in nodes {
+            links.entry(*node).or_default().one_way.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Whether `node` has long been without a link on which it could answer.
+    fn is_one_way(&self, node: NodeId) -> bool {
+        self.links.read().get(&node).and_then(|link| link.one_way).is_some_and(|at| at.elapsed() > ONE_WAY_MAX)
+    }
+
+    /// Whether a request that was passed to `node` at `sent` has waited long enough for such a link.
+    fn cannot_answer(&self, node: NodeId, sent: Instant) -> bool {
+        sent.elapsed() > ONE_WAY_MAX && self.is_one_way(node)
+    }
+
+    /// When `node` opened its first link, if that was after `since` and no link has broken.
+    pub(crate) fn late_first_link(&self, node: NodeId, since: Instant) -> Option<Instant> {
+        self.links.read().get(&node).filter(|link| link.broke < Some(since))?.began.filter(|at| *at >= since)
     }
 
     /// When a link to or from `node` last broke or was still missing, unless that was before `since`.
@@ -199,7 +228,17 @@ impl Routes {
 
     /// Whether a request that was passed on at `sent` may never be answered.
     pub(crate) fn is_in_doubt(&self, stream: StreamId, tenure: Tenure, sent: Instant) -> bool {
-        self.has_ended(stream, tenure) || self.link_break(tenure.node, sent).is_some()
+        self.has_ended(stream, tenure) || self.is_link_in_doubt(tenure.node, sent)
+    }
+
+    /// As [`is_in_doubt`](Self::is_in_doubt), whoever leads by now.
+    pub(crate) fn is_link_in_doubt(&self, node: NodeId, sent: Instant) -> bool {
+        self.link_break(node, sent).is_some() || self.cannot_answer(node, sent)
+    }
+
+    /// Whether it is futile to repeat a request, because its leader stays and cannot answer.
+    pub(crate) fn is_repetition_futile(&self, stream: StreamId, tenure: Tenure) -> bool {
+        self.is_one_way(tenure.node) && !self.has_ended(stream, tenure)
     }
 
     /// Wakes the caller of [`Routes::disrupted`].

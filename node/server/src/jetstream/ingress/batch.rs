@@ -17,6 +17,8 @@ use crate::shard::routes::LeaderLocation;
 
 /// How long a forwarded batch waits for the link that its acks need. After that it is stored anyway.
 pub(super) const RETURN_LINK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a batch whose sender can ask for its outcome. That question waits behind the batch.
+const FENCED_RETURN_LINK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Publishes that another node forwarded.
 struct Batch {
@@ -71,7 +73,7 @@ impl Batch {
     fn waits_for_return_link(&self, stream: StreamId, waited: Duration) -> bool {
         !self.ingress.transport.is_up(self.from)
             && self.wants_acks()
-            && waited < RETURN_LINK_TIMEOUT
+            && waited < if self.fence.is_some() { FENCED_RETURN_LINK_TIMEOUT } else { RETURN_LINK_TIMEOUT }
             && !self.ingress.shutdown.requested.is_cancelled()
             && !self.ingress.streams.held().is_full((stream, Lane::Forwarded(self.from)))
     }

@@ -10,6 +10,7 @@ use headwater_core::ids::StreamId;
 use super::Ingress;
 use super::call::Origin;
 use crate::runtime::spawn;
+use crate::shard::held::Lane;
 use crate::shard::no_responders::send_no_responders;
 use crate::shard::outstanding::requests::Forwarded;
 
@@ -38,6 +39,7 @@ impl Ingress {
 
     fn run_pass(self: &Arc<Self>) {
         let routes = self.streams.routes();
+        routes.note_one_way(&self.transport.one_way_peers());
         self.arrivals.expire();
         for stream in self.streams.forwards().claim_doubts() {
             self.at_home(stream, move |this| drop(spawn(Arc::clone(this).settle_publishes(stream))));
@@ -49,12 +51,7 @@ impl Ingress {
         for request in self.outstanding.requests.take_doubtful(routes) {
             self.at_home(request.key.0, move |this| this.repeat(request));
         }
-        for Forwarded { account, key, conn, msg, .. } in self.outstanding.requests.take_unanswerable(&self.transport) {
-            if !self.report_unconfirmed(&account, key.0, &msg.get()) {
-                send_no_responders(&self.broker, &account, conn.as_ref(), &msg.get());
-            }
-        }
-        for claim in self.outstanding.pulls.claim_doubts(&self.transport) {
+        for claim in self.outstanding.pulls.claim_doubts() {
             if claim.puller.conn.is_dismissed() {
                 self.end_pulls_of_dismissed(&claim);
             } else {
@@ -69,8 +66,14 @@ impl Ingress {
         threads.post(threads.home(stream), 0, move || work(&this));
     }
 
-    fn repeat(self: &Arc<Self>, Forwarded { account, key, conn, msg, .. }: Forwarded) {
-        if !self.call_here(&mut Turn::default(), &account, key, Origin::Client(conn.clone()), &msg.get()) {
+    fn repeat(self: &Arc<Self>, Forwarded { account, key, conn, msg, tenure, .. }: Forwarded) {
+        // An ack is never rejected, because some clients take any reply to it as success.
+        let is_taken = if key.1 == Lane::Read && self.streams.routes().is_repetition_futile(key.0, tenure) {
+            self.report_unconfirmed(&account, key.0, &msg.get())
+        } else {
+            self.call_here(&mut Turn::default(), &account, key, Origin::Client(conn.clone()), &msg.get())
+        };
+        if !is_taken {
             send_no_responders(&self.broker, &account, conn.as_ref(), &msg.get());
         }
     }

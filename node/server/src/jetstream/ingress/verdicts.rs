@@ -51,8 +51,11 @@ impl Ingress {
         }
         let Some(query) = &doubt.query else {
             // A leader holds a batch for a while if it has no link for the acks, so they are probably still to come.
-            let delay = routes.first_link_delay(doubt.tenure.node, doubt.oldest);
-            let may_be_acked = !is_replaced && delay.is_some_and(|delay| delay < RETURN_LINK_TIMEOUT);
+            // If the link came later than that, some are lost, and there must be time left to repeat their publishes.
+            let may_be_acked = !is_replaced
+                && routes
+                    .late_first_link(doubt.tenure.node, doubt.oldest)
+                    .is_some_and(|linked| linked < doubt.oldest + RETURN_LINK_TIMEOUT || linked.elapsed() < WAIT_MIN);
             return (!may_be_acked).then(Verdict::default);
         };
         let tenure = tenure?;

@@ -55,6 +55,8 @@ struct Facts {
     was_in_doubt: bool,
     /// A later publish is stored, so a retry would change their order.
     is_overtaken: bool,
+    /// A retry would go to a leader that cannot answer it.
+    is_futile: bool,
     has_id: bool,
     age: Duration,
 }
@@ -70,7 +72,7 @@ impl Facts {
     fn fate(self, duplicate_window: Duration) -> Fate {
         let may_be_stored = self.was_in_doubt || !self.is_absent;
         let is_safe = !may_be_stored || (self.has_id && self.age + WINDOW_MARGIN <= duplicate_window);
-        if is_safe && !self.is_overtaken && self.age < RETRY_FOR {
+        if is_safe && !self.is_overtaken && !self.is_futile && self.age < RETRY_FOR {
             Fate::Retry { may_be_stored }
         } else if may_be_stored || self.is_overtaken {
             // The messages of an atomic batch are stored with a later one.
@@ -96,11 +98,8 @@ impl Forwards {
             let inner = &mut *shard.lock();
             for (stream, line) in inner.lines.iter_mut().filter(|(_, line)| line.doubt != Some(Stage::Claimed)) {
                 let oldest = line.unanswered.front().and_then(|number| inner.sent.get(number)).map(|sent| sent.at);
-                let is_lost = |at: Instant| {
-                    at.elapsed() > BATCH_TIMEOUT
-                        || self.routes.is_in_doubt(*stream, line.tenure, at)
-                        || line.tenure.cannot_answer(&self.transport, at)
-                };
+                let is_lost =
+                    |at: Instant| at.elapsed() > BATCH_TIMEOUT || self.routes.is_in_doubt(*stream, line.tenure, at);
                 if line.doubt.is_some() || oldest.is_some_and(is_lost) {
                     line.doubt = Some(Stage::Claimed);
                     claimed.push(*stream);
@@ -127,11 +126,12 @@ impl Forwards {
         let (window, mut answers, mut repeated) = (self.duplicate_window(stream), Vec::new(), Vec::new());
         let Some(mut inner) = self.of_stream(stream) else { return repeated };
         self.send(&mut inner, stream);
-        let node = inner.lines[&stream].tenure.node;
+        let tenure = inner.lines[&stream].tenure;
+        let is_futile = self.routes.is_repetition_futile(stream, tenure);
         for run in &verdict.stored {
             let count =
                 inner.sent.get(&run.batch).filter(|sent| sent.stream == stream).map_or(0, |it| it.waiting.len());
-            self.take_acks(&mut inner, node, run.batch, run.acks().take(count), &mut answers);
+            self.take_acks(&mut inner, tenure.node, run.batch, run.acks().take(count), &mut answers);
         }
         let line = inner.lines.remove(&stream).expect("`of_stream` has found it");
         self.line_count(stream).fetch_sub(1, super::Relaxed);
@@ -146,6 +146,7 @@ impl Forwards {
                     is_absent: verdict.is_complete || waiting.has_missed_leader,
                     was_in_doubt: waiting.publisher().may_be_stored(),
                     is_overtaken: line.last_stored > Some((number, message)),
+                    is_futile,
                     has_id: HeaderBlock(&m.headers).get("Nats-Msg-Id").is_some_and(|id| !id.is_empty()),
                     age: first_sent.elapsed(),
                 };
@@ -189,7 +190,8 @@ mod tests {
     #[test]
     fn a_publish_is_repeated_only_if_that_can_neither_duplicate_nor_reorder_it() {
         let (window, age) = (Duration::from_secs(120), Duration::from_secs(1));
-        let absent = Facts { is_absent: true, was_in_doubt: false, is_overtaken: false, has_id: false, age };
+        let absent =
+            Facts { is_absent: true, was_in_doubt: false, is_overtaken: false, is_futile: false, has_id: false, age };
         let doubtful = Facts { is_absent: false, ..absent };
         let with_id = Facts { has_id: true, ..doubtful };
         for (facts, window, fate) in [
@@ -197,6 +199,8 @@ mod tests {
             (Facts { age: RETRY_FOR, ..absent }, window, Fate::NotStored),
             (Facts { is_overtaken: true, ..absent }, window, Fate::Unknown),
             (Facts { was_in_doubt: true, ..absent }, window, Fate::Unknown),
+            (Facts { is_futile: true, ..absent }, window, Fate::NotStored),
+            (Facts { is_futile: true, ..with_id }, window, Fate::Unknown),
             (doubtful, window, Fate::Unknown),
             (with_id, window, Fate::Retry { may_be_stored: true }),
             (with_id, WINDOW_MARGIN, Fate::Unknown),

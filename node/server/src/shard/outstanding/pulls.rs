@@ -20,12 +20,11 @@ use headwater_core::memory::MemoryBudget;
 use headwater_protocol::ack::{self, AckSubject};
 use headwater_protocol::headers::HeaderBlock;
 use headwater_protocol::pull::PullRequest;
-use headwater_transport::NodeTransport;
 
 pub(crate) use super::inboxes::InboxKey;
 use super::inboxes::{Inboxes, Weighed};
 use crate::shard::routes::Routes;
-use crate::shard::tenure::{Tenure, UNLINKED_AFTER};
+use crate::shard::tenure::Tenure;
 
 /// How long an inbox without pulls is remembered, while a former leader's messages may still be under way.
 const LINGER: Duration = Duration::from_secs(10);
@@ -61,8 +60,6 @@ struct Inbox {
     tenure: Tenure,
     /// When the pulls were passed to that leader, or the inbox last got a pull if it is shared.
     since: Instant,
-    /// Since when that leader has been seen without a link to this node.
-    one_way_since: Option<Instant>,
     /// The reply subject of the last delivery.
     received: Vec<u8>,
     /// The pending messages in the statuses with which the leader has ended pulls, because it no longer leads.
@@ -90,16 +87,12 @@ impl Inbox {
         self.former == Some(from) && !(from == own && self.puller.conn.is_closed())
     }
 
-    fn is_unanswerable(&self) -> bool {
-        self.one_way_since.is_some_and(|since| since.elapsed() > UNLINKED_AFTER)
-    }
-
     fn is_broken(&self, routes: &Routes) -> bool {
         let is_in_doubt = || match self.is_r1 {
-            true => routes.link_break(self.tenure.node, self.since).is_some(),
+            true => routes.is_link_in_doubt(self.tenure.node, self.since),
             false => routes.is_in_doubt(self.puller.stream, self.tenure, self.since),
         };
-        !self.pulls.is_empty() && (self.interrupted.is_some() || self.is_unanswerable() || is_in_doubt())
+        !self.pulls.is_empty() && (self.interrupted.is_some() || is_in_doubt())
     }
 
     fn withdrawal(&self, is_final: bool) -> Withdrawal {
@@ -212,7 +205,6 @@ impl Pulls {
             ticket,
             tenure,
             since: Instant::now(),
-            one_way_since: None,
             received: Vec::new(),
             interrupted: None,
             former: None,
@@ -290,12 +282,10 @@ impl Pulls {
 
     /// The inboxes whose leader has newly failed, or whose client has been dismissed. The caller must
     /// [`renew`](Self::renew) or [`end`](Self::end) each. Inboxes that nobody waits at are forgotten here.
-    pub(crate) fn claim_doubts(&self, transport: &NodeTransport) -> Vec<Claim> {
+    pub(crate) fn claim_doubts(&self) -> Vec<Claim> {
         let (now, mut claims) = (self.began.elapsed(), Vec::new());
         self.inboxes.retain(|key, inbox| {
             inbox.pulls.forget_expired(now);
-            inbox.one_way_since =
-                inbox.tenure.is_linked_one_way(transport).then(|| inbox.one_way_since.unwrap_or_else(Instant::now));
             let is_dismissed = !inbox.pulls.is_empty() && inbox.puller.conn.is_dismissed();
             if is_dismissed && inbox.is_r1 {
                 return false;
@@ -328,7 +318,8 @@ impl Pulls {
             // A leader that has kept the pulls may be serving them, and its messages cannot be told from later ones.
             inbox.withdrawals.push(inbox.withdrawal(false));
             inbox.withdrawals.iter_mut().for_each(|withdrawal| withdrawal.is_final |= !is_same && !inbox.is_r1);
-            let renewals = if inbox.withdrawals.len() > WITHDRAWALS_MAX || (is_same && inbox.is_unanswerable()) {
+            let is_futile = is_same && self.routes.is_repetition_futile(inbox.puller.stream, tenure);
+            let renewals = if is_futile || inbox.withdrawals.len() > WITHDRAWALS_MAX {
                 inbox.pulls.end().into_iter().map(|left| Renewal::End(Status::LeadershipChange(left))).collect()
             } else {
                 inbox.pulls.renew(self.began.elapsed())
@@ -337,7 +328,7 @@ impl Pulls {
             inbox.is_r1 &= tenure.fence.is_none();
             inbox.former = former.or(inbox.former).filter(|node| *node != tenure.node);
             (inbox.ticket, inbox.tenure, inbox.since) = (self.next_ticket(), tenure, Instant::now());
-            (inbox.interrupted, inbox.one_way_since, inbox.is_claimed) = (None, None, false);
+            (inbox.interrupted, inbox.is_claimed) = (None, false);
             let (puller, withdrawals) = (inbox.puller.clone(), inbox.withdrawals.clone());
             Ok(Some(Move { puller, withdrawals, ticket: inbox.ticket, renewals }))
         });

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use headwater_broker::{ConnHandle, Inbound};
 use headwater_core::ids::Account;
 use headwater_core::memory::MemoryBudget;
-use headwater_transport::NodeTransport;
 
 use super::inboxes::{Inboxes, Weighed};
-use crate::shard::held::{Key, Lane, OwnedMessage};
+use crate::shard::held::{Key, OwnedMessage};
 use crate::shard::routes::Routes;
 use crate::shard::tenure::Tenure;
 
@@ -22,7 +21,7 @@ pub(crate) struct Forwarded {
     pub(crate) key: Key,
     pub(crate) conn: Option<ConnHandle>,
     pub(crate) msg: OwnedMessage,
-    tenure: Tenure,
+    pub(crate) tenure: Tenure,
     at: Instant,
 }
 
@@ -66,13 +65,6 @@ impl Requests {
         let is_recent = |request: &Forwarded| request.at.elapsed() < KEPT_FOR;
         let mut taken = self.0.retain(|_, it| is_recent(it) && !routes.is_in_doubt(it.key.0, it.tenure, it.at));
         taken.retain(is_recent);
-        taken.sort_by_key(|request| request.at);
-        taken
-    }
-
-    /// Takes out the gets whose leader cannot answer them, oldest first. A repetition would fare no better.
-    pub(crate) fn take_unanswerable(&self, transport: &NodeTransport) -> Vec<Forwarded> {
-        let mut taken = self.0.retain(|_, it| it.key.1 != Lane::Read || !it.tenure.cannot_answer(transport, it.at));
         taken.sort_by_key(|request| request.at);
         taken
     }

@@ -131,7 +131,8 @@ async fn restart_with_one_link(world: &Arc<World>) -> Result<()> {
 #[test]
 fn a_publish_is_answered_once_a_restarted_leader_can_dial_back() {
     let (plain, with_id): (&[_], &[_]) = (&[], &[("Nats-Msg-Id", "1")]);
-    let cases = [(500, 300, plain, true), (2_100, 0, plain, false), (2_100, 0, with_id, true)];
+    let cases =
+        [(500, 300, plain, true), (2_100, 600, plain, true), (2_100, 0, plain, false), (2_100, 0, with_id, true)];
     each(2, cases, async |world, (refused_ms, sync_ms, headers, is_acked)| {
         let stream = Stream::create(world, config(ALWAYS), 0..1).await?;
         restart_with_one_link(world).await?;
@@ -253,10 +254,15 @@ fn requests_through_a_node_that_cannot_be_dialed_are_answered() {
             world.net.reset(host, OUTSIDER);
         }
         let mut get = send(&puller.connection, &format!("$JS.API.DIRECT.GET.{name}"), &[], r#"{"seq":1}"#);
-        let mut ack = send(&puller.connection, &format!("{name}.a.0"), &[], "once");
-        world.run_for(4_800).await?;
-        let ack = ack.next(1).await.context("the publish has no answer")?;
-        ensure!(if replicas == 1 { is_unknown(&ack) } else { ack.acked_seq() == Some(1) }, "{ack:?}");
+        let mut acks = vec![send(&puller.connection, &format!("{name}.a.0"), &[("Nats-Msg-Id", "1")], "first")];
+        for number in 0..24 {
+            world.run_for(200).await?;
+            acks.push(send(&puller.connection, &format!("{name}.a.0"), &[], &number.to_string()));
+        }
+        for (ack, seq) in acks.iter_mut().zip(1..=2) {
+            let ack = ack.next(1).await.with_context(|| format!("publish {seq} has no answer"))?;
+            ensure!(if replicas == 1 { is_unknown(&ack) } else { ack.acked_seq() == Some(seq) }, "{ack:?}");
+        }
         let get = get.next(1).await.context("the get has no answer")?;
         ensure!(get.status() == Some(503), "{get:?}");
         puller.expect(&[Got::Status(409)]).await?;
