@@ -1,7 +1,8 @@
 //! The memory budget of a node.
 //!
-//! Caches and queues are bounded by their [`Pool`]'s share of the limit. Everything else, such as indexes and
-//! consumers, is bounded by [`Pressure`]: the node measures its use and rejects [`Growth`] near the limit.
+//! Caches and queues are bounded by their [`Pool`]'s share of the limit. Look-ahead and large replies take a [`Permit`]
+//! first. Everything else, such as indexes and consumers, is bounded by [`Pressure`]: the node measures its use and
+//! rejects [`Growth`] near the limit.
 
 mod budget;
 mod creation;
@@ -10,6 +11,7 @@ mod group;
 mod limits;
 mod log_pins;
 mod peer;
+mod permit;
 mod pressure;
 mod requests;
 mod reserve;
@@ -23,6 +25,8 @@ pub use limits::{Limit, Limits};
 #[doc(hidden)]
 pub use log_pins::pinned_entries_max;
 pub use peer::{PeerMemory, Reading};
+#[doc(hidden)]
+pub use permit::{Permit, Purpose};
 pub use pressure::{Growth, Pressure};
 pub use requests::RequestBytes;
 #[doc(hidden)]

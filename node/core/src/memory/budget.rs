@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 
-use super::{Growth, Limit, Limits, Pressure};
+use super::{Growth, Limit, Limits, Pressure, Purpose};
 
 /// Beyond this size the page cache serves reads as well, and the kernel can reclaim it.
 const READ_CACHE_BYTES_MAX: u64 = 256 << 20;
@@ -84,6 +84,7 @@ pub struct MemoryBudget {
     pressure: AtomicU8,
     peer_pressure: AtomicU8,
     pools: [AtomicUsize; Pool::ALL.len()],
+    pub(super) permits: [AtomicUsize; Purpose::ALL.len()],
     rejections: [AtomicU64; Growth::ALL.len()],
     limit_rejections: [AtomicU64; Limit::ALL.len()],
 }
@@ -98,6 +99,7 @@ impl MemoryBudget {
             pressure: AtomicU8::default(),
             peer_pressure: AtomicU8::default(),
             pools: Default::default(),
+            permits: Default::default(),
             rejections: Default::default(),
             limit_rejections: Default::default(),
         })
@@ -204,6 +206,12 @@ impl MemoryBudget {
     /// The bytes charged to `pool`.
     pub fn charged(&self, pool: Pool) -> usize {
         self.pools[pool as usize].load(Relaxed)
+    }
+
+    /// The bytes of all permits for `purpose`.
+    #[doc(hidden)]
+    pub fn reserved(&self, purpose: Purpose) -> usize {
+        self.permits[purpose as usize].load(Relaxed)
     }
 
     /// Whether `pool` has reached its capacity.

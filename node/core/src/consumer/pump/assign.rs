@@ -4,7 +4,7 @@ use super::super::state::ConsumerState;
 use super::super::view::{MessageView, Readable};
 use super::cursor::Stall;
 use super::key_queues::Key;
-use super::pressure::LETTERS_PAUSE_NS;
+use super::pressure::MEMORY_PAUSE_NS;
 use super::requests::Ending;
 use super::turn::Decided;
 use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction, Tracking};
@@ -183,7 +183,7 @@ impl ConsumerPump {
                 return None;
             }
             if self.is_paused_by_letters(stream) {
-                self.paced_until = Some(now.plus_ns(LETTERS_PAUSE_NS));
+                self.paced_until = Some(now.plus_ns(MEMORY_PAUSE_NS));
                 return None;
             }
         }

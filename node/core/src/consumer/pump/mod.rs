@@ -17,6 +17,7 @@ mod inactivity;
 mod key_queues;
 mod lag;
 mod local;
+mod look_ahead;
 mod no_wait;
 mod notice;
 mod order;

@@ -13,6 +13,8 @@ use super::super::config::ConsumerConfig;
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
 use super::key_queues::{Key, KeyQueues};
+use super::look_ahead::LookAhead;
+use super::pressure::MEMORY_PAUSE_NS;
 use super::turn::Decided;
 use super::{ConsumerPump, Token, Tracking};
 use crate::consumer::KeyOrder;
@@ -26,6 +28,7 @@ const READS_MAX: usize = 2048;
 pub(super) struct Order {
     rule: KeyOrder,
     pub(super) keys: KeyQueues,
+    look_ahead: LookAhead,
     /// The keys of the pending messages from this one on are not read yet. Nothing new is delivered meanwhile.
     unread: Option<StreamSeq>,
     /// The messages of an R1 stream whose ack is proposed and not yet durable, with their proposals. They keep their keys
@@ -37,8 +40,8 @@ pub(super) struct Order {
 impl Order {
     pub(super) fn of(config: &ConsumerConfig) -> Option<Box<Self>> {
         let rule = config.order.clone()?;
-        let (keys, unsynced) = (KeyQueues::default(), BTreeMap::new());
-        Some(Box::new(Self { rule, keys, unread: Some(StreamSeq::FIRST), unsynced, reads_in_turn: 0 }))
+        let (keys, look_ahead, unsynced) = Default::default();
+        Some(Box::new(Self { rule, keys, look_ahead, unread: Some(StreamSeq::FIRST), unsynced, reads_in_turn: 0 }))
     }
 
     /// Starts over from the state. The keys of acks that are applied and not yet durable are unknown to it, so nothing
@@ -63,6 +66,7 @@ impl Order {
 
     pub(super) fn begin_turn(&mut self) {
         self.reads_in_turn = 0;
+        self.look_ahead.shrink_to(self.keys.waiting_count());
     }
 
     fn key_of(&self, subject: &[u8]) -> Key {
@@ -95,12 +99,17 @@ impl ConsumerPump {
                 Some(ready) => return Some(ready),
                 None => {}
             }
-            let is_full = order.keys.waiting_count() >= order.rule.lookahead as usize;
+            let waiting = order.keys.waiting_count();
+            let is_full = waiting >= order.rule.lookahead as usize;
             let seq = self.peek_new(state, view, now).filter(|_| !is_full)?;
             let key = self.read_key(seq, view, now)?;
-            let keys = &mut self.order.as_mut()?.keys;
+            let Order { keys, look_ahead, .. } = self.order.as_deref_mut()?;
             if !keys.is_busy(key) {
                 return Some((seq, key));
+            }
+            if !look_ahead.reserve_next(waiting, self.budget.as_ref()) {
+                self.paced_until = Some(now.plus_ns(MEMORY_PAUSE_NS));
+                return None;
             }
             keys.wait(seq, key);
             self.cursor.advance_in_order(seq);

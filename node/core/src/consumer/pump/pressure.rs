@@ -15,8 +15,8 @@ const ACK_PENDING_CRITICAL: u64 = 16;
 const PULLS_RESERVED: usize = 4;
 /// A letter takes about 300 bytes, so those of a stream's pending messages stay below a tenth of the memory limit.
 const LIMIT_BYTES_PER_PENDING_LETTER: u64 = 4096;
-/// How often a consumer that held letters have paused checks again. No event reports that the pressure has fallen.
-pub(super) const LETTERS_PAUSE_NS: u64 = 250_000_000;
+/// How often a consumer that waits for memory checks again. No event reports that there is more.
+pub(super) const MEMORY_PAUSE_NS: u64 = 250_000_000;
 
 impl ConsumerSet {
     /// The most pending messages of a consumer that has a dead-letter stream. All of them can become letters at once.

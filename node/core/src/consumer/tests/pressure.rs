@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::leader::Leader;
 use super::world::SECOND;
-use crate::consumer::AckVerb;
-use crate::memory::{GroupBudget, Growth, Limits, MemoryBudget, Pressure};
+use crate::consumer::{AckVerb, ConsumerId};
+use crate::memory::{GroupBudget, Growth, Limits, MemoryBudget, Pressure, Purpose};
 use crate::stream::Settings;
 
 #[test]
@@ -75,4 +75,50 @@ fn many_held_letters_pause_delivery_until_the_pressure_falls() {
 fn held_letters_that_take_little_of_the_memory_pause_nothing() {
     let (mut leader, _budget) = holding_letters_at_high(128 << 20);
     assert_eq!(leader.run(0).len(), 10);
+}
+
+/// A leader with `stuck` messages of one key and then one of another, on a node with this memory limit.
+fn behind_a_stuck_key(stuck: u64, limit: u64) -> (Leader, GroupBudget) {
+    let (mut leader, budget) = source(stuck, limit);
+    leader.publish("other", 1);
+    (leader, budget)
+}
+
+fn pull_in_order(leader: &mut Leader) -> ConsumerId {
+    let id = leader.create(json!({"metadata": {"headwater.order_key": "subject"}}));
+    leader.pull(id, "a", 10);
+    id
+}
+
+#[test]
+fn consumers_share_the_memory_for_look_ahead_and_continue_when_one_returns_it() {
+    // A sixteenth of the limit holds about 1,800 waiting messages.
+    let (mut leader, budget) = behind_a_stuck_key(1500, 2 << 20);
+    let first = pull_in_order(&mut leader);
+    assert_eq!(leader.run(0).len(), 2);
+    pull_in_order(&mut leader);
+    assert_eq!(leader.run(0).len(), 1, "it does not get as far as the other key");
+    assert!((100 << 10..=128 << 10).contains(&budget.node().reserved(Purpose::LookAhead)));
+    leader.pumps.remove(first);
+    assert_eq!(leader.run(SECOND).len(), 1);
+}
+
+#[test]
+fn look_ahead_pauses_at_high_pressure() {
+    let (mut leader, budget) = behind_a_stuck_key(100, 1 << 30);
+    budget.node().observe(3 << 28);
+    pull_in_order(&mut leader);
+    assert_eq!(leader.run(0).len(), 1);
+    budget.node().observe(0);
+    assert_eq!(leader.run(SECOND).len(), 1);
+}
+
+#[test]
+fn a_message_with_a_free_key_needs_no_memory_for_look_ahead() {
+    let (mut leader, budget) = behind_a_stuck_key(100, 1 << 30);
+    pull_in_order(&mut leader);
+    assert_eq!(leader.run(0).len(), 2);
+    budget.node().observe(3 << 28);
+    leader.publish("third", 1);
+    assert_eq!(leader.run(0).len(), 1);
 }

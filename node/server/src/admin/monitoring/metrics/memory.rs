@@ -1,6 +1,6 @@
 //! The memory budget and the count limits.
 
-use headwater_core::memory::{Growth, Limit, MemoryBudget, Pool};
+use headwater_core::memory::{Growth, Limit, MemoryBudget, Pool, Purpose};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -20,6 +20,9 @@ pub(super) fn register(budget: &MemoryBudget, registry: &mut Registry) {
     let pools = Labeled::<Gauge>::default();
     for pool in Pool::ALL {
         pools.get_or_create(&[("pool", pool.label())]).set(whole(budget.charged(pool)));
+    }
+    for purpose in Purpose::ALL {
+        pools.get_or_create(&[("pool", purpose.label())]).set(whole(budget.reserved(purpose)));
     }
     registry.register("memory_pool_bytes", "Bytes in each kind of cache or queue", pools);
 
