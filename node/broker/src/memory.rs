@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use headwater_core::memory::{Charge, Growth, Limit, MemoryBudget, Pool};
+use tokio::sync::Notify;
 
 /// Connections that are admitted while the node is out of memory, so that clients can still read, ack and delete.
 pub(crate) const RESERVED_CONNECTIONS: usize = 64;
@@ -43,6 +44,8 @@ pub(crate) struct Memory {
     interest_bytes: AtomicUsize,
     reserved_interest_bytes: AtomicUsize,
     reserved_connections: AtomicUsize,
+    /// Each notification asks the client that has held an inflater longest without progress to give it up.
+    pub(crate) inflater_wanted: Notify,
 }
 
 impl Memory {
@@ -55,6 +58,7 @@ impl Memory {
             interest_bytes,
             reserved_interest_bytes,
             reserved_connections,
+            inflater_wanted: Notify::new(),
         })
     }
 
@@ -83,6 +87,11 @@ impl Memory {
             Use::Input => capacity / 8,
             Use::Emitted | Use::Backlog => (capacity / 4).min(QUEUE_BYTES_MAX),
         }
+    }
+
+    /// Whether input holds more than this many of its shares.
+    pub(crate) fn input_exceeds(&self, shares: usize) -> bool {
+        self.used(Use::Input) / shares > self.share(Use::Input)
     }
 
     /// Whether output has used half of its share, so that senders should pause for clients that lag.

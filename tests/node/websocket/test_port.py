@@ -1,5 +1,6 @@
 """The WebSocket port of one node, frame by frame. What nats-server does too is tried on both."""
 
+import random
 import select
 import signal
 import socket
@@ -225,7 +226,7 @@ class Port(Case):
         self.assertEqual(bystander.flush(), [])
         eventually(lambda: page("/varz")["connections"] == 1)
 
-    def test_unfinished_compressed_messages_cannot_fill_the_memory(self):
+    def test_unfinished_compressed_messages_lose_their_memory_to_an_active_client(self):
         server = self.start("node --websocket-listen 127.0.0.1:8080 --websocket-compression --memory-limit 128Mi")
         eventually(lambda: page("/readyz"))
         clients = [self.enterContext(Socket(DEFLATE)) for _ in range(500)]
@@ -237,8 +238,12 @@ class Port(Case):
         self.assertEqual(by_socket[closed[0]].end(), (1013, "the node is short of memory"))
         listed = eventually(lambda: page("/connz?state=closed")["connections"])
         self.assertEqual({it["reason"] for it in listed}, {"Insufficient Memory"})
-        with Socket() as other:
+        with Socket(DEFLATE) as other:
             self.assertTrue(other.login())
+            other.sock.sendall(deflated(b"PUB a 50000\r\n" + random.Random(1).randbytes(50_000) + b"\r\n"))
+            self.assertEqual(other.flush(), [])
+        # Stalled clients keep at most two shares for input, which hold about 85 inflaters.
+        eventually(lambda: page("/varz")["connections"] < 100)
 
     def test_both_ports_share_the_limit_of_connections(self):
         self.serve(conf(top="max_connections: 2"))

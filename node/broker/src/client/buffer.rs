@@ -24,7 +24,7 @@ const POOLED_MAX: usize = 16;
 /// The initial size once read buffers have used up their share of memory. It holds any control line.
 const SMALL_BYTES: usize = 8 << 10;
 /// A client that stalls in the middle of a message for this long is closed if other clients wait for its memory.
-const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pool of empty buffers.
 #[derive(Debug, Clone)]
