@@ -1,11 +1,12 @@
 """`nats stream backup` and `restore`, and the protocol behind them."""
 
+import functools
 import unittest
 
 from fixtures import cluster, consume, create, ledger, names
 from lib.files import scratch
 from lib.processes import run
-from lib.waiting import eventually
+from lib.waiting import eventually, poll
 
 
 class Case(unittest.TestCase):
@@ -83,6 +84,27 @@ class Archives(Case):
         self.back_up(self.site, "unhindered")
         self.assertIn("error", shop.request(subjects[0]))
         shop.api("STREAM.RESTORE.S", restore)
+
+    def test_transfers_end_with_their_clients(self):
+        create(self.client, "S", 10, 1000)
+
+        def stalled_snapshot(client, number):
+            sid = client.subscribe(f"chunks.{number}")
+            client.api("STREAM.SNAPSHOT.S", {"deliver_subject": f"chunks.{number}", "chunk_size": 1, "window_size": 1})
+            client.next(sid)
+
+        def idle_restore(client, number):
+            client.api(f"STREAM.RESTORE.R{number}", {"config": {"name": f"R{number}"}})
+
+        for user, begin in [("", stalled_snapshot), ("shop", idle_restore)]:
+            with self.subTest(begin.__name__), self.site.client(0, user) as staying:
+                restore = functools.partial(staying.request, "$JS.API.STREAM.RESTORE.R", {"config": {"name": "R"}})
+                with self.site.client(0, user) as leaving:
+                    for number in range(4):
+                        begin(leaving, number)
+                    self.assertIn("too many", restore()["error"]["description"])
+                # A transfer whose client is only silent ends after 30 s.
+                self.assertNotIn("error", poll(restore, 10, until=lambda answer: "error" not in answer))
 
     def test_a_snapshot_keeps_to_its_window_and_outlives_its_stream(self):
         create(self.client, "S", 10, 1000)

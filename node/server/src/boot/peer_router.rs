@@ -294,7 +294,8 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
             if let Err(body) = to.api_relay.after_publishes(&account, &call.subject, Lane::Forwarded(from)).await {
                 return Ok(body);
             }
-            let response = to.api_relay.call(&account, call.hops, &call.subject, &call.headers, &call.payload).await;
+            let response =
+                to.api_relay.call(&account, None, call.hops, &call.subject, &call.headers, &call.payload).await;
             Ok(response.unwrap_or_else(|failure| failure))
         }),
         Kind::Copy => serve(body, respond, |r| async move { Ok(CopyReply(to.copy_api.serve(&account, r).await)) }),

@@ -249,6 +249,7 @@ pub(super) fn assemble(
         &stream_infos,
         &stream_api,
         &removals,
+        &config.budget,
     );
     let api_relay = ApiRelay::new(&transport, &meta, &nodes, &streams, &endpoints);
     let copy_api = CopyApi::new(&transport, &meta, &streams, &remotes);

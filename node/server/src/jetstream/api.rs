@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use headwater_broker::ConnHandle;
 use headwater_core::ids::{Account, NodeId};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
@@ -80,6 +81,7 @@ impl ApiRelay {
     pub(crate) async fn call(
         &self,
         account: &Account,
+        from: Option<&ConnHandle>,
         hops: u8,
         subject: &[u8],
         headers: &[u8],
@@ -112,7 +114,7 @@ impl ApiRelay {
         };
         loop {
             match self.place(account, &route) {
-                Place::Here => match self.execute(account, &route, subject, payload).await {
+                Place::Here => match self.execute(account, from, &route, subject, payload).await {
                     // Leadership moved while the request was handled, and nothing was done. Retry.
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE => return unavailable(may_have_changed),
@@ -202,15 +204,23 @@ impl ApiRelay {
         id().map_or(CONTROL, |id| self.streams.threads().home(id))
     }
 
-    async fn execute(&self, account: &Account, route: &ApiRoute<'_>, subject: &[u8], payload: &[u8]) -> Answer {
+    async fn execute(
+        &self,
+        account: &Account,
+        from: Option<&ConnHandle>,
+        route: &ApiRoute<'_>,
+        subject: &[u8],
+        payload: &[u8],
+    ) -> Answer {
         let (threads, shard) = (self.streams.threads(), self.shard_for(account, subject));
         if shard == threads.current() {
-            return self.endpoints.execute(account, route, payload).await;
+            return self.endpoints.execute(account, from, route, payload).await;
         }
-        let (endpoints, account) = (Arc::clone(&self.endpoints), account.clone());
+        let (endpoints, account, from) = (Arc::clone(&self.endpoints), account.clone(), from.cloned());
         let [subject, payload] = [subject, payload].map(Bytes::copy_from_slice);
         let there = async move {
-            endpoints.execute(&account, &ApiRoute::parse(&subject).expect("parsed by the caller"), &payload).await
+            let route = ApiRoute::parse(&subject).expect("parsed by the caller");
+            endpoints.execute(&account, from.as_ref(), &route, &payload).await
         };
         threads.run(shard, Box::pin(there)).await
     }

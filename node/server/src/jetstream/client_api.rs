@@ -114,7 +114,7 @@ impl ClientApi {
         let imported = imported_stream(msg.subject);
         let response = match (self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await, imported) {
             (Ok(()), Some(stream)) => self.copy_api.import(account, stream, msg.payload).await,
-            (Ok(()), None) => self.api_relay.call(account, 0, msg.subject, msg.headers, msg.payload).await,
+            (Ok(()), None) => self.api_relay.call(account, from, 0, msg.subject, msg.headers, msg.payload).await,
             (Err(body), _) => Err(body),
         };
         let failed = response.is_err();

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use headwater_broker::ConnHandle;
 use headwater_core::ids::Account;
+use headwater_core::memory::{MemoryBudget, Permit};
 use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::route::ApiRoute;
@@ -11,6 +13,7 @@ use super::account::AccountApi;
 use super::api::Answer;
 use super::backup::nats::SnapshotApi;
 use super::consumers::ConsumerApi;
+use super::large_replies::LargeReplies;
 use super::messages;
 use super::removals::Removals;
 use super::stream_info::StreamInfos;
@@ -32,6 +35,7 @@ pub(crate) struct Endpoints {
     stream_infos: Arc<StreamInfos>,
     stream_api: Arc<StreamApi>,
     removals: Arc<Removals>,
+    large_replies: LargeReplies,
 }
 
 impl Endpoints {
@@ -46,6 +50,7 @@ impl Endpoints {
         stream_infos: &Arc<StreamInfos>,
         stream_api: &Arc<StreamApi>,
         removals: &Arc<Removals>,
+        budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
         Arc::new(Self {
             meta: Arc::clone(meta),
@@ -57,6 +62,7 @@ impl Endpoints {
             stream_api: Arc::clone(stream_api),
             removals: Arc::clone(removals),
             accounts: Arc::clone(accounts),
+            large_replies: LargeReplies::new(budget),
         })
     }
 
@@ -78,10 +84,18 @@ impl Endpoints {
     }
 
     /// Executes a request. The answer is returned only when the state that it reveals is as durable as the sync mode
-    /// promises (I-5).
-    pub(super) async fn execute(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
+    /// promises (I-5). `from` is the client, if it is connected to this node.
+    pub(super) async fn execute(
+        &self,
+        account: &Account,
+        from: Option<&ConnHandle>,
+        route: &ApiRoute<'_>,
+        payload: &[u8],
+    ) -> Answer {
         use ApiRoute as R;
-        let answer = self.dispatch(account, route, payload).await;
+        // A large answer keeps its permit while it waits for the disk.
+        let mut permit = None;
+        let answer = self.dispatch(account, from, route, payload, &mut permit).await;
         // A successful change has already waited for durability, and failing it here would make the relay repeat it.
         // Reads, rejections and a create that found an existing consumer have not waited.
         let is_rejected = answer.as_ref().is_err_and(|why| why.err_code != error::CLUSTER_NOT_AVAILABLE.err_code);
@@ -115,22 +129,37 @@ impl Endpoints {
         }
     }
 
-    async fn dispatch(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
+    async fn dispatch(
+        &self,
+        account: &Account,
+        from: Option<&ConnHandle>,
+        route: &ApiRoute<'_>,
+        payload: &[u8],
+        permit: &mut Option<Permit>,
+    ) -> Answer {
         use ApiRoute as R;
         match route {
             R::Info => self.account_api.info(account, route).await,
             R::StreamCreate { stream } => self.stream_api.create(account, route, stream, payload).await,
             R::StreamUpdate { stream } => self.stream_api.update(account, route, stream, payload).await,
             R::StreamDelete { stream } => self.stream_api.delete(account, route, stream, payload).await,
-            R::StreamSnapshot { stream } => Box::pin(self.snapshot_api.snapshot(account, route, stream, payload)).await,
-            R::StreamRestore { stream } => Box::pin(self.snapshot_api.restore(account, route, stream, payload)).await,
+            R::StreamSnapshot { stream } => {
+                Box::pin(self.snapshot_api.snapshot(account, from, route, stream, payload)).await
+            }
+            R::StreamRestore { stream } => {
+                Box::pin(self.snapshot_api.restore(account, from, route, stream, payload)).await
+            }
             R::StreamNames => self.stream_infos.names(account, route, payload).await,
             R::StreamList => self.stream_infos.list(account, route, payload).await,
             R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload).await,
             R::StreamPurge { stream } => self.stream_api.purge(account, route, stream, payload).await,
             R::StreamLeaderStepdown { stream } => self.stream_api.stepdown(account, route, stream, payload).await,
             R::StreamMsgGet { stream } => {
-                messages::get(&self.meta, &self.streams, account, route, stream, payload).await
+                let reserve = |bytes| self.large_replies.reserve(bytes, from.is_some());
+                let (body, reserved) =
+                    messages::get(&self.meta, &self.streams, reserve, account, route, stream, payload).await?;
+                *permit = reserved;
+                Ok(body)
             }
             R::StreamMsgDelete { stream } => {
                 messages::delete(&self.meta, &self.streams, account, route, stream, payload).await

@@ -1,51 +1,92 @@
 //! Reading and deleting single messages through the API.
 
+use headwater_core::budget::Budget;
+use headwater_core::frame::OwnedRecord;
 use headwater_core::ids::{Account, StreamSeq};
+use headwater_core::memory::Permit;
 use headwater_core::stream::{Command, Damaged, DeleteMessage, Records, Rejection};
-use headwater_protocol::api::envelope::Success;
-use headwater_protocol::api::error;
+use headwater_protocol::api::envelope::{self, Success};
+use headwater_protocol::api::error::{self, ApiError};
 use headwater_protocol::api::message::{MsgDeleteRequest, MsgGet, MsgGetResponse, StoredMessage, parse_msg_get};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_replica::CommandError;
+use headwater_replica::{CommandError, View};
 
 use super::api::{Answer, ok};
 use super::pick::Picker;
 use super::streams::{command_error, leader_of};
 use crate::meta::Meta;
+use crate::runtime::blocking;
 use crate::shard::LocalStreams;
 
-pub(crate) async fn get(
+/// The reply with a larger message takes a permit, and is encoded off the data thread.
+const SMALL_BYTES_MAX: usize = 128 << 10;
+
+/// What a get finds.
+enum Found {
+    Nothing,
+    Message(StreamSeq, OwnedRecord),
+    /// A message of this many bytes, which is more than the get has memory for.
+    Large(usize),
+}
+
+/// Calls `reserve` with the size of a large reply, and also returns that permit.
+pub(super) async fn get<F: Future<Output = Result<Permit, ApiError>>>(
     meta: &Meta,
     streams: &LocalStreams,
+    reserve: impl Fn(usize) -> F,
     account: &Account,
     route: &ApiRoute<'_>,
     stream: &str,
     payload: &[u8],
-) -> Answer {
+) -> Result<(String, Option<Permit>), ApiError> {
     let MsgGet { pick, no_hdr } = parse_msg_get(payload)?;
     let replica = leader_of(meta, streams, account, stream)?;
     // The answer must not be older than a follower's answer to an earlier direct get.
     if replica.has_linearizable_reads() && !replica.apply_read_index().await {
         return Err(error::CLUSTER_NOT_AVAILABLE);
     }
-    let mut picker = Picker::new(pick);
-    let found = replica.read_in_slices(|view, budget| {
-        let Some(seq) = picker.one(view, budget)? else { return Some(Ok(None)) };
-        Some(view.store.record(seq).map(|record| Some((seq, record?))))
-    });
-    let found = found.await.ok_or_else(|| replica.read_failure())?;
     let unreadable =
         |damaged: Damaged| error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()));
-    let (seq, record) = found.map_err(unreadable)?.ok_or(error::NO_MESSAGE_FOUND)?;
-    let message = StoredMessage {
-        subject: String::from_utf8_lossy(record.subject()).into_owned(),
-        seq: seq.get(),
-        headers: if no_hdr { Vec::new() } else { record.headers().to_vec() },
-        payload: record.payload().to_vec(),
-        time: ApiTime::from_ns(record.ts().get()),
+    let (mut picker, mut permit, mut bytes_max) = (Picker::new(pick), None, SMALL_BYTES_MAX);
+    let (seq, record) = loop {
+        let found = replica.read_in_slices(|view, budget| find(&mut picker, view, budget, bytes_max)).await;
+        match found.ok_or_else(|| replica.read_failure())?.map_err(unreadable)? {
+            Found::Nothing => return Err(error::NO_MESSAGE_FOUND),
+            Found::Message(seq, record) => break (seq, record),
+            Found::Large(bytes) => {
+                // The message that it was for has been removed.
+                drop(permit.take());
+                (permit, bytes_max) = (Some(reserve(bytes / 3 * 4).await?), bytes);
+            }
+        }
     };
-    ok(route, &MsgGetResponse { message })
+    let kind = route.response_type();
+    let encode = move || {
+        let message = StoredMessage {
+            subject: String::from_utf8_lossy(record.subject()).into_owned(),
+            seq: seq.get(),
+            headers: if no_hdr { Vec::new() } else { record.headers().to_vec() },
+            payload: record.payload().to_vec(),
+            time: ApiTime::from_ns(record.ts().get()),
+        };
+        drop(record);
+        envelope::success(kind, &MsgGetResponse { message })
+    };
+    Ok(if permit.is_some() { blocking(move || (encode(), permit)).await } else { (encode(), None) })
+}
+
+/// One slice of a get. A store knows the size of most large messages without loading them.
+fn find(picker: &mut Picker, view: &View<'_>, budget: &mut Budget, bytes_max: usize) -> Option<Result<Found, Damaged>> {
+    let Some(seq) = picker.choose(view, budget)? else { return Some(Ok(Found::Nothing)) };
+    let too_large = |bytes: usize| (bytes > bytes_max).then_some(Found::Large(bytes));
+    if let Some(large) = view.store.resident_outline(seq).and_then(|it| too_large(it.headers_len + it.payload_len)) {
+        return Some(Ok(large));
+    }
+    let found = |record: OwnedRecord| {
+        too_large(record.headers().len() + record.payload().len()).unwrap_or(Found::Message(seq, record))
+    };
+    view.store.is_ready(seq).then(|| Ok(view.store.record(seq)?.map_or(Found::Nothing, found)))
 }
 
 pub(crate) async fn delete(

@@ -14,6 +14,7 @@ mod dead_letters;
 mod direct;
 pub(crate) mod endpoints;
 pub(crate) mod ingress;
+mod large_replies;
 mod literal_subjects;
 mod messages;
 mod pages;

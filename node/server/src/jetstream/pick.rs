@@ -30,6 +30,11 @@ impl Picker {
 
     /// The message, if there is one, once it can be read without waiting.
     pub(super) fn one(&mut self, view: &View<'_>, budget: &mut Budget) -> Option<Option<StreamSeq>> {
+        self.choose(view, budget).filter(|picked| picked.is_none_or(|seq| view.store.is_ready(seq)))
+    }
+
+    /// As [`one`](Self::one), without loading the message.
+    pub(super) fn choose(&mut self, view: &View<'_>, budget: &mut Budget) -> Option<Option<StreamSeq>> {
         let state = view.state;
         if self.picked.is_none_or(|seq| !state.is_live(seq)) {
             let from = self.start(view)?;
@@ -41,7 +46,7 @@ impl Picker {
                 }
             };
         }
-        self.picked.is_none_or(|seq| view.store.is_ready(seq)).then_some(self.picked)
+        Some(self.picked)
     }
 }
 

@@ -186,6 +186,31 @@ fn long_subjects_are_listed_in_pages_that_fit_the_memory_limit() {
     });
 }
 
+/// Together, the replies are several times the memory for output.
+#[test]
+fn simultaneous_gets_of_a_large_message_take_turns_and_are_all_answered() {
+    run(async |cluster| {
+        if !cluster.is_headwater() {
+            return Ok(());
+        }
+        cluster.kill_all()?;
+        cluster.set_env("HEADWATER_MEMORY_LIMIT", "256MiB");
+        cluster.start_all().await?;
+        cluster.create_stream(Cluster::stream_config("M", 3)).await?;
+        let leader = cluster.leader_of("M").await?;
+        let near = cluster.client(leader).await?;
+        near.request("M.a", vec![b'x'; 999_999].into()).await?;
+        let get = async |_| {
+            let request = Request::new().timeout(Some(TIMEOUT)).payload(r#"{"seq":1}"#.into());
+            let reply = near.send_request("$JS.API.STREAM.MSG.GET.M", request).await?.payload;
+            ensure!(reply.len() > 1_333_332, "{reply:?}");
+            Ok(())
+        };
+        try_join_all((0..100).map(get)).await?;
+        Ok(())
+    });
+}
+
 #[test]
 fn count_limits_reject_only_what_is_new() {
     run_on(one_node(), async |cluster| {

@@ -4,18 +4,24 @@ mod restore;
 mod snapshot;
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use headwater_broker::{Broker, Inbound, Router};
+use headwater_broker::{Broker, ConnHandle, Inbound, Router};
 use headwater_core::ids::Account;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::{Instant, timeout};
 
 use super::{Backups, Caller};
 use crate::shard::held::OwnedMessage;
 
 /// The prefix of the subjects of chunks and of their acknowledgements.
 pub(crate) const PREFIX: &[u8] = b"$JS.SNAPSHOT.";
+/// Once the client that asked for a transfer has left, another connection has this long for each step.
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(1);
+const CLIENT_POLL: Duration = Duration::from_millis(250);
 
 pub(crate) struct SnapshotApi {
     broker: Broker,
@@ -37,8 +43,23 @@ enum Inbox {
 struct Session {
     api: Arc<SnapshotApi>,
     account: Account,
+    client: Option<ConnHandle>,
     router: Router,
     subject: String,
+}
+
+impl Session {
+    /// Waits at most `limit` for the client's next step, and only briefly if it has left.
+    async fn await_client<T>(&self, limit: Duration, step: impl Future<Output = T>) -> Option<T> {
+        let (began, mut step) = (Instant::now(), pin!(step));
+        let has_left = || self.client.as_ref().is_some_and(ConnHandle::is_closed);
+        while began.elapsed() < if has_left() { ORPHAN_TIMEOUT } else { limit } {
+            if let Ok(done) = timeout(CLIENT_POLL, &mut step).await {
+                return Some(done);
+            }
+        }
+        None
+    }
 }
 
 impl Drop for Session {
@@ -67,11 +88,18 @@ impl SnapshotApi {
         }
     }
 
-    fn listen(self: &Arc<Self>, account: &Account, verb: &str, stream: &str, inbox: Inbox) -> Session {
+    fn listen(
+        self: &Arc<Self>,
+        account: &Account,
+        client: Option<&ConnHandle>,
+        verb: &str,
+        stream: &str,
+        inbox: Inbox,
+    ) -> Session {
         let subject = format!("$JS.SNAPSHOT.{verb}.{stream}.{:032x}", rand::random::<u128>());
         self.inboxes.lock().insert((account.clone(), subject.clone().into_bytes()), inbox);
         let router = self.broker.router(account).into_owned();
-        Session { api: Arc::clone(self), account: account.clone(), router, subject }
+        Session { api: Arc::clone(self), account: account.clone(), client: client.cloned(), router, subject }
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_broker::Inbound;
+use headwater_broker::{ConnHandle, Inbound};
 use headwater_core::ids::Account;
 use headwater_nats_archive::s2;
 use headwater_protocol::api::backup::{
@@ -19,7 +19,7 @@ use headwater_protocol::api::stream::StreamCreateResponse;
 use headwater_protocol::api::{parse_body, stream_rules};
 use headwater_replica::panics::contain;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{Inbox, Session, SnapshotApi, client};
 use crate::jetstream::api::{Answer, ok};
@@ -50,6 +50,7 @@ impl SnapshotApi {
     pub(crate) async fn restore(
         self: &Arc<Self>,
         account: &Account,
+        from: Option<&ConnHandle>,
         route: &ApiRoute<'_>,
         stream: &str,
         payload: &[u8],
@@ -59,7 +60,7 @@ impl SnapshotApi {
         let options = Box::new(RestoreOptions { config, ..RestoreOptions::default() });
         let Transfer { id, .. } = self.backups.ask(Operation::Restore { caller: client(account), options }).await?;
         let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
-        let session = self.listen(account, "RESTORE", stream, Inbox::Chunks(sender));
+        let session = self.listen(account, from, "RESTORE", stream, Inbox::Chunks(sender));
         let response = RestoreResponse { deliver_subject: session.subject.clone() };
         let receiver =
             Receiver { session, stream: stream.to_owned(), transfer: id, decoder: s2::Decoder::default(), offset: 0 };
@@ -71,7 +72,7 @@ impl SnapshotApi {
 impl Receiver {
     async fn run(mut self, mut chunks: mpsc::Receiver<OwnedMessage>) {
         let last = loop {
-            let Ok(Some(chunk)) = timeout(CHUNK_TIMEOUT, chunks.recv()).await else { break None };
+            let Some(Some(chunk)) = self.session.await_client(CHUNK_TIMEOUT, chunks.recv()).await else { break None };
             if chunk.get().payload.is_empty() {
                 break Some((chunk, self.finish().await));
             }

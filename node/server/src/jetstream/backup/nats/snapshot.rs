@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_broker::Inbound;
+use headwater_broker::{ConnHandle, Inbound};
 use headwater_core::archive::{self, s2};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, StreamSeq};
@@ -47,6 +47,7 @@ impl SnapshotApi {
     pub(crate) async fn snapshot(
         self: &Arc<Self>,
         account: &Account,
+        from: Option<&ConnHandle>,
         route: &ApiRoute<'_>,
         stream: &str,
         payload: &[u8],
@@ -66,7 +67,8 @@ impl SnapshotApi {
         };
         let pinned: PinnedStream = self.backups.ask(pin).await?;
         let window = Arc::new(Semaphore::new(chunks_max));
-        let session = self.listen(account, "ACK", stream, Inbox::Acks { window: Arc::clone(&window), chunks_max });
+        let session =
+            self.listen(account, from, "ACK", stream, Inbox::Acks { window: Arc::clone(&window), chunks_max });
         let answer = ok(route, &pinned.stream);
         spawn(Sender { session, to: request.deliver_subject, window, chunk_bytes, chunks_sent: 0 }.run(pinned));
         answer
@@ -87,12 +89,7 @@ impl Sender {
     }
 
     async fn send_archive(&mut self, pinned: &PinnedStream) -> Result<(), ApiError> {
-        let subscribed = async {
-            while !self.session.router.has_literal_interest(self.to.as_bytes()) {
-                sleep(INTEREST_POLL).await;
-            }
-        };
-        timeout(INTEREST_TIMEOUT, subscribed).await.map_err(|_| NO_INTEREST)?;
+        self.session.await_client(INTEREST_TIMEOUT, self.until_interest_is(true)).await.ok_or(NO_INTEREST)?;
         // Below that level, a node may be rolled back to a build that could not restore it.
         if self.session.api.backups.formats.allows(FormatLevel::FOUR) {
             self.send_nats_format(&pinned.transfer.id).await?;
@@ -113,6 +110,12 @@ impl Sender {
             tracing::warn!(%account, %stream, "this node could not restore the backup: {why}");
         }
         self.send_own_format(pinned).await
+    }
+
+    async fn until_interest_is(&self, wanted: bool) {
+        while self.session.router.has_literal_interest(self.to.as_bytes()) != wanted {
+            sleep(INTEREST_POLL).await;
+        }
     }
 
     /// Sends nothing if that format cannot hold the stream.
@@ -148,7 +151,11 @@ impl Sender {
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
         for payload in bytes.chunks(self.chunk_bytes) {
-            timeout(ACK_TIMEOUT, self.window.acquire()).await.ok().and_then(Result::ok).ok_or(NO_ACKS)?.forget();
+            tokio::select! {
+                biased;
+                room = timeout(ACK_TIMEOUT, self.window.acquire()) => room.ok().and_then(Result::ok).ok_or(NO_ACKS)?.forget(),
+                () = self.until_interest_is(false) => return Err(NO_INTEREST),
+            }
             self.chunks_sent += 1;
             let reply = format!("{}.{}.{}", self.session.subject, payload.len(), self.chunks_sent);
             let chunk = Inbound { subject: self.to.as_bytes(), reply: Some(reply.as_bytes()), headers: &[], payload };
