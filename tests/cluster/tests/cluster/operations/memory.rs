@@ -70,6 +70,15 @@ async fn restart_under_high_pressure(cluster: &mut Cluster, node: usize) -> anyh
     anyhow::bail!("no limit fits these uses and limits: {tried:?}")
 }
 
+/// Restarts all nodes with that memory limit, creates the stream `M`, and returns its leader.
+async fn stream_under_256_mib(cluster: &mut Cluster) -> anyhow::Result<usize> {
+    cluster.kill_all()?;
+    cluster.set_env("HEADWATER_MEMORY_LIMIT", "256MiB");
+    cluster.start_all().await?;
+    cluster.create_stream(Cluster::stream_config("M", 3)).await?;
+    cluster.leader_of("M").await
+}
+
 /// Long subjects fill the index with few messages.
 fn key(number: u64) -> String {
     format!("M.{number:03000}")
@@ -159,11 +168,7 @@ fn long_subjects_are_listed_in_pages_that_fit_the_memory_limit() {
         if !cluster.is_headwater() {
             return Ok(());
         }
-        cluster.kill_all()?;
-        cluster.set_env("HEADWATER_MEMORY_LIMIT", "256MiB");
-        cluster.start_all().await?;
-        cluster.create_stream(Cluster::stream_config("M", 3)).await?;
-        let leader = cluster.leader_of("M").await?;
+        let leader = stream_under_256_mib(cluster).await?;
         let far = cluster.client((leader + 1) % 3).await?;
         for hundred in 0..30 {
             let answers = try_join_all((0..100).map(|n| publish(&far, key(100 * hundred + n), None))).await?;
@@ -193,11 +198,7 @@ fn simultaneous_gets_of_a_large_message_take_turns_and_are_all_answered() {
         if !cluster.is_headwater() {
             return Ok(());
         }
-        cluster.kill_all()?;
-        cluster.set_env("HEADWATER_MEMORY_LIMIT", "256MiB");
-        cluster.start_all().await?;
-        cluster.create_stream(Cluster::stream_config("M", 3)).await?;
-        let leader = cluster.leader_of("M").await?;
+        let leader = stream_under_256_mib(cluster).await?;
         let near = cluster.client(leader).await?;
         near.request("M.a", vec![b'x'; 999_999].into()).await?;
         let get = async |_| {
