@@ -78,14 +78,15 @@ impl Ingress {
         origin: Origin,
         msg: &Inbound<'_>,
     ) -> bool {
-        if lane == Lane::Read && matches!(origin, Origin::Peer(_)) {
+        let is_from_peer = matches!(origin, Origin::Peer(_));
+        if lane == Lane::Read && is_from_peer {
             // The peer expects a leader's answer, and leadership may have moved.
             self.streams.note_change(stream);
         }
         let first = || self.try_call(account, (stream, lane), &origin, None, msg);
         // A peer's request must not wait behind those that a pause holds: it could not follow them to the next
         // leader, because it is forwarded only once.
-        let overtakes = matches!(origin, Origin::Peer(_)) && self.streams.pauses().is_paused(stream);
+        let overtakes = is_from_peer && self.streams.pauses().is_paused(stream);
         let attempt = if overtakes { first() } else { self.streams.held().in_order(stream, lane, first) };
         if attempt == Attempt::Later {
             let (ingress, account, msg) = (Arc::clone(self), account.clone(), OwnedMessage::new(msg));
@@ -93,7 +94,15 @@ impl Ingress {
             self.streams.hold(stream, lane, Call { ingress, account, lane, origin, read_number, msg });
             self.note_held(turn, (stream, lane));
         }
-        attempt != Attempt::Rejected || (lane == Lane::Read && self.report_unconfirmed(account, stream, msg))
+        attempt != Attempt::Rejected
+            || (is_from_peer && self.leaves_to_sender(lane))
+            || (lane == Lane::Read && self.report_unconfirmed(account, stream, msg))
+    }
+
+    /// Whether a peer's request that this node cannot serve gets no answer. The peer repeats an unanswered get when its
+    /// link to this node ends, and a rejection would reach its client instead.
+    fn leaves_to_sender(&self, lane: Lane) -> bool {
+        lane == Lane::Read && self.shutdown.requested.is_cancelled() && self.streams.has_level_five()
     }
 
     /// Handles a SERVICE frame from another node.
@@ -266,6 +275,7 @@ impl Request for Call {
                 consumer_input::send_interrupted(&self.ingress.broker.router(&self.account), &msg)
             }
             _ if consumer_input::is_response(msg.subject) => {}
+            Origin::Peer(_) if self.ingress.leaves_to_sender(self.lane) => {}
             _ if self.lane == Lane::Read && self.ingress.report_unconfirmed(&self.account, stream, &msg) => {}
             Origin::Client(from) => send_no_responders(&self.ingress.broker, &self.account, from.as_ref(), &msg),
             Origin::Peer(_) => send_no_responders(&self.ingress.broker, &self.account, None, &msg),
