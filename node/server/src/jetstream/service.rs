@@ -52,7 +52,7 @@ impl Service {
     }
 
     /// Keeps a leaving node from closing a client before it has its answer. True if the request has come too late for
-    /// that, and is answered once the client has reconnected.
+    /// that. It is then answered once the client has reconnected, or dropped if no other node can take the client.
     fn defers(&self, account: &Account, from: &ConnHandle, msg: &Inbound<'_>) -> bool {
         if msg.reply.is_none() || !from.is_node_leaving() {
             return false;
@@ -67,12 +67,14 @@ impl Service {
             return false;
         }
         let (this, account, conn) = (self.clone(), account.clone(), from.clone());
-        self.ingress.defer_until_reconnected(from, msg, move |msg| {
+        let is_deferred = self.ingress.defer_until_reconnected(from, msg, move |msg| {
             if !this.serve(&mut Turn::default(), &account, Some(&conn), msg) {
                 send_no_responders(&this.broker, &account, Some(&conn), msg);
             }
             this.ingress.turn_end();
-        })
+        });
+        // Its client could not learn the outcome, and sends it again.
+        is_deferred || from.is_closed()
     }
 
     fn serve(&self, turn: &mut Turn, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) -> bool {
