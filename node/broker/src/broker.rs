@@ -112,6 +112,7 @@ impl Broker {
             memory,
             runtime: tokio::runtime::Handle::current(),
             evicting: AtomicBool::new(false),
+            is_output_wanted: AtomicBool::new(false),
         };
         let inner = Arc::new(inner);
         Broker { global: Router::new(Account::GLOBAL, Arc::clone(&inner)), inner, accounts: Arc::default() }
@@ -176,6 +177,7 @@ impl Broker {
         conn.0.router().inner.unsubscribe_all(&conn.0);
         if self.inner.conns.lock().remove(&conn.0.id).is_some() {
             conn.0.router().inner.retired.add(&conn.0);
+            conn.0.router().inner.lagging.lock().remove(&conn.0.id);
             self.log_out(conn);
             if conn.0.admission == Admission::Reserve {
                 self.inner.memory.release_reserved_connection();

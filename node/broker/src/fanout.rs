@@ -2,6 +2,7 @@
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use headwater_core::ids::Account;
@@ -9,6 +10,7 @@ use headwater_transport::{Kind, NodeId, Tally};
 use smallvec::SmallVec;
 
 use crate::message::{Envelope, Source};
+use crate::outbox::LAGGING_BYTES_MIN;
 use crate::peer_wire;
 use crate::state::conn::ConnHandle;
 use crate::state::interest::Interest;
@@ -288,6 +290,10 @@ impl<'a> Fanout<'a> {
         }
         let Some(waiting) = conn.deliver(subscription, msg) else { return false };
         self.spend(msg.size() / UNIT_BYTES);
+        if waiting > LAGGING_BYTES_MIN && !conn.is_listed_as_lagging.load(Relaxed) {
+            conn.is_listed_as_lagging.store(true, Relaxed);
+            conn.router().inner.lagging.lock().insert(conn.id);
+        }
         if conn.out.is_behind(waiting) {
             self.spend((BEHIND_FACTOR - 1) * (1 + msg.size() / UNIT_BYTES));
             Behind { conn: ConnHandle(Arc::clone(conn)), waiting }.keep_if_worst(&mut self.outcome.behind);

@@ -12,10 +12,12 @@
 //! | `credentials`, `tls`, `settings` | Who may connect, how, and within which limits |
 //! | `message`, `peer_wire`, `decode_any` | A message, and the encoding of messages and interest between nodes |
 //! | `memory` | The broker's shares of the memory budget |
-//! | `reply_cache`, `outbox`, `emitted` | Output that waits for a client, and messages that wait for a stream |
+//! | `payloads`, `reply_cache`, `outbox`, `emitted` | Output that waits for a client, and messages that wait for a stream |
+//! | `offer` | How much more output a node takes |
 //! | `state` | The records that point to each other: the node, its routers, connections and subscriptions |
 //! | `subscribe` | Changes to interest, by clients, streams and peers |
 //! | `reply` | Direct replies to one connection |
+//! | `room` | Memory for the messages of senders that can wait |
 //! | `fanout`, `backlog` | Delivery to the subscribers of a message, at once or in slices |
 //! | [`route`] | Publishing: the lookup, and the hand-over to subscribers and streams |
 //! | `broker` | The handle: connections, logins and the routers of all accounts |
@@ -33,11 +35,14 @@ mod fanout;
 mod memory;
 mod message;
 mod observed;
+mod offer;
 mod outbox;
+mod payloads;
 mod peer_wire;
 mod peers;
 mod reply;
 mod reply_cache;
+mod room;
 pub mod route;
 mod settings;
 mod state;

@@ -1,10 +1,12 @@
 //! How the broker divides its part of the node's memory budget, and what it admits near the limit.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use headwater_core::memory::{Charge, Growth, Limit, MemoryBudget, Pool};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Connections that are admitted while the node is out of memory, so that clients can still read, ack and delete.
@@ -38,6 +40,9 @@ pub(crate) enum Admission {
 pub(crate) struct Memory {
     budget: Arc<MemoryBudget>,
     used: [AtomicUsize; 4],
+    /// How many large payloads of each size are in output, and the greatest of those sizes.
+    large_payloads: Mutex<BTreeMap<usize, usize>>,
+    largest_bytes: AtomicUsize,
     /// Output that waits for TLS or compression, and not for its client.
     held_up_bytes: AtomicUsize,
     /// The estimated size of all local and remote interest.
@@ -54,6 +59,8 @@ impl Memory {
         Arc::new(Memory {
             budget,
             used: Default::default(),
+            large_payloads: Mutex::default(),
+            largest_bytes: AtomicUsize::new(0),
             held_up_bytes: AtomicUsize::new(0),
             interest_bytes,
             reserved_interest_bytes,
@@ -62,19 +69,39 @@ impl Memory {
         })
     }
 
-    #[cfg(test)]
-    pub(crate) fn budget(&self) -> &MemoryBudget {
+    pub(crate) fn budget(&self) -> &Arc<MemoryBudget> {
         &self.budget
     }
 
     pub(crate) fn hold(self: &Arc<Self>, purpose: Use, bytes: usize) -> Held {
-        let mut held = Held { memory: Arc::clone(self), purpose, charge: self.budget.charge(Pool::Clients) };
+        let charge = self.budget.charge(Pool::Clients);
+        let mut held = Held { memory: Arc::clone(self), purpose, charge, account: None };
         held.set(bytes);
         held
     }
 
     pub(crate) fn used(&self, purpose: Use) -> usize {
         self.used[purpose as usize].load(Relaxed)
+    }
+
+    /// The output that counts against its share. The largest payload does not, because it alone can exceed the share.
+    pub(crate) fn output_bytes(&self) -> usize {
+        self.used(Use::Output).saturating_sub(self.largest_bytes())
+    }
+
+    pub(crate) fn largest_bytes(&self) -> usize {
+        self.largest_bytes.load(Relaxed)
+    }
+
+    /// Records that a large payload enters or leaves the output.
+    pub(crate) fn large_payload_changed(&self, bytes: usize, enters: bool) {
+        let mut sizes = self.large_payloads.lock();
+        let count = sizes.entry(bytes).or_default();
+        *count = if enters { *count + 1 } else { *count - 1 };
+        if *count == 0 {
+            sizes.remove(&bytes);
+        }
+        self.largest_bytes.store(sizes.last_key_value().map_or(0, |(bytes, _)| *bytes), Relaxed);
     }
 
     /// The bytes that `purpose` may hold now. Output gets what the others leave, and at least half.
@@ -94,9 +121,14 @@ impl Memory {
         self.used(Use::Input) / shares > self.share(Use::Input)
     }
 
+    /// Whether output has used a quarter of its share, so that saving memory matters more than saving work.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.used(Use::Output) > self.share(Use::Output) / 4
+    }
+
     /// Whether output has used half of its share, so that senders should pause for clients that lag.
     pub(crate) fn is_tight(&self) -> bool {
-        self.used(Use::Output) > self.share(Use::Output) / 2
+        self.output_bytes() > self.share(Use::Output) / 2
     }
 
     pub(crate) fn held_up_changed(&self, before: usize, after: usize) {
@@ -111,12 +143,16 @@ impl Memory {
 
     /// Whether output or unfinished fan-outs have grown so far that clients would soon be closed, or messages dropped.
     pub(crate) fn is_overrun(&self) -> bool {
-        self.used(Use::Output) > self.share(Use::Output) || self.used(Use::Backlog) > self.share(Use::Backlog) / 4
+        self.output_bytes() > self.share(Use::Output) || self.used(Use::Backlog) > self.share(Use::Backlog) / 4
     }
 
     /// The bytes that one monitoring page may take while it is built.
     pub(crate) fn page_bytes_max(&self) -> usize {
         self.fraction(16)
+    }
+
+    pub(crate) fn interest_bytes(&self) -> usize {
+        self.interest_bytes.load(Relaxed)
     }
 
     pub(crate) fn interest_changed(&self, before: usize, after: usize) {
@@ -175,20 +211,47 @@ impl Memory {
     }
 }
 
+/// The output that waits for the clients of one account.
+#[derive(Debug, Default)]
+pub(crate) struct AccountOutput(AtomicUsize);
+
+impl AccountOutput {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.load(Relaxed)
+    }
+}
+
 /// The bytes that one buffer or queue holds. Dropping it returns them.
 #[derive(Debug)]
 pub(crate) struct Held {
     memory: Arc<Memory>,
     purpose: Use,
     charge: Charge,
+    account: Option<Arc<AccountOutput>>,
 }
 
 impl Held {
     pub(crate) fn set(&mut self, bytes: usize) {
         if bytes != self.bytes() {
-            self.memory.used[self.purpose as usize].fetch_add(bytes.wrapping_sub(self.bytes()), Relaxed);
+            let change = bytes.wrapping_sub(self.bytes());
+            self.memory.used[self.purpose as usize].fetch_add(change, Relaxed);
+            if let Some(account) = &self.account {
+                account.0.fetch_add(change, Relaxed);
+            }
             self.charge.set(bytes);
         }
+    }
+
+    /// From now on the bytes also count for `account`, and for no other.
+    pub(crate) fn count_for(&mut self, account: &Arc<AccountOutput>) {
+        let bytes = self.bytes();
+        self.set(0);
+        self.account = Some(Arc::clone(account));
+        self.set(bytes);
+    }
+
+    pub(crate) fn memory(&self) -> &Memory {
+        &self.memory
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -4,15 +4,18 @@
 //! in it then waits for the node, so publishers are slowed and the client is not to blame.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use headwater_core::message_size::LARGE_BYTES;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use crate::memory::{Held, Memory, Use};
+use crate::memory::{AccountOutput, Held, Memory, Use};
+use crate::payloads::Payload;
 use crate::reply_cache::ReplyCache;
 
 /// A buffer stops doubling at this size, so a long queue is never copied and is freed as it is written.
@@ -22,7 +25,7 @@ pub(super) const LINE_BYTES: usize = 64;
 /// An idle connection keeps a buffer up to this size, which is not charged.
 const KEPT_BYTES: usize = 1 << 10;
 /// A client with less than this waiting does not count as lagging when the node is short of memory.
-const LAGGING_BYTES_MIN: usize = 32 << 10;
+pub(super) const LAGGING_BYTES_MIN: usize = 32 << 10;
 /// A large message counts for at most this fraction of a connection's limit. With its framing, or in base64, it can
 /// exceed the whole limit, and a client that reads at once is no slow consumer.
 const LARGE_DIVISOR: usize = 4;
@@ -35,6 +38,41 @@ struct Exempt {
     bytes: usize,
     /// The pending bytes up to the end of the message.
     until_end: usize,
+}
+
+/// Bytes that are written together.
+#[derive(Debug)]
+pub(crate) enum Chunk {
+    Own(Vec<u8>),
+    Shared(Arc<Payload>),
+}
+
+impl Default for Chunk {
+    fn default() -> Self {
+        Self::Own(Vec::new())
+    }
+}
+
+impl std::ops::Deref for Chunk {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Own(bytes) => bytes,
+            Self::Shared(payload) => payload.bytes(),
+        }
+    }
+}
+
+/// What an outbox holds, as [`Outbox::inspect`] finds it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Holding {
+    /// Its buffers, and its part of each shared payload.
+    pub(super) bytes: usize,
+    /// For how long inspections have found that nothing is written.
+    pub(super) stalled_for: Duration,
+    /// For how long they have found it far beyond what a sender that waits would queue.
+    pub(super) hoarding_for: Duration,
 }
 
 /// Output of one connection. `S` is a handle to a subscription, which its [`ReplyCache`] holds.
@@ -53,8 +91,13 @@ pub(super) struct Outbox<S> {
 #[derive(Debug)]
 pub(super) struct OutState<S> {
     /// Written before `tail`.
-    full: VecDeque<Vec<u8>>,
+    full: VecDeque<Chunk>,
     tail: Vec<u8>,
+    /// The writer's batch, if that is shared.
+    writing: Weak<Payload>,
+    /// The value of `written` at an inspection that found bytes pending, and its time.
+    stalled: Option<(u64, Instant)>,
+    hoarding_since: Option<Instant>,
     /// Bytes that the kernel has not taken yet, including the writer's batch.
     pending: usize,
     /// Bytes that it has taken.
@@ -97,6 +140,7 @@ impl<S> OutState<S> {
     fn discard(&mut self) {
         (self.full, self.tail, self.pending, self.finished) = (VecDeque::new(), Vec::new(), 0, true);
         self.exempt.clear();
+        self.writing = Weak::new();
         self.set_allocated(0);
     }
 
@@ -108,12 +152,13 @@ impl<S> OutState<S> {
     #[cold]
     fn grow(&mut self, size: usize) {
         if !self.tail.is_empty() && self.tail.len() + size > CHUNK_BYTES {
-            self.full.push_back(std::mem::take(&mut self.tail));
+            self.full.push_back(Chunk::Own(std::mem::take(&mut self.tail)));
         }
         let before = self.tail.capacity();
         // A multiple of the size, so that equal large messages leave no gap.
         let chunk = CHUNK_BYTES / size * size;
-        let wanted = if self.full.is_empty() { (2 * before).min(CHUNK_BYTES) } else { chunk };
+        let wanted =
+            if matches!(self.full.back(), Some(Chunk::Own(_))) { chunk } else { (2 * before).min(CHUNK_BYTES) };
         self.tail.reserve_exact(size.max(wanted.saturating_sub(self.tail.len())));
         self.set_allocated(self.allocated + self.tail.capacity() - before);
     }
@@ -147,6 +192,9 @@ impl<S> Outbox<S> {
         let state = Mutex::new(OutState {
             full: VecDeque::new(),
             tail: Vec::new(),
+            writing: Weak::new(),
+            stalled: None,
+            hoarding_since: None,
             pending: 0,
             written: 0,
             held_up: 0,
@@ -175,25 +223,49 @@ impl<S> Outbox<S> {
         if state.finished {
             return Pushed::Closed;
         }
-        let (pending, allocated) = (state.pending, state.allocated);
+        let allocated = state.allocated;
         if state.tail.capacity() - state.tail.len() < size {
             state.grow(size);
         }
         let (len, capacity) = (state.tail.len(), state.tail.capacity());
         write(&mut state.tail);
-        let added = state.tail.len() - len;
+        if state.tail.capacity() != capacity {
+            state.set_allocated(state.allocated + state.tail.capacity() - capacity);
+        }
+        self.after_push(state, state.tail.len() - len, state.allocated > allocated)
+    }
+
+    /// Appends what `write_head` writes, then `payload` by reference, and then the end of the line.
+    #[cold]
+    pub(super) fn push_shared(
+        &self,
+        state: &mut OutState<S>,
+        write_head: impl FnOnce(&mut Vec<u8>),
+        payload: Arc<Payload>,
+    ) -> Pushed {
+        if state.finished {
+            return Pushed::Closed;
+        }
+        let mut head = std::mem::replace(&mut state.tail, b"\r\n".to_vec());
+        let (len, capacity) = (head.len(), head.capacity());
+        write_head(&mut head);
+        head.shrink_to_fit();
+        let added = head.len() - len + payload.bytes().len() + state.tail.len();
+        state.set_allocated(state.allocated + head.capacity() + state.tail.capacity() - capacity);
+        state.full.extend([Chunk::Own(head), Chunk::Shared(payload)]);
+        self.after_push(state, added, true)
+    }
+
+    #[inline]
+    fn after_push(&self, state: &mut OutState<S>, added: usize, has_grown: bool) -> Pushed {
+        let pending = state.pending;
         state.pending += added;
         if added > LARGE_BYTES.max(self.pending_bytes_max / LARGE_DIVISOR) {
             let bytes = added - self.pending_bytes_max / LARGE_DIVISOR;
             state.exempt.push(Exempt { bytes, until_end: state.pending });
         }
-        if state.tail.capacity() != capacity {
-            state.set_allocated(state.allocated + state.tail.capacity() - capacity);
-        }
         self.count_held_up(state);
-        let exceeds = |shares| {
-            state.allocated > allocated && self.memory.used(Use::Output) / shares > self.memory.share(Use::Output)
-        };
+        let exceeds = |shares| has_grown && self.memory.output_bytes() / shares > self.memory.share(Use::Output);
         // At twice the share there is no time left to search for the slowest client.
         if state.counted() > self.pending_bytes_max || (pending > LAGGING_BYTES_MIN && exceeds(2)) {
             state.discard();
@@ -250,9 +322,34 @@ impl<S> Outbox<S> {
         }
     }
 
-    /// The memory that the buffers are charged for.
-    pub(super) fn held_bytes(&self) -> usize {
-        self.state.lock().held.bytes()
+    pub(super) fn count_for(&self, account: &Arc<AccountOutput>) {
+        self.state.lock().held.count_for(account);
+    }
+
+    pub(super) fn pending_bytes_max(&self) -> usize {
+        self.pending_bytes_max
+    }
+
+    /// Measures the outbox and its progress since earlier calls. `None` if nothing is pending.
+    pub(super) fn inspect(&self, now: Instant, hoard_bytes: usize) -> Option<Holding> {
+        let state = &mut *self.state.lock();
+        if state.pending == 0 {
+            (state.stalled, state.hoarding_since) = (None, None);
+            return None;
+        }
+        let shared = state.full.iter().filter_map(|chunk| match chunk {
+            Chunk::Own(_) => None,
+            Chunk::Shared(payload) => Some(Arc::clone(payload)),
+        });
+        // The reference that is held here does not count.
+        let part = |payload: Arc<Payload>| payload.bytes().len() / (Arc::strong_count(&payload) - 1).max(1);
+        let bytes = state.held.bytes() + shared.chain(state.writing.upgrade()).map(part).sum::<usize>();
+        let unchanged = state.stalled.filter(|(written, _)| *written == state.written && !self.is_held_up());
+        let (_, stalled_since) = *state.stalled.insert(unchanged.unwrap_or((state.written, now)));
+        let hoards = bytes.saturating_sub(self.memory.largest_bytes()) > hoard_bytes && !self.is_held_up();
+        state.hoarding_since = hoards.then(|| state.hoarding_since.unwrap_or(now));
+        let hoarding_for = now - state.hoarding_since.unwrap_or(now);
+        Some(Holding { bytes, stalled_for: now - stalled_since, hoarding_for })
     }
 
     /// Whether publishers should wait for the node to catch up with this outbox.
@@ -320,16 +417,28 @@ impl<S> Outbox<S> {
     }
 
     /// Takes back `batch`, which has been written, and replaces it with the next bytes to write.
-    pub(super) fn take(&self, batch: &mut Vec<u8>) -> Taken {
+    pub(super) fn take(&self, batch: &mut Chunk) -> Taken {
         let state = &mut *self.state.lock();
-        let next = state.full.pop_front().or_else(|| (!state.tail.is_empty()).then(|| std::mem::take(&mut state.tail)));
-        let mut spare = std::mem::replace(batch, next.unwrap_or_default());
-        let is_kept = spare.capacity() <= KEPT_BYTES || (spare.capacity() <= LARGE_BYTES && !self.memory.is_tight());
-        if state.tail.capacity() == 0 && is_kept {
-            spare.clear();
-            state.tail = spare;
-        } else {
-            state.free(spare);
+        let next = match state.full.pop_front() {
+            Some(chunk) => chunk,
+            None if state.tail.is_empty() => Chunk::default(),
+            None => Chunk::Own(std::mem::take(&mut state.tail)),
+        };
+        if let Chunk::Shared(payload) = &next {
+            state.writing = Arc::downgrade(payload);
+        }
+        match std::mem::replace(batch, next) {
+            Chunk::Own(mut spare) => {
+                let is_kept =
+                    spare.capacity() <= KEPT_BYTES || (spare.capacity() <= LARGE_BYTES && !self.memory.is_busy());
+                if state.tail.capacity() == 0 && is_kept {
+                    spare.clear();
+                    state.tail = spare;
+                } else {
+                    state.free(spare);
+                }
+            }
+            Chunk::Shared(_) => state.writing = Weak::new(),
         }
         if !batch.is_empty() {
             Taken::Bytes
@@ -347,6 +456,9 @@ impl<S> Outbox<S> {
         let mut state = self.state.lock();
         state.pending = state.pending.saturating_sub(bytes);
         state.written += bytes as u64;
+        if state.pending == 0 {
+            state.hoarding_since = None;
+        }
         self.count_held_up(&mut state);
         state.exempt.retain_mut(|exempt| {
             exempt.until_end = exempt.until_end.saturating_sub(bytes);
@@ -375,7 +487,7 @@ mod tests {
     #[test]
     fn batches_gather_and_overflow_ends_the_outbox() {
         let out = Outbox::<()>::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
-        let mut batch = Vec::new();
+        let mut batch = Chunk::default();
         assert_eq!(out.take(&mut batch), Taken::Nothing);
         assert_eq!(out.push_control(|to| to.extend([1; 40])), Pushed::Waiting(40));
         assert_eq!(out.take(&mut batch), Taken::Bytes);
@@ -396,7 +508,7 @@ mod tests {
         let out = Outbox::<()>::new(1 << 20, &memory);
         let push = |len| out.push_locked(&mut out.lock(), len, |to| to.extend_from_slice(&vec![0; len]));
         assert_eq!([push(LEN), push(10)], [Pushed::Waiting(LEN), Pushed::Waiting(LEN + 10)]);
-        let mut batch = Vec::new();
+        let mut batch = Chunk::default();
         while out.take(&mut batch) == Taken::Bytes {
             out.written(batch.len());
         }
@@ -412,9 +524,9 @@ mod tests {
         let out = Outbox::<()>::new(100, &Memory::new(headwater_core::memory::MemoryBudget::unlimited()));
         out.push_control(|to| to.extend(*b"bye"));
         out.finish();
-        let mut batch = Vec::new();
+        let mut batch = Chunk::default();
         assert_eq!(out.take(&mut batch), Taken::Bytes);
-        assert_eq!(batch, b"bye");
+        assert_eq!(&*batch, b"bye");
         assert_eq!(out.take(&mut batch), Taken::End);
     }
 }

@@ -58,6 +58,12 @@ impl Broker {
         memory.used(Use::Backlog) > memory.share(Use::Backlog) / 2
     }
 
+    /// An estimate of the memory that all subscriptions take, including those on other nodes.
+    #[doc(hidden)]
+    pub fn subscription_bytes(&self) -> usize {
+        self.inner.memory.interest_bytes()
+    }
+
     /// Peers with a link, and how many filters each wants in all accounts, by node id.
     pub fn peer_interest_counts(&self) -> Vec<(NodeId, usize)> {
         let mut counts = BTreeMap::new();

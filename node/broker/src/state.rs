@@ -11,7 +11,7 @@
 
 pub(crate) mod closed;
 pub(crate) mod conn;
-mod eviction;
+pub(crate) mod eviction;
 pub(crate) mod handlers;
 pub(crate) mod interest;
 pub(crate) mod labels;

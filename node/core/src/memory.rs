@@ -1,8 +1,8 @@
 //! The memory budget of a node.
 //!
-//! Caches and queues are bounded by their [`Pool`]'s share of the limit. Look-ahead and large replies take a [`Permit`]
-//! first. Everything else, such as indexes and consumers, is bounded by [`Pressure`]: the node measures its use and
-//! rejects [`Growth`] near the limit.
+//! Caches and queues are bounded by their [`Pool`]'s share of the limit. Deliveries, look-ahead and large replies take
+//! a [`Permit`] first. Everything else, such as indexes and consumers, is bounded by [`Pressure`]: the node measures its
+//! use and rejects [`Growth`] near the limit.
 
 mod budget;
 mod creation;
@@ -15,6 +15,7 @@ mod permit;
 mod pressure;
 mod requests;
 mod reserve;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -26,8 +27,10 @@ pub use limits::{Limit, Limits};
 pub use log_pins::pinned_entries_max;
 pub use peer::{PeerMemory, Reading};
 #[doc(hidden)]
-pub use permit::{Permit, Purpose};
+pub use permit::{Destination, Permit, Purpose};
 pub use pressure::{Growth, Pressure};
 pub use requests::RequestBytes;
 #[doc(hidden)]
 pub use reserve::raft_group_reserve;
+#[doc(hidden)]
+pub use room::{Room, Waiter};

@@ -88,6 +88,12 @@ impl SubjectIndex {
         Self::default()
     }
 
+    /// An estimate of its memory, if each subject has one message.
+    pub(crate) fn estimated_bytes(&self) -> usize {
+        const BYTES_PER_SUBJECT: usize = 56;
+        self.slab.text_bytes() + self.len as usize * BYTES_PER_SUBJECT
+    }
+
     /// An empty index that is cheaper to update, but tests every subject to answer a wildcard filter.
     pub fn for_literals() -> Self {
         Self { is_for_literals: true, ..Self::default() }

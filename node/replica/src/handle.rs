@@ -52,6 +52,12 @@ impl Replica {
         self.0.spec.is_replicated
     }
 
+    /// Whether it belongs to an in-memory stream. Never waits.
+    #[doc(hidden)]
+    pub fn keeps_messages_in_memory(&self) -> bool {
+        self.0.env.is_in_memory()
+    }
+
     /// Whether it takes publishes.
     pub fn leads(&self) -> bool {
         self.0.status.leads()

@@ -15,7 +15,7 @@ use headwater_core::budget::Budget;
 use headwater_core::catalog::{self, Catalog, CatalogCommand, CatalogResponse, NodeName, StreamEntry};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId, Term, Timestamp};
-use headwater_core::memory::{MemoryBudget, Pressure};
+use headwater_core::memory::{MemoryBudget, Pressure, Room};
 use headwater_core::recovery::{Doubts, Stop};
 use headwater_core::stream::StreamState;
 use headwater_protocol::api::error::{self, ApiError};
@@ -176,6 +176,11 @@ pub trait Clients: Send + Sync {
     fn generation(&self) -> u64;
     /// Calls `on_change` when `subject` gains or loses a subscriber, until the result is dropped.
     fn watch(&self, subject: &[u8], on_change: Arc<dyn Fn() + Send + Sync>) -> Box<dyn Any + Send>;
+    /// Reserves memory for a message of `bytes` to the subject `to`, and for further ones up to `wanted` bytes in all.
+    #[doc(hidden)]
+    fn reserve(&self, _to: &[u8], _bytes: usize, _wanted: usize) -> Room {
+        Room::Unneeded
+    }
     /// The JetStream domain, which acks name.
     #[doc(hidden)]
     fn domain(&self) -> Option<&str> {

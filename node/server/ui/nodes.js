@@ -6,6 +6,18 @@ import { HISTORY, rates } from "./rates.js";
 import { isLowOnMemory, nodeStatus } from "./summary.js";
 
 const WAITS_SHOWN = 3;
+const HOLDERS_SHOWN = 3;
+/** A holder of less than this part of the used memory explains nothing. */
+const HOLDER_SHARE_MIN = 0.05;
+/** @type {Record<string, string>} */
+const HOLDER_NAMES = {
+  clients: "client buffers",
+  in_memory_messages: "in-memory messages",
+  look_ahead: "look-ahead",
+  peers: "send queues",
+  unflushed: "unflushed messages",
+  wal_queue: "WAL queue",
+};
 
 /** @param {string} label @param {number} fraction @param {string} text */
 function meter(label, fraction, text, isCritical = false) {
@@ -17,7 +29,17 @@ function memory(node) {
   if (!node.memory) return null;
   const { used_bytes: used, limit_bytes: limit } = node.memory;
   const text = limit ? `${bytes(used)} of ${bytes(limit)}` : `${bytes(used)}, no limit`;
-  return meter("Memory", limit ? used / limit : 0, text, isLowOnMemory(node));
+  return [...meter("Memory", limit ? used / limit : 0, text, isLowOnMemory(node)), holders(node, used)];
+}
+
+/** The largest holders of memory. @param {NodeView} node @param {number} used */
+function holders(node, used) {
+  const largest = Object.entries(node.memory_holders)
+    .filter(([, size]) => size >= used * HOLDER_SHARE_MIN)
+    .sort(([, a], [, b]) => b - a)
+    .slice(0, HOLDERS_SHOWN)
+    .map(([holder, size]) => `${HOLDER_NAMES[holder] ?? holder.replaceAll("_", " ")} ${bytes(size)}`);
+  return largest.length > 0 && el("span.muted.holders", largest.join(" · "));
 }
 
 /** The bar is full when the node rejects messages, because of the volume or of its cap. @param {NodeView} node */

@@ -39,6 +39,7 @@ interface NodeView {
   capacity_bytes: number | null;
   space: { free_bytes: number; min_free_bytes: number; is_low: boolean } | null;
   memory: { used_bytes: number; limit_bytes: number | null; pressure: string } | null;
+  memory_holders: Record<string, number>;
   traffic: Traffic | null;
   recoveries: Recovery[];
 }

@@ -5,13 +5,13 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::memory::{Held, Memory, Use};
+pub(super) use crate::state::eviction::STALL_TIMEOUT;
 
 /// The initial size of a buffer, and the only size that the pool keeps.
 const BUFFER_BYTES_MIN: usize = 64 << 10;
@@ -23,8 +23,6 @@ const FREE_BYTES_MIN: usize = 4 << 10;
 const POOLED_MAX: usize = 16;
 /// The initial size once read buffers have used up their share of memory. It holds any control line.
 const SMALL_BYTES: usize = 8 << 10;
-/// A client that stalls in the middle of a message for this long is closed if other clients wait for its memory.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pool of empty buffers.
 #[derive(Debug, Clone)]
@@ -207,6 +205,8 @@ impl Drop for ReadBuffer {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
-use crate::outbox::Taken;
+use crate::outbox::{Chunk, Taken};
 use crate::state::conn::CloseReason;
 use crate::{ClientLimits, ConnHandle};
 
@@ -62,7 +62,7 @@ pub(super) async fn run<O: Output>(conn: ConnHandle, mut to: O, limits: ClientLi
 }
 
 async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimits) {
-    let mut batch = Vec::new();
+    let mut batch = Chunk::default();
     let mut trims = interval_at(Instant::now() + TRIM_INTERVAL, TRIM_INTERVAL);
     trims.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut turn_bytes = 0;

@@ -8,10 +8,11 @@ mod dismissal;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use headwater_core::ids::Account;
+use headwater_core::memory::Destination;
 use headwater_protocol::connect::ConnectOptions;
 use headwater_protocol::encode::{self, Address};
 use headwater_protocol::wire_error::WireError;
@@ -25,7 +26,7 @@ use super::subscription::Subscription;
 use crate::memory::Admission;
 use crate::message::Inbound;
 use crate::observed::OnBlocked;
-use crate::outbox::{LINE_BYTES, OutState, Outbox, Pushed, Taken};
+use crate::outbox::{Chunk, LINE_BYTES, OutState, Outbox, Pushed, Taken};
 
 const HEADERS: u8 = 1;
 const NO_RESPONDERS: u8 = 2;
@@ -46,6 +47,10 @@ pub(crate) struct Conn {
     pub(crate) activity: Mutex<activity::Activity>,
     pub(crate) total_subscriptions: AtomicU64,
     pub(crate) out: Outbox<Arc<Subscription>>,
+    /// Counts what is reserved for messages that are not in `out` yet.
+    pub(crate) destination: Arc<Destination>,
+    /// It is among its account's [`lagging`](super::router::Routes::lagging) connections.
+    pub(crate) is_listed_as_lagging: AtomicBool,
     flags: AtomicU8,
     pub(crate) client: Mutex<ClientNames>,
     access: access::Access,
@@ -83,6 +88,8 @@ impl Conn {
         stop: CancellationToken,
         global: Router,
     ) -> Conn {
+        let out = Outbox::new(global.inner.node.standard.limits.pending_bytes_max, &global.inner.node.memory);
+        out.count_for(&global.inner.output);
         Conn {
             id,
             is_websocket,
@@ -91,7 +98,9 @@ impl Conn {
             started_ns: headwater_host::clock::now().get(),
             activity: Mutex::default(),
             total_subscriptions: AtomicU64::new(0),
-            out: Outbox::new(global.inner.node.standard.limits.pending_bytes_max, &global.inner.node.memory),
+            out,
+            destination: Arc::default(),
+            is_listed_as_lagging: AtomicBool::new(false),
             flags: AtomicU8::new(ECHO),
             client: Mutex::default(),
             access: access::Access::default(),
@@ -144,10 +153,16 @@ impl Conn {
             self.grant_response(reply);
         }
         let headers = self.has(HEADERS);
-        let size = LINE_BYTES + to.key.sid.len() + msg.size();
-        let pushed = self
-            .out
-            .push_locked(state, size, |bytes| encode::deliver(bytes, address, msg.headers, msg.payload, headers));
+        let routes = &self.router().inner;
+        let pushed = match routes.payloads.share(msg.payload, &routes.node.memory, &routes.output) {
+            Some(payload) => {
+                let block = if headers { msg.headers } else { &[] };
+                self.out.push_shared(state, |bytes| write_head(bytes, address, block, msg.payload.len()), payload)
+            }
+            None => self.out.push_locked(state, LINE_BYTES + to.key.sid.len() + msg.size(), |bytes| {
+                encode::deliver(bytes, address, msg.headers, msg.payload, headers);
+            }),
+        };
         let waiting = self.after_push(pushed)?;
         if !state.unanswered.is_empty() {
             state.unanswered.remove(msg.subject);
@@ -179,6 +194,16 @@ impl Conn {
         self.closing(why);
         tracing::info!(client = self.id, why = why.name(), "slow consumer closed");
         self.stop.cancel();
+    }
+}
+
+/// Writes everything of a message that comes before its payload.
+fn write_head(out: &mut Vec<u8>, to: Address<'_>, headers: &[u8], payload_len: usize) {
+    if headers.is_empty() {
+        encode::msg_line(out, to, payload_len);
+    } else {
+        encode::hmsg_line(out, to, headers.len(), headers.len() + payload_len);
+        out.extend_from_slice(headers);
     }
 }
 
@@ -269,7 +294,7 @@ impl ConnHandle {
         Box::new(move |is_blocked: bool| conn.out.set_held_up(!is_blocked))
     }
 
-    pub(crate) fn take_output(&self, batch: &mut Vec<u8>) -> Taken {
+    pub(crate) fn take_output(&self, batch: &mut Chunk) -> Taken {
         self.0.out.take(batch)
     }
 

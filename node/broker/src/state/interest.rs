@@ -40,7 +40,14 @@ pub(crate) struct Interest {
 
 impl Interest {
     pub(crate) fn subscriptions_of(&self, conn: &Conn) -> impl Iterator<Item = &Arc<Subscription>> {
-        let keys = SubscriptionKey::new(conn.id, b"")..SubscriptionKey::new(conn.id + 1, b"");
-        self.clients.range(keys).map(|(_, subscription)| subscription)
+        Self::of_connection(&self.clients, conn.id)
+    }
+
+    pub(crate) fn of_connection(
+        clients: &BTreeMap<SubscriptionKey, Arc<Subscription>>,
+        id: u64,
+    ) -> impl Iterator<Item = &Arc<Subscription>> {
+        let keys = SubscriptionKey::new(id, b"")..SubscriptionKey::new(id + 1, b"");
+        clients.range(keys).map(|(_, subscription)| subscription)
     }
 }

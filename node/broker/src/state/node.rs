@@ -25,6 +25,8 @@ pub(crate) struct Node {
     pub(crate) memory: Arc<Memory>,
     pub(crate) runtime: tokio::runtime::Handle,
     pub(crate) evicting: AtomicBool,
+    /// Since the last eviction, a receiver that keeps up has had to wait for the output of others.
+    pub(crate) is_output_wanted: AtomicBool,
     pub(crate) standard: Port,
     /// A copy of the standard port if there is no WebSocket port.
     pub(crate) websocket: Port,

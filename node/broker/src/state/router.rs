@@ -1,5 +1,6 @@
 //! The subject namespace of one account.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
@@ -9,6 +10,8 @@ use parking_lot::Mutex;
 use super::closed::Retired;
 use super::interest::Interest;
 use super::node::Node;
+use crate::memory::AccountOutput;
+use crate::payloads::Payloads;
 
 /// Routes messages among one account's clients, streams and peers. Clones share it.
 #[derive(Clone)]
@@ -32,6 +35,10 @@ pub(crate) struct Routes {
     pub(crate) connections: AtomicU64,
     pub(crate) remote_connections: AtomicU64,
     pub(crate) retired: Retired,
+    pub(crate) output: Arc<AccountOutput>,
+    pub(crate) payloads: Payloads,
+    /// The ids of connections that may lag, to tell other nodes of. No other lock is taken while it is held.
+    pub(crate) lagging: Mutex<BTreeSet<u64>>,
 }
 
 impl Router {
@@ -50,6 +57,9 @@ impl Router {
                 connections: AtomicU64::new(0),
                 remote_connections: AtomicU64::new(0),
                 retired: Retired::default(),
+                output: Arc::default(),
+                payloads: Payloads::default(),
+                lagging: Mutex::default(),
             }),
         }
     }

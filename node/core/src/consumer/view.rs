@@ -68,6 +68,12 @@ pub trait MessageView: LiveMessages {
         true
     }
 
+    /// About the same as [`message_len`](Self::message_len), if that is known without a read.
+    #[doc(hidden)]
+    fn known_len(&self, _seq: StreamSeq, _headers_only: bool) -> Option<usize> {
+        None
+    }
+
     /// When a message was stored, if that is known.
     fn stored_at(&self, _seq: StreamSeq) -> Option<Timestamp> {
         None

@@ -85,6 +85,7 @@ pub struct MemoryBudget {
     peer_pressure: AtomicU8,
     pools: [AtomicUsize; Pool::ALL.len()],
     pub(super) permits: [AtomicUsize; Purpose::ALL.len()],
+    pub(super) waiters: AtomicUsize,
     rejections: [AtomicU64; Growth::ALL.len()],
     limit_rejections: [AtomicU64; Limit::ALL.len()],
 }
@@ -100,6 +101,7 @@ impl MemoryBudget {
             peer_pressure: AtomicU8::default(),
             pools: Default::default(),
             permits: Default::default(),
+            waiters: AtomicUsize::default(),
             rejections: Default::default(),
             limit_rejections: Default::default(),
         })
@@ -212,6 +214,12 @@ impl MemoryBudget {
     #[doc(hidden)]
     pub fn reserved(&self, purpose: Purpose) -> usize {
         self.permits[purpose as usize].load(Relaxed)
+    }
+
+    /// How many consumers and replies wait for room at their receivers.
+    #[doc(hidden)]
+    pub fn waiters(&self) -> usize {
+        self.waiters.load(Relaxed)
     }
 
     /// Whether `pool` has reached its capacity.

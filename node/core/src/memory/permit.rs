@@ -1,6 +1,7 @@
 //! Memory that is reserved before it is allocated.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::MemoryBudget;
@@ -13,28 +14,55 @@ pub enum Purpose {
     LookAhead,
     /// Large replies that are being built.
     Replies,
+    /// Messages that are about to be sent to this node's clients.
+    Deliveries,
+    /// Messages that are about to be sent to the clients of other nodes.
+    RemoteDeliveries,
 }
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 2] = [Self::LookAhead, Self::Replies];
+    pub const ALL: [Self; 4] = [Self::LookAhead, Self::Replies, Self::Deliveries, Self::RemoteDeliveries];
 
     /// The name in metrics.
     pub fn label(self) -> &'static str {
         match self {
             Self::LookAhead => "look_ahead",
             Self::Replies => "replies",
+            Self::Deliveries => "deliveries",
+            Self::RemoteDeliveries => "remote_deliveries",
         }
     }
 
-    /// Together with the pools, the shares stay below the use at which writes are rejected.
+    /// Together with the pools, the shares stay below the use at which writes are rejected. Deliveries add nothing to
+    /// that sum, because they reserve space in a pool.
     fn share(self, limit: u64) -> usize {
         let share = usize::try_from(limit / 16).unwrap_or(usize::MAX);
         match self {
             Self::LookAhead => share,
             // Building more at once would only take more threads.
             Self::Replies => share.min(64 << 20),
+            Self::Deliveries | Self::RemoteDeliveries => share.saturating_mul(2),
         }
+    }
+}
+
+/// Counts the permits for one receiver, which is a connection or another node.
+#[derive(Debug, Default)]
+pub struct Destination {
+    reserved: AtomicUsize,
+    total: AtomicUsize,
+}
+
+impl Destination {
+    /// The bytes of its permits.
+    pub fn reserved(&self) -> usize {
+        self.reserved.load(Relaxed)
+    }
+
+    /// The bytes of all permits so far, without what was returned unused. It wraps.
+    pub fn total(&self) -> usize {
+        self.total.load(Relaxed)
     }
 }
 
@@ -44,40 +72,65 @@ impl Purpose {
 pub struct Permit {
     budget: Arc<MemoryBudget>,
     purpose: Purpose,
+    destination: Option<Arc<Destination>>,
     bytes: usize,
 }
 
 impl Permit {
     /// A permit for no bytes.
     pub fn new(budget: &Arc<MemoryBudget>, purpose: Purpose) -> Self {
-        Self { budget: Arc::clone(budget), purpose, bytes: 0 }
+        Self { budget: Arc::clone(budget), purpose, destination: None, bytes: 0 }
     }
 
-    /// Raises the permit to at least `bytes`, if they fit. So that a request above the whole share is not refused for
-    /// ever, any size fits while nothing is reserved.
+    /// A permit for no bytes that also counts for `destination`.
+    pub fn towards(budget: &Arc<MemoryBudget>, purpose: Purpose, destination: &Arc<Destination>) -> Self {
+        Self { budget: Arc::clone(budget), purpose, destination: Some(Arc::clone(destination)), bytes: 0 }
+    }
+
+    /// The bytes that it covers.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Raises the permit to at least `bytes`, unless the share is used up. The last permit may exceed the share, so
+    /// small requests cannot starve a large one.
     pub fn try_grow_to(&mut self, bytes: usize) -> bool {
         let Some(more @ 1..) = bytes.checked_sub(self.bytes) else { return true };
         let share = self.purpose.share(self.budget.limit());
-        let grow = |reserved: usize| reserved.checked_add(more).filter(|total| *total <= share || reserved == 0);
+        let grow = |reserved: usize| reserved.checked_add(more).filter(|_| reserved < share);
         let is_granted = self.budget.permits[self.purpose as usize].fetch_update(Relaxed, Relaxed, grow).is_ok();
         if is_granted {
             self.bytes = bytes;
+            if let Some(destination) = &self.destination {
+                destination.reserved.fetch_add(more, Relaxed);
+                destination.total.fetch_add(more, Relaxed);
+            }
         }
         is_granted
     }
 
-    /// Returns what the permit has beyond `bytes`.
+    /// Returns what the permit has beyond `bytes`, as unused.
     pub fn shrink_to(&mut self, bytes: usize) {
         if let Some(less @ 1..) = self.bytes.checked_sub(bytes) {
-            self.budget.permits[self.purpose as usize].fetch_sub(less, Relaxed);
-            self.bytes = bytes;
+            self.release(less);
+            if let Some(destination) = &self.destination {
+                destination.total.fetch_sub(less, Relaxed);
+            }
+        }
+    }
+
+    fn release(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.budget.permits[self.purpose as usize].fetch_sub(bytes, Relaxed);
+        if let Some(destination) = &self.destination {
+            destination.reserved.fetch_sub(bytes, Relaxed);
         }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.shrink_to(0);
+        self.release(self.bytes);
     }
 }
 
@@ -87,17 +140,26 @@ mod tests {
     use crate::memory::Limits;
 
     #[test]
-    fn permits_exceed_their_share_only_alone() {
+    fn only_the_last_permit_exceeds_its_share() {
         let budget = MemoryBudget::new(1600, Limits::default());
         let [mut first, mut second] = [(); 2].map(|()| Permit::new(&budget, Purpose::Replies));
-        assert!(first.try_grow_to(60) && !second.try_grow_to(41) && second.try_grow_to(40));
+        assert!(first.try_grow_to(60) && second.try_grow_to(500) && !first.try_grow_to(61));
         assert!(first.try_grow_to(10), "it has that much");
         assert!(Permit::new(&budget, Purpose::LookAhead).try_grow_to(100), "another purpose has its own share");
         first.shrink_to(10);
-        assert_eq!(budget.reserved(Purpose::Replies), 50);
+        assert_eq!(budget.reserved(Purpose::Replies), 510);
         drop(second);
-        assert!(!first.try_grow_to(500));
-        first.shrink_to(0);
         assert!(first.try_grow_to(500));
+    }
+
+    #[test]
+    fn a_destination_counts_what_was_used_and_not_what_was_returned() {
+        let destination = Arc::default();
+        let mut permit = Permit::towards(&MemoryBudget::unlimited(), Purpose::Deliveries, &destination);
+        assert!(permit.try_grow_to(100));
+        permit.shrink_to(30);
+        assert_eq!((destination.reserved(), destination.total()), (30, 30));
+        drop(permit);
+        assert_eq!((destination.reserved(), destination.total()), (0, 30));
     }
 }

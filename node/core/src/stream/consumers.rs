@@ -94,6 +94,10 @@ impl MessageView for StreamView<'_> {
         self.records.is_ready(seq)
     }
 
+    fn known_len(&self, seq: StreamSeq, headers_only: bool) -> Option<usize> {
+        self.records.known_lens(seq).map(|(head, payload)| if headers_only { head } else { head + payload })
+    }
+
     fn with_subject(&self, seq: StreamSeq, read: &mut dyn FnMut(&[u8])) {
         if let Some(outline) = self.records.resident_outline(seq) {
             return read(&outline.subject);

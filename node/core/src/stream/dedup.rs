@@ -118,6 +118,13 @@ impl IdQueue {
 }
 
 impl DedupWindow {
+    /// An estimate of its memory. It takes one step for each chunk.
+    pub(super) fn estimated_bytes(&self) -> usize {
+        const TABLE_BYTES_PER_ID: usize = 8;
+        let text: usize = self.ids.full.iter().map(|chunk| chunk.text.capacity()).sum();
+        text + self.ids.tail.text.len() + self.ids.len() * (size_of::<Entry>() + TABLE_BYTES_PER_ID)
+    }
+
     /// The sequence of the message with this id, if it was stored less than `window_ns` before `now`.
     pub fn lookup(&self, id: &[u8], now: Timestamp, window_ns: u64) -> Option<StreamSeq> {
         let number = self.table.find(KeyHash::of(id), |number| self.ids.by_number(number).0 == id)?;

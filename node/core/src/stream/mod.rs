@@ -37,6 +37,7 @@ mod history;
 mod image;
 mod in_flight;
 mod limits;
+mod memory_use;
 mod origin;
 mod queries;
 mod refusal;
@@ -71,6 +72,8 @@ pub use image::{IMAGE_VERSION, ImageCapture, Lost, Mismatch, Restoration, Restor
 #[doc(hidden)]
 pub use image::{NatsExport, NatsExportError, NatsImport, NatsImported, NatsOutput};
 pub use limits::{Discard, Limits, Retention, Settings, StorageKind, stored_len};
+#[doc(hidden)]
+pub use memory_use::MemoryUse;
 pub use origin::{Advance, Cursor, Origin, OriginId, ReplacedSource};
 pub use queries::StreamCounts;
 pub use queries::scan::{Scan, Scanned};
@@ -143,6 +146,13 @@ pub trait Records {
     fn resident_outline(&self, seq: StreamSeq) -> Option<Outline> {
         let _ = seq;
         None
+    }
+
+    /// The lengths of a message's subject with its headers, and of its payload as published, if they are known without
+    /// a read.
+    #[doc(hidden)]
+    fn known_lens(&self, seq: StreamSeq) -> Option<(usize, usize)> {
+        self.resident_outline(seq).map(|it| (it.subject.len() + it.headers_len, it.payload_len))
     }
 
     /// As [`resident_outline`](Self::resident_outline), for the stream's first message, which is about to be removed.

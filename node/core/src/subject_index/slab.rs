@@ -84,6 +84,11 @@ pub(super) struct Slab {
 }
 
 impl Slab {
+    /// The bytes of all subjects. It takes one step for each piece.
+    pub(super) fn text_bytes(&self) -> usize {
+        self.pieces.iter().map(|piece| piece.text.capacity()).sum()
+    }
+
     /// `None` for a slot without a subject.
     pub(super) fn get(&self, slot: u32) -> Option<&Entry> {
         count_step();

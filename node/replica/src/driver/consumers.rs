@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use headwater_core::consumer::{ConsumerEvent, ConsumerId, Listeners};
 use headwater_core::ids::Timestamp;
+use headwater_core::memory::{Purpose, Room};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
@@ -70,6 +71,9 @@ impl Driver {
     pub(crate) fn poll_consumers(self: &Arc<Self>) -> Option<Timestamp> {
         let now = self.status.leads().then(|| self.now())?;
         if !self.has_leader_lease() {
+            if [Purpose::Deliveries, Purpose::RemoteDeliveries].iter().any(|it| self.env.budget.reserved(*it) > 0) {
+                self.turn(|machine, _| machine.release_permits(now));
+            }
             // Another leader may have delivered what is due here.
             return Some(now.plus_ns(LEASE_PAUSE_NS));
         }
@@ -84,6 +88,7 @@ impl Driver {
             machine.poll_consumers(&**self, now, fx);
             // The results of deliveries can move the deadline.
             self.perform(machine, fx);
+            machine.release_permits(now);
             machine.leader()?.pumps.set.next_deadline()
         })
     }
@@ -111,6 +116,10 @@ impl Listeners for Driver {
 
     fn is_bound(&self, subject: &[u8], group: Option<&[u8]>) -> bool {
         self.clients.is_bound(self.spec.stream, subject, group)
+    }
+
+    fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Room {
+        self.clients.reserve(to, bytes, wanted)
     }
 
     fn is_captured(&self, consumer: &str, event: &ConsumerEvent) -> bool {

@@ -116,6 +116,12 @@ impl Machine {
         }
     }
 
+    pub(crate) fn release_permits(&mut self, now: Timestamp) {
+        if let Some(leader) = &mut self.leader {
+            leader.pumps.set.release_permits(now);
+        }
+    }
+
     /// Returns the actions that may be performed now, in order. Without the leader lease they wait, because a paused
     /// leader may apply a delivery long after its successor has redelivered the message and answered its ack.
     pub(crate) fn release_actions(

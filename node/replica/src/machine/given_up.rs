@@ -58,6 +58,10 @@ impl Records for ConsumerRecords<'_> {
         self.store.resident_outline(seq)
     }
 
+    fn known_lens(&self, seq: StreamSeq) -> Option<(usize, usize)> {
+        self.store.known_lens(seq)
+    }
+
     fn first_outline(&self, seq: StreamSeq) -> Option<Outline> {
         self.store.first_outline(seq)
     }

@@ -266,6 +266,8 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         return respond.send(Err(Rejection::UnknownRequest(kind as u8)));
     };
     match kind {
+        // Answered at once, so that the offer counts exactly the messages that came before.
+        Kind::InterestRequest => respond.send(Ok(vec![to.broker.router(&account).offer()])),
         Kind::Standing => ask_replicas(&to, from, PeerRequest::Standing, body, respond),
         Kind::RemoveLearner => ask_replicas(&to, from, PeerRequest::RemoveLearner, body, respond),
         Kind::ReadIndex => ask_replicas(&to, from, PeerRequest::ReadIndex, body, respond),

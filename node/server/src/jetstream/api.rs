@@ -13,6 +13,7 @@ use headwater_protocol::subject::ROUTED_BYTES_MAX;
 use headwater_transport::{NodeTransport, Rejection, RequestError};
 
 use super::endpoints::Endpoints;
+use super::reply_size;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
 use crate::peer;
@@ -106,7 +107,14 @@ impl ApiRelay {
         if self.nodes.is_clustered() && self.nodes.cluster_id().is_none() {
             return fail(&error::CLUSTER_NOT_AVAILABLE);
         }
-        let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
+        let bytes_max = if is_repeatable(&route) { reply_size::limit_in(headers) } else { usize::MAX };
+        // For a get it begins after the first attempt, which may have waited long for its turn at the last leader.
+        let is_get = matches!(route, ApiRoute::StreamMsgGet { .. });
+        let mut deadline = (!is_get).then(|| tokio::time::Instant::now() + LEADER_TIMEOUT);
+        let mut is_overdue = || {
+            let now = tokio::time::Instant::now();
+            now >= *deadline.get_or_insert(now + LEADER_TIMEOUT)
+        };
         let (mut pause, mut may_have_changed) = (Duration::from_millis(2), false);
         let unavailable = |may_have_changed: bool| match may_have_changed {
             true => fail(&error::outcome_unknown()),
@@ -114,14 +122,17 @@ impl ApiRelay {
         };
         loop {
             match self.place(account, &route) {
-                Place::Here => match self.execute(account, from, &route, subject, payload).await {
+                Place::Here => match self.execute(account, from, &route, (subject, payload), bytes_max).await {
                     // Leadership moved while the request was handled, and nothing was done. Retry.
-                    Err(e) if e == error::CLUSTER_NOT_AVAILABLE && tokio::time::Instant::now() < deadline => {}
+                    Err(e) if e == error::CLUSTER_NOT_AVAILABLE && !is_overdue() => {}
                     Err(e) if e == error::CLUSTER_NOT_AVAILABLE => return unavailable(may_have_changed),
                     Err(e)
                         if hops == 0 && e == error::outcome_unknown() && creates_named_ephemeral(&route, payload) =>
                     {
                         may_have_changed = true;
+                    }
+                    Ok(body) if hops > 0 && body.len() > bytes_max => {
+                        return Ok(reply_size::too_large(body.len()).into());
                     }
                     Ok(body) => return Ok(Bytes::from(body)),
                     Err(e) => return fail(&e),
@@ -154,7 +165,7 @@ impl ApiRelay {
             if hops > 0 {
                 return Err(Bytes::new());
             }
-            if tokio::time::Instant::now() >= deadline {
+            if is_overdue() {
                 return unavailable(may_have_changed);
             }
             tokio::time::sleep(pause).await;
@@ -209,18 +220,18 @@ impl ApiRelay {
         account: &Account,
         from: Option<&ConnHandle>,
         route: &ApiRoute<'_>,
-        subject: &[u8],
-        payload: &[u8],
+        (subject, payload): (&[u8], &[u8]),
+        bytes_max: usize,
     ) -> Answer {
         let (threads, shard) = (self.streams.threads(), self.shard_for(account, subject));
         if shard == threads.current() {
-            return self.endpoints.execute(account, from, route, payload).await;
+            return self.endpoints.execute(account, from, route, payload, bytes_max).await;
         }
         let (endpoints, account, from) = (Arc::clone(&self.endpoints), account.clone(), from.cloned());
         let [subject, payload] = [subject, payload].map(Bytes::copy_from_slice);
         let there = async move {
             let route = ApiRoute::parse(&subject).expect("parsed by the caller");
-            endpoints.execute(&account, from.as_ref(), &route, &payload).await
+            endpoints.execute(&account, from.as_ref(), &route, &payload, bytes_max).await
         };
         threads.run(shard, Box::pin(there)).await
     }
@@ -276,7 +287,7 @@ pub(super) fn is_answer_lost(e: &CallError) -> bool {
 /// Whether a request may be sent again when it is unknown whether it was executed. Only reads may. A second change
 /// could undo what another client did in between, or be rejected although the first took effect. That includes a
 /// step-down, which would depose the new leader, or fail because the preferred node already leads.
-fn is_repeatable(route: &ApiRoute<'_>) -> bool {
+pub(super) fn is_repeatable(route: &ApiRoute<'_>) -> bool {
     use ApiRoute as R;
     matches!(
         route,

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::Account;
-use headwater_core::memory::{MemoryBudget, RequestBytes};
+use headwater_core::memory::{MemoryBudget, Permit, RequestBytes, Room};
+use headwater_protocol::api::envelope;
 use headwater_protocol::api::route::ApiRoute;
 use parking_lot::Mutex;
 
-use super::api::ApiRelay;
+use super::api::{ApiRelay, Response, is_repeatable};
 use super::copy::requests::{CopyApi, imported_stream};
+use super::large_replies::until_room;
+use super::reply_size;
 use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
 use crate::shard::catch_up::CatchUp;
@@ -53,6 +57,7 @@ pub(crate) struct ClientApi {
     api_relay: Arc<ApiRelay>,
     copy_api: Arc<CopyApi>,
     api_stats: Arc<ApiStats>,
+    budget: Arc<MemoryBudget>,
     in_progress: RequestBytes,
 }
 
@@ -76,6 +81,7 @@ impl ClientApi {
             api_relay: Arc::clone(api_relay),
             copy_api: Arc::clone(copy_api),
             api_stats: Arc::clone(api_stats),
+            budget: Arc::clone(budget),
             in_progress: RequestBytes::new(budget),
         })
     }
@@ -112,8 +118,13 @@ impl ClientApi {
     async fn answer(&self, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
         let Some(route) = ApiRoute::parse(msg.subject) else { return };
         let imported = imported_stream(msg.subject);
+        let mut permit = None;
         let response = match (self.api_relay.after_publishes(account, msg.subject, Lane::Publish).await, imported) {
             (Ok(()), Some(stream)) => self.copy_api.import(account, stream, msg.payload).await,
+            (Ok(()), None) if is_repeatable(&route) => match self.read(account, from, &route, msg, &mut permit).await {
+                Some(response) => response,
+                None => return,
+            },
             (Ok(()), None) => self.api_relay.call(account, from, 0, msg.subject, msg.headers, msg.payload).await,
             (Err(body), _) => Err(body),
         };
@@ -127,9 +138,44 @@ impl ClientApi {
         if let Some(reply) = msg.reply {
             self.broker.router(account).publish(&Inbound { subject: reply, reply: None, headers: &[], payload: &body });
         }
+        drop(permit);
         // Stored messages stay out of the audit trail.
         if imported.is_none() && (failed || !matches!(route, ApiRoute::StreamMsgGet { .. })) {
             self.advisories.api_audit(account, from, msg, &body);
+        }
+    }
+
+    /// Executes a read, and leaves in `permit` the room for a large reply. `None` if nobody would receive that.
+    async fn read(
+        &self,
+        account: &Account,
+        from: Option<&ConnHandle>,
+        route: &ApiRoute<'_>,
+        msg: &Inbound<'_>,
+        permit: &mut Option<Permit>,
+    ) -> Option<Response> {
+        let (router, inbox) = (self.broker.router(account), msg.reply.unwrap_or_default());
+        loop {
+            let bytes_max = permit.as_ref().map_or(reply_size::UNRESERVED_BYTES, Permit::bytes);
+            let headers = reply_size::with_limit(msg.headers, bytes_max);
+            let body = match self.api_relay.call(account, from, 0, msg.subject, &headers, msg.payload).await {
+                Ok(body) => body,
+                failure => return Some(failure),
+            };
+            let bytes = match reply_size::size_in(&body) {
+                Some(bytes) => bytes,
+                None if body.len() <= bytes_max => return Some(Ok(body)),
+                None => match router.reserve(inbox, body.len(), body.len()) {
+                    Room::Full => body.len(),
+                    Room::Reserved(_) | Room::Unneeded => return Some(Ok(body)),
+                },
+            };
+            // Neither takes memory during the wait. The next reply may be a little longer.
+            drop((body, permit.take()));
+            match until_room(&router, &self.budget, inbox, bytes + bytes / 16).await {
+                Ok(reserved) => *permit = Some(reserved?),
+                Err(error) => return Some(Err(Bytes::from(envelope::failure(route.response_type(), &error)))),
+            }
         }
     }
 

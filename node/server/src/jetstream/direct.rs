@@ -2,26 +2,27 @@
 
 mod get;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use headwater_broker::{Inbound, Router};
 use headwater_core::budget::Budget;
 use headwater_core::ids::StreamSeq;
-use headwater_core::stream::{Damaged, Records};
+use headwater_core::memory::{Permit, Room, Waiter};
+use headwater_core::stream::{Damaged, Records, StorageKind};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::direct::{self, BatchPosition, DirectGet};
 use headwater_protocol::status::Status;
 use headwater_replica::{Replica, View};
+use tokio::time::Instant;
 
-use self::get::{Get, Stop};
+use self::get::{Get, SLICE_BYTES, Stop};
+use super::large_replies::TURN_TIMEOUT;
 use crate::runtime::spawn;
 
 const UNREADABLE: Status = Status::new(500, "Message Cannot Be Read");
 const TOO_MANY_REQUESTS: Status = Status::new(429, "Too Many Requests");
-/// The pause after a slice for a requester that lags, since a batch can exceed the memory for all output.
-const CROWDED_PAUSE: Duration = Duration::from_millis(50);
+/// The bytes that a message takes besides its content: roughly its control line and the added headers.
+const FRAMING_BYTES: usize = 256;
 /// The memory of a request that waits, without its payload.
 const WAITING_BYTES: usize = 1024;
 
@@ -34,7 +35,7 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
         return false;
     }
     let Some(reply) = msg.reply else { return true };
-    let mut out = Outbox { router, replica, reply, held: None, is_crowded: false };
+    let mut out = Outbox::new(router, replica, reply);
     let allowed = level::check(msg.headers).map_err(|_| Status::new(412, "Required Api Level"));
     let mut get = match allowed.and_then(|_| DirectGet::parse(subject, msg.payload)) {
         Ok(request) => Get::new(request),
@@ -47,7 +48,7 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
     if is_complete && out.held.is_none() {
         return true;
     }
-    let held = out.held.take();
+    let (held, permits, is_full) = (out.held.take(), std::mem::take(&mut out.permits), out.is_full);
     let held_bytes: usize = held.iter().flatten().map(|(headers, payload)| headers.len() + payload.len()).sum();
     let Some(charge) = replica.charge_request(WAITING_BYTES + msg.subject.len() + msg.payload.len() + held_bytes)
     else {
@@ -55,16 +56,25 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
     };
     let (router, replica, reply) = (router.clone(), replica.clone(), Bytes::copy_from_slice(reply));
     spawn(async move {
-        let _until_answered = charge;
         let (mut out, mut is_complete) =
-            (Outbox { router: &router, replica: &replica, reply: &reply, held, is_crowded: false }, is_complete);
+            (Outbox { held, permits, is_full, ..Outbox::new(&router, &replica, &reply) }, is_complete);
+        let mut last_room = Instant::now();
         while out.release().await && !is_complete {
-            if std::mem::take(&mut out.is_crowded) {
-                tokio::time::sleep(CROWDED_PAUSE).await;
+            if !std::mem::take(&mut out.is_full) || std::mem::take(&mut out.has_sent) {
+                last_room = Instant::now();
+            } else if last_room.elapsed() < TURN_TIMEOUT {
+                let waiter = Waiter::new(charge.budget());
+                tokio::time::sleep(waiter.pause()).await;
+            } else {
+                out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
+                return;
             }
             tokio::task::yield_now().await;
             let slices = replica.read_in_slices(|view, budget| match out.slice(&mut get, view, budget) {
-                Err(Stop::Later) if !out.is_crowded && out.held.as_ref().is_none_or(Vec::is_empty) => None,
+                Err(Stop::Later) if !out.is_full && out.held.as_ref().is_none_or(Vec::is_empty) => {
+                    out.return_permits();
+                    None
+                }
                 result => Some(result),
             });
             let result = slices.await.or_else(|| (!replica.is_stopped()).then_some(Err(Stop::Unreadable)));
@@ -84,10 +94,69 @@ struct Outbox<'a> {
     replica: &'a Replica,
     reply: &'a [u8],
     held: Option<Vec<Held>>,
-    is_crowded: bool,
+    /// For the messages of this slice. Only the last has bytes left.
+    permits: Vec<Permit>,
+    unused_bytes: usize,
+    /// The requester has no room for the next message.
+    is_full: bool,
+    /// It has had room for one since this was last reset.
+    has_sent: bool,
 }
 
-impl Outbox<'_> {
+impl<'a> Outbox<'a> {
+    fn new(router: &'a Router, replica: &'a Replica, reply: &'a [u8]) -> Self {
+        Self {
+            router,
+            replica,
+            reply,
+            held: None,
+            permits: Vec::new(),
+            unused_bytes: 0,
+            is_full: false,
+            has_sent: false,
+        }
+    }
+
+    /// Loads message `seq`, and reserves room for it if it is above `free_bytes`. `following` messages may come after it
+    /// in this slice.
+    fn prepare(&mut self, view: &View<'_>, seq: StreamSeq, free_bytes: usize, following: usize) -> Result<(), Stop> {
+        let known_len = || view.store.known_lens(seq).map(|(head, payload)| head + payload);
+        // A large message is not loaded before there is room for it.
+        let before = known_len();
+        if before.is_none() && !view.store.is_ready(seq) {
+            return Err(Stop::Later);
+        }
+        let len = before.or_else(known_len).unwrap_or_else(|| view.store.stored_len(StorageKind::File, seq) as usize);
+        let bytes = if len > free_bytes { len + FRAMING_BYTES } else { 0 };
+        if bytes > self.unused_bytes {
+            let wanted = bytes.saturating_mul(1 + following).min(SLICE_BYTES as usize).max(bytes);
+            self.unused_bytes = match self.router.reserve(self.reply, bytes, wanted) {
+                Room::Reserved(permit) => {
+                    let granted = permit.bytes();
+                    self.permits.push(permit);
+                    granted
+                }
+                Room::Unneeded => usize::MAX,
+                Room::Full => {
+                    self.is_full = true;
+                    return Err(Stop::Later);
+                }
+            };
+        }
+        if before.is_some() && !view.store.is_ready(seq) {
+            return Err(Stop::Later);
+        }
+        (self.unused_bytes, self.has_sent) = (self.unused_bytes - bytes, true);
+        Ok(())
+    }
+
+    fn return_permits(&mut self) {
+        if let Some(last) = self.permits.last_mut() {
+            last.shrink_to(last.bytes().saturating_sub(self.unused_bytes));
+        }
+        (self.permits, self.unused_bytes) = (Vec::new(), 0);
+    }
+
     fn slice(&mut self, get: &mut Get, view: &View<'_>, budget: &mut Budget) -> Result<(), Stop> {
         if !view.is_settled() {
             self.held.get_or_insert_default();
@@ -135,15 +204,17 @@ impl Outbox<'_> {
             held.push((headers.to_vec(), payload.to_vec()));
             return true;
         }
-        let reach = self.router.deliver(self.reply, &Inbound { subject: self.reply, reply: None, headers, payload });
-        self.is_crowded = reach.crowded;
-        reach.any
+        self.router.deliver(self.reply, &Inbound { subject: self.reply, reply: None, headers, payload }).any
     }
 
     /// Sends the held messages once they are durable. Returns false if the replica stopped first, and the requester
     /// must then retry.
     async fn release(&mut self) -> bool {
-        let Some(held) = self.held.take() else { return true };
-        self.replica.settled().await && held.iter().all(|(headers, payload)| self.push(headers, payload))
+        let is_sent = match self.held.take() {
+            Some(held) => self.replica.settled().await && held.iter().all(|(head, payload)| self.push(head, payload)),
+            None => true,
+        };
+        self.return_permits();
+        is_sent
     }
 }

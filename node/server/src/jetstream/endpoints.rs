@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use headwater_broker::ConnHandle;
 use headwater_core::ids::Account;
-use headwater_core::memory::{MemoryBudget, Permit};
+use headwater_core::memory::MemoryBudget;
 use headwater_credentials::auth_file::SYSTEM_ACCOUNT;
 use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::api::message::parse_msg_get;
 use headwater_protocol::api::route::ApiRoute;
 
 use super::account::AccountApi;
@@ -17,7 +18,7 @@ use super::large_replies::LargeReplies;
 use super::messages;
 use super::removals::Removals;
 use super::stream_info::StreamInfos;
-use super::streams::StreamApi;
+use super::streams::{StreamApi, leader_of};
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::shard::LocalStreams;
@@ -84,18 +85,34 @@ impl Endpoints {
     }
 
     /// Executes a request. The answer is returned only when the state that it reveals is as durable as the sync mode
-    /// promises (I-5). `from` is the client, if it is connected to this node.
+    /// promises (I-5). `from` is the client, if it is connected to this node. A get whose reply would exceed
+    /// `bytes_max` is answered with [its size](super::reply_size).
     pub(super) async fn execute(
         &self,
         account: &Account,
         from: Option<&ConnHandle>,
         route: &ApiRoute<'_>,
         payload: &[u8],
+        bytes_max: usize,
     ) -> Answer {
         use ApiRoute as R;
         // A large answer keeps its permit while it waits for the disk.
-        let mut permit = None;
-        let answer = self.dispatch(account, from, route, payload, &mut permit).await;
+        let mut _permit = None;
+        let answer = match route {
+            R::StreamMsgGet { stream } => {
+                let reserve = |bytes| self.large_replies.reserve(bytes, from.is_some());
+                let get = async {
+                    let request = parse_msg_get(payload)?;
+                    let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+                    messages::get(&replica, reserve, route, request, bytes_max).await
+                };
+                get.await.map(|(body, reserved)| {
+                    _permit = reserved;
+                    body
+                })
+            }
+            _ => self.dispatch(account, from, route, payload).await,
+        };
         // A successful change has already waited for durability, and failing it here would make the relay repeat it.
         // Reads, rejections and a create that found an existing consumer have not waited.
         let is_rejected = answer.as_ref().is_err_and(|why| why.err_code != error::CLUSTER_NOT_AVAILABLE.err_code);
@@ -135,7 +152,6 @@ impl Endpoints {
         from: Option<&ConnHandle>,
         route: &ApiRoute<'_>,
         payload: &[u8],
-        permit: &mut Option<Permit>,
     ) -> Answer {
         use ApiRoute as R;
         match route {
@@ -154,13 +170,6 @@ impl Endpoints {
             R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload).await,
             R::StreamPurge { stream } => self.stream_api.purge(account, route, stream, payload).await,
             R::StreamLeaderStepdown { stream } => self.stream_api.stepdown(account, route, stream, payload).await,
-            R::StreamMsgGet { stream } => {
-                let reserve = |bytes| self.large_replies.reserve(bytes, from.is_some());
-                let (body, reserved) =
-                    messages::get(&self.meta, &self.streams, reserve, account, route, stream, payload).await?;
-                *permit = reserved;
-                Ok(body)
-            }
             R::StreamMsgDelete { stream } => {
                 messages::delete(&self.meta, &self.streams, account, route, stream, payload).await
             }

@@ -7,13 +7,14 @@ use headwater_core::memory::Permit;
 use headwater_core::stream::{Command, Damaged, DeleteMessage, Records, Rejection};
 use headwater_protocol::api::envelope::{self, Success};
 use headwater_protocol::api::error::{self, ApiError};
-use headwater_protocol::api::message::{MsgDeleteRequest, MsgGet, MsgGetResponse, StoredMessage, parse_msg_get};
+use headwater_protocol::api::message::{MsgDeleteRequest, MsgGet, MsgGetResponse, StoredMessage};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::rfc3339::ApiTime;
-use headwater_replica::{CommandError, View};
+use headwater_replica::{CommandError, Replica, View};
 
 use super::api::{Answer, ok};
 use super::pick::Picker;
+use super::reply_size;
 use super::streams::{command_error, leader_of};
 use crate::meta::Meta;
 use crate::runtime::blocking;
@@ -32,16 +33,12 @@ enum Found {
 
 /// Calls `reserve` with the size of a large reply, and also returns that permit.
 pub(super) async fn get<F: Future<Output = Result<Permit, ApiError>>>(
-    meta: &Meta,
-    streams: &LocalStreams,
+    replica: &Replica,
     reserve: impl Fn(usize) -> F,
-    account: &Account,
     route: &ApiRoute<'_>,
-    stream: &str,
-    payload: &[u8],
+    MsgGet { pick, no_hdr }: MsgGet,
+    reply_bytes_max: usize,
 ) -> Result<(String, Option<Permit>), ApiError> {
-    let MsgGet { pick, no_hdr } = parse_msg_get(payload)?;
-    let replica = leader_of(meta, streams, account, stream)?;
     // The answer must not be older than a follower's answer to an earlier direct get.
     if replica.has_linearizable_reads() && !replica.apply_read_index().await {
         return Err(error::CLUSTER_NOT_AVAILABLE);
@@ -54,6 +51,9 @@ pub(super) async fn get<F: Future<Output = Result<Permit, ApiError>>>(
         match found.ok_or_else(|| replica.read_failure())?.map_err(unreadable)? {
             Found::Nothing => return Err(error::NO_MESSAGE_FOUND),
             Found::Message(seq, record) => break (seq, record),
+            Found::Large(bytes) if bytes / 3 * 4 > reply_bytes_max => {
+                return Ok((reply_size::too_large(bytes / 3 * 4), None));
+            }
             Found::Large(bytes) => {
                 // The message that it was for has been removed.
                 drop(permit.take());

@@ -21,6 +21,7 @@ mod pages;
 mod pick;
 mod placement;
 pub(crate) mod removals;
+mod reply_size;
 pub(crate) mod service;
 pub(crate) mod stream_catalog;
 pub(crate) mod stream_info;

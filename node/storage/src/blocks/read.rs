@@ -366,6 +366,19 @@ impl Records for StreamStore {
         self.cold_outline(seq, Load::Never).or_else(|| self.has_large_messages.then(large)?)
     }
 
+    fn known_lens(&self, seq: StreamSeq) -> Option<(usize, usize)> {
+        let current = self.current.borrow();
+        let record = match &*current {
+            Some(Loaded::Frame(frame)) => frame.by_seq(seq),
+            Some(Loaded::Record(record)) => Some(record.as_record()).filter(|record| record.seq == seq),
+            None => None,
+        };
+        match record {
+            Some(record) => Some((record.subject().len() + record.headers().len(), record.payload_len())),
+            None => self.resident_outline(seq).map(|it| (it.subject.len() + it.headers_len, it.payload_len)),
+        }
+    }
+
     fn first_outline(&self, seq: StreamSeq) -> Option<Outline> {
         self.resident_outline(seq).or_else(|| self.cold_block(seq).is_none().then(|| self.front_outline(seq))?)
     }

@@ -60,6 +60,7 @@ impl Conn {
 
     pub(crate) fn join(&self, router: Router, login: Login, identity: Arc<Identity>) {
         self.set_identity(identity);
+        self.out.count_for(&router.inner.output);
         assert!(self.access.joined.set(Box::new((router, login))).is_ok(), "a client logs in once");
     }
 

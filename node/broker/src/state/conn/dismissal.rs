@@ -166,7 +166,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::outbox::Taken;
+    use crate::outbox::{Chunk, Taken};
     use crate::route::Publisher;
     use crate::{Broker, Inbound, JetStream, ServerInfo, Turn};
 
@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(closed_after(NEXT_REQUEST_TIMEOUT).await, [false; 3]);
         for (reply, is_last) in [("inbox.2", false), ("inbox.1", true)] {
             assert!(answered.reply_direct(reply.as_bytes(), b"", b"ack"));
-            let mut batch = Vec::new();
+            let mut batch = Chunk::default();
             assert_eq!(answered.take_output(&mut batch), Taken::Bytes);
             answered.output_written(batch.len());
             assert_eq!(closed_after(PAUSE + PAUSE / 2).await, [is_last, false, true]);

@@ -2,10 +2,14 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
+use headwater_core::memory::Destination;
 use headwater_transport::{NodeId, Tally};
 
 use super::index::{Group, Remote};
+use crate::offer::Offer;
 use crate::peer_wire::InterestKey;
 use crate::state::subscription::SubscriptionKey;
 
@@ -27,6 +31,20 @@ pub(crate) struct Peer {
     /// Set once the peer has begun to send its interest.
     pub(crate) epoch: Option<u64>,
     pub(crate) wants: BTreeSet<InterestKey>,
+    pub(crate) window: Window,
+}
+
+/// How much more a peer's clients take from the senders here that can wait.
+#[derive(Default)]
+pub(crate) struct Window {
+    pub(crate) destination: Arc<Destination>,
+    /// The peer's last answer.
+    pub(crate) offer: Option<Offer>,
+    /// The part of the destination's total that the peer had received by then.
+    pub(crate) confirmed_bytes: usize,
+    /// The ids of the filters whose subscribers there lag.
+    pub(crate) lagging: BTreeSet<u64>,
+    pub(crate) is_asking: AtomicBool,
 }
 
 /// How much of this node's interest a peer has been sent. It gets every change from the start of a sync.

@@ -4,19 +4,21 @@ use super::super::state::ConsumerState;
 use super::super::view::{MessageView, Readable};
 use super::cursor::Stall;
 use super::key_queues::Key;
+use super::permits::{FRAMING_BYTES, TURN_BYTES};
 use super::pressure::MEMORY_PAUSE_NS;
-use super::requests::Ending;
+use super::requests::{Ending, Waiting};
 use super::turn::Decided;
 use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction, Tracking};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::memory::Waiter;
 use crate::stream::Retention;
 
 /// The most messages assigned in one turn, so that other work on the thread gets its share.
 pub(super) const TURN_MAX: usize = 1024;
 /// The most lost messages skipped in one turn, because each may have cost a disk read.
 const LOST_MAX: usize = 64;
-/// The most bytes that a push consumer assigns in one turn.
-const PUSH_TURN_BYTES: u64 = 1 << 20;
+/// How often a turn passes over a request that has no room.
+const SKIPS_MAX: usize = 4096;
 /// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
 /// The delay before an unreadable message is tried again. Meanwhile a replica with peers gives up leadership.
@@ -48,11 +50,15 @@ impl ConsumerPump {
         // One check covers all messages that were written together.
         let mut readable = StreamSeq::ZERO..=StreamSeq::ZERO;
         let mut unsendable = None;
+        // The first request that has had no room for the current message, and the count of all such cases.
+        let (mut first_skipped, mut skips) = (None, 0);
+        let headers_only = state.config().headers_only;
         let acked = if self.requests.wants() { self.acked_by_all(state) } else { 0 };
         while self.requests.wants() && turn_bytes < allowance {
             if decided.deliveries.len() >= self.turn_max
                 || lost >= LOST_MAX
-                || (is_push && turn_bytes >= PUSH_TURN_BYTES)
+                || self.permits.used_bytes >= TURN_BYTES
+                || (skips >= SKIPS_MAX && first_skipped.is_none())
             {
                 self.backlog = true;
                 return;
@@ -65,9 +71,19 @@ impl ConsumerPump {
             let Some((request, waiting)) = self.requests.front() else { return };
             if !waiting.has_subscriber(listeners) {
                 self.requests.remove(request);
+                first_skipped = None;
                 continue;
             }
+            if first_skipped == Some(request) {
+                return self.wait_for_room(now);
+            }
             let bytes_left = waiting.bytes_left;
+            // A large message is not loaded before there is room for it.
+            let known_len = view.known_len(seq, headers_only);
+            if known_len.is_some_and(|len| !self.reserve_or_skip(len, state, view, listeners)) {
+                (first_skipped, skips) = (first_skipped.or(Some(request)), skips + 1);
+                continue;
+            }
             if !readable.contains(&seq) {
                 if !view.is_ready(seq) {
                     self.awaits_read = true;
@@ -92,7 +108,14 @@ impl ConsumerPump {
                 };
             }
             let is_new = matches!(source, Source::New | Source::InOrder(_));
-            let len = || view.message_len(seq, state.config().headers_only);
+            let len = || view.message_len(seq, headers_only);
+            let content_len = known_len.or_else(|| view.known_len(seq, headers_only));
+            let content_len = content_len.unwrap_or_else(|| len().unwrap_or(0) as usize);
+            if known_len.is_none() && !self.reserve_or_skip(content_len, state, view, listeners) {
+                (first_skipped, skips) = (first_skipped.or(Some(request)), skips + 1);
+                continue;
+            }
+            first_skipped = None;
             let bytes = match bytes_left {
                 Some(_) => len().map(|len| len + self.ack_subject_len(state, view, seq, is_new)),
                 None if is_push => len().map(|len| len + PUSH_OVERHEAD),
@@ -112,6 +135,9 @@ impl ConsumerPump {
             }
             self.take_message(seq, source, true);
             self.pin_front(now);
+            if let Some((_, waiting)) = self.requests.front() {
+                self.permits.spend(waiting, content_len + FRAMING_BYTES);
+            }
             if unsendable == Some(seq) {
                 self.requests.assign_front_for_free();
             } else {
@@ -136,6 +162,35 @@ impl ConsumerPump {
             };
             decided.deliveries.push(assigned);
         }
+    }
+
+    /// Whether the front request has room for a message of `len`. If not, it is the next request's turn.
+    fn reserve_or_skip(
+        &mut self,
+        len: usize,
+        state: &ConsumerState,
+        view: &dyn MessageView,
+        listeners: &dyn Listeners,
+    ) -> bool {
+        let Self { requests, permits, cursor, redelivery, .. } = self;
+        let count = requests.len();
+        let expected = |waiting: &Waiting| {
+            let available = cursor.pending(state, view) as usize + redelivery.ready.len();
+            waiting.demand().min(available.div_ceil(count))
+        };
+        let fits =
+            requests.front().is_some_and(|front| permits.reserve(front, len + FRAMING_BYTES, expected, listeners));
+        if !fits {
+            requests.skip_front();
+        }
+        fits
+    }
+
+    /// No event reports that there is room again, so a later turn checks.
+    fn wait_for_room(&mut self, now: Timestamp) {
+        self.waiter = self.budget.as_ref().map(|budget| Waiter::new(budget.node()));
+        let pause_ns = self.waiter.as_ref().map_or(MEMORY_PAUSE_NS, |waiter| waiter.pause().as_nanos() as u64);
+        self.paced_until = Some(now.plus_ns(pause_ns));
     }
 
     /// Ends this turn's deliveries at a message that cannot be read for now. A later turn tries it again.

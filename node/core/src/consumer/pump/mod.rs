@@ -22,6 +22,7 @@ mod no_wait;
 mod notice;
 mod order;
 mod pacing;
+mod permits;
 mod pressure;
 mod priority;
 mod push;
@@ -59,7 +60,7 @@ use super::state::{ConsumerState, SequencePair};
 use super::view::MessageView;
 use crate::budget::Budget;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::memory::GroupBudget;
+use crate::memory::{GroupBudget, Waiter};
 
 /// A delivery that is assigned to a request and not yet sent.
 #[derive(Clone, Copy, Debug)]
@@ -183,6 +184,10 @@ pub struct ConsumerPump {
     options: Options,
     pacing: pacing::Pacing,
     paced_until: Option<Timestamp>,
+    /// Of the last turn, until the [`PumpSet`] takes them.
+    permits: permits::TurnPermits,
+    /// There is a message to deliver, and no request has room for it.
+    waiter: Option<Waiter>,
     pin: Option<Pin>,
     suspended_until: Option<Timestamp>,
     /// Leadership is about to move, so nothing is delivered.
@@ -227,6 +232,8 @@ impl ConsumerPump {
             options: Options::of(state),
             pacing: pacing::Pacing::default(),
             paced_until: None,
+            permits: permits::TurnPermits::default(),
+            waiter: None,
             pin: None,
             suspended_until: None,
             parked: false,

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::ConsumerEvent;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::memory::Room;
 
 /// The subscriptions on all nodes of the cluster.
 pub trait Listeners {
@@ -15,6 +16,11 @@ pub trait Listeners {
     fn is_bound(&self, subject: &[u8], group: Option<&[u8]>) -> bool;
     /// Whether a stream captures this consumer's advisory for the event.
     fn is_captured(&self, consumer: &str, event: &ConsumerEvent) -> bool;
+    /// Reserves memory for a message of `bytes` to the subject `to`, and for further ones up to `wanted` bytes in all.
+    #[doc(hidden)]
+    fn reserve(&self, _to: &[u8], _bytes: usize, _wanted: usize) -> Room {
+        Room::Unneeded
+    }
 }
 
 /// Every subject has a subscriber, and no stream captures advisories.

@@ -34,6 +34,8 @@ pub(super) struct Waiting {
     pub(super) group: GroupRequest,
     /// The id of its [`Ticket`], or zero.
     pub(super) ticket: u64,
+    /// The position of its latest grant among the permits of a turn.
+    pub(super) grant: usize,
     /// The subscriptions' generation at which the inbox last had a subscriber.
     subscribed_at: Option<u64>,
     /// It stands for a push consumer's deliver subject.
@@ -65,6 +67,7 @@ impl Waiting {
             ending: None,
             group,
             ticket: 0,
+            grant: 0,
             subscribed_at: None,
             is_endless: false,
         }
@@ -76,6 +79,11 @@ impl Waiting {
         self.is_endless
             || self.subscribed_at.replace(generation) == Some(generation)
             || listeners.has_subscriber(&self.reply)
+    }
+
+    /// The most messages that it still takes.
+    pub(super) fn demand(&self) -> usize {
+        if self.is_endless { usize::MAX } else { self.remaining as usize }
     }
 
     pub(super) fn unserved(&self) -> Unserved {
@@ -224,6 +232,11 @@ impl Requests {
     pub(super) fn front(&mut self) -> Option<(u64, &mut Waiting)> {
         let id = *self.order.front()?;
         Some((id, self.open.get_mut(&id)?))
+    }
+
+    /// Moves on to the next request without serving the front one.
+    pub(super) fn skip_front(&mut self) {
+        self.order.rotate_left(usize::from(self.wants()));
     }
 
     /// Assigns one message of `bytes` (0 without a byte limit) to the front request, and moves on to the next request.

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::op::{ConsumerId, ConsumerOp};
 use super::super::set::{ConsumerSet, REMOVED_MAX};
 use super::super::view::{LiveMessages, MessageView};
-use super::{ConsumerPump, Listeners, Notice, PumpAction};
+use super::permits::HeldPermits;
+use super::{ConsumerPump, Listeners, Notice, PumpAction, Tracking};
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
 use crate::memory::GroupBudget;
@@ -40,10 +41,13 @@ pub struct PumpSet {
     polled: Option<ConsumerId>,
     parked: bool,
     budget: Option<GroupBudget>,
+    permits: HeldPermits,
 }
 
 /// Actions after which a turn polls no further pump, so that other work on the thread gets its share.
 const TURN_ACTIONS_MAX: usize = 4096;
+/// The same for the bytes of deliveries.
+const TURN_BYTES_MAX: usize = 4 << 20;
 
 impl PumpSet {
     /// Makes the pumps that are inserted from now on obey `budget`.
@@ -235,14 +239,16 @@ impl PumpSet {
         turn_max: usize,
         now: Timestamp,
     ) -> Turn {
+        self.release_permits(now);
         let visible_end = view.next_seq();
         if std::mem::replace(&mut self.visible_end, visible_end) != visible_end {
             self.due.append(&mut self.withheld);
         }
         self.due.extend(self.deadlines.iter().take_while(|(at, _)| *at <= now).map(|(_, id)| *id));
         let (mut turn, mut actions) = (Turn::default(), Vec::new());
-        let mut work = Budget::slice();
+        let (mut work, mut bytes) = (Budget::slice(), 0);
         while turn.actions.len() < TURN_ACTIONS_MAX
+            && bytes < TURN_BYTES_MAX
             && !work.is_spent()
             && let Some(id) = self.take_due()
         {
@@ -251,6 +257,9 @@ impl PumpSet {
             slot.pump.limit_turn(turn_max);
             slot.pump.poll_with(state, view, listeners, now, &mut actions);
             work.spend(slot.pump.work);
+            bytes += slot.pump.permits.used_bytes;
+            let proposal = slot.pump.newest_in_flight().filter(|_| slot.pump.tracking == Tracking::LoggedFirst);
+            self.permits.keep(id, proposal, std::mem::take(&mut slot.pump.permits), now);
             turn.actions.extend(actions.drain(..).map(|action| (id, action)));
             turn.notices.extend(slot.pump.take_notices().into_iter().map(|notice| (id, notice)));
             if slot.last_match >= visible_end && slot.pump.requests.wants() {
@@ -271,6 +280,14 @@ impl PumpSet {
         turn
     }
 
+    /// Returns the memory that was reserved for deliveries which have been sent. Call this after performing the actions
+    /// of a poll, and at the [deadline](Self::next_deadline) if no poll is possible.
+    #[doc(hidden)]
+    pub fn release_permits(&mut self, now: Timestamp) {
+        let slots = &self.slots;
+        self.permits.release(now, |id, token| slots.get(&id).is_some_and(|slot| slot.pump.is_in_flight(token)));
+    }
+
     fn take_due(&mut self) -> Option<ConsumerId> {
         let after = self.polled.and_then(|polled| self.due.range(ConsumerId::new(polled.get() + 1)..).next());
         let id = *after.or(self.due.first())?;
@@ -280,7 +297,10 @@ impl PumpSet {
 
     /// When to poll again without further input; [`Timestamp::ZERO`] is at once.
     pub fn next_deadline(&self) -> Option<Timestamp> {
-        if self.due.is_empty() { self.deadlines.first().map(|(at, _)| *at) } else { Some(Timestamp::ZERO) }
+        if !self.due.is_empty() {
+            return Some(Timestamp::ZERO);
+        }
+        self.deadlines.first().map(|(at, _)| *at).into_iter().chain(self.permits.next_expiry()).min()
     }
 }
 

@@ -10,6 +10,7 @@ use super::super::view::MessageView;
 use super::flight::delivered_runs;
 use super::notice::{Everyone, Listeners, Notice};
 use super::order::Order;
+use super::permits::TurnPermits;
 use super::{Ack, AckVerb, Arrival, Assigned, ConsumerEvent, ConsumerPump, Cursor, PumpAction, Timers, Tracking};
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
@@ -106,7 +107,8 @@ impl ConsumerPump {
     ) {
         self.in_flight.check_invariants();
         self.suspended_until = self.suspended_until.filter(|until| *until > now);
-        self.paced_until = None;
+        (self.paced_until, self.waiter) = (None, None);
+        self.permits = TurnPermits::default();
         self.update_binding(listeners, now);
         self.expire_pin(now);
         let mut local = self.local.take();
@@ -314,6 +316,7 @@ impl ConsumerPump {
         }
         if !paused {
             self.assign_deliveries(state, view, listeners, now, decided, out);
+            self.permits.trim();
         }
         self.end_no_wait(decided, now, out);
         self.note_skip(state, view, decided);

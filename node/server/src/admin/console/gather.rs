@@ -74,7 +74,7 @@ impl Gatherer {
         surveyed.summary.as_ref().map_err(NoSample::clone)?;
         if let Some((usage, all)) = &surveyed.full_report {
             let replicas = groups.iter().filter_map(|group| all.get(&group.id)).cloned().collect();
-            return Ok(Details { usage: *usage, replicas });
+            return Ok(Details { usage: usage.clone(), replicas });
         }
         let streams: Vec<u64> = groups.iter().filter_map(|group| Some(group.stream?.get())).collect();
         let id = NodeId::new(surveyed.node.node_id);

@@ -1,6 +1,8 @@
 //! What one node tells the node that serves the console. Releases differ during an upgrade: add only optional fields.
 
 use headwater_admin::observed::QUORUM_ACK_AGE_MAX_MS;
+use std::collections::BTreeMap;
+
 use headwater_admin::wire::{Durability, GroupReport, NodeMemory, ReplicaDetails, StoreSpace};
 use headwater_admin::{ReplicaPhase, ReplicaRole};
 use serde::{Deserialize, Serialize};
@@ -58,11 +60,14 @@ pub(super) struct Details {
 }
 
 /// A release without a console reports only `space`.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Usage {
     pub(super) space: Option<StoreSpace>,
     pub(super) capacity_bytes: Option<u64>,
     pub(super) memory: Option<NodeMemory>,
+    /// Bytes by what holds them.
+    #[serde(default)]
+    pub(super) memory_holders: BTreeMap<String, u64>,
     pub(super) traffic: Option<Traffic>,
 }
 

@@ -13,6 +13,7 @@ use super::lag::LagCache;
 use super::recoveries;
 use super::sample::{Details, ReplicaSample, Summary, Traffic, Usage};
 use crate::admin::node::memory;
+use crate::admin::node::memory_holders::holders;
 use crate::admin::node::recovery::Reporter;
 use crate::meta::nodes::Nodes;
 use crate::runtime::{TimeSlice, blocking};
@@ -77,7 +78,7 @@ impl Sampler {
         self.lag.refresh(leaders).await;
         let mut replicas = Vec::new();
         self.visit(&streams, |sample| replicas.push(sample)).await;
-        Details { usage: self.usage(), replicas }
+        Details { usage: self.usage().await, replicas }
     }
 
     /// Samples the catalog and those of the streams that have a replica here.
@@ -109,12 +110,14 @@ impl Sampler {
         }
     }
 
-    fn usage(&self) -> Usage {
+    async fn usage(&self) -> Usage {
+        let holders = holders(self.memory.budget(), &self.broker, &self.streams).await;
         let stats = self.broker.stats();
         Usage {
             space: self.space.status(),
             capacity_bytes: self.space.capacity(),
             memory: Some(memory::describe(Reading::of(self.memory.budget()))),
+            memory_holders: holders.into_iter().map(|(holder, bytes)| (holder.to_owned(), bytes)).collect(),
             traffic: Some(Traffic {
                 uptime_seconds: self.nodes.uptime().as_secs_f64(),
                 connections: stats.connections,

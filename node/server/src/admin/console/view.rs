@@ -142,7 +142,7 @@ impl Console {
         }
         let nodes = survey.nodes.iter().zip(&answers).map(|(surveyed, (node, details))| NodeView {
             node,
-            usage: details.as_ref().map(|details| details.usage).unwrap_or_default(),
+            usage: details.as_ref().map(|details| details.usage.clone()).unwrap_or_default(),
             error: details.as_ref().err().map(NoSample::to_string),
             leaders: survey.streams.iter().filter(|entry| entry.is_led_by(&node.name)).count(),
             stored_bytes: surveyed.summary.as_ref().ok().and_then(|summary| summary.stored_bytes),

@@ -34,6 +34,7 @@ use prometheus_client::registry::Registry;
 use self::node::NodeMetrics;
 use self::store::StoreMetrics;
 use crate::admin::http::error::Refusal;
+use crate::admin::node::memory_holders::holders;
 use crate::admin::node::recovery::Reporter;
 use crate::jetstream::client_api::ApiStats;
 use crate::meta::nodes::Nodes;
@@ -78,7 +79,8 @@ pub(crate) async fn get(
 ) -> Result<Response, Refusal> {
     let mut registry = Registry::with_prefix("headwater");
     node_metrics.node(&mut registry);
-    memory::register(node_metrics.budget(), &mut registry);
+    let holders = holders(node_metrics.budget(), &broker, &streams).await;
+    memory::register(node_metrics.budget(), holders, &mut registry);
     shards::register(&streams, &mut registry);
     store_metrics.space(&mut registry);
     clients(&broker, &api_stats, &mut registry);

@@ -13,7 +13,9 @@ use super::Outbox;
 use crate::jetstream::pick::{Picker, first_since};
 
 /// Bytes of a batch that one slice sends.
-const SLICE_BYTES: u64 = 1 << 20;
+pub(super) const SLICE_BYTES: u64 = 1 << 20;
+/// A single message up to this size is sent without a reservation, like any other small reply.
+const UNRESERVED_BYTES: usize = 8 << 10;
 /// Messages of a batch that one slice sends.
 const SLICE_MESSAGES: usize = 1024;
 /// The same for cold messages. Each may end the slice with a read, which repeats the search for the others.
@@ -96,8 +98,10 @@ impl Get {
     pub(super) fn advance(&mut self, out: &mut Outbox<'_>, view: &View<'_>, budget: &mut Budget) -> Result<(), Stop> {
         match self {
             Self::One { picker, no_hdr } => {
-                let seq = picker.one(view, budget).ok_or(Stop::Later)?;
-                let sent = seq.map_or(Ok(None), |seq| out.send(view, seq, *no_hdr, None))?;
+                let seq = picker.choose(view, budget).ok_or(Stop::Later)?;
+                let seq = seq.ok_or(Stop::Status(direct::MESSAGE_NOT_FOUND))?;
+                out.prepare(view, seq, UNRESERVED_BYTES, 0)?;
+                let sent = out.send(view, seq, *no_hdr, None)?;
                 return sent.map(drop).ok_or(Stop::Status(direct::MESSAGE_NOT_FOUND));
             }
             Self::Count(picker, batch) => {
@@ -195,13 +199,15 @@ impl Batch {
             None => view.state.matching_from(self.filter.as_slice(), self.next, wanted),
         };
         let pause_at = self.bytes_left.saturating_sub(SLICE_BYTES);
+        let last = seqs.len().min(wanted).saturating_sub(1);
         for (count, seq) in seqs.into_iter().enumerate() {
             if self.bytes_left == 0 || self.messages_left == 0 {
                 break;
             }
-            if self.bytes_left <= pause_at || count == SLICE_MESSAGES || !view.store.is_ready(seq) {
+            if self.bytes_left <= pause_at || count == SLICE_MESSAGES {
                 return Err(Stop::Later);
             }
+            out.prepare(view, seq, 0, last.saturating_sub(count))?;
             self.next = seq.next();
             if !self.no_hdr {
                 // nats-server counts down only in the headers of messages. Without headers, the end-of-batch status has

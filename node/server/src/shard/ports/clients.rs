@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use headwater_broker::{Broker, ConnHandle, Inbound, Router};
 use headwater_core::ids::{Account, StreamId};
+use headwater_core::memory::Room;
 use headwater_replica::ports::{Clients, Connection, Message, Reach};
 
 use crate::shard::publisher::MayBeStored;
@@ -50,6 +51,10 @@ impl Clients for ClientsPort {
 
     fn emit(&self, except: Option<StreamId>, to: &[u8], message: &Message<'_>) -> Reach {
         reach(&self.router.emit_except(except, to, &inbound(message)))
+    }
+
+    fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Room {
+        self.router.reserve(to, bytes, wanted)
     }
 
     fn store<'a>(&'a self, stream: StreamId, message: Message<'a>) -> BoxFuture<'a, Option<Bytes>> {

@@ -1,5 +1,7 @@
 //! The memory budget and the count limits.
 
+use std::collections::BTreeMap;
+
 use headwater_core::memory::{Growth, Limit, MemoryBudget, Pool, Purpose};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -10,7 +12,7 @@ use super::{gauge, whole};
 
 type Labeled<M> = Family<[(&'static str, &'static str); 1], M>;
 
-pub(super) fn register(budget: &MemoryBudget, registry: &mut Registry) {
+pub(super) fn register(budget: &MemoryBudget, holders: BTreeMap<&'static str, u64>, registry: &mut Registry) {
     let limit = Some(budget.limit()).filter(|limit| *limit != u64::MAX).unwrap_or(0);
     gauge(registry, "memory_limit_bytes", "Memory limit of the node; 0 if it has none", limit);
     gauge(registry, "memory_used_bytes", "Memory that counts against the limit", budget.used());
@@ -25,6 +27,13 @@ pub(super) fn register(budget: &MemoryBudget, registry: &mut Registry) {
         pools.get_or_create(&[("pool", purpose.label())]).set(whole(budget.reserved(purpose)));
     }
     registry.register("memory_pool_bytes", "Bytes in each kind of cache or queue", pools);
+
+    let by_holder = Labeled::<Gauge>::default();
+    for (holder, bytes) in holders {
+        by_holder.get_or_create(&[("holder", holder)]).set(whole(bytes));
+    }
+    registry.register("memory_holder_bytes", "What holds the memory that counts against the limit", by_holder);
+    gauge(registry, "memory_waiters", "Consumers and replies that wait for room at their receivers", budget.waiters());
 
     let rejections = Labeled::<Counter>::default();
     for growth in Growth::ALL {

@@ -1,0 +1,47 @@
+//! What holds a node's memory.
+
+use std::collections::BTreeMap;
+
+use headwater_broker::Broker;
+use headwater_core::memory::{MemoryBudget, Pool, Purpose};
+
+use crate::runtime::TimeSlice;
+use crate::shard::LocalStreams;
+
+/// An idle replica.
+const REPLICA_BYTES: usize = 100 << 10;
+/// An idle connection.
+const CONNECTION_BYTES: usize = 6 << 10;
+
+/// Bytes by holder. Caches and queues are counted, the others are estimates, and `other` is the rest of the measured use.
+pub(crate) async fn holders(
+    budget: &MemoryBudget,
+    broker: &Broker,
+    streams: &LocalStreams,
+) -> BTreeMap<&'static str, u64> {
+    let mut holders = BTreeMap::new();
+    let mut add = |holder: &'static str, bytes: usize| *holders.entry(holder).or_insert(0) += bytes as u64;
+    for pool in Pool::ALL.into_iter().filter(|pool| *pool != Pool::Reserved) {
+        add(pool.label(), budget.charged(pool));
+    }
+    // Permits for deliveries stand for output that does not exist yet.
+    for purpose in [Purpose::LookAhead, Purpose::Replies] {
+        add(purpose.label(), budget.reserved(purpose));
+    }
+    add("subscriptions", broker.subscription_bytes());
+    add("connections", broker.client_count() * CONNECTION_BYTES);
+    let mut sums = [0; 6];
+    let mut slice = TimeSlice::start();
+    for replica in streams.replicas().all() {
+        let (state, stored) = replica.read(|view| (view.state.memory_use(replica.leads()), view.state.bytes()));
+        let in_memory = if replica.keeps_messages_in_memory() { stored as usize } else { 0 };
+        let own = [REPLICA_BYTES, state.subjects, state.message_ids, state.consumers, state.dead_letters, in_memory];
+        sums.iter_mut().zip(own).for_each(|(sum, bytes)| *sum += bytes);
+        slice.yield_if_spent().await;
+    }
+    let names = ["streams", "subjects", "message_ids", "consumers", "dead_letters", "in_memory_messages"];
+    names.into_iter().zip(sums).for_each(|(holder, bytes)| add(holder, bytes));
+    let rest = budget.used().saturating_sub(holders.values().sum());
+    holders.insert("other", rest);
+    holders
+}
