@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::admin::{Member, Recovery, change, transfer};
+use crate::cgroup::Cgroup;
 use crate::networks::Networks;
 use crate::node::{Build, Node};
 use crate::ports::free_port;
@@ -87,7 +88,21 @@ impl Cluster {
     /// # Errors
     /// If there's no port or no directory.
     pub fn prepare_of(server: Server, always: bool, count: usize) -> anyhow::Result<Cluster> {
-        let dir = tempfile::Builder::new().prefix("headwater-cluster-").tempdir()?;
+        Cluster::prepare_below(&std::env::temp_dir(), server, always, count)
+    }
+
+    /// Prepares one node for each cgroup. The stores are in `/var/tmp`, because a file in a tmpfs would count as memory.
+    ///
+    /// # Errors
+    /// As [`Cluster::prepare`].
+    pub fn in_cgroups(cgroups: &[Cgroup]) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::prepare_below(Path::new("/var/tmp"), Server::find()?, false, cgroups.len())?;
+        cluster.nodes.iter_mut().zip(cgroups).for_each(|(node, cgroup)| node.cgroup_procs = Some(cgroup.procs()));
+        Ok(cluster)
+    }
+
+    fn prepare_below(parent: &Path, server: Server, always: bool, count: usize) -> anyhow::Result<Cluster> {
+        let dir = tempfile::Builder::new().prefix("headwater-cluster-").tempdir_in(parent)?;
         let ports: Vec<Ports> = (0..count)
             .map(|_| {
                 let host = Ipv4Addr::LOCALHOST;

@@ -9,6 +9,7 @@
 //! logs and stores is kept, and its path printed.
 
 mod admin;
+mod cgroup;
 mod cluster;
 mod judge;
 mod load;
@@ -24,6 +25,7 @@ mod small_disk;
 mod views;
 
 pub use admin::{Durability, Group, Recovery, Snapshot, Watermarks};
+pub use cgroup::{Cgroup, CgroupParent};
 pub use cluster::{Cluster, DIRECT_VIEWS, Stopwatch, api};
 pub use judge::Moment;
 pub use load::{Load, LoadOptions, longest_gap};

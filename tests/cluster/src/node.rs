@@ -43,6 +43,7 @@ pub struct Node {
     pub(crate) namespace: Option<String>,
     /// Each process gets a mount namespace of its own.
     pub(crate) in_container: bool,
+    pub(crate) cgroup_procs: Option<PathBuf>,
     /// The limit of open files of its next processes.
     pub(crate) open_files_max: Option<u32>,
     /// What its next processes run.
@@ -74,6 +75,7 @@ impl Node {
             always,
             namespace: None,
             in_container: false,
+            cgroup_procs: None,
             open_files_max: None,
             build: Build::default(),
             env: Vec::new(),
@@ -154,6 +156,12 @@ impl Node {
         if self.in_container {
             let mut inside = Command::new("unshare");
             inside.args(["--mount", "sh", "-c", CONTAINER]).arg(self.store());
+            inside.arg(command.get_program()).args(command.get_args());
+            command = inside;
+        }
+        if let Some(procs) = &self.cgroup_procs {
+            let mut inside = Command::new("sh");
+            inside.args(["-c", r#"echo 0 >"$0" && exec "$@""#]).arg(procs);
             inside.arg(command.get_program()).args(command.get_args());
             command = inside;
         }

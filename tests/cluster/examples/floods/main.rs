@@ -3,7 +3,6 @@
 //!
 //! `ONLY` selects parts and `LIMIT_MIB` sets the limit. `STREAMS` and `BUSY_KIB` size the part `idle`.
 
-mod cgroup;
 mod flood;
 mod ledger;
 
@@ -13,10 +12,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use async_nats::Request;
 use bytes::Bytes;
-use cgroup::{Cgroup, Parent};
 use flood::{Item, create_stream};
 use futures::future::try_join_all;
-use headwater_cluster_tests::{Build, Cluster};
+use headwater_cluster_tests::{Cgroup, CgroupParent, Cluster};
 use ledger::{Ledger, STREAM, api, ask, read_batch};
 use serde_json::json;
 
@@ -34,7 +32,7 @@ fn main() -> anyhow::Result<()> {
     let only = std::env::var("ONLY").unwrap_or_default();
     let parts = if only.is_empty() { PARTS.to_vec() } else { only.split(',').collect() };
     ensure!(parts.iter().all(|part| PARTS.contains(part)), "ONLY={only}: the parts are {PARTS:?}");
-    let (parent, limit) = (Parent::open()?, number("LIMIT_MIB", 256)? << 20);
+    let (parent, limit) = (CgroupParent::open()?, number("LIMIT_MIB", 256)? << 20);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for part in parts {
         runtime
@@ -44,15 +42,10 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn run(parent: &Parent, part: &str, limit: u64) -> anyhow::Result<()> {
+async fn run(parent: &CgroupParent, part: &str, limit: u64) -> anyhow::Result<()> {
     say(&format!("{part}, {} MiB a node", limit >> 20))?;
     let cgroups = [parent.child("n1", limit)?, parent.child("n2", limit)?, parent.child("n3", limit)?];
-    let (launchers, mut cluster) = (tempfile::tempdir()?, Cluster::prepare(3)?);
-    for (i, cgroup) in cgroups.iter().enumerate() {
-        let launcher = launchers.path().join(i.to_string());
-        cgroup.write_launcher(&launcher)?;
-        cluster.set_build(&[i], &Build { binary: Some(launcher), ..Build::default() });
-    }
+    let mut cluster = Cluster::in_cgroups(&cgroups)?;
     cluster.start_all().await?;
     let work = Box::pin(async {
         if part == "idle" { idle(&cluster, &cgroups).await } else { survive(&mut cluster, &cgroups, part, limit).await }

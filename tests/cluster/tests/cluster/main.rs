@@ -17,6 +17,7 @@ use self::crashes::{power, soak};
 
 mod crashes;
 mod disks;
+mod floods;
 mod operations;
 mod releases;
 mod replication;

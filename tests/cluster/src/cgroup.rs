@@ -1,8 +1,6 @@
 //! Memory cgroups for the nodes, beneath this process's own.
 
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,15 +11,17 @@ use anyhow::Context as _;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The cgroup that this process started in.
-pub(crate) struct Parent {
+pub struct CgroupParent {
     directory: PathBuf,
     is_v2: bool,
     /// Where this process waits meanwhile: a v2 cgroup that limits its children holds no process itself.
     leaf: Option<PathBuf>,
 }
 
-impl Parent {
-    pub(crate) fn open() -> anyhow::Result<Self> {
+impl CgroupParent {
+    /// # Errors
+    /// If this process cannot create memory cgroups.
+    pub fn open() -> anyhow::Result<Self> {
         let memberships = read(Path::new("/proc/self/cgroup"));
         let path = |marker| memberships.lines().find_map(|line| Some(line.split_once(marker)?.1));
         let (mount, path, is_v2) = match path(":memory:/") {
@@ -45,7 +45,10 @@ impl Parent {
     }
 
     /// A child with `limit` bytes and no swap.
-    pub(crate) fn child(&self, name: &str, limit: u64) -> anyhow::Result<Cgroup> {
+    ///
+    /// # Errors
+    /// If it cannot be created.
+    pub fn child(&self, name: &str, limit: u64) -> anyhow::Result<Cgroup> {
         let cgroup = Cgroup { directory: self.create(name)?, peak: Arc::default() };
         let (memory, swap, swap_limit) = match self.is_v2 {
             true => ("memory.max", "memory.swap.max", 0),
@@ -66,7 +69,7 @@ impl Parent {
     }
 }
 
-impl Drop for Parent {
+impl Drop for CgroupParent {
     fn drop(&mut self) {
         if let Some(leaf) = &self.leaf {
             let _best_effort = write(&self.directory.join("cgroup.subtree_control"), "-memory");
@@ -77,30 +80,29 @@ impl Drop for Parent {
 }
 
 /// The cgroup of one node. Drop it after the node.
-pub(crate) struct Cgroup {
+pub struct Cgroup {
     directory: PathBuf,
     peak: Arc<AtomicU64>,
 }
 
 impl Cgroup {
-    /// Writes a script at `path` that enters this cgroup and becomes `HEADWATER_BIN`.
-    pub(crate) fn write_launcher(&self, path: &Path) -> anyhow::Result<()> {
-        let mut script = fs::OpenOptions::new().write(true).create_new(true).mode(0o700).open(path)?;
-        let procs = self.directory.join("cgroup.procs");
-        Ok(writeln!(script, "#!/bin/sh\necho 0 >'{}' && exec \"$HEADWATER_BIN\" \"$@\"", procs.display())?)
+    /// The file that a process writes 0 to, to enter it.
+    pub(crate) fn procs(&self) -> PathBuf {
+        self.directory.join("cgroup.procs")
     }
 
     /// Bytes in use, without the page cache.
-    pub(crate) fn used(&self) -> u64 {
+    pub fn used(&self) -> u64 {
         used(&self.directory)
     }
 
     /// The highest sample of [`Self::used`] since the last call.
-    pub(crate) fn take_peak(&self) -> u64 {
+    pub fn take_peak(&self) -> u64 {
         self.peak.swap(0, Ordering::Relaxed)
     }
 
-    pub(crate) fn oom_kills(&self) -> u64 {
+    /// How many of its processes the kernel has killed.
+    pub fn oom_kills(&self) -> u64 {
         ["memory.oom_control", "memory.events"].iter().map(|file| sum(&self.directory.join(file), &["oom_kill"])).sum()
     }
 }
