@@ -164,6 +164,11 @@ impl IndexedFrame {
 
 /// A block with this many messages is full. Building its index takes up to 160 bytes of memory for each.
 const BLOCK_MESSAGES_MAX: u64 = 1 << 17;
+/// Subjects up to this length never fill a block before the number of messages does.
+const SHORT_SUBJECT_BYTES: u64 = 64;
+/// A block whose messages have this many bytes of subjects (8 MiB) is full too, because its index holds them. A
+/// repeated subject counts each time, so that counting needs no table.
+const BLOCK_SUBJECT_BYTES_MAX: u64 = BLOCK_MESSAGES_MAX * SHORT_SUBJECT_BYTES;
 
 /// A frame's location on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -453,7 +458,7 @@ impl StreamStore {
             self.confirm(index, None);
             return self.settle();
         }
-        let place = self.end().add(header.len, header.count);
+        let place = self.end().next_place(header.len);
         let lease = self.confirm(index, Some((&frame, place)));
         self.extend(place, header.len.into());
         self.index(place, &frame);

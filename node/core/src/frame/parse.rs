@@ -246,6 +246,15 @@ impl Frame {
         Records { frame: self, at: HEADER_LEN, left: self.header.count }
     }
 
+    /// The total length of the subjects of its messages. It reads only their lengths, and stops early in a corrupt
+    /// frame that was never verified.
+    #[doc(hidden)]
+    pub fn subject_bytes(&self) -> u64 {
+        let count = if self.header.kind == FrameKind::Messages { self.header.count } else { 0 };
+        let len_at = |at: usize| Some(u16::from_le_bytes(*self.bytes.get(at..)?.get(16..)?.first_chunk()?));
+        (0..count).map_while(|i| len_at(self.offset(i))).map(u64::from).sum()
+    }
+
     /// The body of a non-message frame: the payload of its only record.
     pub fn body(&self) -> Option<&[u8]> {
         if self.header.count == 1 { self.get(0).map(|record| record.stored_payload()) } else { None }

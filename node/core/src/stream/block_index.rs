@@ -11,7 +11,7 @@ use super::schedule;
 use super::state::StreamState;
 use super::{BlockSummary, Live, Outline, headers};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::crc::crc32c;
+use crate::crc::{crc32c, crc32c_append};
 use crate::frame::{Frame, FrameKind, RecordFlags};
 use crate::ids::{StreamId, StreamSeq, Timestamp};
 use crate::table::{KeyHash, Numbers};
@@ -235,6 +235,12 @@ impl BlockIndex {
         self.subjects.len()
     }
 
+    /// The total length of the distinct subjects.
+    #[doc(hidden)]
+    pub fn subject_bytes(&self) -> usize {
+        self.subjects.text_len()
+    }
+
     /// The outline of a message, if the block holds it.
     pub fn outline(&self, seq: StreamSeq) -> Option<Outline> {
         self.number_of(seq).map(|number| self.outline_at(number))
@@ -333,6 +339,32 @@ impl BlockIndex {
     /// Encodes the index; see `docs/formats/block-index.md`.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
+        self.encode_body(&mut out, |_| {});
+        let crc = crc32c(out.written());
+        out.raw(&crc.to_le_bytes());
+        out.finish()
+    }
+
+    /// As [`encode`](Self::encode), without holding the result. Passes it to `take` in chunks of about `chunk_bytes`,
+    /// except for the checksum at its end, which is returned.
+    #[doc(hidden)]
+    pub fn encode_in_chunks(&self, chunk_bytes: usize, take: &mut dyn FnMut(&[u8])) -> [u8; 4] {
+        let (mut out, mut crc) = (Writer::new(), crc32c(&[]));
+        let mut pass_on = |chunk: Writer| {
+            crc = crc32c_append(crc, chunk.written());
+            take(chunk.written());
+        };
+        self.encode_body(&mut out, |out| {
+            if out.written().len() >= chunk_bytes {
+                pass_on(std::mem::take(out));
+            }
+        });
+        pass_on(out);
+        crc.to_le_bytes()
+    }
+
+    /// Encodes all but the checksum. `drain` may empty `out` after each frame, subject and record.
+    fn encode_body(&self, out: &mut Writer, mut drain: impl FnMut(&mut Writer)) {
         out.raw(MAGIC);
         out.u8(if self.schedules.is_empty() { VERSION } else { VERSION_WITH_SCHEDULES });
         out.u64(self.stream.get());
@@ -347,24 +379,24 @@ impl BlockIndex {
             out.varint(frame.base_seq.get() - next.get());
             out.varint(u64::from(frame.count));
             (end, next) = (frame.offset + frame.len, frame.end());
+            drain(out);
         }
         out.varint(self.subjects.len() as u64);
         for subject in self.subjects.iter() {
             out.bytes(subject);
+            drain(out);
         }
         for record in &self.records {
             out.varint(u64::from(record.subject));
             out.varint(u64::from(record.headers_len));
             out.varint(u64::from(record.payload_len));
             out.raw(&record.crc.to_le_bytes());
+            drain(out);
         }
-        write_times(&self.deadlines, &mut out);
+        write_times(&self.deadlines, out);
         if !self.schedules.is_empty() {
-            write_times(&self.schedules, &mut out);
+            write_times(&self.schedules, out);
         }
-        let crc = crc32c(out.written());
-        out.raw(&crc.to_le_bytes());
-        out.finish()
     }
 
     /// Reads what [`encode`](Self::encode) wrote.
@@ -372,6 +404,12 @@ impl BlockIndex {
     /// # Errors
     /// If the index is torn, corrupt or of an unknown version. The caller must then read the block itself.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Self::decode_owned(bytes.to_vec())
+    }
+
+    /// As [`decode`](Self::decode), but the subjects stay in `bytes`, so that they are never in memory twice.
+    #[doc(hidden)]
+    pub fn decode_owned(bytes: Vec<u8>) -> Result<Self, DecodeError> {
         const CRC: DecodeError = DecodeError::Unknown("block index: crc");
         let (body, crc) = bytes.split_last_chunk::<4>().ok_or(CRC)?;
         if crc32c(body) != u32::from_le_bytes(*crc) {
@@ -405,12 +443,9 @@ impl BlockIndex {
                 count: count as u32,
             });
         }
-        // Long subjects can be as large as the block, and growing their buffer would copy them.
-        let (count, mut ahead) = (read.count()?, Reader::new(&body[read.offset()..]));
-        let text_len = (0..count).map(|_| ahead.bytes().map(<[u8]>::len)).sum::<Result<_, _>>()?;
-        let mut subjects = Subjects::with_capacity(count, text_len);
-        for _ in 0..count {
-            subjects.push(read.bytes()?);
+        let (subject_count, subjects_at) = (read.count()?, read.offset());
+        for _ in 0..subject_count {
+            read.bytes()?;
         }
         const RECORD: DecodeError = DecodeError::Unknown("block index: record");
         let small = |value: u64| u32::try_from(value).map_err(|_| RECORD);
@@ -420,7 +455,7 @@ impl BlockIndex {
         let mut records = Vec::with_capacity(records_len);
         for _ in 0..records_len {
             let subject = small(read.varint()?)?;
-            if subject as usize >= subjects.len() {
+            if subject as usize >= subject_count {
                 return Err(RECORD);
             }
             let (headers_len, payload_len) = (small(read.varint()?)?, small(read.varint()?)?);
@@ -431,6 +466,7 @@ impl BlockIndex {
         let deadlines = read_times(&mut read, records.len())?;
         let schedules = if version == VERSION { Vec::new() } else { read_times(&mut read, records.len())? };
         read.end()?;
+        let subjects = Subjects::decode_in_place(bytes, subjects_at, subject_count)?;
         Ok(Self { stream, block, valid_bytes, frames, firsts, subjects, records, deadlines, schedules, newest_id })
     }
 }

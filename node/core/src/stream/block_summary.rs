@@ -19,6 +19,8 @@ const MAGIC: &[u8; 4] = b"HWBS";
 const VERSION: u8 = 1;
 /// A summary of more subjects would save little, and take long to search.
 const SUBJECTS_MAX: usize = 1 << 17;
+/// Nor may their text be longer than that of one full block, because a summary is built and loaded whole.
+const SUBJECT_BYTES_MAX: usize = 8 << 20;
 
 /// One of a summary's blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +89,8 @@ impl BlockSummary {
                 digest.add(seq, record.crc);
             },
         );
+        let kept = || (0..).zip(&spans).filter(|(_, span)| span.is_some()).map(|(number, _)| index.subject(number));
+        summary.subjects = Subjects::with_capacity(kept().count(), kept().map(<[u8]>::len).sum());
         for (number, span) in (0..).zip(spans).filter_map(|(number, span)| Some((number, span?))) {
             summary.subjects.push(index.subject(number));
             summary.spans.push(span);
@@ -224,7 +228,7 @@ pub struct BlockSummaryBuilder {
 }
 
 impl BlockSummaryBuilder {
-    /// Appends the blocks that follow. `None` if the result has too many subjects.
+    /// Appends the blocks that follow. `None` if the result has too many subjects, or too much subject text.
     #[must_use]
     pub fn with(mut self, next: &BlockSummary) -> Option<Self> {
         let Self { summary, numbers } = &mut self;
@@ -239,6 +243,8 @@ impl BlockSummaryBuilder {
             if let Some(known) = numbers.find(hash, |known| summary.subjects.get(known) == subject) {
                 let known = &mut summary.spans[known as usize];
                 (known.count, known.last) = (known.count + span.count, span.last);
+            } else if summary.subjects.text_len() + subject.len() > SUBJECT_BYTES_MAX {
+                return None;
             } else {
                 numbers.insert(hash, summary.subjects.push(subject));
                 summary.spans.push(*span);

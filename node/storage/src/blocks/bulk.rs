@@ -12,7 +12,7 @@ use headwater_core::stream::BlockIndexBuilder;
 
 use self::syncer::{Request, Syncer};
 use super::format::{HEADER_PAGE, header, path};
-use super::{BLOCK_MESSAGES_MAX, StoreLog, StoreOptions, index};
+use super::{BLOCK_MESSAGES_MAX, BLOCK_SUBJECT_BYTES_MAX, StoreLog, StoreOptions, index};
 use crate::checkpoint::{BlockExtent, BlockNumber};
 use crate::disk::{Disk, DiskFile};
 
@@ -45,6 +45,7 @@ struct Filling {
     file: Arc<dyn DiskFile>,
     index: BlockIndexBuilder,
     messages: u64,
+    subject_bytes: u64,
     unwritten: Vec<u8>,
 }
 
@@ -59,12 +60,18 @@ impl BlockWriter {
     /// Appends a frame of any stream as one of this stream. Sequences must ascend.
     pub fn push(&mut self, frame: &Frame) -> io::Result<()> {
         let len_max = StoreOptions::new(StoreLog::Own).block_bytes_max.saturating_sub(frame.header().len.into());
-        if let Some(full) = self.open.take_if(|block| block.len() > len_max || block.messages >= BLOCK_MESSAGES_MAX) {
+        let is_full = |block: &mut Filling| {
+            block.len() > len_max
+                || block.messages >= BLOCK_MESSAGES_MAX
+                || block.subject_bytes >= BLOCK_SUBJECT_BYTES_MAX
+        };
+        if let Some(full) = self.open.take_if(is_full) {
             self.close(full)?;
         }
         let mut block = self.open.take().map_or_else(|| self.next_block(), Ok)?;
         block.index.add(block.len() as u32, frame);
         block.messages += u64::from(frame.header().count);
+        block.subject_bytes += frame.subject_bytes();
         frame.append_as(self.stream, &mut block.unwritten);
         let block = self.open.insert(block);
         if block.unwritten.len() < WRITE_BYTES { Ok(()) } else { block.write(&mut self.syncer) }
@@ -87,6 +94,7 @@ impl BlockWriter {
             file: self.disk.create(&path(&self.blocks_dir, block))?,
             index: BlockIndexBuilder::new(self.stream, block.get()),
             messages: 0,
+            subject_bytes: 0,
             unwritten: header(self.stream, block),
         })
     }

@@ -19,6 +19,8 @@ use crate::envelope::FileError;
 /// The block length in a *retired* index. No block is that short, so the index no longer stands in for its block, but
 /// its checksums still help to find the block's intact messages.
 const RETIRED: u64 = 0;
+/// An index with more subject text than this is written in chunks of this size, so that it is not in memory twice.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Removes a file. A missing file is not an error.
 pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
@@ -29,7 +31,21 @@ pub(crate) fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 pub(super) fn write(disk: &dyn Disk, blocks_dir: &Path, extent: BlockExtent, index: &BlockIndex) -> io::Result<()> {
     let path = index_path(blocks_dir, extent.block);
     remove(disk, &path)?;
-    disk.create(&path)?.write_at(0, &index.encode())
+    let file = disk.create(&path)?;
+    if index.subject_bytes() <= CHUNK_BYTES {
+        return file.write_at(0, &index.encode());
+    }
+    // The checksum is written first, because `block_identity` reads it from the end of an unfinished file too.
+    let mut body_len = 0;
+    let crc = index.encode_in_chunks(CHUNK_BYTES, &mut |chunk| body_len += chunk.len() as u64);
+    let (mut written, mut at) = (file.write_at(body_len, &crc), 0);
+    index.encode_in_chunks(CHUNK_BYTES, &mut |chunk| {
+        if written.is_ok() {
+            written = file.write_at(at, chunk);
+            at += chunk.len() as u64;
+        }
+    });
+    written
 }
 
 /// Reads a block back and writes its index.
@@ -104,7 +120,7 @@ pub(super) fn load_retired_too(
         read => read?,
     };
     let is_of = |index: &BlockIndex, len| index.is_of(stream, extent.block.get(), len);
-    Ok(BlockIndex::decode(&bytes).ok().filter(|index| is_of(index, extent.valid_bytes) || is_of(index, RETIRED)))
+    Ok(BlockIndex::decode_owned(bytes).ok().filter(|index| is_of(index, extent.valid_bytes) || is_of(index, RETIRED)))
 }
 
 /// Verifies the closed block file `path`, which came from another replica, and writes its index.
@@ -142,7 +158,7 @@ pub fn block_identity(disk: &dyn Disk, path: &Path) -> Option<u64> {
 /// A block's index, without checking the block file.
 pub(super) fn load_any(disk: &dyn Disk, blocks_dir: &Path, stream: StreamId, block: BlockNumber) -> Option<BlockIndex> {
     let bytes = read_file(disk, &index_path(blocks_dir, block)).ok()?;
-    BlockIndex::decode(&bytes).ok().filter(|index| index.block() == (stream, block.get()))
+    BlockIndex::decode_owned(bytes).ok().filter(|index| index.block() == (stream, block.get()))
 }
 
 /// As [`load_any`], if the index was built for this length of the block.

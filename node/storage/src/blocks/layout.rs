@@ -2,7 +2,7 @@
 //! have equal blocks, and a place can be predicted before its frame is applied (`sideload.rs`).
 
 use super::format::HEADER_PAGE;
-use super::{BLOCK_MESSAGES_MAX, FramePlace, StreamStore};
+use super::{BLOCK_MESSAGES_MAX, BLOCK_SUBJECT_BYTES_MAX, FramePlace, StreamStore};
 use crate::checkpoint::BlockNumber;
 
 /// The end of a store.
@@ -12,8 +12,14 @@ pub(super) struct End {
     open: Option<BlockNumber>,
     len: u64,
     messages: u64,
+    subject_bytes: u64,
     next_block: BlockNumber,
     block_bytes_max: u64,
+}
+
+/// Whether a block has to end so that its index stays small.
+fn is_index_full(messages: u64, subject_bytes: u64) -> bool {
+    messages >= BLOCK_MESSAGES_MAX || subject_bytes >= BLOCK_SUBJECT_BYTES_MAX
 }
 
 impl End {
@@ -22,18 +28,27 @@ impl End {
         self.len + u64::from(len) > self.block_bytes_max
     }
 
-    /// Adds a frame of `len` bytes and `count` messages: after the last frame, or in a new block.
-    pub(super) fn add(&mut self, len: u32, count: u32) -> FramePlace {
+    /// Where a frame of `len` bytes goes: after the last frame, or in a new block.
+    pub(super) fn next_place(&self, len: u32) -> FramePlace {
         let end = self.len + u64::from(len);
-        let is_full = end > self.block_bytes_max || self.messages >= BLOCK_MESSAGES_MAX;
+        let is_full = end > self.block_bytes_max || is_index_full(self.messages, self.subject_bytes);
         let fits = (!is_full || self.len == HEADER_PAGE) && end <= u64::from(u32::MAX);
-        let block = self.open.filter(|_| fits).unwrap_or(self.next_block);
-        if self.open != Some(block) {
-            *self = Self { open: Some(block), len: HEADER_PAGE, messages: 0, next_block: block.next(), ..*self };
+        match self.open.filter(|_| fits) {
+            Some(block) => FramePlace { block, offset: self.len as u32 },
+            None => FramePlace { block: self.next_block, offset: HEADER_PAGE as u32 },
         }
-        let place = FramePlace { block, offset: self.len as u32 };
+    }
+
+    /// Adds a frame of `len` bytes, with `count` messages and `subject_bytes` of their subjects.
+    pub(super) fn add(&mut self, len: u32, count: u32, subject_bytes: u64) -> FramePlace {
+        let place = self.next_place(len);
+        if self.open != Some(place.block) {
+            (self.open, self.next_block) = (Some(place.block), place.block.next());
+            (self.len, self.messages, self.subject_bytes) = (HEADER_PAGE, 0, 0);
+        }
         self.len += u64::from(len);
         self.messages += u64::from(count);
+        self.subject_bytes += subject_bytes;
         place
     }
 }
@@ -45,6 +60,7 @@ impl StreamStore {
             open: open.map(|block| block.number),
             len: open.map_or(0, |block| block.len),
             messages: open.map_or(0, |block| block.summary.held()),
+            subject_bytes: open.map_or(0, |block| block.summary.subject_bytes()),
             next_block: self.next_block,
             block_bytes_max: self.options.block_bytes_max,
         }

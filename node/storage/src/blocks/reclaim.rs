@@ -13,7 +13,7 @@ use headwater_core::stream::{Kept, Live};
 use super::format::HEADER_PAGE;
 use super::rewrite::{Compacted, Replaced, Rewrite, Rewritten, Source};
 use super::summaries::Group;
-use super::{BLOCK_MESSAGES_MAX, Block, StoreLog, StreamStore, passes};
+use super::{BLOCK_MESSAGES_MAX, BLOCK_SUBJECT_BYTES_MAX, Block, StoreLog, StreamStore, passes};
 use crate::checkpoint::BlockNumber;
 use crate::envelope::FileError;
 
@@ -66,6 +66,11 @@ impl Block {
             let tail = first.max(StreamSeq::new(last.get().saturating_sub(2 * self.usage.messages)));
             first < tail && live.live_count(tail..=last) == self.usage.messages
         })
+    }
+
+    /// The most bytes of subjects that compaction is expected to keep.
+    fn compacted_subject_bytes(&self) -> u64 {
+        self.summary.subject_bytes().min(self.usage.compacted_len)
     }
 
     /// Whether the block may be compacted. A durable checkpoint must list a newer block, which `indexed` implies.
@@ -165,6 +170,7 @@ impl StreamStore {
             block.can_be_rewritten()
                 && block.usage.compacted_len < small
                 && block.usage.messages < BLOCK_MESSAGES_MAX / SMALL_PART
+                && block.compacted_subject_bytes() < BLOCK_SUBJECT_BYTES_MAX / 2
                 && (block.compaction_due || block.len < 2 * small)
         };
         let blocks: Vec<&Block> = self.blocks.iter().filter(|block| !block.dead).collect();
@@ -178,6 +184,7 @@ impl StreamStore {
                 && run.iter().map(|block| block.len).sum::<u64>() / 2 <= full
                 && run.iter().map(|block| block.usage.compacted_len).sum::<u64>() <= full / 2
                 && run.iter().map(|block| block.usage.messages).sum::<u64>() <= BLOCK_MESSAGES_MAX / 2
+                && run.iter().map(|block| block.compacted_subject_bytes()).sum::<u64>() <= BLOCK_SUBJECT_BYTES_MAX
         };
         let mut last = first;
         while first > 0 && can_merge(&blocks[first - 1..=last]) {

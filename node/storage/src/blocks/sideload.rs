@@ -18,7 +18,7 @@ use headwater_core::ids::{GroupId, LogIndex};
 use super::format::{header, parse_name, parse_temporary_name, path};
 use super::job::FlushError;
 use super::layout::End;
-use super::{FramePlace, StreamStore};
+use super::{Block, FramePlace, SHORT_SUBJECT_BYTES, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
 use crate::disk::{Disk, ignore_missing};
 use crate::envelope::FileError;
@@ -61,6 +61,8 @@ struct Run {
     /// Oldest block first.
     leases: VecDeque<Arc<Lease>>,
     permit: Option<Sideloader>,
+    /// It has seen subjects that are long enough to fill a block.
+    has_long_subjects: bool,
     streak: u32,
     seen_bytes: u64,
     period: Period,
@@ -77,6 +79,7 @@ struct Expected {
     index: LogIndex,
     len: u32,
     count: u32,
+    subject_bytes: u64,
     crc: u32,
     place: Option<FramePlace>,
     /// Set if it is sideloaded.
@@ -117,6 +120,7 @@ impl Run {
             end: None,
             leases: VecDeque::new(),
             permit: None,
+            has_long_subjects: false,
             streak: 0,
             seen_bytes: 0,
             period: Period::new(now),
@@ -125,6 +129,14 @@ impl Run {
 
     fn has_sideloads_in_flight(&self) -> bool {
         self.expected.iter().any(|expected| expected.lease.is_some())
+    }
+
+    /// The bytes of a frame's subjects. Short subjects cannot fill a block, so they are estimated from the first one.
+    /// If that hides long ones, the worst result is a wrong prediction.
+    fn subject_bytes(&mut self, frame: &Frame) -> u64 {
+        let first = frame.get(0).map_or(0, |record| record.subject().len() as u64);
+        self.has_long_subjects |= first > SHORT_SUBJECT_BYTES;
+        if self.has_long_subjects { frame.subject_bytes() } else { first * u64::from(frame.header().count) }
     }
 
     /// Counts a frame, and returns whether it is worth sideloading.
@@ -162,8 +174,12 @@ impl StreamStore {
         let Some(mut run) = self.take_run(entries) else { return Sideloads::default() };
         if run.end.is_none() && self.accepted.map_or_else(LogIndex::default, LogIndex::next) >= run.first {
             let end = run.end.insert(self.end());
-            run.expected.iter_mut().for_each(|frame| frame.place = Some(end.add(frame.len, frame.count)));
+            for frame in &mut run.expected {
+                frame.place = Some(end.add(frame.len, frame.count, frame.subject_bytes));
+            }
         }
+        let is_long = |block: &Block| block.summary.subject_bytes() > block.summary.held() * SHORT_SUBJECT_BYTES;
+        run.has_long_subjects |= self.blocks.back().is_some_and(is_long);
         // A block that has to be read back for its index is better off in the cache.
         let is_indexed =
             self.blocks.back().is_none_or(|block| block.indexer.is_some()) && !self.reader.resources.is_cache_crowded();
@@ -175,11 +191,13 @@ impl StreamStore {
             let (index, len, count) = (entry.index, header.len, header.count);
             let is_worth_it = run.weigh(len.into(), need, self.options.block_bytes_max);
             let has_filled = run.end.is_some_and(|end| end.is_filled_by(len));
-            let place = run.end.as_mut().map(|end| end.add(len, count));
+            let subject_bytes = run.subject_bytes(&frame);
+            let place = run.end.as_mut().map(|end| end.add(len, count, subject_bytes));
             let block = place.filter(|_| is_worth_it).map(|place| place.block);
             let lease = block.and_then(|block| self.lease(&mut run, wal, group, block, has_filled));
             run.period.has_sideloaded |= lease.is_some();
-            run.expected.push_back(Expected { index, len, count, crc: crc_of(&frame), place, lease: lease.clone() });
+            let crc = crc_of(&frame);
+            run.expected.push_back(Expected { index, len, count, subject_bytes, crc, place, lease: lease.clone() });
             Some(Target { lease: lease?, offset: place?.offset, is_uncached })
         };
         let targets = entries.iter().map(&mut target_of).collect();

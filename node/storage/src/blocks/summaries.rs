@@ -101,7 +101,9 @@ impl Summarize {
     /// no restart brings back a message that the summary leaves out.
     pub(super) fn run(&self, disk: &dyn Disk, blocks_dir: &Path, stream: StreamId) {
         let joined = self.extents.iter().try_fold(BlockSummaryBuilder::default(), |builder, extent| {
-            builder.with(&BlockSummary::of(&index::load(disk, blocks_dir, stream, *extent)?, &self.live)?)
+            // The index is freed before the builder grows.
+            let summary = BlockSummary::of(&index::load(disk, blocks_dir, stream, *extent)?, &self.live)?;
+            builder.with(&summary)
         });
         if let Some(summary) = joined.map(BlockSummaryBuilder::finish)
             && write(disk, blocks_dir, self.group, &summary).is_ok()

@@ -33,6 +33,8 @@ pub(super) struct Summary {
     held: u64,
     /// Bytes of their frames.
     bytes: u64,
+    /// Bytes of their subjects. It is an upper bound if only the totals of the block were loaded.
+    subject_bytes: u64,
     sample_bytes: u64,
     /// For every `sample_bytes` of frames, the message at one of these bytes.
     samples: Vec<StreamSeq>,
@@ -56,11 +58,11 @@ impl Summary {
 
     /// For a cold block: the number of its messages and the bytes of their frames.
     pub(super) fn of_totals(held: u64, bytes: u64) -> Self {
-        Self { held, bytes, ..Self::default() }
+        Self { held, bytes, subject_bytes: bytes, ..Self::default() }
     }
 
     pub(super) fn without_details(&self) -> Self {
-        Self::of_totals(self.held, self.bytes)
+        Self { subject_bytes: self.subject_bytes, ..Self::of_totals(self.held, self.bytes) }
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
@@ -82,11 +84,13 @@ impl Summary {
         self.bytes += u64::from(len);
         let mut sample_at = self.next_sample_at();
         if len <= SMALL_FRAME_BYTES && sample_at >= self.bytes {
+            self.subject_bytes += messages.subject_bytes();
             return;
         }
         let mut lens = Vec::with_capacity(count as usize);
         let records_crc = RecordsCrc::of((0..count).map(|nth| {
-            let (len, crc) = messages.len_and_crc(nth);
+            let (len, subject_len, crc) = messages.lens_and_crc(nth);
+            self.subject_bytes += subject_len;
             lens.push(len);
             crc
         }));
@@ -135,6 +139,10 @@ impl Summary {
 
     pub(super) fn held(&self) -> u64 {
         self.held
+    }
+
+    pub(super) fn subject_bytes(&self) -> u64 {
+        self.subject_bytes
     }
 
     /// `None` if the frame at `offset` is to be read whole.

@@ -34,16 +34,35 @@ impl<'a> FrameMessages<'a> {
     /// The length and CRC of a record. An index knows only the length before compression.
     #[inline]
     pub fn len_and_crc(&self, nth: u32) -> (u64, u32) {
+        let (len, _, crc) = self.lens_and_crc(nth);
+        (len, crc)
+    }
+
+    /// The length of a record, the length of its subject, and its CRC.
+    #[doc(hidden)]
+    #[inline]
+    pub fn lens_and_crc(&self, nth: u32) -> (u64, u64, u32) {
         match self.origin {
             Origin::Frame(frame) => {
                 let record = frame.record(nth);
-                (record.bytes().len() as u64, record.crc)
+                (record.bytes().len() as u64, record.subject().len() as u64, record.crc)
             }
             Origin::Index(index, first) => {
                 let record = index.records[first + nth as usize];
-                let fixed = RECORD_HEADER_LEN + index.subjects.get(record.subject).len() + 2;
-                (fixed as u64 + u64::from(record.headers_len) + u64::from(record.payload_len), record.crc)
+                let subject_len = index.subjects.get(record.subject).len() as u64;
+                let fixed = RECORD_HEADER_LEN as u64 + subject_len + 2;
+                (fixed + u64::from(record.headers_len) + u64::from(record.payload_len), subject_len, record.crc)
             }
+        }
+    }
+
+    /// The total length of the messages' subjects.
+    #[doc(hidden)]
+    #[inline]
+    pub fn subject_bytes(&self) -> u64 {
+        match self.origin {
+            Origin::Frame(frame) => frame.subject_bytes(),
+            Origin::Index(..) => (0..self.entry.count).map(|nth| self.lens_and_crc(nth).1).sum(),
         }
     }
 

@@ -71,3 +71,13 @@ fn a_block_whose_sequences_do_not_ascend_has_no_index() {
     index.add(5000, &second);
     assert_eq!(index.finish(6000), None);
 }
+
+#[test]
+fn chunks_of_any_size_add_up_to_the_encoding() {
+    for chunk_bytes in [1, 7, 40, usize::MAX] {
+        let mut bytes = Vec::new();
+        let crc = sample().encode_in_chunks(chunk_bytes, &mut |chunk| bytes.extend_from_slice(chunk));
+        bytes.extend_from_slice(&crc);
+        assert_eq!(bytes, sample().encode());
+    }
+}

@@ -44,3 +44,18 @@ fn a_corrupt_or_truncated_summary_is_detected() {
         assert!(BlockSummary::decode(&bad).is_err() && BlockSummary::decode(&good[..at]).is_err(), "byte {at}");
     }
 }
+
+#[test]
+fn blocks_with_too_much_subject_text_have_no_joint_summary() {
+    const COUNT: u64 = 2048;
+    let live = SeqSet::Range(1, 3 * COUNT);
+    let summary = |block: u64| {
+        let base = (block - 1) * COUNT + 1;
+        let padding = "x".repeat(SUBJECT_BYTES_MAX / 2 / COUNT as usize - 8);
+        let subjects = Vec::from_iter((base..base + COUNT).map(|seq| format!("{seq:08}{padding}")));
+        let subjects = Vec::from_iter(subjects.iter().map(String::as_str));
+        BlockSummary::of(&index(block, 5 << 20, base, &subjects), &live).unwrap()
+    };
+    let full = BlockSummaryBuilder::default().with(&summary(1)).unwrap().with(&summary(2)).unwrap();
+    assert!(full.with(&summary(3)).is_none());
+}
