@@ -30,6 +30,10 @@ impl Writer {
         Self::default()
     }
 
+    pub(crate) fn reserve_exact(&mut self, more: usize) {
+        self.0.reserve_exact(more);
+    }
+
     pub(crate) fn u8(&mut self, value: u8) {
         self.0.push(value);
     }

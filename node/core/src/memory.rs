@@ -5,6 +5,7 @@
 //! use and rejects [`Growth`] near the limit.
 
 mod budget;
+mod copies;
 mod creation;
 pub mod details;
 mod group;
@@ -20,6 +21,11 @@ mod room;
 mod tests;
 
 pub use budget::{Charge, MemoryBudget, Pool};
+#[doc(hidden)]
+pub use copies::Headroom;
+pub(crate) use copies::{
+    CATALOG_COPIES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES, ORDINARY_STREAM_BYTES, STREAM_COPIES,
+};
 pub use creation::NO_MEMORY_FOR_STREAM;
 pub use group::GroupBudget;
 pub use limits::{Limit, Limits};

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use headwater_core::durability::SyncMode;
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{LogIndex, RaftNodeId, StreamSeq};
-use headwater_core::memory::{Charge, GroupBudget};
+use headwater_core::memory::{Charge, GroupBudget, Headroom};
 use headwater_core::read_batch::ReadBatches;
 use headwater_core::read_lease::ReadLease;
 use headwater_core::replica::ack_gate::{AckGate, StoreProgress};
@@ -81,6 +81,8 @@ pub(crate) struct Machine {
     gate: AckGate<Answers>,
     flush: FlushState,
     budget: GroupBudget,
+    /// Keeps memory free for the copies of `state`, on a follower as on a leader.
+    headroom: Headroom,
     cold_reads: ColdReads,
     /// Tracks the sync mode in the member file, which must allow a mode before it is used (see `durability`).
     weakest_mode: WeakestMode,
@@ -166,6 +168,7 @@ impl Machine {
         let Loaded { state, store, head, is_installed, replayed, .. } = loaded;
         let mut machine = Self {
             rewinds: Rewinds::after_loading(&state),
+            headroom: Headroom::new(unflushed.budget(), state.copy_bytes()),
             log: Log::new(&spec, head.clone(), mark),
             spec,
             lifecycle: Lifecycle::Running,

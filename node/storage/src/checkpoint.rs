@@ -33,8 +33,8 @@ use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex, LogPosition, StreamId, Term};
 
 pub use crate::block_number::BlockNumber;
-use crate::disk::{Disk, publish, publish_with, read_file};
-use crate::envelope::{Fields, FileError, header, put_bytes, seal, unseal};
+use crate::disk::{Disk, publish_with, read_file};
+use crate::envelope::{Fields, FileError, header, put_bytes, unseal};
 
 const STREAM_MAGIC: &[u8; 8] = b"HWSTRCKP";
 const META_MAGIC: &[u8; 8] = b"HWMETCKP";
@@ -196,14 +196,24 @@ impl MetaCheckpoint {
     /// The file's content.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        self.encode_in_parts().concat()
+    }
+
+    /// The file's content: what precedes the image, and the image itself, which is shared and not copied.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encode_in_parts(&self) -> [Bytes; 2] {
         let Self { applied, membership, snapshot, image } = self;
         let mut body = Vec::new();
         body.extend_from_slice(&applied.index.get().to_le_bytes());
         body.extend_from_slice(&applied.term.get().to_le_bytes());
-        for bytes in [membership, snapshot, image] {
+        for bytes in [membership, snapshot] {
             put_bytes(&mut body, bytes);
         }
-        seal(META_MAGIC, VERSION, &body)
+        body.extend_from_slice(&(image.len() as u64).to_le_bytes());
+        let mut start = header(META_MAGIC, VERSION, &[&body, image]);
+        start.extend_from_slice(&body);
+        [start.into(), image.clone()]
     }
 
     /// Reads what [`encode`](Self::encode) wrote; `path` is for error messages.
@@ -235,7 +245,9 @@ impl MetaCheckpoint {
     /// # Errors
     /// Whatever the disk reports.
     pub fn publish(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        publish(disk, &dir.join(CHECKPOINT_FILE), &self.encode())
+        let [start, image] = self.encode_in_parts();
+        let slices = [io::IoSlice::new(&start), io::IoSlice::new(&image)];
+        publish_with(disk, &dir.join(CHECKPOINT_FILE), |file| file.write_vectored_at(0, &slices))
     }
 }
 
@@ -261,6 +273,7 @@ fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, FileError> {
 pub(crate) mod tests {
     use super::*;
     use crate::disk::SimDisk;
+    use crate::envelope::seal;
 
     pub(crate) fn sample() -> Checkpoint {
         Checkpoint {
@@ -359,5 +372,14 @@ pub(crate) mod tests {
         assert!(Checkpoint::load(&disk, Path::new("/s")).unwrap().is_none());
         sample().publish(&disk, Path::new("/s")).unwrap();
         assert_eq!(Checkpoint::load(&disk, Path::new("/s")).unwrap(), Some(sample()));
+    }
+
+    #[test]
+    fn the_catalogs_checkpoint_is_written_without_a_copy_of_its_image() {
+        let (disk, dir, checkpoint) = (SimDisk::new(), Path::new("/m"), meta());
+        assert_eq!(checkpoint.encode_in_parts()[1].as_ptr(), checkpoint.image.as_ptr());
+        disk.create_dir_all(dir).unwrap();
+        checkpoint.publish(&disk, dir).unwrap();
+        assert_eq!(read_file(&disk, &dir.join(CHECKPOINT_FILE)).unwrap(), checkpoint.encode());
     }
 }

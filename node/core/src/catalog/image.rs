@@ -1,9 +1,12 @@
 //! The catalog's checkpoint image, which is versioned JSON.
 
+use std::io;
+
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::Catalog;
+use crate::memory::CATALOG_COPIES;
 
 const VERSION: u32 = 1;
 
@@ -36,11 +39,44 @@ struct Incoming {
     catalog: serde_json::Value,
 }
 
+/// Counts the bytes written to it.
+struct Counter(usize);
+
+impl io::Write for Counter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn write_json(out: impl io::Write, value: &impl Serialize) {
+    serde_json::to_writer(out, value).expect("keys are strings and numbers, so this always serializes");
+}
+
+pub(super) fn json_len(value: &impl Serialize) -> usize {
+    let mut counter = Counter(0);
+    write_json(&mut counter, value);
+    counter.0
+}
+
 impl Catalog {
+    /// The [headroom](crate::memory::Headroom) that the copies of its large configurations need.
+    #[doc(hidden)]
+    pub fn copy_bytes(&self) -> u64 {
+        CATALOG_COPIES * self.streams.excess_bytes()
+    }
+
     /// Encodes the whole catalog for [`Self::from_image`]. Equal catalogs have equal images.
     pub fn image(&self) -> Vec<u8> {
         let outgoing = Outgoing { version: VERSION, catalog: self };
-        serde_json::to_vec(&outgoing).expect("keys are strings and numbers, so this always serializes")
+        // A buffer that grows is held twice for a moment.
+        let mut image = Vec::with_capacity(json_len(&outgoing));
+        write_json(&mut image, &outgoing);
+        image
     }
 
     /// Captures the state without copying the streams, so that another thread can encode its [`Self::image`].
@@ -199,6 +235,38 @@ mod tests {
         }
         assert_eq!(Catalog::from_image(&catalog.image()).unwrap(), catalog);
         assert_documented(catalog.image());
+    }
+
+    #[test]
+    fn the_image_is_encoded_into_a_buffer_of_its_size() {
+        let image = Catalog::default().image();
+        assert_eq!(image.capacity(), image.len());
+    }
+
+    #[test]
+    fn large_configurations_need_headroom_until_they_shrink_or_go() {
+        let (mut catalog, id) = (Catalog::default(), StreamId::new(3));
+        let update = |bytes: usize| CatalogCommand::UpdateStream {
+            id,
+            subjects: vec!["orders.>".into()],
+            config: serde_json::json!({ "name": "ORDERS", "description": "x".repeat(bytes) }),
+            expected_generation: None,
+            owner: None,
+        };
+        let steps = [
+            (CatalogCommand::InitCluster { cluster_id: "c-1".into() }, 0..1),
+            (register(), 0..1),
+            (create("ORDERS", "orders.>"), 0..1),
+            (update(100_000), 280_000..300_000),
+            (update(1_000), 0..1),
+            (update(50_000), 130_000..150_000),
+            (CatalogCommand::RemoveStream { id, expected_owner: None }, 0..1),
+        ];
+        for (index, (command, expected)) in (1..).zip(steps) {
+            catalog.apply(LogIndex::new(index), &CatalogEntry::new(Timestamp::new(1_000), None, command));
+            assert!(expected.contains(&catalog.copy_bytes()), "entry {index}: {}", catalog.copy_bytes());
+            assert_eq!(Catalog::from_image(&catalog.image()).unwrap().copy_bytes(), catalog.copy_bytes());
+        }
     }
 
     /// A counter near the maximum would overflow when it is next incremented.

@@ -44,6 +44,11 @@ impl ConsumerSet {
         }
     }
 
+    /// What the configurations have beyond the ordinary size.
+    pub(crate) fn excess_config_bytes(&self) -> u64 {
+        self.lookup.excess_config_bytes
+    }
+
     /// Whether the image needs format level 4.
     #[doc(hidden)]
     pub fn has_backfill(&self) -> bool {

@@ -12,6 +12,7 @@ use super::state::ConsumerState;
 use super::window::Pending;
 use crate::ids::StreamSeq;
 use crate::interest::Sublist;
+use crate::memory::ORDINARY_CONSUMER_BYTES;
 
 /// Pending messages are indexed in chunks of this many sequences.
 const CHUNK: u64 = 64;
@@ -43,6 +44,12 @@ pub(super) struct Lookup {
     pub(super) abandoned_unlisted: usize,
     /// The superseded messages of entries below format level 5, whose images have no place for them.
     pub(super) superseded: BTreeMap<ConsumerId, RoaringTreemap>,
+    /// The sum of what each configuration has beyond the ordinary size. It changes together with the filters.
+    pub(super) excess_config_bytes: u64,
+}
+
+fn excess_of(state: &ConsumerState) -> u64 {
+    state.config_json.len().saturating_sub(ORDINARY_CONSUMER_BYTES) as u64
 }
 
 impl Eq for Lookup {}
@@ -62,6 +69,7 @@ impl Lookup {
     }
 
     pub(super) fn add_filters(&mut self, id: ConsumerId, state: &ConsumerState) {
+        self.excess_config_bytes += excess_of(state);
         let filters: &Filters = &state.config.filters;
         if state.config.dead_letter_stream.is_some() {
             self.with_letters.insert(id);
@@ -76,6 +84,7 @@ impl Lookup {
     }
 
     pub(super) fn remove_filters(&mut self, id: ConsumerId, state: &ConsumerState) {
+        self.excess_config_bytes = self.excess_config_bytes.saturating_sub(excess_of(state));
         self.unfiltered.remove(&id);
         self.with_letters.remove(&id);
         for filter in state.config.filters.as_slice() {

@@ -81,6 +81,7 @@ pub struct MemoryBudget {
     limits: Limits,
     limit: AtomicU64,
     used: AtomicU64,
+    pub(super) copies: AtomicU64,
     pressure: AtomicU8,
     peer_pressure: AtomicU8,
     pools: [AtomicUsize; Pool::ALL.len()],
@@ -97,6 +98,7 @@ impl MemoryBudget {
             limits,
             limit: limit.into(),
             used: AtomicU64::default(),
+            copies: AtomicU64::default(),
             pressure: AtomicU8::default(),
             peer_pressure: AtomicU8::default(),
             pools: Default::default(),
@@ -130,7 +132,9 @@ impl MemoryBudget {
     /// Records a measurement of the node's use in bytes and returns the resulting pressure.
     pub fn observe(&self, measured: u64) -> Pressure {
         let used = measured.saturating_add(self.charged(Pool::Reserved) as u64);
-        let pressure = self.pressure().next(used, self.limit());
+        let level = |used| self.pressure().next(used, self.limit());
+        // The headroom for copies stops growth, also at the leaders that this node follows. It never stops readers.
+        let pressure = level(used).max(level(used.saturating_add(self.copy_bytes())).min(Pressure::High));
         self.used.store(used, Relaxed);
         self.pressure.store(pressure.code(), Relaxed);
         pressure

@@ -1,8 +1,13 @@
 //! Whether a stream or a consumer may be created or updated.
 
+use std::sync::Arc;
+
 use headwater_protocol::api::error::{self, ApiError};
 
-use super::{GroupBudget, Growth, Limit, MemoryBudget, Pressure, Reading};
+use super::{
+    CATALOG_COPIES, GroupBudget, Growth, Headroom, Limit, MemoryBudget, ORDINARY_CONSUMER_BYTES, ORDINARY_STREAM_BYTES,
+    Pressure, Reading, STREAM_COPIES,
+};
 
 /// The answer when no node has memory for a stream or a replica.
 pub const NO_MEMORY_FOR_STREAM: ApiError =
@@ -23,6 +28,8 @@ const SMALL_CONFIG_BYTES: usize = 4096;
 const NEAR_LIMIT: usize = 1024;
 /// A new stream takes about 0.1 MiB, so those that are not yet counted stay below 1 % of the limit.
 const LIMIT_BYTES_PER_CREATION: u64 = 16 << 20;
+/// A node keeps a stream's configuration about this many times: in the catalog, its checkpoint and the replica.
+const CONFIG_HOLDERS: u64 = 5;
 /// Work for held dead letters continues beyond `critical`, up to this share of the limit.
 const RESERVE_PERCENT: u64 = 92;
 
@@ -69,6 +76,25 @@ impl MemoryBudget {
         if is_growth(old_bytes, new_bytes) { self.admit_to_catalog() } else { Ok(()) }
     }
 
+    /// Admits a stream's configuration that grows from `old_bytes`, which is 0 for a new stream. A large one needs
+    /// headroom for the catalog's copies. Keep the result until the change is applied, so that concurrent ones see it.
+    #[doc(hidden)]
+    pub fn admit_stream_config(self: &Arc<Self>, old_bytes: usize, new_bytes: usize) -> Result<Headroom, ApiError> {
+        if !is_growth(old_bytes, new_bytes) {
+            return Ok(Headroom::new(self, 0));
+        }
+        let added = new_bytes.saturating_sub(old_bytes.max(ORDINARY_STREAM_BYTES)) as u64;
+        let in_flight = Headroom::new(self, added.saturating_mul(CONFIG_HOLDERS + CATALOG_COPIES));
+        // A peer that lacks headroom for its copies reports high pressure.
+        if self.admit_with(Growth::Stream, self.peer_pressure())
+            && self.admit_headroom(Growth::Stream, self.copy_bytes())
+        {
+            Ok(in_flight)
+        } else {
+            Err(NO_MEMORY_FOR_STREAM)
+        }
+    }
+
     /// Whether `growth` would be admitted with `bytes` more in use.
     #[doc(hidden)]
     pub fn has_headroom(&self, growth: Growth, bytes: u64) -> bool {
@@ -76,7 +102,7 @@ impl MemoryBudget {
     }
 
     /// As [`has_headroom`](Self::has_headroom), and counts a rejection.
-    fn admit_headroom(&self, growth: Growth, bytes: u64) -> bool {
+    pub(crate) fn admit_headroom(&self, growth: Growth, bytes: u64) -> bool {
         let admitted = self.has_headroom(growth, bytes);
         if !admitted {
             self.count_rejection(growth);
@@ -86,7 +112,8 @@ impl MemoryBudget {
 
     /// Every node holds the catalog.
     fn admit_to_catalog(&self) -> Result<(), ApiError> {
-        if self.pressure().max(self.peer_pressure()) < Pressure::Critical {
+        let copied = Pressure::Normal.next(self.used().saturating_add(self.copy_bytes()), self.limit());
+        if self.pressure().max(self.peer_pressure()).max(copied) < Pressure::Critical {
             return Ok(());
         }
         self.count_rejection(Growth::Stream);
@@ -117,6 +144,7 @@ impl GroupBudget {
         let is_reserved = !is_durable && count < READERS_RESERVED && config_bytes <= SMALL_CONFIG_BYTES;
         let growth = if is_durable { Growth::Consumer } else { Growth::Reader };
         let headroom = (count as u64).saturating_mul(CONSUMER_HEADROOM_BYTES);
+        let headroom = headroom.saturating_add(self.headroom_for_config(0, config_bytes));
         if is_reserved || (self.admit(growth) && self.node().admit_headroom(growth, headroom)) {
             Ok(())
         } else {
@@ -126,10 +154,17 @@ impl GroupBudget {
 
     /// Admits a change in the size of a consumer's configuration.
     pub fn admit_consumer_update(&self, old_bytes: usize, new_bytes: usize) -> Result<(), ApiError> {
-        if !is_growth(old_bytes, new_bytes) || self.admit(Growth::Consumer) {
-            Ok(())
-        } else {
-            Err(NO_MEMORY_FOR_CONSUMER)
+        let headroom = self.headroom_for_config(old_bytes, new_bytes);
+        let fits = || self.admit(Growth::Consumer) && self.node().admit_headroom(Growth::Consumer, headroom);
+        if !is_growth(old_bytes, new_bytes) || fits() { Ok(()) } else { Err(NO_MEMORY_FOR_CONSUMER) }
+    }
+
+    /// What must be free for a consumer's configuration to grow: the added bytes, their copies, and the copies of the
+    /// node's other state. An ordinary configuration needs nothing.
+    fn headroom_for_config(&self, old_bytes: usize, new_bytes: usize) -> u64 {
+        match new_bytes.saturating_sub(old_bytes.max(ORDINARY_CONSUMER_BYTES)) as u64 {
+            0 => 0,
+            added => added.saturating_mul(1 + STREAM_COPIES).saturating_add(self.node().copy_bytes()),
         }
     }
 }

@@ -133,3 +133,49 @@ fn sleeping_groups_leave_memory_for_waking_at_once() {
     assert!(budget.pressure() < High, "the measured use alone would admit it");
     assert_eq!(budget.rejections(Growth::Stream), 1);
 }
+
+#[test]
+fn headroom_for_copies_stops_growth_at_the_leaders_but_not_readers() {
+    let budget = MemoryBudget::new(1000, Limits::default());
+    let (first, mut second) = (Headroom::new(&budget, 200), Headroom::new(&budget, 200));
+    budget.observe(300);
+    assert_eq!((Reading::of(&budget).pressure, budget.used()), (High, 300));
+    second.set(5000);
+    assert_eq!([300, 850].map(|used| budget.observe(used)), [High, Critical]);
+    drop((first, second));
+    assert_eq!(budget.observe(300), Normal);
+}
+
+#[test]
+fn large_stream_configurations_leave_headroom_for_the_catalog_and_for_those_in_flight() {
+    let budget = MemoryBudget::new(100 << 20, Limits::default());
+    budget.observe(40 << 20);
+    let mut catalog = Headroom::new(&budget, 20 << 20);
+    let in_flight: Vec<_> = (0..100).filter_map(|_| budget.admit_stream_config(0, 100 << 10).ok()).collect();
+    assert_eq!(in_flight.len(), 13);
+    drop(in_flight);
+    assert!(budget.admit_stream_config(0, 100 << 10).is_ok());
+    catalog.set(30 << 20);
+    let changes = [(0, 100 << 10), (1000, 100 << 10), (0, 1000), (100_000, 100_010), (100_000, 1000)];
+    assert_eq!(
+        changes.map(|(old, new)| budget.admit_stream_config(old, new).is_ok()),
+        [false, false, true, true, true]
+    );
+    assert!(budget.admit_stream(0).is_ok());
+    catalog.set(45 << 20);
+    assert!(budget.admit_stream(0).is_err());
+    drop(catalog);
+    budget.set_peer_pressure(High);
+    assert_eq!([1000, 100 << 10].map(|new| budget.admit_stream_config(0, new).is_ok()), [true, false]);
+}
+
+#[test]
+fn large_consumer_configurations_leave_headroom_for_their_copies() {
+    let group = GroupBudget::new(MemoryBudget::new(100 << 20, Limits::default()));
+    group.node().observe(30 << 20);
+    let admits = |is_durable| [1000, 100 << 10].map(|bytes| group.admit_consumer(300, is_durable, bytes).is_ok());
+    assert_eq!(admits(true), [true, true]);
+    let _replicas = Headroom::new(group.node(), 60 << 20);
+    assert_eq!([true, false].map(admits), [[true, false]; 2]);
+    assert_eq!([100_010, 200_000].map(|new| group.admit_consumer_update(100_000, new).is_ok()), [true, false]);
+}

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
+use crate::memory::ORDINARY_ID_BYTES;
 use crate::table::{KeyHash, Numbers};
 
 /// Ids in a full chunk.
@@ -44,6 +45,14 @@ pub(super) struct IdQueue {
     popped: usize,
     /// The number of the front in the table.
     first: u32,
+    /// The sum of what each id has beyond the ordinary size.
+    excess: u64,
+    /// The most that one id had beyond that size since `excess` was 0.
+    excess_max: u64,
+}
+
+fn excess_of(id: &[u8]) -> u64 {
+    id.len().saturating_sub(ORDINARY_ID_BYTES) as u64
 }
 
 impl IdQueue {
@@ -87,13 +96,25 @@ impl IdQueue {
             let next = Chunk { entries: Vec::with_capacity(CHUNK), text: Vec::with_capacity(self.tail.text.len()) };
             self.full.push_back(Arc::new(std::mem::replace(&mut self.tail, next)));
         }
+        if let excess @ 1.. = excess_of(id) {
+            self.excess_max = if self.excess == 0 { excess } else { self.excess_max.max(excess) };
+            self.excess += excess;
+        }
         self.tail.text.extend_from_slice(id);
         let end =
             u32::try_from(self.tail.text.len()).expect("an id is part of a header block, which is at most 64 KiB");
         self.tail.entries.push(Entry { seq, ts, hash, end });
     }
 
+    /// Takes an id that is about to leave out of `excess`.
+    fn uncount(&mut self, position: usize) {
+        if self.excess > 0 {
+            self.excess -= excess_of(self.get(position).0);
+        }
+    }
+
     fn pop_front(&mut self) {
+        self.uncount(0);
         self.first = self.first.wrapping_add(1);
         self.popped += 1;
         if self.len() == 0 {
@@ -109,6 +130,7 @@ impl IdQueue {
     }
 
     fn pop_back(&mut self) {
+        self.uncount(self.len() - 1);
         if self.tail.entries.is_empty() {
             self.tail = self.full.pop_back().map(Arc::unwrap_or_clone).unwrap_or_default();
         }
@@ -123,6 +145,11 @@ impl DedupWindow {
         const TABLE_BYTES_PER_ID: usize = 8;
         let text: usize = self.ids.full.iter().map(|chunk| chunk.text.capacity()).sum();
         text + self.ids.tail.text.len() + self.ids.len() * (size_of::<Entry>() + TABLE_BYTES_PER_ID)
+    }
+
+    /// An upper bound on what any `count` of the ids have beyond the ordinary size.
+    pub(super) fn excess_bytes(&self, count: usize) -> u64 {
+        self.ids.excess.min(self.ids.excess_max.saturating_mul(count as u64))
     }
 
     /// The sequence of the message with this id, if it was stored less than `window_ns` before `now`.
@@ -276,5 +303,21 @@ mod tests {
         assert_eq!(window.len(), 1_000);
         assert_eq!(window.lookup(b"id-9500", Timestamp::new(9_999), 1_000), Some(StreamSeq::new(9_501)));
         assert_eq!(window.lookup(b"id-8999", Timestamp::new(9_999), 1_000), None);
+    }
+
+    #[test]
+    fn only_long_ids_count_as_excess_and_only_while_they_are_in_the_window() {
+        let mut window = DedupWindow::default();
+        let (seq, at) = (StreamSeq::new, Timestamp::new);
+        for n in 1..=3_000u64 {
+            let width = if n % 2 == 0 { 164 } else { 40 };
+            window.insert(format!("{n:0width$}").as_bytes(), seq(n), at(n));
+        }
+        assert_eq!([10, 3_000].map(|count| window.excess_bytes(count)), [1_000, 150_000]);
+        window.pop_after(seq(2_000));
+        window.pop_through(seq(1_500));
+        assert_eq!(window.excess_bytes(3_000), 25_000);
+        window.expire(at(5_000), 1);
+        assert_eq!(window.excess_bytes(3_000), 0);
     }
 }

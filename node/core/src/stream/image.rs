@@ -51,6 +51,7 @@ use crate::crc::{crc32c, crc32c_append};
 use crate::durability::DurabilityState;
 use crate::frame::{Frame, FrameKind, Record, RecordFlags};
 use crate::ids::{Generation, LogPosition, Ordinal, StreamId, StreamSeq, Term, Timestamp};
+use crate::memory::STREAM_COPIES;
 use crate::runs;
 use crate::subject_index::SubjectIndex;
 
@@ -63,6 +64,13 @@ const MAGIC: &[u8; 4] = b"HWST";
 /// An image keeps the ids of at most this many removed messages, the newest ones. Their blocks may have been deleted,
 /// and without the ids a publisher's retry after a restart could be stored twice. 65 536 ids take a few MiB.
 const REMOVED_IDS_MAX: usize = 65_536;
+/// The longest encoding of a number.
+const VARINT_BYTES_MAX: usize = 10;
+
+/// The headroom that the copies of long ids need. Any message may be removed, so the ids of live ones count too.
+pub(super) fn id_copy_bytes(ids: &DedupWindow) -> u64 {
+    STREAM_COPIES * ids.excess_bytes(REMOVED_IDS_MAX)
+}
 
 /// The most removed messages that an image may list between its first and last sequence. This bounds what a corrupt
 /// image can allocate, since a run takes a few dozen bytes of memory per 65 536 sequences. A stream that keeps one old
@@ -112,7 +120,7 @@ struct Head {
 
 #[derive(Debug)]
 struct IdEntry {
-    id: Box<[u8]>,
+    id: Bytes,
     seq: StreamSeq,
     ts: Timestamp,
 }
@@ -185,6 +193,7 @@ impl ImageCapture {
     /// The image of the state as it was captured.
     pub fn encode(self) -> Vec<u8> {
         let (mut image, rest) = self.encode_in_parts();
+        image.reserve_exact(rest.iter().map(Bytes::len).sum());
         rest.iter().for_each(|part| image.extend_from_slice(part));
         image
     }
@@ -209,6 +218,9 @@ impl ImageCapture {
         let ids = self.ids.below(self.deleted.max().map_or(self.head.first_seq, |last| StreamSeq::new(last + 1)));
         let mut removed: Vec<_> = ids.rev().filter(|(_, entry)| is_removed(entry.seq)).take(REMOVED_IDS_MAX).collect();
         removed.reverse();
+        // A buffer that grows is held twice for a moment.
+        let id_bytes: usize = removed.iter().map(|(id, _)| id.len() + 3 * VARINT_BYTES_MAX).sum();
+        out.reserve_exact(VARINT_BYTES_MAX + id_bytes);
         out.varint(removed.len() as u64);
         for (id, entry) in removed {
             out.bytes(id);
@@ -216,7 +228,10 @@ impl ImageCapture {
             out.varint(entry.ts.get());
         }
         let mut rest = self.consumers.letters.image_parts();
-        out.bytes_in_place(rest.iter().map(Bytes::len).sum(), |out| self.consumers.append_image_start(out));
+        // The consumers are a part of their own, so that they never make the buffer of the ids grow.
+        let mut consumers = Writer::new();
+        consumers.bytes_in_place(rest.iter().map(Bytes::len).sum(), |out| self.consumers.append_image_start(out));
+        rest.insert(0, consumers.finish().into());
         let (start, mut out) = (out.finish(), Writer::new());
         if has_timers {
             out.varint(self.age_from.get());
@@ -238,6 +253,12 @@ impl StreamState {
     /// The image. Equal states have equal images.
     pub fn image(&self) -> Vec<u8> {
         self.capture_image().encode()
+    }
+
+    /// The [headroom](crate::memory::Headroom) that the copies of its long ids and large consumer configurations need.
+    #[doc(hidden)]
+    pub fn copy_bytes(&self) -> u64 {
+        id_copy_bytes(&self.dedup) + STREAM_COPIES * self.consumers.excess_config_bytes()
     }
 
     /// Captures what the image holds, so that another thread can encode it.
@@ -287,7 +308,7 @@ impl StreamState {
     }
 
     /// As [`from_image`](Self::from_image). If the image holds many copies of dead letters, the state shares its
-    /// memory.
+    /// memory. The ids of removed messages share it until the rebuild ends.
     #[doc(hidden)]
     pub fn from_shared_image(image: &Bytes) -> Result<Self, DecodeError> {
         Self::from_image_within(image, u64::MAX, Some(image))
@@ -318,7 +339,8 @@ impl StreamState {
         let deleted = read_runs(&mut read, head.first_seq, head.last_seq)?;
         let mut ids = Vec::new();
         for _ in 0..read.count()? {
-            let id = read.bytes()?.into();
+            let id = read.bytes()?;
+            let id = owner.map_or_else(|| Bytes::copy_from_slice(id), |owner| owner.slice_ref(id));
             let (seq, ts) = (StreamSeq::new(read.varint()?), Timestamp::new(read.varint()?));
             ids.push(IdEntry { id, seq, ts });
         }
@@ -616,6 +638,49 @@ pub(super) mod tests {
             bad[at] ^= 1;
             assert!(StreamState::from_image(&bad).is_err(), "byte {at}");
             assert!(StreamState::from_image(&good[..at]).is_err(), "cut at {at}");
+        }
+    }
+
+    fn with_long_removed_ids() -> StreamState {
+        let mut state = sample();
+        state.dedup.clear();
+        for seq in [1, 2, 3, 4, 7] {
+            state.dedup.insert(&[seq; 3000], StreamSeq::new(seq.into()), Timestamp::new(7_000));
+        }
+        state
+    }
+
+    #[test]
+    fn removed_ids_are_encoded_into_a_buffer_of_their_size() {
+        let (start, _) = with_long_removed_ids().capture_image().encode_in_parts();
+        assert!(start.len() > 15_000 && start.capacity() < start.len() + 200, "{}", start.capacity());
+    }
+
+    #[test]
+    fn removed_ids_are_not_copied_out_of_a_shared_image() {
+        let image = Bytes::from(with_long_removed_ids().image());
+        let ids = StreamState::from_shared_image(&image).unwrap().rebuild.unwrap().ids;
+        assert_eq!(ids.len(), 5);
+        assert!(ids.iter().all(|entry| image.as_ptr_range().contains(&entry.id.as_ptr())));
+    }
+
+    #[test]
+    fn large_consumer_configurations_need_headroom_until_they_shrink_or_go() {
+        let (mut state, id) = (sample(), crate::consumer::ConsumerId::new(1));
+        let config = ConsumerConfig { name: "worker".into(), durable: true, ..ConsumerConfig::default() };
+        let json = |excess: usize| "x".repeat(crate::memory::ORDINARY_CONSUMER_BYTES + excess);
+        let create = CreateConsumer { config: config.clone(), config_json: json(9000), start: StartAt::AfterLast };
+        let update = crate::consumer::UpdateConsumer { config, config_json: json(100) };
+        for (op, expected) in [
+            (ConsumerOp::Create { ts: Timestamp::new(1_500), create: Box::new(create) }, 18_000),
+            (ConsumerOp::Update { id, update: Box::new(update) }, 200),
+            (ConsumerOp::Delete { id }, 0),
+        ] {
+            let mut body = Vec::new();
+            encode_ops(&[op], &mut body);
+            state.consumers.apply_body(&body, &sample(), &mut ConsumerEffects::default()).unwrap();
+            assert_eq!(state.copy_bytes(), expected);
+            assert_eq!(StreamState::from_image(&state.image()).unwrap().copy_bytes(), expected);
         }
     }
 

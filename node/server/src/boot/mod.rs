@@ -87,7 +87,7 @@ async fn run_node(
     let pool = machine.start_read_pool().context("no threads for the read pool")?;
     store.wal().attach(&Resources::new(Arc::clone(&config.budget), DescriptorBudget::of_process().block_files, pool));
     follow_files(&config);
-    let meta_replica = MetaReplica::open(&store).context("the catalog cannot be opened")?;
+    let meta_replica = MetaReplica::open(&store, &config.budget).context("the catalog cannot be opened")?;
     meta_replica.begin_recovery(store.last_run(), machine.started());
 
     let threads = machine

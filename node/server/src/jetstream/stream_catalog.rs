@@ -111,6 +111,10 @@ pub(crate) struct Created {
     pub(crate) is_new: bool,
 }
 
+fn config_bytes(config: &StreamConfig) -> usize {
+    serde_json::to_vec(config).map_or(0, |json| json.len())
+}
+
 impl StreamCatalog {
     #[expect(clippy::too_many_arguments, reason = "one for each component")]
     pub(crate) fn new(
@@ -201,6 +205,7 @@ impl StreamCatalog {
             self.budget.admit_stream(count())?;
             self.admit_replication(&config)?;
         }
+        let _in_flight = self.budget.admit_stream_config(0, config_bytes(&config))?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         if owner.is_none() {
             self.apply_sync_interval(&mut config);
@@ -289,8 +294,7 @@ impl StreamCatalog {
         if next.max_bytes > current.max_bytes && !current.origins().any(|origin| origin.is_import()) {
             self.placer.check_growth(&entry, &next)?;
         }
-        let size = |config| serde_json::to_vec(config).map_or(0, |json| json.len());
-        self.budget.admit_stream_update(size(current), size(&next))?;
+        let _in_flight = self.budget.admit_stream_config(config_bytes(current), config_bytes(&next))?;
         if current.num_replicas <= 1 {
             self.admit_replication(&next)?;
         }

@@ -20,6 +20,7 @@ use headwater_admin::wire::RecoveryRecord;
 use headwater_core::catalog::Catalog;
 use headwater_core::cluster::membership::stays_learner;
 use headwater_core::ids::{LogIndex, NodeId, RaftNodeId, StreamId};
+use headwater_core::memory::{Headroom, MemoryBudget};
 use headwater_core::recovery::{Phase, PhaseLatch, Progress, RecoveryPlan};
 use headwater_raft::{LogPos, Members, SnapshotHead};
 use headwater_replica::log_check;
@@ -39,12 +40,14 @@ pub(crate) use self::machine::Machine;
 
 struct Inner {
     catalog: Catalog,
+    /// Keeps memory free for the copies of `catalog`.
+    headroom: Headroom,
     members: Members,
     applied: Option<LogPos>,
     persisted: Option<SnapshotHead>,
-    /// The encoded checkpoint at `persisted`. It is kept in memory because Raft asks for it on the data thread, which
-    /// must not read the disk.
-    file: Bytes,
+    /// The encoded checkpoint at `persisted`, in parts. It is kept in memory because Raft asks for it on the data
+    /// thread, which must not read the disk.
+    file: [Bytes; 2],
     /// The log position and membership that Raft resumes from when the member is opened.
     recovered: (Option<LogPos>, Members),
     /// A checkpoint is being written, or a snapshot installed.
@@ -74,6 +77,10 @@ impl Inner {
         }
     }
 
+    fn update_headroom(&mut self) {
+        self.headroom.set(self.catalog.copy_bytes());
+    }
+
     fn mark(&mut self, id: StreamId) {
         if let Some(streams) = &mut self.to_reconcile {
             streams.insert(id);
@@ -95,7 +102,7 @@ pub(crate) struct MetaReplica {
 
 impl MetaReplica {
     /// Loads the catalog from its checkpoint. Raft then replays the log entries after it.
-    pub(crate) fn open(store: &Store) -> io::Result<Arc<Self>> {
+    pub(crate) fn open(store: &Store, budget: &Arc<MemoryBudget>) -> io::Result<Arc<Self>> {
         let (disk, wal, dir) = (Arc::clone(store.disk()), store.wal().clone(), layout::meta_dir(store.dir()));
         // The catalog's Raft group fsyncs every entry, so it can always recover by replaying its own log.
         let last = wal.group(super::GROUP).and_then(|group| group.last).unwrap_or_default();
@@ -112,11 +119,12 @@ impl MetaReplica {
         let recovered = head.as_ref().map_or((None, Members::default()), |h| (Some(h.at), h.members.clone()));
         Ok(Arc::new(Self {
             inner: NoSyncMutex::new(Inner {
+                headroom: Headroom::new(budget, catalog.copy_bytes()),
                 catalog,
                 members: recovered.1.clone(),
                 applied: recovered.0,
                 persisted: head,
-                file: found.map(|found| found.encode().into()).unwrap_or_default(),
+                file: found.map(|found| found.encode_in_parts()).unwrap_or_default(),
                 recovered,
                 writing: false,
                 to_reconcile: None,
@@ -315,15 +323,15 @@ impl MetaReplica {
 
     /// Atomically replaces the checkpoint file, and returns its content. The log reaches this checkpoint, so the marker
     /// file that exempts an installed snapshot from that check is removed.
-    fn publish(&self, checkpoint: &MetaCheckpoint) -> io::Result<Bytes> {
+    fn publish(&self, checkpoint: &MetaCheckpoint) -> io::Result<[Bytes; 2]> {
         checkpoint.publish(&*self.disk, &self.dir)?;
         if let Err(error) = log_check::clear_installed(&*self.disk, &self.dir) {
             tracing::warn!(%error, "cannot clear the catalog's snapshot marker; retrying at the next checkpoint");
         }
-        Ok(checkpoint.encode().into())
+        Ok(checkpoint.encode_in_parts())
     }
 
-    fn published(&self, head: SnapshotHead, result: io::Result<Bytes>) {
+    fn published(&self, head: SnapshotHead, result: io::Result<[Bytes; 2]>) {
         let mut inner = self.inner.lock();
         inner.writing = false;
         match result {

@@ -6,6 +6,7 @@ use super::{Admission, Publish};
 use crate::frame::RecordFlags;
 use crate::ids::Timestamp;
 use crate::memory::{GroupBudget, Growth, Limit, Pressure};
+use crate::stream::image::id_copy_bytes;
 use crate::stream::in_flight::Net;
 use crate::stream::{FeatureError, PubRefusal, StreamState, stored_len};
 
@@ -73,6 +74,13 @@ impl Admission {
         let adds_id = flags.has(RecordFlags::HAS_MSG_ID) && self.settings(state).duplicate_window_ns > 0;
         if adds_id && !budget.node().admit_count(Limit::MessageIds, state.dedup().len() + self.in_flight.ids.len()) {
             return Err(FeatureError::MessageIdLimit.into());
+        }
+        if adds_id {
+            // The pressure shows the copies too, but only from the next measurement on.
+            let copies = budget.node().copy_bytes() + id_copy_bytes(&self.in_flight.ids);
+            if copies > 0 && !budget.node().admit_headroom(Growth::Message, copies) {
+                return Err(FeatureError::MemoryLimit.into());
+            }
         }
         let pressure = budget.pressure();
         if pressure.admits(Growth::Message) {

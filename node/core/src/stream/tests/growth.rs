@@ -2,7 +2,7 @@
 
 use super::world::World;
 use crate::ids::{Term, Timestamp};
-use crate::memory::{self, GroupBudget, Limit, MemoryBudget, Pressure};
+use crate::memory::{self, GroupBudget, Headroom, Limit, MemoryBudget, Pressure};
 use crate::stream::{FeatureError, Limits, PubRefusal, Settings, TimerRound};
 
 const SECOND: u64 = 1_000_000_000;
@@ -93,4 +93,24 @@ fn a_full_account_takes_delete_markers_only_where_a_history_bounds_them() {
         world.admission.set_account_room(Some(0));
         assert_eq!(world.publish("key", &[("KV-Operation", "DEL")], b"").err(), expected);
     }
+}
+
+#[test]
+fn long_ids_leave_headroom_for_their_copies_on_all_streams() {
+    let node = MemoryBudget::new(100_000, memory::Limits::default());
+    node.observe(30_000);
+    let fill = |width: usize| {
+        let mut world = World::new(Settings { duplicate_window_ns: 10 * SECOND, ..Settings::default() });
+        world.admission.set_budget(GroupBudget::new(std::sync::Arc::clone(&node)));
+        let mut publish = |n: &u32| world.publish("s", &[("Nats-Msg-Id", &format!("{n:0width$}"))], b"").is_ok();
+        let admitted = (0..100).filter(&mut publish).count();
+        assert!(world.publish("s", &[], b"").is_ok(), "a message without an id adds no copy");
+        world.drain();
+        (admitted, Headroom::new(&node, world.leader.state.copy_bytes()))
+    };
+    assert_eq!(fill(40).0, 100);
+    let (admitted, first_stream) = fill(2064);
+    assert_eq!((admitted, fill(2064).0), (10, 0));
+    drop(first_stream);
+    assert_eq!(fill(2064).0, 10);
 }

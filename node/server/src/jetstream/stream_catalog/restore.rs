@@ -94,6 +94,8 @@ impl StreamCatalog {
         if !is_reserved {
             self.admit_replication(config)?;
         }
+        // Restores are committed one at a time, so the headroom is not kept.
+        self.budget.admit_stream_config(0, super::config_bytes(config))?;
         self.check_origin_access(&account, config)?;
         self.check_letter_cycle(&account, config)?;
         self.check_with_others(&account, |find| stream_rules::check_restored_origins(config, find))?;

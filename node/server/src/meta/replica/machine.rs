@@ -1,6 +1,6 @@
 //! The catalog as a Raft state machine: applies entries, and sends and installs snapshots.
 
-use std::io;
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,6 +47,7 @@ impl Replica for Machine {
             Committed::Command(bytes) => match CatalogEntry::decode(bytes) {
                 Ok(entry) => {
                     let response: CatalogResponse = inner.catalog.apply(at.index, &entry);
+                    inner.update_headroom();
                     if let Some(id) = entry.command.stream(at.index) {
                         inner.mark(id);
                     } else if entry.command.changes_nodes() {
@@ -107,7 +108,7 @@ impl Replica for Machine {
                 // marker file exempts it, and is written first so that no crash leaves the snapshot without it.
                 log_check::mark_installed(&*this.disk, &this.dir)?;
                 found.publish(&*this.disk, &this.dir)?;
-                Ok((catalog, Bytes::from(found.encode())))
+                Ok((catalog, found.encode_in_parts()))
             });
             let read = read.await.map_err(io::Error::other).flatten();
             let mut inner = self.0.inner.lock();
@@ -115,6 +116,7 @@ impl Replica for Machine {
             let (catalog, file) = read?;
             let replaced = std::mem::replace(&mut inner.catalog, catalog);
             self.0.runtime.spawn_blocking(move || drop(replaced));
+            inner.update_headroom();
             inner.file = file;
             inner.to_reconcile = None;
             inner.members = head.members.clone();
@@ -143,17 +145,36 @@ impl Replica for Machine {
 }
 
 /// A checkpoint that is being sent.
-struct OneFile(Bytes);
+struct OneFile([Bytes; 2]);
 
 impl Outgoing for OneFile {
     fn files(&self) -> Vec<FileEntry> {
-        vec![FileEntry { name: CHECKPOINT_FILE.to_owned(), bytes: self.0.len() as u64, identity: None }]
+        let bytes = self.0.iter().map(|part| part.len() as u64).sum();
+        vec![FileEntry { name: CHECKPOINT_FILE.to_owned(), bytes, identity: None }]
     }
 
     fn read(&self, _file: usize, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let start = usize::try_from(offset).map_err(io::Error::other)?;
-        let part = self.0.get(start..start + buf.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
-        buf.copy_from_slice(part);
-        Ok(())
+        let offset = usize::try_from(offset).map_err(io::Error::other)?;
+        let [start, image] = &self.0;
+        let image = image.get(offset.saturating_sub(start.len())..).ok_or(io::ErrorKind::UnexpectedEof)?;
+        start.get(offset..).unwrap_or_default().chain(image).read_exact(buf)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_checkpoint_in_parts_is_sent_as_one_file() {
+        let (file, whole) = (OneFile([Bytes::from_static(b"abc"), Bytes::from_static(b"defg")]), b"abcdefg");
+        assert_eq!(file.files()[0].bytes, 7);
+        for start in 0..9 {
+            for len in 0..9 {
+                let mut buf = vec![0; len];
+                let read = file.read(0, start as u64, &mut buf).ok().map(|()| &buf[..]);
+                assert_eq!(read, whole.get(start..start + len), "{len} bytes at {start}");
+            }
+        }
     }
 }

@@ -1,0 +1,61 @@
+//! Headroom for the copies of large state.
+//!
+//! A checkpoint, a snapshot install and a restart each hold the state again for a moment. The memory above
+//! [`High`](super::Pressure::High) covers that for ordinary ids and configurations, but not for large ones. So every
+//! replica and the catalog declare what their copies would take beyond that, and growth ends that much earlier.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::MemoryBudget;
+
+/// A snapshot install holds the file and the new state beside the old state. A checkpoint and a restart take less.
+pub(crate) const STREAM_COPIES: u64 = 2;
+/// As for a stream, but the new catalog holds each configuration twice: as JSON, and parsed.
+pub(crate) const CATALOG_COPIES: u64 = 3;
+
+/// A message id up to this size needs no headroom.
+pub(crate) const ORDINARY_ID_BYTES: usize = 64;
+/// A consumer's configuration up to this size needs no headroom beyond that for the number of consumers.
+pub(crate) const ORDINARY_CONSUMER_BYTES: usize = 1536;
+/// A stream's configuration up to this size needs no headroom, because the stream itself takes far more.
+pub(crate) const ORDINARY_STREAM_BYTES: usize = 4096;
+
+/// The memory that one owner keeps free for copies of its state. Dropping it returns the bytes.
+#[derive(Debug)]
+pub struct Headroom {
+    budget: Arc<MemoryBudget>,
+    bytes: u64,
+}
+
+impl Headroom {
+    /// Keeps `bytes` of `budget` free.
+    pub fn new(budget: &Arc<MemoryBudget>, bytes: u64) -> Self {
+        let mut headroom = Self { budget: Arc::clone(budget), bytes: 0 };
+        headroom.set(bytes);
+        headroom
+    }
+
+    /// Records that the owner's copies would now take `bytes`.
+    #[inline]
+    pub fn set(&mut self, bytes: u64) {
+        if bytes != self.bytes {
+            // The addition wraps, so it also subtracts.
+            self.budget.copies.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
+            self.bytes = bytes;
+        }
+    }
+}
+
+impl Drop for Headroom {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl MemoryBudget {
+    /// The sum of every [`Headroom`]. All streams may be copied at once, as when the node starts or catches up.
+    pub(crate) fn copy_bytes(&self) -> u64 {
+        self.copies.load(Relaxed)
+    }
+}
