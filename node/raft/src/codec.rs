@@ -87,7 +87,10 @@ pub(super) fn vote_bytes(vote: &Vote) -> Bytes {
 pub(super) fn entry_payload(entry: &Entry) -> (u8, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (ENTRY_BLANK, Bytes::new()),
-        EntryPayload::Normal(command) => (ENTRY_COMMAND, command.0.clone()),
+        EntryPayload::Normal(command) => {
+            assert!(!command.is_unread(), "a placeholder is never stored or sent");
+            (ENTRY_COMMAND, command.0.clone())
+        }
         EntryPayload::Membership(membership) => {
             let members = from_stored(&StoredMembership::new(None, membership.clone()));
             (ENTRY_MEMBERS, Bytes::from(serde_json::to_vec(&members).expect("a membership is plain data")))

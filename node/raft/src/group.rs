@@ -28,6 +28,7 @@ use super::clock::BootInstant;
 use super::containment::{Containment, uncontained};
 use super::elections::VoteSyncs;
 use super::log_pins::LogPins;
+use super::log_reads::LogReads;
 use super::log_store::{EffectiveSync, LogStore};
 use super::machine::{Machine, Raft, Replica, SnapshotBody};
 use super::member::{Incoming, Member};
@@ -153,6 +154,7 @@ pub(super) struct Storage {
     pub(super) log_entries_to_keep: u64,
     pub(super) vote_syncs: VoteSyncs,
     pub(super) pins: LogPins,
+    pub(super) reads: Arc<LogReads>,
 }
 
 /// Starts openraft on a member's storage and `net`.
@@ -161,7 +163,8 @@ where
     N: RaftNetworkFactory<TypeConfig>,
     N::Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotBody>,
 {
-    let Storage { kind, group, raft_id, wal, sync, replica, closed, log_entries_to_keep, vote_syncs, pins } = storage;
+    let Storage { kind, group, raft_id, wal, sync, replica, closed, log_entries_to_keep, vote_syncs, pins, reads } =
+        storage;
     let fail = |why: String| StartError::Raft { group, why };
 
     // The log must not be purged past the store (I-4). Left to openraft, that is an error in one case, and a panic at
@@ -188,6 +191,9 @@ where
     let config = config(kind, group, log_entries_to_keep).validate().map_err(|e| fail(e.to_string()))?;
     let mut machine = Machine::new(replica, closed);
     machine.pins = Some((group, pins));
+    machine.log = Some(log.clone());
+    // Streams may wait for the catalog, so it never waits for them. That adds one chunk to the bound.
+    machine.reads = matches!(kind, GroupKind::Stream).then_some(reads);
     Raft::new(raft_id.get(), Arc::new(config), net, log, machine).await.map_err(|e| fail(e.to_string()))
 }
 
@@ -269,6 +275,7 @@ impl RaftGroup {
             log_entries_to_keep: net.log_entries_to_keep,
             vote_syncs: shared.vote_syncs.clone(),
             pins: pins.clone(),
+            reads: Arc::clone(&net.log_reads),
         };
         let containment = Containment::default();
         let opened = containment.clone().run(open_raft(storage, factory)).await;

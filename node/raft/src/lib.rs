@@ -16,6 +16,7 @@
 //! | `liveness` | Probes between nodes, and the promises that answer them |
 //! | [`transfer`] | Sending and staging snapshots |
 //! | `log_pins`, `transfers` | Keeping the log during a catch-up, and what a node's snapshot transfers share |
+//! | `log_reads` | The node's bounds on entries that are read from disk |
 //! | `log_store`, `machine` | openraft's log and state machine, on top of the WAL and the replica |
 //! | [`force_recovery`], `refound` | Restarting a group from one member's log, without a quorum |
 //! | `doubt` | The limit on the votes of a member that may have lost acknowledged entries |
@@ -50,6 +51,7 @@ mod heartbeats;
 mod in_memory;
 mod liveness;
 mod log_pins;
+mod log_reads;
 mod log_store;
 mod machine;
 mod member;

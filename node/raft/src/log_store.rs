@@ -24,7 +24,7 @@ use headwater_core::codec::SharedReader;
 use headwater_core::durability::SyncMode;
 use headwater_core::ids::{GroupId, LogIndex};
 use headwater_storage::wal::{
-    AppendBatch, GroupState as GroupLog, Need, Prefetched, Sideloads, Wal, WalEntry, WalFailure,
+    AppendBatch, Cached, GroupState as GroupLog, Need, Prefetched, Sideloads, Wal, WalEntry, WalFailure,
 };
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -35,6 +35,7 @@ use super::codec;
 use super::containment::uncontained;
 use super::elections::VoteSyncs;
 use super::in_memory::check_payloads;
+use super::log_reads::{LogReads, Reservation, note_read_to_send};
 use super::types::*;
 
 /// A read for replication or apply returns at most this many payload bytes, but at least one entry. This bounds the
@@ -142,11 +143,68 @@ impl LogStore {
             });
             prefetched = result.await.map_err(|_| io::Error::other("the read pool stopped"))?;
         };
+        self.decode(found)
+    }
+
+    fn decode(&self, found: Vec<WalEntry>) -> io::Result<Vec<Entry>> {
         check_payloads(self.group, &found)?;
         found
             .into_iter()
             .map(|e| codec::entry_from(e.term.get(), e.index.get(), e.kind, e.payload).map_err(io::Error::other))
             .collect()
+    }
+
+    fn cached(&self, bytes_max: usize, (start, end): (u64, u64)) -> io::Result<Cached> {
+        self.wal.read_cached(self.group, LogIndex::new(start)..LogIndex::new(end), bytes_max).map_err(io::Error::other)
+    }
+
+    fn no_entry(&self, index: u64) -> io::Error {
+        io::Error::other(format!("the Raft log of group {} has no entry {index}", self.group))
+    }
+
+    /// As [`read`](Self::read), for one append to a follower.
+    async fn read_to_send(&self, mut wanted: impl FnMut() -> (u64, u64)) -> io::Result<Vec<Entry>> {
+        let cached = self.cached(READ_BYTES_MAX, wanted())?;
+        if cached.missing.is_empty() {
+            return self.decode(cached.entries);
+        }
+        note_read_to_send(payload_bytes(cached));
+        self.read(READ_BYTES_MAX, wanted).await
+    }
+
+    /// Reads a range that does not change meanwhile, with placeholders for the commands that are only on disk.
+    async fn read_with_placeholders(&self, bytes_max: usize, range: (u64, u64)) -> io::Result<Vec<Entry>> {
+        let Cached { mut entries, missing } = self.cached(bytes_max, range)?;
+        let mut memberships = Vec::new();
+        for (nth, _) in missing {
+            let entry = &mut entries[nth];
+            if entry.kind == codec::ENTRY_MEMBERS {
+                memberships.push((nth, entry.index.get()));
+                // Without its payload it cannot be decoded as a membership. It is replaced below.
+                entry.kind = codec::ENTRY_BLANK;
+            } else if entry.kind == codec::ENTRY_COMMAND {
+                entry.payload = Command::unread().0;
+            }
+        }
+        let mut entries = self.decode(entries)?;
+        for (nth, index) in memberships {
+            entries[nth] = self.read(1, || (index, index + 1)).await?.pop().ok_or_else(|| self.no_entry(index))?;
+        }
+        Ok(entries)
+    }
+
+    /// Reads the first chunk of a range of committed entries. With `reads`, it first waits for the memory.
+    pub(super) async fn read_to_apply(
+        &self,
+        range: (u64, u64),
+        reads: Option<&Arc<LogReads>>,
+    ) -> io::Result<(Vec<Entry>, Reservation)> {
+        let mut reservation = Reservation::default();
+        if let Some(reads) = reads {
+            let bytes = payload_bytes(self.cached(READ_BYTES_MAX, range)?);
+            reservation = reads.reserve(&self.wal.budget(), bytes).await;
+        }
+        Ok((self.read(READ_BYTES_MAX, || range).await?, reservation))
     }
 
     /// Clamps `range` to the entries that the log holds. The end is exclusive.
@@ -194,6 +252,11 @@ impl LogStore {
     }
 }
 
+/// The size of all payloads, including the cached ones, which may be evicted before they are read.
+fn payload_bytes(Cached { entries, missing }: Cached) -> usize {
+    entries.into_iter().map(|entry| entry.payload.len()).chain(missing.into_iter().map(|(_, bytes)| bytes)).sum()
+}
+
 /// Requests an fsync. False if it fails.
 fn test_disk(wal: &Wal) -> impl Future<Output = bool> + use<> {
     let (tx, rx) = oneshot::channel();
@@ -204,24 +267,21 @@ fn test_disk(wal: &Wal) -> impl Future<Output = bool> + use<> {
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
+    /// openraft calls this only at start, to replay entries and to find memberships and terms.
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let this = &*self;
-        let wanted = move || {
-            let (start, end) = this.bounds(&range);
-            // A log need not start at index 0. Indexes before its first entry are skipped, which is not an error here.
-            let first = this.wal.group(this.group).and_then(|g| g.first).map_or(start, LogIndex::get);
-            (start.max(first), end)
-        };
-        this.read(usize::MAX, wanted).await
+        let (start, end) = self.bounds(&range);
+        // A log need not start at index 0. Indexes before its first entry are skipped, which is not an error here.
+        let first = self.wal.group(self.group).and_then(|g| g.first).map_or(start, LogIndex::get);
+        self.read_with_placeholders(usize::MAX, (start.max(first), end)).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let (this, vote) = (&*self, self.shared.lock().vote);
         // A leader that was deposed during the read must not read its successor's entries, or a truncated range.
-        this.read(READ_BYTES_MAX, || (start, if this.shared.lock().vote == vote { end } else { start })).await
+        this.read_to_send(|| (start, if this.shared.lock().vote == vote { end } else { start })).await
     }
 
     async fn leader_bounded_stream<RB>(
@@ -236,7 +296,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         use openraft::storage::LeaderBoundedStreamError;
         // One bounded read: openraft asks again for the rest, so a lagging follower never loads its whole backlog.
         let this = &*self;
-        let read = this.read(READ_BYTES_MAX, move || this.bounds(&range)).await;
+        let read = this.read_to_send(move || this.bounds(&range)).await;
         // Checked after the read, during which another leader may have replaced entries.
         let vote = self.shared.lock().vote;
         let items: Vec<_> = if vote.is_some_and(|v| v.is_committed() && *v.leader_id() == leader) {
@@ -250,7 +310,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         futures::stream::iter(items)
     }
 
-    /// Reads entries for the state machine in bounded chunks, so that a long tail is never in memory at once.
+    /// Reads entries for the state machine in chunks, so that a long tail does not hold the WAL's lock for long.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl futures::Stream<Item = io::Result<Entry>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
@@ -266,11 +326,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 if next >= end {
                     return None;
                 }
-                match this.read(READ_BYTES_MAX, || (next, end)).await {
+                match this.read_with_placeholders(READ_BYTES_MAX, (next, end)).await {
                     Ok(entries) => {
                         let Some(last) = entries.last() else {
-                            let hole = format!("the Raft log of group {} has no entry {next}", this.group);
-                            return Some((Err(io::Error::other(hole)), (end, Vec::new().into_iter())));
+                            return Some((Err(this.no_entry(next)), (end, Vec::new().into_iter())));
                         };
                         let after = from_log_id(&last.log_id()).index.get() + 1;
                         let mut chunk = entries.into_iter();

@@ -19,6 +19,8 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 
 use super::containment::{uncontained, uncontained_future};
 use super::log_pins::LogPins;
+use super::log_reads::{LogReads, Reservation};
+use super::log_store::LogStore;
 use super::tags::Tags;
 use super::types::*;
 
@@ -108,6 +110,12 @@ pub trait Replica: Send + Sync + 'static {
     fn note_awake(&self) {}
     /// Applies backpressure: resolves when the replica can take more entries. `None` if it can already.
     fn room(&self) -> Option<BoxFuture<'_, ()>>;
+    /// Resolves when the applied entries are written, or the node has memory to keep them. `None` if so already.
+    /// Called only after entries that were read from disk.
+    #[doc(hidden)]
+    fn unflushed_fits(&self) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
 }
 
 #[derive(Clone)]
@@ -120,19 +128,38 @@ pub(crate) struct Machine {
     closed: Arc<AtomicBool>,
     /// The group and its node's pins.
     pub(super) pins: Option<(GroupId, LogPins)>,
+    /// Where commands are read that openraft has only placeholders for.
+    pub(super) log: Option<LogStore>,
+    /// `None` if those reads need not wait for memory.
+    pub(super) reads: Option<Arc<LogReads>>,
 }
 
 impl Machine {
     pub(super) fn new(replica: Arc<dyn Replica>, closed: Arc<AtomicBool>) -> Self {
         let last_snapshot = replica.snapshot().map(|s| s.at);
-        Self { replica, last_snapshot, closed, pins: None }
+        Self { replica, last_snapshot, closed, pins: None, log: None, reads: None }
     }
 
     /// Tells the replica that a run of entries is applied, and waits until it can take more.
-    async fn end_run(&self) {
+    async fn end_run(&self, reservation: &mut Reservation) {
         uncontained(|| self.replica.applied_run());
         if let Some(backpressure) = self.replica.room() {
-            backpressure.await;
+            reservation.during(backpressure).await;
+        }
+    }
+
+    /// Reads the entry at `index`, and a chunk of the `following` ones.
+    async fn read_chunk(&self, index: u64, following: usize) -> io::Result<(Vec<Entry>, Reservation)> {
+        self.check_open()?;
+        let log = self.log.as_ref().ok_or_else(|| io::Error::other("the state machine has no log"))?;
+        log.read_to_apply((index, index + 1 + following as u64), self.reads.as_ref()).await
+    }
+
+    /// The replica keeps the commands of a chunk in memory until it has written them, so the reservation lasts as long.
+    async fn end_chunk(&self, reservation: Reservation) {
+        uncontained(|| self.replica.applied_run());
+        if let Some(fits) = self.replica.unflushed_fits() {
+            reservation.outlasts(fits).await;
         }
     }
 
@@ -171,11 +198,23 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + Send,
     {
         let mut turn_bytes = 0;
-        while let Some((entry, responder)) = entries.try_next().await? {
+        let (mut chunk, mut reservation) = (Vec::new().into_iter(), Reservation::default());
+        while let Some((mut entry, responder)) = entries.try_next().await? {
             if turn_bytes >= TURN_BYTES {
                 turn_bytes = 0;
-                self.end_run().await;
+                self.end_run(&mut reservation).await;
                 tokio::task::yield_now().await;
+            }
+            let is_in_chunk =
+                chunk.len() > 0 || matches!(&entry.payload, EntryPayload::Normal(command) if command.is_unread());
+            if is_in_chunk {
+                let id = entry.log_id();
+                if chunk.len() == 0 {
+                    let (read, reserved) = Box::pin(self.read_chunk(id.index(), entries.size_hint().0)).await?;
+                    (chunk, reservation) = (read.into_iter(), reserved);
+                }
+                let lost = || io::Error::other(format!("the committed entry {id} is no longer in the Raft log"));
+                entry = chunk.next().filter(|read| read.log_id() == id).ok_or_else(lost)?;
             }
             turn_bytes +=
                 ENTRY_BYTES + if let EntryPayload::Normal(command) = &entry.payload { command.0.len() } else { 0 };
@@ -190,13 +229,17 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
             });
             if let Some(rest) = self.replica.finish_apply() {
-                uncontained_future(rest).await;
+                reservation.during(uncontained_future(rest)).await;
             }
             if let Some(responder) = responder {
                 responder.send(Reply(reply));
             }
+            if is_in_chunk && chunk.len() == 0 {
+                drop(entry);
+                Box::pin(self.end_chunk(std::mem::take(&mut reservation))).await;
+            }
         }
-        self.end_run().await;
+        self.end_run(&mut reservation).await;
         Ok(())
     }
 

@@ -31,6 +31,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::codec;
 use super::heartbeats::Heartbeats;
+use super::log_reads::{LogReads, measure_read_to_send};
 use super::machine::SnapshotBody;
 use super::member_state::{MemberState, not_here};
 use super::notices::Notices;
@@ -77,6 +78,7 @@ pub struct RaftNet {
     pub(super) log_entries_to_keep: u64,
     heartbeats: Heartbeats,
     windows: Arc<Windows>,
+    pub(super) log_reads: Arc<LogReads>,
     pub(super) transfers: Arc<Transfers>,
     next_stream: Arc<AtomicU64>,
     /// For each group, the index up to which the log is no longer kept for slow members.
@@ -94,6 +96,7 @@ impl RaftNet {
             log_entries_to_keep: LOG_ENTRIES_TO_KEEP,
             heartbeats: Heartbeats::default(),
             windows: Arc::default(),
+            log_reads: Arc::default(),
             transfers: Arc::default(),
             next_stream,
             releases: Arc::default(),
@@ -418,6 +421,8 @@ struct Pipeline<S> {
     /// Requests without an answer and their bytes, oldest first.
     asked: VecDeque<(Asked, usize)>,
     in_flight: InFlight,
+    /// The bytes that `input` reads from disk for its next request. They count as in flight.
+    reading: usize,
     /// Sending continues after other tasks have run.
     yielding: Option<BoxFuture<'static, ()>>,
     /// Why the last request could not be sent. It is reported after the answers to the earlier requests.
@@ -452,6 +457,7 @@ where
             shared: Arc::clone(&client.shared),
             notices: Notices::new(client.kind, Arc::clone(&client.shared)),
             asked: VecDeque::new(),
+            reading: 0,
             yielding: None,
             not_sent: None,
             idle: Box::pin(sleep(STREAM_IDLE)),
@@ -493,14 +499,27 @@ where
         may_send
     }
 
+    /// Polls for the next request. A read from disk takes its space in the window at once. Otherwise every lagging
+    /// group would find the window empty and start one.
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Poll<Option<AppendEntriesRequest<TypeConfig>>> {
+        let (polled, started) = measure_read_to_send(|| self.input.poll_next_unpin(cx));
+        if polled.is_pending() && started > 0 {
+            self.reading += started;
+            self.in_flight.sent(started);
+        }
+        polled
+    }
+
     /// Sends as many requests as flow control allows. An append without entries only reports a commit, so unless it
     /// opens the stream, it is held back as a *notice* until it is due (see `notices`).
     fn send_all(&mut self, cx: &mut Context<'_>) {
         let mut sent_bytes = 0;
-        while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && self.may_send(cx) {
-            match self.input.poll_next_unpin(cx) {
-                Poll::Ready(Some(rpc)) if rpc.entries.is_empty() && !self.is_first => self.notices.hold(rpc),
-                Poll::Ready(Some(mut rpc)) => {
+        while self.not_sent.is_none() && self.asked.len() < STREAM_WINDOW && (self.reading > 0 || self.may_send(cx)) {
+            let Poll::Ready(next) = self.poll_input(cx) else { break };
+            let has_ended = next.is_none();
+            match next {
+                Some(rpc) if rpc.entries.is_empty() && !self.is_first => self.notices.hold(rpc),
+                Some(mut rpc) => {
                     self.notices.prepare(&mut rpc);
                     self.send(&rpc);
                     sent_bytes += self.asked.back().map_or(0, |(_, bytes)| *bytes);
@@ -508,7 +527,14 @@ where
                         self.yielding = Some(Box::pin(tokio::task::yield_now()));
                     }
                 }
-                Poll::Ready(None) | Poll::Pending => break,
+                None => {}
+            }
+            // Freed only after the request counts in its place, so that no other stream takes the space in between.
+            if self.reading > 0 {
+                self.in_flight.answered(std::mem::take(&mut self.reading));
+            }
+            if has_ended {
+                break;
             }
         }
         if self.not_sent.is_none()

@@ -35,6 +35,7 @@ use headwater_transport::{
     BulkStream, Kind, LocalHello, NodeId, PeerHandler, PeerHello, Refusal, Respond, Target, Transport,
 };
 
+mod cold_reads;
 mod in_memory;
 
 const GROUP: GroupId = GroupId::new(7);

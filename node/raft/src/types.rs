@@ -18,6 +18,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command(pub Bytes);
 
+/// Recognized by its address, so no real command can be mistaken for it.
+static UNREAD: [u8; 1] = [0];
+
+impl Command {
+    /// Stands in for a command that is only on disk, until the state machine reads it. See `log_reads`.
+    pub(super) fn unread() -> Self {
+        Self(Bytes::from_static(&UNREAD))
+    }
+
+    pub(super) fn is_unread(&self) -> bool {
+        std::ptr::eq(&raw const *self.0, UNREAD.as_slice())
+    }
+}
+
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "command of {} bytes", self.0.len())

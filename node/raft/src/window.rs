@@ -2,7 +2,8 @@
 //!
 //! A *replication stream* carries one group's appends to one follower. All streams to a peer share one *window*, a
 //! limit on their unanswered bytes. Without it, many lagging groups together would overflow the peer's send queue. The
-//! limits are checked before an append's size is known, so the last append can exceed them.
+//! limits are checked before an append's size is known, so the last append can exceed them. An append counts from
+//! when its entries start to be read from disk.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

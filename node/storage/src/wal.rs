@@ -77,6 +77,8 @@ pub use doubts::Doubt;
 pub use driven::drive_during;
 pub use failure::{Damage, WalError, WalFailure, WalReadError};
 pub use options::{FailureCallback, LastStop, WalOptions};
+#[doc(hidden)]
+pub use read::Cached;
 pub use read::Prefetched;
 pub(crate) use recall::RecallError;
 pub use scan::{GroupScan, LogEnd, ScanEnd, SegmentScan, WalScan};

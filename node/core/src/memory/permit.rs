@@ -18,11 +18,25 @@ pub enum Purpose {
     Deliveries,
     /// Messages that are about to be sent to the clients of other nodes.
     RemoteDeliveries,
+    /// Log entries that are read from disk to be applied.
+    LogReads,
+    /// Pull requests that wait.
+    Pulls,
+    /// The dead letters that unacknowledged messages can become.
+    PendingLetters,
 }
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 4] = [Self::LookAhead, Self::Replies, Self::Deliveries, Self::RemoteDeliveries];
+    pub const ALL: [Self; 7] = [
+        Self::LookAhead,
+        Self::Replies,
+        Self::Deliveries,
+        Self::RemoteDeliveries,
+        Self::LogReads,
+        Self::Pulls,
+        Self::PendingLetters,
+    ];
 
     /// The name in metrics.
     pub fn label(self) -> &'static str {
@@ -31,18 +45,22 @@ impl Purpose {
             Self::Replies => "replies",
             Self::Deliveries => "deliveries",
             Self::RemoteDeliveries => "remote_deliveries",
+            Self::LogReads => "log_reads",
+            Self::Pulls => "pulls",
+            Self::PendingLetters => "pending_letters",
         }
     }
 
     /// Together with the pools, the shares stay below the use at which writes are rejected. Deliveries add nothing to
-    /// that sum, because they reserve space in a pool.
+    /// that sum, because they reserve space in a pool. Pending letters fit between that use and the limit.
     fn share(self, limit: u64) -> usize {
         let share = usize::try_from(limit / 16).unwrap_or(usize::MAX);
         match self {
-            Self::LookAhead => share,
+            Self::LookAhead | Self::Pulls => share,
+            Self::LogReads => share.min(256 << 20),
             // Building more at once would only take more threads.
             Self::Replies => share.min(64 << 20),
-            Self::Deliveries | Self::RemoteDeliveries => share.saturating_mul(2),
+            Self::Deliveries | Self::RemoteDeliveries | Self::PendingLetters => share.saturating_mul(2),
         }
     }
 }

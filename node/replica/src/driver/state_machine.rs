@@ -184,4 +184,8 @@ impl headwater_raft::Replica for StateMachine {
     fn room(&self) -> Option<BoxFuture<'_, ()>> {
         if self.0.read(can_apply) { None } else { Some(Box::pin(self.0.until(can_apply))) }
     }
+
+    fn unflushed_fits(&self) -> Option<BoxFuture<'_, ()>> {
+        if self.0.read(Machine::unflushed_fits) { None } else { Some(Box::pin(self.0.until(Machine::unflushed_fits))) }
+    }
 }

@@ -244,6 +244,14 @@ impl Machine {
         }
     }
 
+    /// False while the node lacks memory for this replica's unwritten entries, and a job will write them.
+    pub(crate) fn unflushed_fits(&self) -> bool {
+        !self.flush.is_over_budget
+            || self.store.dirty_bytes() <= UNFLUSHED_EXEMPT_BYTES as u64
+            || self.flush.is_suspended()
+            || self.lifecycle.has_ended()
+    }
+
     /// Starts a job, and the write of a snapshot mark, if they are due. A job that cannot start is considered again
     /// when a stage of another ends, and on each tick.
     pub(crate) fn poll_flush(&mut self, facts: FlushFacts<'_>, fx: &mut Effects) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use headwater_core::ids::{GroupId, LogIndex};
+use headwater_core::memory::MemoryBudget;
 
 use super::index::{Place, Slot};
 use super::link::{Link, Location};
@@ -19,6 +20,15 @@ use crate::disk::DiskFile;
 /// location, so the entries may be truncated, purged or moved to another segment meanwhile.
 #[derive(Default)]
 pub struct Prefetched(Vec<(LogIndex, Place, Result<Bytes, Damage>)>);
+
+/// The part of a read that needs no disk.
+#[doc(hidden)]
+pub struct Cached {
+    /// Those that are only on disk have empty payloads.
+    pub entries: Vec<WalEntry>,
+    /// For each of those, its position in `entries` and the size of its payload.
+    pub missing: Vec<(usize, usize)>,
+}
 
 /// An entry whose payload is only on disk.
 struct Cold {
@@ -118,6 +128,28 @@ impl Wal {
             entries[nth].payload = payload;
         }
         Ok(Some(entries))
+    }
+
+    /// As [`read`](Self::read), but leaves out the payloads that are not in the WAL's own memory.
+    ///
+    /// # Errors
+    /// If the range starts below the first entry.
+    #[doc(hidden)]
+    pub fn read_cached(
+        &self,
+        group: GroupId,
+        range: Range<LogIndex>,
+        bytes_max: usize,
+    ) -> Result<Cached, WalReadError> {
+        let (entries, cold) = self.shared.locate(group, range, bytes_max)?;
+        Ok(Cached { entries, missing: cold.iter().map(|cold| (cold.nth, cold.source.len as usize)).collect() })
+    }
+
+    /// The budget from which readers reserve memory for payloads that are only on disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn budget(&self) -> Arc<MemoryBudget> {
+        Arc::clone(&self.resources().budget)
     }
 
     /// Has the read pool load what [`try_read`](Self::try_read) lacks for the same arguments.
