@@ -6,7 +6,6 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::mpsc;
 use futures::{FutureExt as _, StreamExt as _};
 use kube_client::ResourceExt;
 use kube_client::core::PartialObjectMetaExt as _;
@@ -25,6 +24,7 @@ use crate::reconciler::context::Context;
 use crate::reconciler::failure_condition::without;
 use crate::reconciler::inputs::Input;
 use crate::reconciler::kind::{Object, Status as _};
+use crate::reconciler::pending::Pending;
 use crate::reconciler::requeue::{no_error, readable, within};
 use crate::reconciler::{pass, sweep, wave};
 use crate::stop::{stopped_before_sync, until_stopped};
@@ -34,7 +34,8 @@ const CONCURRENCY: u16 = 32;
 /// Longest reconcile: four node calls that each run into their deadline.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-type Subscribers = RefCell<Vec<mpsc::UnboundedSender<Guarded<StreamCluster>>>>;
+/// For each controller, the StreamClusters that have changed.
+type Subscribers = RefCell<Vec<Arc<Pending>>>;
 
 /// Runs until `stop`, then until running reconciles have ended.
 pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
@@ -63,7 +64,10 @@ async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
         .predicate_filter(predicates::generation.combine(status_hash), kube_runtime::PredicateConfig::default())
         .for_each(|changed| {
             if let Ok(cluster) = changed {
-                subscribers.borrow_mut().retain(|subscriber| subscriber.unbounded_send(cluster.clone()).is_ok());
+                subscribers
+                    .borrow()
+                    .iter()
+                    .for_each(|subscriber| subscriber.add(kube_client::Resource::meta(&cluster)));
             }
             std::future::ready(())
         })
@@ -94,17 +98,18 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
                 context.waves.leave(&uid);
             }
         });
-    let (drifts, drifted) = mpsc::unbounded();
+    let drifted = Arc::<Pending>::default();
     // A task of its own, because the controller stops polling its triggers during a shutdown.
-    tokio::spawn(sweep::run(Arc::clone(&context), reader.clone(), drifts));
-    let requested = futures::stream::select(context.waves.released(K::KIND), drifted);
+    tokio::spawn(sweep::run(Arc::clone(&context), reader.clone(), Arc::clone(&drifted)));
+    let requested = futures::stream::select(context.waves.released(K::KIND), drifted.stream());
     let requested = requested.map(|metadata| Ok(metadata.into_response_partial::<K>()));
-    let (subscriber, clusters) = mpsc::unbounded::<Guarded<StreamCluster>>();
-    subscribers.borrow_mut().push(subscriber);
+    let clusters = Arc::<Pending>::default();
+    subscribers.borrow_mut().push(Arc::clone(&clusters));
+    let clusters = clusters.stream().map(|metadata| Ok(metadata.into_response_partial::<StreamCluster>()));
     let waiting = reader.clone();
     Controller::for_stream(objects, reader.clone())
         .with_config(Config::default().concurrency(CONCURRENCY))
-        .watches_stream(clusters.map(Ok), move |cluster| members(&cluster, &waiting))
+        .watches_stream(clusters, move |cluster| members(&cluster, &waiting))
         .watches_stream(requested, |object| Some(ObjectRef::new(&object.name_any()).within(&object.namespace()?)))
         .graceful_shutdown_on(until_stopped(stop.clone()))
         .run(reconcile::<K>, no_error, context)
@@ -140,7 +145,7 @@ fn status_hash(cluster: &Guarded<StreamCluster>) -> Option<u64> {
 }
 
 /// The objects that name this cluster.
-fn members<K: Object>(cluster: &Guarded<StreamCluster>, objects: &Store<Guarded<K>>) -> Vec<ObjectRef<Guarded<K>>> {
+fn members<K: Object>(cluster: &impl ResourceExt, objects: &Store<Guarded<K>>) -> Vec<ObjectRef<Guarded<K>>> {
     let (namespace, name) = (cluster.namespace(), cluster.name_any());
     let is_member = |object: &K| object.cluster() == name && Some(object.cluster_namespace()) == namespace.as_deref();
     let members = objects.state().into_iter().filter(|object| object.0.as_ref().is_ok_and(is_member));

@@ -13,6 +13,7 @@ pub(crate) mod kind;
 pub(crate) mod owner;
 mod pacer;
 mod pass;
+mod pending;
 pub(crate) mod requeue;
 mod sweep;
 mod wave;

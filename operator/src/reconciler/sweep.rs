@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use futures::channel::mpsc;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube_runtime::reflector::Store;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -20,6 +19,7 @@ use crate::observer::{Address, CACHED_MAX_AGE};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::reconciler::kind::{Object, name_of};
+use crate::reconciler::pending::Pending;
 
 /// The longest check of one cluster's objects. Those that it has not reached are reconciled, which reports the cause.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -50,11 +50,7 @@ impl Idle {
 }
 
 /// Sends the name of each idle object that needs a reconcile. Never returns.
-pub(super) async fn run<K: Object>(
-    context: Arc<Context>,
-    objects: Store<Guarded<K>>,
-    changed: mpsc::UnboundedSender<ObjectMeta>,
-) {
+pub(super) async fn run<K: Object>(context: Arc<Context>, objects: Store<Guarded<K>>, changed: Arc<Pending>) {
     let mut ticks = interval(context.resync);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -80,10 +76,9 @@ async fn check<K: Object>(
     context: &Context,
     cluster: Option<StreamCluster>,
     mut unchecked: Vec<(&K, Arc<Idle>)>,
-    changed: &mpsc::UnboundedSender<ObjectMeta>,
+    changed: &Pending,
 ) {
-    // The controller has stopped if this fails.
-    let reconcile = |object: &K| drop(changed.unbounded_send(name_of(object)));
+    let reconcile = |object: &K| changed.add(&name_of(object));
     let compare = async {
         let Some(cluster) = cluster else { return };
         if context.claims.of(&cluster).await != Claim::Ours {

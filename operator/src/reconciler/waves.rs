@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures::channel::mpsc;
+use futures::stream::BoxStream;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use headwater_plan::{Desired, StreamView, wave};
 
 use crate::observer::ClusterKey;
+use crate::reconciler::pending::Pending;
 use crate::telemetry::metrics::Kind;
 
 /// How long after its own step a stream counts as changing.
@@ -44,7 +45,7 @@ struct State {
     /// The last few streams that took a step by themselves, oldest first.
     changing: HashMap<ClusterKey, Vec<(String, Instant)>>,
     alone: HashMap<String, Instant>,
-    controllers: HashMap<Kind, mpsc::UnboundedSender<ObjectMeta>>,
+    controllers: HashMap<Kind, Arc<Pending>>,
 }
 
 #[derive(Default)]
@@ -59,10 +60,10 @@ impl Waves {
     }
 
     /// The objects of a kind that a wave has released, and that need a reconcile.
-    pub(crate) fn released(&self, kind: Kind) -> mpsc::UnboundedReceiver<ObjectMeta> {
-        let (sender, receiver) = mpsc::unbounded();
-        self.lock().controllers.insert(kind, sender);
-        receiver
+    pub(crate) fn released(&self, kind: Kind) -> BoxStream<'static, ObjectMeta> {
+        let released = Arc::<Pending>::default();
+        self.lock().controllers.insert(kind, Arc::clone(&released));
+        released.stream()
     }
 
     /// Counts a stream that is about to change, and returns whether it should do so in a wave.
@@ -127,8 +128,7 @@ impl Waves {
         }
         self.leave(&member.uid);
         if let Some(controller) = self.lock().controllers.get(&member.kind) {
-            // The controller has stopped if this fails.
-            let _ = controller.unbounded_send(member.object.clone());
+            controller.add(&member.object);
         }
     }
 
