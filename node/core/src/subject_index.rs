@@ -89,7 +89,8 @@ impl SubjectIndex {
     }
 
     /// An estimate of its memory, if each subject has one message.
-    pub(crate) fn estimated_bytes(&self) -> usize {
+    #[doc(hidden)]
+    pub fn estimated_bytes(&self) -> usize {
         const BYTES_PER_SUBJECT: usize = 56;
         self.slab.text_bytes() + self.len as usize * BYTES_PER_SUBJECT
     }

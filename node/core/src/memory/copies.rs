@@ -55,7 +55,8 @@ impl Drop for Headroom {
 
 impl MemoryBudget {
     /// The sum of every [`Headroom`]. All streams may be copied at once, as when the node starts or catches up.
-    pub(crate) fn copy_bytes(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn copy_bytes(&self) -> u64 {
         self.copies.load(Relaxed)
     }
 }

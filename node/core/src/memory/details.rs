@@ -20,7 +20,7 @@ pub fn subjects_bytes_max(limit: u64) -> usize {
     SUBJECTS_BYTES_MAX.min(limit / LIMIT_BYTES_PER_SUBJECTS_BYTE) as usize
 }
 
-/// Whether a response with this many subjects and sequences must be the only one being built.
+/// Whether a response with this many subjects and sequences needs a permit.
 pub fn is_large(items: usize) -> bool {
     items > SMALL_ITEMS_MAX
 }

@@ -22,19 +22,22 @@ pub enum Purpose {
     LogReads,
     /// Pull requests that wait.
     Pulls,
+    /// Acks that wait for the log.
+    Acks,
     /// The dead letters that unacknowledged messages can become.
     PendingLetters,
 }
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::LookAhead,
         Self::Replies,
         Self::Deliveries,
         Self::RemoteDeliveries,
         Self::LogReads,
         Self::Pulls,
+        Self::Acks,
         Self::PendingLetters,
     ];
 
@@ -47,16 +50,17 @@ impl Purpose {
             Self::RemoteDeliveries => "remote_deliveries",
             Self::LogReads => "log_reads",
             Self::Pulls => "pulls",
+            Self::Acks => "acks",
             Self::PendingLetters => "pending_letters",
         }
     }
 
-    /// Together with the pools, the shares stay below the use at which writes are rejected. Deliveries add nothing to
-    /// that sum, because they reserve space in a pool. Pending letters fit between that use and the limit.
+    /// Deliveries only reserve space in a pool. Pending letters fit between the use at which writes are rejected and the
+    /// limit. The other shares and the pools, whose caches shrink under pressure, add up to about that use.
     fn share(self, limit: u64) -> usize {
         let share = usize::try_from(limit / 16).unwrap_or(usize::MAX);
         match self {
-            Self::LookAhead | Self::Pulls => share,
+            Self::LookAhead | Self::Pulls | Self::Acks => share,
             Self::LogReads => share.min(256 << 20),
             // Building more at once would only take more threads.
             Self::Replies => share.min(64 << 20),

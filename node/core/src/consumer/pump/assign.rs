@@ -17,8 +17,6 @@ use crate::stream::Retention;
 pub(super) const TURN_MAX: usize = 1024;
 /// The most lost messages skipped in one turn, because each may have cost a disk read.
 const LOST_MAX: usize = 64;
-/// How often a turn passes over a request that has no room.
-const SKIPS_MAX: usize = 4096;
 /// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
 /// The delay before an unreadable message is tried again. Meanwhile a replica with peers gives up leadership.
@@ -50,16 +48,10 @@ impl ConsumerPump {
         // One check covers all messages that were written together.
         let mut readable = StreamSeq::ZERO..=StreamSeq::ZERO;
         let mut unsendable = None;
-        // The first request that has had no room for the current message, and the count of all such cases.
-        let (mut first_skipped, mut skips) = (None, 0);
         let headers_only = state.config().headers_only;
         let acked = if self.requests.wants() { self.acked_by_all(state) } else { 0 };
-        while self.requests.wants() && turn_bytes < allowance {
-            if decided.deliveries.len() >= self.turn_max
-                || lost >= LOST_MAX
-                || self.permits.used_bytes >= TURN_BYTES
-                || (skips >= SKIPS_MAX && first_skipped.is_none())
-            {
+        while self.requests.wants() && turn_bytes < allowance && !self.requests.has_set_aside_enough() {
+            if decided.deliveries.len() >= self.turn_max || lost >= LOST_MAX || self.permits.used_bytes >= TURN_BYTES {
                 self.backlog = true;
                 return;
             }
@@ -71,17 +63,12 @@ impl ConsumerPump {
             let Some((request, waiting)) = self.requests.front() else { return };
             if !waiting.has_subscriber(listeners) {
                 self.requests.remove(request);
-                first_skipped = None;
                 continue;
-            }
-            if first_skipped == Some(request) {
-                return self.wait_for_room(now);
             }
             let bytes_left = waiting.bytes_left;
             // A large message is not loaded before there is room for it.
             let known_len = view.known_len(seq, headers_only);
-            if known_len.is_some_and(|len| !self.reserve_or_skip(len, state, view, listeners)) {
-                (first_skipped, skips) = (first_skipped.or(Some(request)), skips + 1);
+            if known_len.is_some_and(|len| !self.reserve_or_set_aside(len, state, view, listeners)) {
                 continue;
             }
             if !readable.contains(&seq) {
@@ -111,11 +98,9 @@ impl ConsumerPump {
             let len = || view.message_len(seq, headers_only);
             let content_len = known_len.or_else(|| view.known_len(seq, headers_only));
             let content_len = content_len.unwrap_or_else(|| len().unwrap_or(0) as usize);
-            if known_len.is_none() && !self.reserve_or_skip(content_len, state, view, listeners) {
-                (first_skipped, skips) = (first_skipped.or(Some(request)), skips + 1);
+            if known_len.is_none() && !self.reserve_or_set_aside(content_len, state, view, listeners) {
                 continue;
             }
-            first_skipped = None;
             let bytes = match bytes_left {
                 Some(_) => len().map(|len| len + self.ack_subject_len(state, view, seq, is_new)),
                 None if is_push => len().map(|len| len + PUSH_OVERHEAD),
@@ -165,7 +150,7 @@ impl ConsumerPump {
     }
 
     /// Whether the front request has room for a message of `len`. If not, it is the next request's turn.
-    fn reserve_or_skip(
+    fn reserve_or_set_aside(
         &mut self,
         len: usize,
         state: &ConsumerState,
@@ -181,16 +166,16 @@ impl ConsumerPump {
         let fits =
             requests.front().is_some_and(|front| permits.reserve(front, len + FRAMING_BYTES, expected, listeners));
         if !fits {
-            requests.skip_front();
+            requests.set_front_aside();
         }
         fits
     }
 
     /// No event reports that there is room again, so a later turn checks.
-    fn wait_for_room(&mut self, now: Timestamp) {
+    pub(super) fn wait_for_room(&mut self, now: Timestamp) {
         self.waiter = self.budget.as_ref().map(|budget| Waiter::new(budget.node()));
         let pause_ns = self.waiter.as_ref().map_or(MEMORY_PAUSE_NS, |waiter| waiter.pause().as_nanos() as u64);
-        self.paced_until = Some(now.plus_ns(pause_ns));
+        self.paced_until = self.paced_until.into_iter().chain([now.plus_ns(pause_ns)]).min();
     }
 
     /// Ends this turn's deliveries at a message that cannot be read for now. A later turn tries it again.
@@ -237,7 +222,7 @@ impl ConsumerPump {
             if stream.is_full_of_letters() || ack_pending >= self.pending_letters_max(stream) {
                 return None;
             }
-            if self.is_paused_by_letters(stream) {
+            if self.is_paused_by_letters(stream) || !self.reserve_for_letters(ack_pending + 1) {
                 self.paced_until = Some(now.plus_ns(MEMORY_PAUSE_NS));
                 return None;
             }

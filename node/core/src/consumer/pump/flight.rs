@@ -220,6 +220,7 @@ impl ConsumerPump {
         now: Timestamp,
         out: &mut Vec<PumpAction>,
     ) {
+        self.ack_memory = (0, None);
         let Some(flight) = self.take_flight(token) else {
             return;
         };

@@ -60,7 +60,7 @@ use super::state::{ConsumerState, SequencePair};
 use super::view::MessageView;
 use crate::budget::Budget;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::memory::{GroupBudget, Waiter};
+use crate::memory::{GroupBudget, Permit, Waiter};
 
 /// A delivery that is assigned to a request and not yet sent.
 #[derive(Clone, Copy, Debug)]
@@ -186,7 +186,11 @@ pub struct ConsumerPump {
     paced_until: Option<Timestamp>,
     /// Of the last turn, until the [`PumpSet`] takes them.
     permits: permits::TurnPermits,
-    /// There is a message to deliver, and no request has room for it.
+    /// The memory of the acks that have come since the log last caught up, and the permit for it if that is much.
+    ack_memory: (usize, Option<Permit>),
+    /// For the dead letters that its pending messages can become.
+    letters_permit: Option<Permit>,
+    /// There is a message to deliver, and a request has no room for it.
     waiter: Option<Waiter>,
     pin: Option<Pin>,
     suspended_until: Option<Timestamp>,
@@ -233,6 +237,8 @@ impl ConsumerPump {
             pacing: pacing::Pacing::default(),
             paced_until: None,
             permits: permits::TurnPermits::default(),
+            ack_memory: (0, None),
+            letters_permit: None,
             waiter: None,
             pin: None,
             suspended_until: None,
@@ -295,7 +301,9 @@ impl ConsumerPump {
     pub fn on_ack(&mut self, ack: Ack, now: Timestamp) {
         self.last_activity = now;
         self.last_ack_at = Some(now);
-        self.acks.push_back(ack);
+        if self.reserve_for_ack(&ack) {
+            self.acks.push_back(ack);
+        }
     }
 
     /// Applies backpressure: no acks are processed and no messages are assigned until `until`.

@@ -1,8 +1,8 @@
 //! Decides when a `no_wait` request has got all that there is.
 //!
-//! Such a request does not wait for new messages or for other clients. It does wait for the pump: for reads,
-//! searches and memory, and for the acks and naks that came before it. A client takes its status for "the consumer is
-//! empty".
+//! Such a request does not wait for new messages or for other clients. It does wait for the pump: for reads and
+//! searches, and for the acks and naks that came before it. It also waits for room at its own client. A client takes its
+//! status for "the consumer is empty".
 //!
 //! A read error can last for minutes, so the request waits for only one more attempt. It then ends with 408, because
 //! 404 would deny that there is a message.
@@ -81,7 +81,7 @@ impl ConsumerPump {
 
     /// Whether a later turn may find messages without further input from clients.
     fn is_behind(&self) -> bool {
-        let waits = self.awaits_read || self.waiter.is_some();
+        let waits = self.awaits_read || self.requests.has_set_aside_enough();
         waits || self.is_blocked() || self.resync || self.backlog || self.redelivery.timers.is_behind()
     }
 

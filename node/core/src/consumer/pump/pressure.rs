@@ -4,8 +4,8 @@
 
 use super::super::config::ConsumerConfig;
 use super::super::set::ConsumerSet;
-use super::ConsumerPump;
-use crate::memory::{GroupBudget, Growth, Pressure};
+use super::{Ack, AckVerb, ConsumerPump, GroupRequest, PullRequest};
+use crate::memory::{GroupBudget, Growth, Permit, Pressure, Purpose};
 use crate::stream::StreamState;
 
 /// The default of `max_ack_pending`, so most consumers notice nothing.
@@ -13,7 +13,15 @@ const ACK_PENDING_HIGH: u64 = 1_000;
 const ACK_PENDING_CRITICAL: u64 = 16;
 /// Pulls that may always wait. SDKs send the next pull before the previous one is complete.
 const PULLS_RESERVED: usize = 4;
-/// A letter takes about 300 bytes, so those of a stream's pending messages stay below a tenth of the memory limit.
+/// Their inboxes and group names are at most this long.
+const RESERVED_TEXT_BYTES_MAX: usize = 256;
+/// The memory of a waiting pull, besides that text.
+const PULL_BYTES: usize = 256;
+/// The acks that may always wait. That is enough for the default of `max_ack_pending`.
+const ACKS_RESERVED_BYTES: usize = 256 << 10;
+/// The memory of a held letter.
+const LETTER_BYTES: usize = 300;
+/// The letters of a stream's pending messages stay below a tenth of the memory limit.
 const LIMIT_BYTES_PER_PENDING_LETTER: u64 = 4096;
 /// How often a consumer that waits for memory checks again. No event reports that there is more.
 pub(super) const MEMORY_PAUSE_NS: u64 = 250_000_000;
@@ -66,9 +74,60 @@ impl ConsumerPump {
         self.budget.as_ref().is_some_and(|budget| stream.consumers().is_paused_by_letters(budget))
     }
 
-    /// Pulls wait on the leader only, so its peers' pressure does not matter.
-    pub(super) fn has_memory_for_pull(&self) -> bool {
-        self.requests.len() < PULLS_RESERVED
-            || self.budget.as_ref().is_none_or(|budget| budget.node().admit(Growth::Pull))
+    /// Reserves memory for the letters that `pending` messages can become, across all streams of the node.
+    pub(super) fn reserve_for_letters(&mut self, pending: u64) -> bool {
+        let Some(budget) = &self.budget else { return true };
+        let permit = self.letters_permit.get_or_insert_with(|| Permit::new(budget.node(), Purpose::PendingLetters));
+        permit.try_grow_to(reserved_letter_bytes(pending))
     }
+
+    /// Keeps only what `pending` messages need.
+    pub(super) fn release_for_letters(&mut self, pending: usize) {
+        if let Some(permit) = &mut self.letters_permit {
+            permit.shrink_to(reserved_letter_bytes(pending as u64));
+        }
+    }
+
+    /// Whether an ack may wait for the log. One that may not is lost, and its message is delivered again.
+    pub(super) fn reserve_for_ack(&mut self, ack: &Ack) -> bool {
+        let (held, permit) = &mut self.ack_memory;
+        let reason = if let AckVerb::Term { reason: Some(reason) } = &ack.verb { reason.len() } else { 0 };
+        let bytes = *held + size_of::<Ack>() + ack.reply.as_ref().map_or(0, |reply| reply.len()) + reason;
+        if bytes > ACKS_RESERVED_BYTES
+            && let Some(node) = self.budget.as_ref().map(GroupBudget::node)
+        {
+            let permit = permit.get_or_insert_with(|| Permit::new(node, Purpose::Acks));
+            if !permit.try_grow_to(bytes.next_multiple_of(ACKS_RESERVED_BYTES)) {
+                node.count_rejection(Growth::Request);
+                return false;
+            }
+        }
+        *held = bytes;
+        true
+    }
+
+    /// Whether a pull may wait. Pulls wait on the leader only, so its peers' pressure does not matter.
+    pub(super) fn reserve_for_pull(
+        &self,
+        request: &PullRequest,
+        group: Option<&GroupRequest>,
+        permit: &mut Option<Permit>,
+    ) -> bool {
+        let text_bytes = request.reply.len() + group.map_or(0, |it| it.group.len() + it.pin.len());
+        let is_reserved = self.requests.len() < PULLS_RESERVED && text_bytes <= RESERVED_TEXT_BYTES_MAX;
+        let Some(node) = self.budget.as_ref().map(GroupBudget::node).filter(|_| !is_reserved) else { return true };
+        if !node.admit(Growth::Pull) {
+            return false;
+        }
+        let is_granted = permit.insert(Permit::new(node, Purpose::Pulls)).try_grow_to(PULL_BYTES + text_bytes);
+        if !is_granted {
+            node.count_rejection(Growth::Pull);
+        }
+        is_granted
+    }
+}
+
+/// Every consumer may have a few pending messages without a permit, so that no other can stop it.
+fn reserved_letter_bytes(pending: u64) -> usize {
+    (pending.saturating_sub(ACK_PENDING_CRITICAL) as usize).saturating_mul(LETTER_BYTES)
 }

@@ -10,6 +10,10 @@ use super::super::status::{Status, Unserved};
 use super::no_wait::ProposalWait;
 use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction, Ticket};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
+use crate::memory::Permit;
+
+/// The most requests without room that a turn passes over.
+const ASIDE_MAX: usize = 1024;
 
 /// One open request. Its limits cover what is assigned, sent or not.
 #[derive(Debug)]
@@ -36,6 +40,10 @@ pub(super) struct Waiting {
     pub(super) ticket: u64,
     /// The position of its latest grant among the permits of a turn.
     pub(super) grant: usize,
+    /// Its client had no room for the last message that was meant for it.
+    lacks_room: bool,
+    /// For its own memory, unless it is one of the few that may always wait.
+    _permit: Option<Permit>,
     /// The subscriptions' generation at which the inbox last had a subscriber.
     subscribed_at: Option<u64>,
     /// It stands for a push consumer's deliver subject.
@@ -68,6 +76,8 @@ impl Waiting {
             group,
             ticket: 0,
             grant: 0,
+            lacks_room: false,
+            _permit: None,
             subscribed_at: None,
             is_endless: false,
         }
@@ -104,6 +114,8 @@ pub(super) struct Requests {
     open: HashMap<u64, Waiting>,
     /// The requests that still want messages, in the order in which they are served.
     order: VecDeque<u64>,
+    /// Those of them that have no room in this turn. They are not in `order` meanwhile.
+    aside: Vec<u64>,
     next_id: u64,
     /// Not later than the earliest deadline.
     deadline: Option<Timestamp>,
@@ -132,9 +144,10 @@ impl Requests {
         self.order.iter().filter_map(|id| self.open.get(id)).any(|waiting| waiting.no_wait)
     }
 
-    /// The total number of messages that the requests still want.
+    /// The total number of messages that the requests still want, and have room for.
     pub(super) fn demand(&self) -> u64 {
-        self.order.iter().filter_map(|id| self.open.get(id)).map(|waiting| u64::from(waiting.remaining)).sum()
+        let wanting = self.order.iter().filter_map(|id| self.open.get(id)).filter(|waiting| !waiting.lacks_room);
+        wanting.map(|waiting| u64::from(waiting.remaining)).sum()
     }
 
     /// The status that refuses a request outright; the inner `None` refuses silently.
@@ -169,8 +182,15 @@ impl Requests {
         id
     }
 
-    pub(super) fn add(&mut self, request: PullRequest, group: GroupRequest, ticket: Option<Ticket>, now: Timestamp) {
-        let mut waiting = Waiting::new(request, group, now);
+    pub(super) fn add(
+        &mut self,
+        request: PullRequest,
+        group: GroupRequest,
+        ticket: Option<Ticket>,
+        permit: Option<Permit>,
+        now: Timestamp,
+    ) {
+        let mut waiting = Waiting { _permit: permit, ..Waiting::new(request, group, now) };
         if let Some(Ticket { id, is_renewal }) = ticket {
             waiting.ticket = id;
             if is_renewal {
@@ -234,9 +254,25 @@ impl Requests {
         Some((id, self.open.get_mut(&id)?))
     }
 
-    /// Moves on to the next request without serving the front one.
-    pub(super) fn skip_front(&mut self) {
-        self.order.rotate_left(usize::from(self.wants()));
+    /// Leaves the front request out of this turn, because its client has no room.
+    pub(super) fn set_front_aside(&mut self) {
+        if let Some((id, waiting)) = self.front() {
+            waiting.lacks_room = true;
+            self.order.pop_front();
+            self.aside.push(id);
+        }
+    }
+
+    /// Whether the turn must end before all requests were tried. The next one goes on from there.
+    pub(super) fn has_set_aside_enough(&self) -> bool {
+        self.aside.len() >= ASIDE_MAX
+    }
+
+    /// Ends a turn: the requests that were set aside are served again, after the others. False if there are none.
+    pub(super) fn take_back(&mut self) -> bool {
+        let has_any = !self.aside.is_empty();
+        self.order.extend(self.aside.drain(..));
+        has_any
     }
 
     /// Assigns one message of `bytes` (0 without a byte limit) to the front request, and moves on to the next request.
@@ -251,6 +287,7 @@ impl Requests {
         debug_assert!(waiting.bytes_left.is_none_or(|left| bytes <= left), "an assigned message fits its request");
         waiting.remaining -= u32::from(!waiting.is_endless);
         waiting.unsent += 1;
+        waiting.lacks_room = false;
         if let Some(left) = &mut waiting.bytes_left {
             *left -= bytes;
             if *left == 0 {

@@ -128,6 +128,7 @@ impl ConsumerPump {
         {
             out.push(PumpAction::Propose { token, ops });
         }
+        self.release_for_letters(current.pending_count() + self.in_flight.new_count);
         let mut work = Budget::slice();
         let is_asked = self.requests.wants()
             || !self.arrivals.is_empty()
@@ -141,6 +142,9 @@ impl ConsumerPump {
         let may_propose = !self.is_blocked();
         let mut decided = Decided::default();
         if may_propose {
+            if self.in_flight.proposals.is_empty() {
+                self.ack_memory = (0, None);
+            }
             self.take_acks(current, view, listeners, now, &mut decided, out);
             self.collect_due(current, listeners, now, &mut decided);
             self.redelivery.dead_letters.stored.clear();
@@ -272,16 +276,17 @@ impl ConsumerPump {
                 // Abandoned requests must not be the reason for a rejection.
                 self.requests.retain(|waiting| waiting.has_subscriber(listeners));
             }
+            let mut permit = None;
             let refusal = match self.requests.refusal(&request, state.config()) {
                 Some(refusal) => Some(refusal),
                 // As at `max_waiting`, a client that expects heartbeats gets no status and asks again.
-                None if !self.has_memory_for_pull() => {
+                None if !self.reserve_for_pull(&request, group.as_ref(), &mut permit) => {
                     Some((request.heartbeat_ns.unwrap_or(0) == 0).then_some(Status::ExceededMaxWaiting))
                 }
                 None => self.no_wait_refusal(&request, state, view, decided, now).map(Some),
             };
             match refusal {
-                None => self.requests.add(request, group.unwrap_or_default(), ticket, now),
+                None => self.requests.add(request, group.unwrap_or_default(), ticket, permit, now),
                 Some(None) => {}
                 Some(Some(status)) => out.push(PumpAction::Status { to: request.reply, status }),
             }
@@ -319,6 +324,9 @@ impl ConsumerPump {
             self.permits.trim();
         }
         self.end_no_wait(decided, now, out);
+        if self.requests.take_back() {
+            self.wait_for_room(now);
+        }
         self.note_skip(state, view, decided);
     }
 

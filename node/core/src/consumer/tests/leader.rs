@@ -10,6 +10,7 @@ use crate::consumer::*;
 use crate::durability::Durability;
 use crate::frame::{Frame, OwnedRecord, StoredRecord};
 use crate::ids::*;
+use crate::memory::Room;
 use crate::stream::*;
 
 #[derive(Default)]
@@ -29,6 +30,8 @@ impl Records for Store {
 #[derive(Default)]
 pub(super) struct Subscribers {
     pub(super) gone: BTreeSet<&'static [u8]>,
+    /// These have no room for a message.
+    pub(super) full: BTreeSet<&'static [u8]>,
     pub(super) captures: bool,
     generation: Cell<u64>,
 }
@@ -48,6 +51,10 @@ impl Listeners for Subscribers {
 
     fn is_captured(&self, _: &str, _: &ConsumerEvent) -> bool {
         self.captures
+    }
+
+    fn reserve(&self, to: &[u8], _: usize, _: usize) -> Room {
+        if self.full.contains(to) { Room::Full } else { Room::Unneeded }
     }
 }
 

@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::leader::Leader;
-use super::world::SECOND;
-use crate::consumer::{AckVerb, ConsumerId};
+use super::world::{SECOND, request};
+use crate::consumer::{AckVerb, ConsumerId, GroupRequest, PullRequest};
 use crate::memory::{GroupBudget, Growth, Limits, MemoryBudget, Pressure, Purpose};
 use crate::stream::Settings;
 
@@ -47,6 +47,85 @@ fn no_more_messages_are_pending_than_fit_in_memory_as_letters() {
     assert_eq!(leader.run(0).len(), 2048);
     leader.ack(id, 1, AckVerb::Ack);
     assert_eq!(leader.run(0).len(), 1);
+}
+
+#[test]
+fn the_streams_of_a_node_share_the_memory_for_future_letters() {
+    // An eighth of the limit holds about 3,500 letters.
+    let (_, budget) = source(0, 8 << 20);
+    let mut leaders = [(); 3].map(|()| source(2000, 0).0);
+    let delivered = leaders.each_mut().map(|leader| {
+        leader.pumps.set_budget(budget.clone());
+        let id = leader.create(with_target());
+        leader.pull(id, "a", 2000);
+        (id, leader.run(0).len())
+    });
+    assert_eq!(delivered.map(|(_, count)| count), [2000, 1528, 16]);
+    (1..=2000).for_each(|seq| leaders[0].ack(delivered[0].0, seq, AckVerb::Ack));
+    leaders[0].run(0);
+    assert_eq!(leaders[2].run(SECOND).len(), 1984);
+}
+
+#[test]
+fn waiting_pulls_have_a_share_and_every_consumer_keeps_a_few() {
+    let (mut leader, budget) = source(0, 1 << 20);
+    let (greedy, other) = (leader.create(json!({"max_waiting": 10_000})), leader.create(json!({})));
+    (0..1000).for_each(|_| leader.pull(greedy, &"i".repeat(768), 1));
+    leader.run(0);
+    (0..10).for_each(|_| leader.pull(other, "a", 1));
+    leader.run(0);
+    assert_eq!([greedy, other].map(|id| leader.info(id).num_waiting), [64, 4]);
+    leader.pumps.remove(greedy);
+    assert_eq!(budget.node().reserved(Purpose::Pulls), 0);
+}
+
+#[test]
+fn acks_that_the_log_does_not_keep_up_with_have_a_share() {
+    let (mut leader, budget) = source(1, 16 << 20);
+    let id = leader.create(json!({}));
+    leader.pull(id, "a", 1);
+    leader.run(0);
+    (0..100_000).for_each(|_| leader.ack(id, 1, AckVerb::Ack));
+    assert_eq!(budget.node().reserved(Purpose::Acks), 1 << 20);
+    assert!(budget.node().rejections(Growth::Request) > 50_000);
+    leader.run(0);
+    assert_eq!((budget.node().reserved(Purpose::Acks), leader.info(id).num_ack_pending), (0, 0));
+}
+
+#[test]
+fn delivery_waits_for_room_at_the_receiver() {
+    let (mut leader, budget) = source(10, 1 << 30);
+    let id = leader.create(json!({}));
+    leader.subscribers.full.insert(b"slow");
+    leader.pumps.wake(id).unwrap().pull(PullRequest { no_wait: true, ..request("slow", 4) }, leader.now);
+    assert_eq!((leader.run(SECOND).len(), budget.node().waiters()), (0, 1));
+    leader.subscribers.full.clear();
+    assert_eq!((leader.run(SECOND).len(), budget.node().waiters()), (4, 0));
+}
+
+#[test]
+fn a_receiver_without_room_delays_no_other_even_with_a_better_priority() {
+    let (mut leader, _budget) = source(10, 1 << 30);
+    let id = leader.create(json!({"priority_policy": "prioritized", "priority_groups": ["g"]}));
+    leader.subscribers.full.insert(b"slow");
+    for (pull, priority) in [(request("slow", 100), 0), (PullRequest { no_wait: true, ..request("fast", 100) }, 1)] {
+        let group = GroupRequest { group: "g".to_owned(), priority, ..GroupRequest::default() };
+        leader.pumps.wake(id).unwrap().pull_in_group(pull, Some(group), leader.now);
+        let received = leader.run(0);
+        assert!(received.iter().all(|delivery| delivery.to == "fast"));
+        assert_eq!(received.len(), 10 * usize::from(priority));
+    }
+    assert_eq!(leader.info(id).num_waiting, 1, "the request that does not wait has ended");
+}
+
+#[test]
+fn a_receiver_behind_thousands_without_room_is_served() {
+    let (mut leader, _budget) = source(3, 1 << 30);
+    let id = leader.create(json!({"max_waiting": 10_000}));
+    leader.subscribers.full.insert(b"slow");
+    (0..3000).for_each(|_| leader.pull(id, "slow", 1));
+    leader.pull(id, "fast", 1);
+    assert_eq!(leader.run(SECOND / 100).len(), 1);
 }
 
 /// A consumer that has terminated 1,000 of 1,010 messages, and asks for the rest at `high` pressure.
