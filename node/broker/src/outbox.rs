@@ -69,6 +69,8 @@ impl std::ops::Deref for Chunk {
 pub(super) struct Holding {
     /// Its buffers, and its part of each shared payload.
     pub(super) bytes: usize,
+    /// What of that is the node's largest payload, which does not count against the share.
+    pub(super) exempt_bytes: usize,
     /// For how long inspections have found that nothing is written.
     pub(super) stalled_for: Duration,
     /// For how long they have found it far beyond what a sender that waits would queue.
@@ -341,15 +343,21 @@ impl<S> Outbox<S> {
             Chunk::Own(_) => None,
             Chunk::Shared(payload) => Some(Arc::clone(payload)),
         });
-        // The reference that is held here does not count.
-        let part = |payload: Arc<Payload>| payload.bytes().len() / (Arc::strong_count(&payload) - 1).max(1);
-        let bytes = state.held.bytes() + shared.chain(state.writing.upgrade()).map(part).sum::<usize>();
+        let (mut bytes, mut exempt_bytes) = (state.held.bytes(), 0);
+        for payload in shared.chain(state.writing.upgrade()) {
+            // The reference that is held here does not count.
+            let part = payload.bytes().len() / (Arc::strong_count(&payload) - 1).max(1);
+            bytes += part;
+            if payload.bytes().len() == self.memory.largest_bytes() {
+                exempt_bytes = part;
+            }
+        }
         let unchanged = state.stalled.filter(|(written, _)| *written == state.written && !self.is_held_up());
         let (_, stalled_since) = *state.stalled.insert(unchanged.unwrap_or((state.written, now)));
-        let hoards = bytes.saturating_sub(self.memory.largest_bytes()) > hoard_bytes && !self.is_held_up();
+        let hoards = bytes - exempt_bytes > hoard_bytes && !self.is_held_up();
         state.hoarding_since = hoards.then(|| state.hoarding_since.unwrap_or(now));
         let hoarding_for = now - state.hoarding_since.unwrap_or(now);
-        Some(Holding { bytes, stalled_for: now - stalled_since, hoarding_for })
+        Some(Holding { bytes, exempt_bytes, stalled_for: now - stalled_since, hoarding_for })
     }
 
     /// Whether publishers should wait for the node to catch up with this outbox.

@@ -29,7 +29,7 @@ const FOR_IDLE: (usize, usize) = (4, 5);
 const FOR_SMALL: (usize, usize) = (5, 6);
 /// What is reserved may all be sent in one turn, so it has a limit however much memory there is.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
-/// A sender waits only if all of this many subscribers lag, so one slow observer delays nobody.
+/// A sender waits only if all of this many subscribers lag, so one slow subscriber does not delay the others.
 const RECEIVERS_MAX: usize = 8;
 /// What a peer is sent before its first answer.
 const FIRST_OFFER: Offer = Offer::of(256 << 10);
@@ -52,7 +52,14 @@ impl Router {
             return routes.reserve_here(&only.conn, bytes, wanted).map_or(Room::Full, Room::Reserved);
         }
         let hits = interest.index.filters.matches(to);
-        let groups = || hits.iter().flat_map(|all| all.groups().take(RECEIVERS_MAX).map(|group| (all.id, group)));
+        // The most specific filter is the receiver's. An observer of everything neither delays it nor speaks for it.
+        let has_receivers = |all: &&&Box<Subscribers>| {
+            let mut groups = all.groups().take(RECEIVERS_MAX);
+            groups.any(|group| !group.clients.is_empty() || interest.peers.reachable(group).next().is_some())
+        };
+        let longest = hits.iter().filter(has_receivers).map(|all| all.literal_len).max();
+        let specific = || hits.iter().filter(|all| Some(all.literal_len) == longest);
+        let groups = || specific().flat_map(|all| all.groups().take(RECEIVERS_MAX).map(|group| (all.id, group)));
         let clients = groups().flat_map(|(_, group)| clients_of(group)).take(RECEIVERS_MAX);
         let here = clients.map(|conn| routes.reserve_here(conn, bytes, wanted));
         let nodes = groups().flat_map(|(id, group)| interest.peers.reachable(group).map(move |node| (id, node)));
@@ -73,7 +80,7 @@ impl Router {
         // Every peer may use its offer at the same time, and so may this node.
         let (senders, reserved) = (interest.peers.up().count().max(2), routes.reserved());
         let [any, idle, small] = [FOR_ANY, FOR_IDLE, FOR_SMALL].map(|tier| routes.free(tier, reserved) / senders);
-        let bytes_max = receiver_bytes_max(routes.node.standard.limits.pending_bytes_max);
+        let bytes_max = (2 * receiver_bytes_max(routes.node.standard.limits.pending_bytes_max)).div_ceil(senders);
         let bytes = any.max(idle.min(TIGHT_OFFER_BYTES)).min(bytes_max);
         if bytes < TIGHT_OFFER_BYTES.min(bytes_max) {
             routes.node.want_output();

@@ -35,8 +35,10 @@ impl Node {
     }
 
     async fn evict(self: Arc<Self>) {
-        // The second inspection shows who has read meanwhile.
-        self.inspect_outboxes().await;
+        // The second inspection shows who has read meanwhile. That matters only beyond the share.
+        if self.memory.output_bytes() > self.memory.share(Use::Output) {
+            self.inspect_outboxes().await;
+        }
         sleep(GRACE).await;
         let mut holders = self.inspect_outboxes().await;
         let share = self.memory.share(Use::Output);
@@ -50,14 +52,17 @@ impl Node {
         let mut held_up: usize = holders.iter().filter(|(conn, _)| conn.out.is_held_up()).map(|(_, it)| it.bytes).sum();
         for (conn, holding) in holders {
             let is_held_up = conn.out.is_held_up();
-            let is_overdue = holding.stalled_for.max(holding.hoarding_for) >= STALL_TIMEOUT;
+            let is_overdue =
+                holding.bytes > LAGGING_BYTES_MIN && holding.stalled_for.max(holding.hoarding_for) >= STALL_TIMEOUT;
+            // Writers go on meanwhile.
+            used = used.min(self.memory.output_bytes());
             // Stopping just below the share would start the next scan at once.
             let must_close = match is_held_up {
                 true => used / 2 > share,
                 false => used.saturating_sub(held_up) > share / 8 * 7 || (is_wanted && is_overdue),
             };
             if must_close && conn.out.pending_bytes() > 0 {
-                used = used.saturating_sub(holding.bytes);
+                used = used.saturating_sub(holding.bytes - holding.exempt_bytes);
                 held_up = held_up.saturating_sub(if is_held_up { holding.bytes } else { 0 });
                 conn.out.discard();
                 conn.slow(CloseReason::SlowPending);

@@ -6,7 +6,7 @@ use super::*;
 use crate::client::tests::serve;
 use crate::memory::{RESERVED_CONNECTIONS, RESERVED_SUBSCRIPTIONS, Use};
 
-fn limited(mib: u64) -> (Server, Arc<MemoryBudget>) {
+pub(super) fn limited(mib: u64) -> (Server, Arc<MemoryBudget>) {
     let budget = MemoryBudget::new(mib << 20, Limits::default());
     (serve(ServerInfo { budget: Arc::clone(&budget), ..ServerInfo::new("SID", "one") }), budget)
 }

@@ -46,6 +46,8 @@ impl Group {
 pub(crate) struct Subscribers {
     /// Identifies the filter while it has subscribers. Never reused.
     pub(crate) id: u64,
+    /// The length of the filter before its first wildcard.
+    pub(crate) literal_len: u32,
     pub(crate) streams: Vec<StreamId>,
     pub(crate) plain: Group,
     pub(crate) queues: BTreeMap<Box<[u8]>, Box<Group>>,
@@ -103,7 +105,11 @@ impl Index {
     /// Adds an entry and returns the number of clients in its group; `None` if the filter is invalid.
     pub(crate) fn insert(&mut self, filter: &[u8], queue: Option<&[u8]>, subscriber: Subscriber<'_>) -> Option<usize> {
         self.inserted += 1;
-        let new = || Box::new(Subscribers { id: self.inserted, ..Subscribers::default() });
+        let new = || {
+            let literal = subject::tokens(filter).take_while(|token| !matches!(*token, b"*" | b">"));
+            let literal_len = literal.map(|token| token.len() as u32 + 1).sum();
+            Box::new(Subscribers { id: self.inserted, literal_len, ..Subscribers::default() })
+        };
         let all = self.filters.get_or_insert_with(filter, new).ok()?;
         match subscriber {
             Subscriber::Client(subscription) => all.group_mut(queue).clients.insert(Arc::clone(subscription)),

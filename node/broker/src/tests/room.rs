@@ -1,0 +1,87 @@
+//! Senders that can wait reserve room at their receivers.
+
+use headwater_core::memory::{Pool, Room};
+
+use super::memory::limited;
+use super::*;
+use crate::state::eviction::STALL_TIMEOUT;
+
+const MIB: usize = 1 << 20;
+
+/// A client that never reads.
+fn stalled(broker: &Broker, filter: &str) -> ConnHandle {
+    let conn = detached(broker).unwrap();
+    assert!(subscribe(&conn, filter, None, 1));
+    conn
+}
+
+fn has_room(router: &Router, to: &str, bytes: usize) -> bool {
+    matches!(router.reserve(to.as_bytes(), bytes, bytes), Room::Reserved(_))
+}
+
+/// Sends different messages of 256 KiB while there is room, and returns how many.
+fn fill(router: &Router, to: &str) -> usize {
+    let send = |number: &usize| {
+        let mut payload = format!("{to} {number}").into_bytes();
+        payload.resize(MIB / 4, 0);
+        has_room(router, to, payload.len()) && router.deliver(to.as_bytes(), &message(to, &payload)).any
+    };
+    (0..1000).take_while(send).count()
+}
+
+#[tokio::test]
+async fn receivers_of_one_large_message_share_its_bytes() {
+    let (server, budget) = limited(256);
+    let conns: Vec<_> = (0..100).map(|n| stalled(&server.broker, &format!("in.{n}"))).collect();
+    for n in 0..100 {
+        let (to, payload) = (format!("in.{n}"), vec![7; 8 * MIB]);
+        assert!(server.broker.global.deliver(to.as_bytes(), &message(&to, &payload)).any);
+    }
+    assert!((8 * MIB..9 * MIB).contains(&budget.charged(Pool::Clients)));
+    assert!(conns.iter().all(|conn| !conn.stopped().is_cancelled()));
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_leaves_room_for_others() {
+    let (server, _) = limited(256);
+    let (router, conns) = (&server.broker.global, ["slow", "other"].map(|it| stalled(&server.broker, it)));
+    assert!((8..32).contains(&fill(router, "slow")));
+    assert!(has_room(router, "other", MIB) && !conns[0].stopped().is_cancelled());
+}
+
+#[tokio::test]
+async fn an_observer_of_all_subjects_neither_speaks_for_a_receiver_nor_delays_it() {
+    let (server, _) = limited(256);
+    let (router, _slow) = (&server.broker.global, stalled(&server.broker, "slow.*"));
+    fill(router, "slow.1");
+    let _observer = stalled(&server.broker, ">");
+    assert!(!has_room(router, "slow.1", 100));
+    fill(router, "anything");
+    let _idle = stalled(&server.broker, "idle.*");
+    assert!(has_room(router, "idle.1", 100));
+}
+
+#[tokio::test]
+async fn one_account_cannot_take_all_room() {
+    let (server, _) = limited(256);
+    let (greedy, other) = (&server.broker.global, server.broker.router(&Account::new("other")));
+    let _conns: Vec<_> = (0..100).map(|n| stalled(&server.broker, &n.to_string())).collect();
+    (0..100).for_each(|n| _ = fill(greedy, &n.to_string()));
+    let offered = |router: &Router| offer::Offer::decode(&router.offer()).unwrap().0.bytes;
+    assert_eq!((offered(greedy), offered(&other) >= MIB), (0, true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_hold_memory_without_reading_lose_it_when_another_waits() {
+    let (server, _) = limited(256);
+    let router = &server.broker.global;
+    let conns: Vec<_> = (0..100).map(|n| stalled(&server.broker, &n.to_string())).collect();
+    let holders = (0..100).filter(|n| fill(router, &n.to_string()) > 0).count();
+    let (next, started) = (stalled(&server.broker, "next"), tokio::time::Instant::now());
+    while !has_room(router, "next", MIB) {
+        assert!(started.elapsed() < 2 * STALL_TIMEOUT);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(started.elapsed() >= STALL_TIMEOUT && !next.stopped().is_cancelled());
+    assert_eq!(conns.iter().filter(|conn| conn.stopped().is_cancelled()).count(), holders);
+}
