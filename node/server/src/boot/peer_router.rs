@@ -292,14 +292,9 @@ fn route_request(to: Arc<Recipients>, from: NodeId, kind: Kind, body: Bytes, res
         }
         Kind::Backup => serve(body, respond, |r| async move { Ok(to.backups.serve(r).await) }),
         Kind::Balance => serve(body, respond, |r| async move { or_reject(to.balancer.answer(r).await) }),
-        Kind::ApiCall => serve(body, respond, |call: ApiCall| async move {
-            if let Err(body) = to.api_relay.after_publishes(&account, &call.subject, Lane::Forwarded(from)).await {
-                return Ok(body);
-            }
-            let response =
-                to.api_relay.call(&account, None, call.hops, &call.subject, &call.headers, &call.payload).await;
-            Ok(response.unwrap_or_else(|failure| failure))
-        }),
+        Kind::ApiCall => {
+            serve(body, respond, |call: ApiCall| async move { Ok(to.api_relay.serve_peer(from, &account, call).await) })
+        }
         Kind::Copy => serve(body, respond, |r| async move { Ok(CopyReply(to.copy_api.serve(&account, r).await)) }),
         Kind::Usage => serve(body, respond, |UsageQuery| async move { Ok(to.account_api.led_here(&account).await) }),
         // A target query shares this kind, and differs in having two names.

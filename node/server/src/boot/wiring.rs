@@ -251,7 +251,7 @@ pub(super) fn assemble(
         &removals,
         &config.budget,
     );
-    let api_relay = ApiRelay::new(&transport, &meta, &nodes, &streams, &endpoints);
+    let api_relay = ApiRelay::new(&transport, &meta, &nodes, &streams, &endpoints, &config.budget);
     let copy_api = CopyApi::new(&transport, &meta, &streams, &remotes);
     routing.send_dead_letters_to(&copy_api);
     let client_api =

@@ -6,12 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_broker::ConnHandle;
 use headwater_core::ids::{Account, NodeId};
+use headwater_core::memory::MemoryBudget;
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::api::{envelope, error, level};
 use headwater_protocol::subject::ROUTED_BYTES_MAX;
 use headwater_transport::{NodeTransport, Rejection, RequestError};
 
+use super::api_slots::{ApiSlots, OVERLOADED};
 use super::endpoints::Endpoints;
 use super::reply_size;
 use crate::meta::Meta;
@@ -53,6 +55,8 @@ pub(crate) struct ApiRelay {
     nodes: Arc<Nodes>,
     streams: Arc<LocalStreams>,
     endpoints: Arc<Endpoints>,
+    /// For the requests of other nodes.
+    slots: Arc<ApiSlots>,
 }
 
 /// Encodes a successful response.
@@ -67,6 +71,7 @@ impl ApiRelay {
         nodes: &Arc<Nodes>,
         streams: &Arc<LocalStreams>,
         endpoints: &Arc<Endpoints>,
+        budget: &Arc<MemoryBudget>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
@@ -74,7 +79,24 @@ impl ApiRelay {
             nodes: Arc::clone(nodes),
             streams: Arc::clone(streams),
             endpoints: Arc::clone(endpoints),
+            slots: ApiSlots::new(budget),
         })
+    }
+
+    /// Executes a request that `peer` has forwarded, and returns the body of its response.
+    pub(crate) async fn serve_peer(&self, peer: NodeId, account: &Account, call: ApiCall) -> Bytes {
+        let Some(_slot) = self.slots.take(account, call.subject.len() + call.headers.len() + call.payload.len()) else {
+            return ApiRoute::parse(&call.subject)
+                .map_or_else(Bytes::new, |route| envelope::failure(route.response_type(), &OVERLOADED).into());
+        };
+        // They would keep the link's whole read buffer in memory.
+        let hops = call.hops;
+        let [subject, headers, payload] = [call.subject, call.headers, call.payload].map(|part| part.to_vec());
+        if let Err(body) = self.after_publishes(account, &subject, Lane::Forwarded(peer)).await {
+            return body;
+        }
+        let (Ok(body) | Err(body)) = self.call(account, None, hops, &subject, &headers, &payload).await;
+        body
     }
 
     /// Executes a request here or on another node. `hops` counts how often it has been forwarded. The response body is
@@ -321,9 +343,17 @@ fn is_logged(route: &ApiRoute<'_>) -> bool {
 /// Whether a request creates an ephemeral consumer with a name, as ordered consumers and watchers do. Creating it again
 /// changes nothing.
 fn creates_named_ephemeral(route: &ApiRoute<'_>, payload: &[u8]) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Request {
+        config: Option<Config>,
+    }
+    #[derive(serde::Deserialize)]
+    struct Config {
+        durable_name: Option<String>,
+    }
     matches!(route, ApiRoute::ConsumerCreate { consumer: Some(_), .. })
-        && serde_json::from_slice::<serde_json::Value>(payload)
-            .is_ok_and(|request| request["config"]["durable_name"].as_str().is_none_or(str::is_empty))
+        && serde_json::from_slice::<Request>(payload)
+            .is_ok_and(|request| request.config.and_then(|it| it.durable_name).is_none_or(|name| name.is_empty()))
 }
 
 #[derive(PartialEq, Eq)]

@@ -1,17 +1,20 @@
 //! API requests from this node's clients: counted, answered and audited.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::Account;
-use headwater_core::memory::{MemoryBudget, Permit, RequestBytes, Room};
+use headwater_core::memory::{MemoryBudget, Permit, Room};
 use headwater_protocol::api::envelope;
 use headwater_protocol::api::route::ApiRoute;
 use parking_lot::Mutex;
 
 use super::api::{ApiRelay, Response, is_repeatable};
+use super::api_slots::{ApiSlots, OVERLOADED};
 use super::copy::requests::{CopyApi, imported_stream};
 use super::large_replies::until_room;
 use super::reply_size;
@@ -44,9 +47,8 @@ impl ApiStats {
     }
 }
 
-/// The memory of a request's task, without its message.
-const TASK_BYTES: usize = 4096;
-const OVERLOADED: &[u8] = br#"{"error":{"code":503,"err_code":10008,"description":"JetStream system temporarily unavailable: too many requests for the node's memory limit"}}"#;
+/// A read gives up the room for its reply if it takes this long, so that a stream without a quorum blocks no other.
+const HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// Runs each request in a task of its own.
 pub(crate) struct ClientApi {
@@ -58,7 +60,7 @@ pub(crate) struct ClientApi {
     copy_api: Arc<CopyApi>,
     api_stats: Arc<ApiStats>,
     budget: Arc<MemoryBudget>,
-    in_progress: RequestBytes,
+    slots: Arc<ApiSlots>,
 }
 
 impl ClientApi {
@@ -82,36 +84,31 @@ impl ClientApi {
             copy_api: Arc::clone(copy_api),
             api_stats: Arc::clone(api_stats),
             budget: Arc::clone(budget),
-            in_progress: RequestBytes::new(budget),
+            slots: ApiSlots::new(budget),
         })
     }
 
     /// Whether any request has yet to be answered.
     pub(crate) fn is_busy(&self) -> bool {
-        self.in_progress.get() > 0
+        self.slots.is_any_taken()
     }
 
     /// `from` is `None` if the node itself published the request.
     pub(super) fn serve(self: &Arc<Self>, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
-        if !self.in_progress.admit(usize::MAX) {
+        let Some(slot) = self.slots.take(account, msg.subject.len() + msg.headers.len() + msg.payload.len()) else {
             self.api_stats.count(account, true);
-            if let Some(reply) = msg.reply {
-                self.broker.router(account).publish(&Inbound {
-                    subject: reply,
-                    reply: None,
-                    headers: &[],
-                    payload: OVERLOADED,
-                });
+            if let Some((reply, route)) = msg.reply.zip(ApiRoute::parse(msg.subject)) {
+                let body = envelope::failure(route.response_type(), &OVERLOADED);
+                let answer = Inbound { subject: reply, reply: None, headers: &[], payload: body.as_bytes() };
+                self.broker.router(account).publish(&answer);
             }
             return;
-        }
+        };
         let shard = self.api_relay.shard_for(account, msg.subject);
         let (this, account, from, msg) = (Arc::clone(self), account.clone(), from.cloned(), OwnedMessage::new(msg));
-        let bytes = TASK_BYTES + msg.bytes();
-        self.in_progress.add(bytes);
         self.streams.threads().spawn_in_order(shard, async move {
             this.answer(&account, from.as_ref(), &msg.get()).await;
-            this.in_progress.remove(bytes);
+            drop(slot);
         });
     }
 
@@ -158,7 +155,16 @@ impl ClientApi {
         loop {
             let bytes_max = permit.as_ref().map_or(reply_size::UNRESERVED_BYTES, Permit::bytes);
             let headers = reply_size::with_limit(msg.headers, bytes_max);
-            let body = match self.api_relay.call(account, from, 0, msg.subject, &headers, msg.payload).await {
+            let mut call = pin!(self.api_relay.call(account, from, 0, msg.subject, &headers, msg.payload));
+            let response = tokio::select! {
+                biased;
+                response = &mut call => response,
+                () = async { tokio::time::sleep(HOLD_MAX).await }, if permit.is_some() => {
+                    *permit = None;
+                    call.await
+                }
+            };
+            let body = match response {
                 Ok(body) => body,
                 failure => return Some(failure),
             };

@@ -15,10 +15,12 @@ use headwater_protocol::api::page::{
     ConsumerListRequest, ConsumerListResponse, ConsumerNamesResponse, LIST_LIMIT, NAMES_LIMIT, Page,
 };
 use headwater_protocol::api::route::ApiRoute;
-use headwater_protocol::api::{error, parse_optional_body, unmatched_pending};
-use headwater_replica::Replica;
+use headwater_protocol::api::{envelope, error, parse_optional_body, unmatched_pending};
+use headwater_replica::{Replica, View};
 
 use super::api::{Answer, ok};
+use super::large_replies::ReplyMemory;
+use super::pages;
 use super::streams::{command_error, leader_of};
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
@@ -61,19 +63,26 @@ impl ConsumerApi {
     }
 
     /// Executes a consumer request.
-    pub(super) async fn serve(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
+    pub(super) async fn serve(
+        &self,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        payload: &[u8],
+        memory: &mut ReplyMemory<'_>,
+    ) -> Answer {
         use ApiRoute as R;
         if let Some(replica) =
             super::api::stream_of(route).and_then(|stream| self.streams.replica_named(account, stream))
         {
             replica.between_entries().await;
+            memory.reserve(reply_bytes(&replica, route, payload)).await?;
         }
         match route {
             R::ConsumerCreate { stream, .. } | R::ConsumerDurableCreate { stream, .. } => {
                 self.create(account, route, stream, payload).await
             }
             R::ConsumerNames { stream } => self.names(account, route, stream, payload),
-            R::ConsumerList { stream } => self.list(account, route, stream, payload).await,
+            R::ConsumerList { stream } => self.list(account, route, stream, payload, memory).await,
             R::ConsumerInfo { stream, consumer } if unmatched_pending::is_requested(payload) => {
                 self.unmatched_pending(account, route, stream, consumer).await
             }
@@ -109,15 +118,17 @@ impl ConsumerApi {
         ok(route, &ConsumerNamesResponse { page, consumers })
     }
 
-    pub(crate) async fn list(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
+    async fn list(
+        &self,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        stream: &str,
+        payload: &[u8],
+        memory: &mut ReplyMemory<'_>,
+    ) -> Answer {
         let request: ConsumerListRequest = parse_optional_body(payload)?;
         let replica = leader_of(&self.meta, &self.streams, account, stream)?;
-        let (mut page, mut names) = page_of_names(&replica, &request, LIST_LIMIT);
-        replica.read(|view| {
-            let bytes_of =
-                |name: &str| view.state.consumers().by_name(name).map_or(0, |(_, state)| state.config_json().len());
-            super::pages::end_early(&mut page, &mut names, view.budget().node(), bytes_of);
-        });
+        let (page, names, _) = page_to_describe(&replica, &request);
         let (mut consumers, mut slice) = (Vec::new(), TimeSlice::start());
         for name in names {
             slice.yield_if_spent().await;
@@ -126,7 +137,8 @@ impl ConsumerApi {
                 return Err(error::CLUSTER_NOT_AVAILABLE);
             }
         }
-        ok(route, &ConsumerListResponse { page, consumers, missing: Vec::new() })
+        let (kind, response) = (route.response_type(), ConsumerListResponse { page, consumers, missing: Vec::new() });
+        Ok(memory.build(move || envelope::success(kind, &response)).await)
     }
 
     pub(crate) async fn delete(
@@ -181,6 +193,29 @@ fn missing(replica: &Replica) -> error::ApiError {
 pub(crate) async fn describe(nodes: &Nodes, replica: &Replica, name: &str) -> Option<ConsumerInfo> {
     replica.count_pending(name).await;
     replica.consumer_info(name, nodes.cluster_of(replica))
+}
+
+/// About the size of the reply to a read, and zero for other requests.
+fn reply_bytes(replica: &Replica, route: &ApiRoute<'_>, payload: &[u8]) -> usize {
+    let request = || parse_optional_body::<ConsumerListRequest>(payload).unwrap_or_default();
+    match route {
+        ApiRoute::ConsumerNames { .. } => pages::bytes_of_names(&page_of_names(replica, &request(), NAMES_LIMIT).1),
+        ApiRoute::ConsumerList { .. } => page_to_describe(replica, &request()).2,
+        ApiRoute::ConsumerInfo { consumer, .. } => replica.read(|view| config_bytes(view, consumer)),
+        _ => 0,
+    }
+}
+
+fn config_bytes(view: &View<'_>, consumer: &str) -> usize {
+    view.state.consumers().by_name(consumer).map_or(0, |(_, state)| state.config_json().len())
+}
+
+/// Also returns about the size of the descriptions.
+fn page_to_describe(replica: &Replica, request: &ConsumerListRequest) -> (Page, Vec<String>, usize) {
+    let (mut page, mut names) = page_of_names(replica, request, LIST_LIMIT);
+    let bytes = replica
+        .read(|view| pages::end_early(&mut page, &mut names, view.budget().node(), |name| config_bytes(view, name)));
+    (page, names, bytes)
 }
 
 fn page_of_names(replica: &Replica, request: &ConsumerListRequest, limit: usize) -> (Page, Vec<String>) {

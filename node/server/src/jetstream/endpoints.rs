@@ -14,11 +14,12 @@ use super::account::AccountApi;
 use super::api::Answer;
 use super::backup::nats::SnapshotApi;
 use super::consumers::ConsumerApi;
-use super::large_replies::LargeReplies;
+use super::large_replies::{LargeReplies, ReplyMemory};
 use super::messages;
 use super::removals::Removals;
 use super::stream_info::StreamInfos;
 use super::streams::{StreamApi, leader_of};
+use super::turns::{Burst, Queues};
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::shard::LocalStreams;
@@ -37,6 +38,8 @@ pub(crate) struct Endpoints {
     stream_api: Arc<StreamApi>,
     removals: Arc<Removals>,
     large_replies: LargeReplies,
+    /// By data thread.
+    bursts: Queues<usize, Burst>,
 }
 
 impl Endpoints {
@@ -64,6 +67,7 @@ impl Endpoints {
             removals: Arc::clone(removals),
             accounts: Arc::clone(accounts),
             large_replies: LargeReplies::new(budget),
+            bursts: Queues::new(),
         })
     }
 
@@ -96,23 +100,10 @@ impl Endpoints {
         bytes_max: usize,
     ) -> Answer {
         use ApiRoute as R;
-        // A large answer keeps its permit while it waits for the disk.
-        let mut _permit = None;
-        let answer = match route {
-            R::StreamMsgGet { stream } => {
-                let reserve = |bytes| self.large_replies.reserve(bytes, from.is_some());
-                let get = async {
-                    let request = parse_msg_get(payload)?;
-                    let replica = leader_of(&self.meta, &self.streams, account, stream)?;
-                    messages::get(&replica, reserve, route, request, bytes_max).await
-                };
-                get.await.map(|(body, reserved)| {
-                    _permit = reserved;
-                    body
-                })
-            }
-            _ => self.dispatch(account, from, route, payload).await,
-        };
+        self.bursts.head(account, self.streams.threads().current()).await.pace(payload.len()).await;
+        // A large answer keeps its memory while it waits for the disk.
+        let memory = &mut self.large_replies.for_request(account, from);
+        let answer = self.dispatch(account, from, route, payload, memory, bytes_max).await;
         // A successful change has already waited for durability, and failing it here would make the relay repeat it.
         // Reads, rejections and a create that found an existing consumer have not waited.
         let is_rejected = answer.as_ref().is_err_and(|why| why.err_code != error::CLUSTER_NOT_AVAILABLE.err_code);
@@ -152,9 +143,16 @@ impl Endpoints {
         from: Option<&ConnHandle>,
         route: &ApiRoute<'_>,
         payload: &[u8],
+        memory: &mut ReplyMemory<'_>,
+        bytes_max: usize,
     ) -> Answer {
         use ApiRoute as R;
         match route {
+            R::StreamMsgGet { stream } => {
+                let request = parse_msg_get(payload)?;
+                let replica = leader_of(&self.meta, &self.streams, account, stream)?;
+                messages::get(&replica, memory, route, request, bytes_max).await
+            }
             R::Info => self.account_api.info(account, route).await,
             R::StreamCreate { stream } => self.stream_api.create(account, route, stream, payload).await,
             R::StreamUpdate { stream } => self.stream_api.update(account, route, stream, payload).await,
@@ -165,9 +163,9 @@ impl Endpoints {
             R::StreamRestore { stream } => {
                 Box::pin(self.snapshot_api.restore(account, from, route, stream, payload)).await
             }
-            R::StreamNames => self.stream_infos.names(account, route, payload).await,
-            R::StreamList => self.stream_infos.list(account, route, payload).await,
-            R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload).await,
+            R::StreamNames => self.stream_infos.names(account, route, payload, memory).await,
+            R::StreamList => self.stream_infos.list(account, route, payload, memory).await,
+            R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload, memory).await,
             R::StreamPurge { stream } => self.stream_api.purge(account, route, stream, payload).await,
             R::StreamLeaderStepdown { stream } => self.stream_api.stepdown(account, route, stream, payload).await,
             R::StreamMsgDelete { stream } => {
@@ -184,7 +182,7 @@ impl Endpoints {
             R::StreamCancelMove { stream } => Box::pin(self.removals.cancel(account, route, stream)).await,
             R::ServerRemove | R::ServerEvacuate => self.removals.server(route, payload).await,
             R::Unknown => Err(error::BAD_REQUEST),
-            _ => self.consumer_api.serve(account, route, payload).await,
+            _ => self.consumer_api.serve(account, route, payload, memory).await,
         }
     }
 }

@@ -3,25 +3,21 @@
 use headwater_core::budget::Budget;
 use headwater_core::frame::OwnedRecord;
 use headwater_core::ids::{Account, StreamSeq};
-use headwater_core::memory::Permit;
 use headwater_core::stream::{Command, Damaged, DeleteMessage, Records, Rejection};
 use headwater_protocol::api::envelope::{self, Success};
-use headwater_protocol::api::error::{self, ApiError};
+use headwater_protocol::api::error;
 use headwater_protocol::api::message::{MsgDeleteRequest, MsgGet, MsgGetResponse, StoredMessage};
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_replica::{CommandError, Replica, View};
 
 use super::api::{Answer, ok};
+use super::large_replies::{ReplyMemory, SHORT_BYTES_MAX};
 use super::pick::Picker;
 use super::reply_size;
 use super::streams::{command_error, leader_of};
 use crate::meta::Meta;
-use crate::runtime::blocking;
 use crate::shard::LocalStreams;
-
-/// The reply with a larger message takes a permit, and is encoded off the data thread.
-const SMALL_BYTES_MAX: usize = 128 << 10;
 
 /// What a get finds.
 enum Found {
@@ -31,33 +27,32 @@ enum Found {
     Large(usize),
 }
 
-/// Calls `reserve` with the size of a large reply, and also returns that permit.
-pub(super) async fn get<F: Future<Output = Result<Permit, ApiError>>>(
+/// A reply above `reply_bytes_max` is replaced by its size.
+pub(super) async fn get(
     replica: &Replica,
-    reserve: impl Fn(usize) -> F,
+    memory: &mut ReplyMemory<'_>,
     route: &ApiRoute<'_>,
     MsgGet { pick, no_hdr }: MsgGet,
     reply_bytes_max: usize,
-) -> Result<(String, Option<Permit>), ApiError> {
+) -> Answer {
     // The answer must not be older than a follower's answer to an earlier direct get.
     if replica.has_linearizable_reads() && !replica.apply_read_index().await {
         return Err(error::CLUSTER_NOT_AVAILABLE);
     }
     let unreadable =
         |damaged: Damaged| error::stream_general(replica.take_read_error().unwrap_or_else(|| damaged.to_string()));
-    let (mut picker, mut permit, mut bytes_max) = (Picker::new(pick), None, SMALL_BYTES_MAX);
+    let (mut picker, mut bytes_max) = (Picker::new(pick), SHORT_BYTES_MAX);
     let (seq, record) = loop {
         let found = replica.read_in_slices(|view, budget| find(&mut picker, view, budget, bytes_max)).await;
         match found.ok_or_else(|| replica.read_failure())?.map_err(unreadable)? {
             Found::Nothing => return Err(error::NO_MESSAGE_FOUND),
             Found::Message(seq, record) => break (seq, record),
             Found::Large(bytes) if bytes / 3 * 4 > reply_bytes_max => {
-                return Ok((reply_size::too_large(bytes / 3 * 4), None));
+                return Ok(reply_size::too_large(bytes / 3 * 4));
             }
             Found::Large(bytes) => {
-                // The message that it was for has been removed.
-                drop(permit.take());
-                (permit, bytes_max) = (Some(reserve(bytes / 3 * 4).await?), bytes);
+                memory.reserve(bytes / 3 * 4).await?;
+                bytes_max = bytes;
             }
         }
     };
@@ -73,7 +68,7 @@ pub(super) async fn get<F: Future<Output = Result<Permit, ApiError>>>(
         drop(record);
         envelope::success(kind, &MsgGetResponse { message })
     };
-    Ok(if permit.is_some() { blocking(move || (encode(), permit)).await } else { (encode(), None) })
+    Ok(memory.build(encode).await)
 }
 
 /// One slice of a get. A store knows the size of most large messages without loading them.

@@ -3,6 +3,7 @@
 pub(crate) mod account;
 mod account_limits;
 pub(crate) mod api;
+mod api_slots;
 mod audit;
 pub(crate) mod backup;
 pub(crate) mod client_api;
@@ -26,6 +27,7 @@ pub(crate) mod service;
 pub(crate) mod stream_catalog;
 pub(crate) mod stream_info;
 pub(crate) mod streams;
+mod turns;
 mod unserved;
 
 use bytes::Bytes;

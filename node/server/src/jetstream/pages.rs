@@ -3,13 +3,21 @@
 use headwater_core::memory::{MemoryBudget, details};
 use headwater_protocol::api::page::Page;
 
-/// Ends a page with the last name whose configuration fits. It keeps at least one.
+/// A description without its configuration.
+const DESCRIPTION_BYTES: usize = 1024;
+
+/// About the size of a page of these names.
+pub(super) fn bytes_of_names(names: &[String]) -> usize {
+    names.iter().map(|name| name.len() + 3).sum()
+}
+
+/// Ends a page with the last name whose configuration fits, and returns about its size. It keeps at least one name.
 pub(super) fn end_early(
     page: &mut Page,
     names: &mut Vec<String>,
     budget: &MemoryBudget,
     bytes_of: impl Fn(&str) -> usize,
-) {
+) -> usize {
     let (bytes_max, mut bytes) = (details::subjects_bytes_max(budget.limit()), 0);
     let is_beyond = |name: &String| {
         bytes += bytes_of(name);
@@ -20,6 +28,7 @@ pub(super) fn end_early(
         page.limit = fitting.max(1);
         names.truncate(page.limit);
     }
+    bytes + names.len() * DESCRIPTION_BYTES
 }
 
 #[cfg(test)]

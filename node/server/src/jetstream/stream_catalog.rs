@@ -13,7 +13,7 @@ use headwater_core::catalog::{
 use headwater_core::durability::{SYNC_INTERVAL_KEY, SYNC_MODE_KEY};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, Generation};
-use headwater_core::memory::{Limit, MemoryBudget};
+use headwater_core::memory::{Headroom, Limit, MemoryBudget};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
@@ -205,7 +205,7 @@ impl StreamCatalog {
             self.budget.admit_stream(count())?;
             self.admit_replication(&config)?;
         }
-        let _in_flight = self.budget.admit_stream_config(0, config_bytes(&config))?;
+        let _in_flight = self.admit_new_config(&config, is_reserved)?;
         self.meta.read(|c| account_limits::check(c, &key, &limits, None, &config))?;
         if owner.is_none() {
             self.apply_sync_interval(&mut config);
@@ -353,6 +353,12 @@ impl StreamCatalog {
                 Ok(())
             }
         }
+    }
+
+    /// A dead-letter target that may use the reserve of memory needs no headroom for its list of sources.
+    fn admit_new_config(&self, config: &StreamConfig, is_reserved: bool) -> Result<Headroom, ApiError> {
+        const TARGET_BYTES: usize = 16 << 10;
+        self.budget.admit_stream_config(if is_reserved { TARGET_BYTES } else { 0 }, config_bytes(config))
     }
 
     /// Checks that there is memory for the Raft group of a stream that has none yet.

@@ -24,9 +24,9 @@ use headwater_protocol::rfc3339::ApiTime;
 use headwater_protocol::subject;
 use headwater_replica::{Replica, View};
 use headwater_transport::NodeTransport;
-use tokio::sync::Semaphore;
 
 use super::api::{Answer, ok};
+use super::large_replies::ReplyMemory;
 use super::streams::leader_of;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
@@ -40,8 +40,8 @@ use crate::shard::routes::LeaderLocation;
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an update waits for stricter durability to take effect. Clients time out after 5 s.
 const DURABILITY_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a large response waits for its turn. Without a bound, requests whose clients have given up would pile up.
-const LARGE_DETAILS_TIMEOUT: Duration = Duration::from_secs(30);
+/// About what a name takes in a page.
+const NAME_BYTES: usize = 24;
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a description waits for a stream that is starting or adopting a configuration.
 const STARTING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -64,7 +64,6 @@ pub(crate) struct StreamInfos {
     nodes: Arc<Nodes>,
     streams: Arc<LocalStreams>,
     budget: Arc<MemoryBudget>,
-    large_details: Semaphore,
 }
 
 impl StreamInfos {
@@ -81,7 +80,6 @@ impl StreamInfos {
             nodes: Arc::clone(nodes),
             streams: Arc::clone(streams),
             budget: Arc::clone(budget),
-            large_details: Semaphore::new(1),
         })
     }
 
@@ -177,7 +175,19 @@ impl StreamInfos {
         (page, page.of(&all).to_vec())
     }
 
-    pub(super) async fn names(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
+    /// Reserves for the names that a scan of the catalog collects.
+    async fn reserve_for_scan(&self, memory: &mut ReplyMemory<'_>) -> Result<(), ApiError> {
+        memory.reserve(self.meta.read(|catalog| catalog.stream_count()) * NAME_BYTES).await
+    }
+
+    pub(super) async fn names(
+        &self,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        payload: &[u8],
+        memory: &mut ReplyMemory<'_>,
+    ) -> Answer {
+        self.reserve_for_scan(memory).await?;
         let (page, streams) = self.page_of_names(account, &parse_optional_body(payload)?, NAMES_LIMIT).await;
         ok(route, &StreamNamesResponse { page, streams })
     }
@@ -195,17 +205,42 @@ impl StreamInfos {
         (found, missing)
     }
 
-    pub(super) async fn list(&self, account: &Account, route: &ApiRoute<'_>, payload: &[u8]) -> Answer {
-        let (mut page, mut names) = self.page_of_names(account, &parse_optional_body(payload)?, LIST_LIMIT).await;
-        super::pages::end_early(&mut page, &mut names, &self.budget, |name| {
+    pub(super) async fn list(
+        &self,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        payload: &[u8],
+        memory: &mut ReplyMemory<'_>,
+    ) -> Answer {
+        let request = parse_optional_body(payload)?;
+        self.reserve_for_scan(memory).await?;
+        // The page is chosen twice, so that its names take no memory during the wait.
+        let bytes = self.page_to_describe(account, &request).await.2;
+        memory.reserve(bytes).await?;
+        let (page, names, _) = self.page_to_describe(account, &request).await;
+        let (streams, missing) = self.gather(account, names).await;
+        let kind = route.response_type();
+        Ok(memory.build(move || envelope::success(kind, &ListResponse { page, streams, missing })).await)
+    }
+
+    /// Also returns about the size of the descriptions.
+    async fn page_to_describe(&self, account: &Account, request: &StreamListRequest) -> (Page, Vec<String>, usize) {
+        let (mut page, mut names) = self.page_of_names(account, request, LIST_LIMIT).await;
+        let bytes = super::pages::end_early(&mut page, &mut names, &self.budget, |name| {
             let key = StreamKey::new(account.as_str(), name);
             self.meta.read(|c| c.stream_by_name(&key).map_or(0, |entry| entry.config.to_string().len()))
         });
-        let (streams, missing) = self.gather(account, names).await;
-        ok(route, &ListResponse { page, streams, missing })
+        (page, names, bytes)
     }
 
-    pub(crate) async fn info(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
+    pub(super) async fn info(
+        &self,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        stream: &str,
+        payload: &[u8],
+        memory: &mut ReplyMemory<'_>,
+    ) -> Answer {
         let request = match StreamInfoRequest::parse(payload) {
             Err(_) if held_letters::is_requested(payload) => return self.held_letters(account, route, stream).await,
             parsed => parsed?,
@@ -213,8 +248,9 @@ impl StreamInfos {
         let replica = leader_of(&self.meta, &self.streams, account, stream)?;
         // A description would show the applied configuration as if it were the desired one.
         self.meta.config_named(account, stream)?;
+        memory.reserve(replica.read(|view| view.state.config_json().len())).await?;
         if request.deleted_details || !request.subjects_filter.is_empty() {
-            return self.info_with_details(&replica, route, &request).await;
+            return self.info_with_details(&replica, route, &request, memory).await;
         }
         let mut info = self.describe(&replica).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
         info.cluster = self.with_leader(info.cluster);
@@ -246,8 +282,14 @@ impl StreamInfos {
         origins
     }
 
-    /// Lists subjects in slices, and builds the response on another thread.
-    async fn info_with_details(&self, replica: &Replica, route: &ApiRoute<'_>, request: &StreamInfoRequest) -> Answer {
+    /// Lists subjects in slices.
+    async fn info_with_details(
+        &self,
+        replica: &Replica,
+        route: &ApiRoute<'_>,
+        request: &StreamInfoRequest,
+        memory: &mut ReplyMemory<'_>,
+    ) -> Answer {
         let (filter, offset) = (request.subjects_filter.as_bytes(), request.offset);
         let bytes_max = details::subjects_bytes_max(self.budget.limit());
         let new_listing = || {
@@ -261,14 +303,17 @@ impl StreamInfos {
             let is_large = details::is_large(deleted + listing.as_ref().map_or(0, SubjectListing::held));
             (is_listed || is_large).then_some(is_large)
         });
-        let _permit = if is_large.await.ok_or(error::CLUSTER_NOT_AVAILABLE)? {
+        if is_large.await.ok_or(error::CLUSTER_NOT_AVAILABLE)? {
             // Drop the partial listing, so that it takes no memory during the wait.
             listing = new_listing();
-            let permit = tokio::time::timeout(LARGE_DETAILS_TIMEOUT, self.large_details.acquire()).await;
-            Some(permit.map_err(|_| error::CLUSTER_NOT_AVAILABLE)?)
-        } else {
-            None
-        };
+            let bytes = replica.read(|View { state, .. }| {
+                let subjects = if filter.is_empty() { 0 } else { state.subjects().estimated_bytes().min(bytes_max) };
+                let deleted = if request.deleted_details { state.counts().num_deleted } else { 0 };
+                let deleted = deleted.min(details::deleted_max(self.budget.limit())) as usize;
+                state.config_json().len() + subjects + deleted * size_of::<u64>()
+            });
+            memory.reserve(bytes).await?;
+        }
         let found = replica.read_in_slices(|view, budget| {
             let is_listed = listing.as_mut().is_none_or(|listing| listing.advance(view.state.subjects(), budget));
             (is_listed && can_describe(view))
@@ -282,14 +327,9 @@ impl StreamInfos {
                 "deleted_details lists at most {max} sequences on this node, and the stream has {count}"
             )));
         }
-        // The caller also waits for durability, but only after the permit is released and the whole response is in
-        // memory.
-        if !replica.settled().await {
-            return Err(error::CLUSTER_NOT_AVAILABLE);
-        }
         info.cluster = self.with_leader(self.nodes.cluster_of(replica));
         let (response_type, origins) = (route.response_type(), self.origins_and_alternates(replica));
-        let encoding = tokio::task::spawn_blocking(move || {
+        let encode = move || {
             let mut page =
                 listing.as_ref().map_or(Page::new(0, 0, 0), |listing| Page::of_subjects(listing.total(), offset));
             let subjects = listing.into_iter().flat_map(SubjectListing::into_page);
@@ -302,8 +342,8 @@ impl StreamInfos {
             info.state.deleted = deleted.into_iter().flatten().collect();
             let info = StreamInfoResponse { page, info: without_internals(info) };
             envelope::success(response_type, &WithOrigins { info, origins })
-        });
-        encoding.await.map_err(|_| error::CLUSTER_NOT_AVAILABLE)
+        };
+        Ok(memory.build(encode).await)
     }
 
     /// The stream's leader. Waits briefly while the stream is created, opened or reconfigured on this node.

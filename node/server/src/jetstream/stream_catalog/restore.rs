@@ -95,7 +95,7 @@ impl StreamCatalog {
             self.admit_replication(config)?;
         }
         // Restores are committed one at a time, so the headroom is not kept.
-        self.budget.admit_stream_config(0, super::config_bytes(config))?;
+        self.admit_new_config(config, is_reserved)?;
         self.check_origin_access(&account, config)?;
         self.check_letter_cycle(&account, config)?;
         self.check_with_others(&account, |find| stream_rules::check_restored_origins(config, find))?;

@@ -33,6 +33,12 @@ pub(super) fn register(budget: &MemoryBudget, holders: BTreeMap<&'static str, u6
         by_holder.get_or_create(&[("holder", holder)]).set(whole(bytes));
     }
     registry.register("memory_holder_bytes", "What holds the memory that counts against the limit", by_holder);
+    gauge(
+        registry,
+        "memory_headroom_bytes",
+        "Memory kept free for copies of large ids and configurations",
+        budget.copy_bytes(),
+    );
     gauge(registry, "memory_waiters", "Consumers and replies that wait for room at their receivers", budget.waiters());
 
     let rejections = Labeled::<Counter>::default();
