@@ -12,7 +12,7 @@ BUILD_SHIPPED = $(CARGO) build --profile lto --locked -q -p headwater
 export CARGO_TERM_COLOR ?= auto
 sim mutants: export RUSTC_WRAPPER ?= $(CURDIR)/tests/tools/rustc-wrapper
 
-.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-workers bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
+.PHONY: help help-all demo dist check-macos test check upgrade e2e sim mutants soak sweep powerloss burst floods flood-seeds fuzz bench bench-quick bench-history bench-apps bench-access bench-websocket bench-workers bench-bulk bench-backup bench-mirrors bench-cli bench-settings bench-shards bench-features bench-stalls bench-slow-device bench-failover bench-saturate bench-catch-up scale micro restart fix generate tools
 
 help: ## list the main targets
 	@echo "  make demo       run three local nodes through two crashes and a durability change"
@@ -88,9 +88,9 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture soak
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture --test-threads 1 \
-	  $(patsubst %,--skip %,crashes::soak:: releases::upgrade:: $(SWEEPS))
+	  $(patsubst %,--skip %,crashes::soak:: releases::upgrade:: floods:: $(SWEEPS))
 	@for threads in 1 4; do HEADWATER_THREADS=$$threads HEADWATER_BIN=$(TARGET_DIR)/debug/headwater \
-	  $(CARGO) test --workspace --locked -q --test cluster; done
+	  $(CARGO) test --workspace --locked -q --test cluster -- --skip floods::; done
 	@HEADWATER_LONG=1 $(CARGO) test --workspace --locked -q --test sim scenarios::
 	@CARGO=$(CARGO) tests/sim/run $(SEED) 1500
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 HEADWATER_SOAK_SEED=$(SEED) tests/node/histories/run
@@ -103,7 +103,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/node/backup/run
 	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_LONG=1 tests/release/dist/run Portable
 	@$(MAKE) --no-print-directory sweep
-	@$(MAKE) --no-print-directory floods
+	@$(MAKE) --no-print-directory floods flood-seeds
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,leaders_even,canary_,broken_tls,encryption_,a_schedule
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=a_newer_build,a_bad_image_is,interrupted_roll,is_drained,pvc_is_deleted,a_wiped_pod,scales_to,a_reinstall,a_deleted_namespace
@@ -241,6 +241,11 @@ floods: ## flood three nodes in memory cgroups until they reject; PARTS=subjects
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) $(if $(filter-out file,$(origin PARTS)),ONLY=$(PARTS)) \
 	  $(RUNNER) $(CARGO) run --release --locked -q -p headwater-cluster-tests --example floods
+
+flood-seeds: ## random floods of three nodes in memory cgroups; FLOOD_SEEDS=300 (7 s each) from FIRST=1 on; needs root
+	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
+	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_FLOOD_SEEDS=$(or $(FLOOD_SEEDS),300) HEADWATER_FLOOD_FIRST=$(FIRST) \
+	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture floods::
 
 micro: ## each stage of the publish path by itself (criterion, which compares with its last run)
 	@$(CARGO) bench --locked -q -p headwater-micro

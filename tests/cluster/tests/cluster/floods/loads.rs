@@ -109,6 +109,9 @@ impl Scene {
             "compression": if self.plan.is_compressed { "s2" } else { "none" },
         });
         merge(&mut config, extra);
+        if config["storage"] == "memory" {
+            config["metadata"]["headwater.in_memory"] = "true".into();
+        }
         config
     }
 

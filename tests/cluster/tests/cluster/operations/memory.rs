@@ -71,7 +71,7 @@ async fn restart_under_high_pressure(cluster: &mut Cluster, node: usize) -> anyh
 }
 
 /// Restarts all nodes with that memory limit, creates the stream `M`, and returns its leader.
-async fn stream_under_256_mib(cluster: &mut Cluster) -> anyhow::Result<usize> {
+pub(super) async fn stream_under_256_mib(cluster: &mut Cluster) -> anyhow::Result<usize> {
     cluster.kill_all()?;
     cluster.set_env("HEADWATER_MEMORY_LIMIT", "256MiB");
     cluster.start_all().await?;
@@ -117,6 +117,10 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
         expect(10028, create_stream(&client, "N", 3).await?)?;
         let metrics = page(cluster, leader, "/metrics").await?;
         ensure!(metrics.contains("headwater_memory_rejections_total{kind=\"consumer\"} 1"), "{metrics}");
+
+        let subjects =
+            metrics.lines().find_map(|it| it.strip_prefix("headwater_memory_holder_bytes{holder=\"subjects\"} "));
+        ensure!((42_000_000..50_000_000).contains(&subjects.context("no holder")?.parse::<u64>()?), "{subjects:?}");
 
         let reader = cluster.client(follower).await?;
         let last = reader.request("$JS.API.DIRECT.GET.M", json!({"seq": stored}).to_string().into()).await?;

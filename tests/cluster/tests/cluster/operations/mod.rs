@@ -1,5 +1,6 @@
 //! What an administrator does to a running cluster, and what it reports.
 
+mod backpressure;
 mod balance;
 mod health;
 mod memory;
