@@ -53,11 +53,11 @@ impl Router {
         }
         let hits = interest.index.filters.matches(to);
         // The most specific filter is the receiver's. An observer of everything neither delays it nor speaks for it.
-        let has_receivers = |all: &&&Box<Subscribers>| {
+        let has_receivers = |all: &Subscribers| {
             let mut groups = all.groups().take(RECEIVERS_MAX);
             groups.any(|group| !group.clients.is_empty() || interest.peers.reachable(group).next().is_some())
         };
-        let longest = hits.iter().filter(has_receivers).map(|all| all.literal_len).max();
+        let longest = hits.iter().filter(|all| has_receivers(all)).map(|all| all.literal_len).max();
         let specific = || hits.iter().filter(|all| Some(all.literal_len) == longest);
         let groups = || specific().flat_map(|all| all.groups().take(RECEIVERS_MAX).map(|group| (all.id, group)));
         let clients = groups().flat_map(|(_, group)| clients_of(group)).take(RECEIVERS_MAX);

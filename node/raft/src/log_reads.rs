@@ -21,6 +21,9 @@ use tokio::time::{Instant, timeout};
 /// A group that is stalled for this long gives up its reservation, so that the others can go on.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(5);
 
+/// A chunk up to this size takes less than its group does, so it does not wait behind the groups that catch up.
+pub(super) const FREE_BYTES_MAX: usize = 32 << 10;
+
 /// The node's queue of groups that wait to read entries for applying. They are served in order.
 #[derive(Default)]
 pub(super) struct LogReads {

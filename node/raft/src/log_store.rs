@@ -35,7 +35,7 @@ use super::codec;
 use super::containment::uncontained;
 use super::elections::VoteSyncs;
 use super::in_memory::check_payloads;
-use super::log_reads::{LogReads, Reservation, note_read_to_send};
+use super::log_reads::{FREE_BYTES_MAX, LogReads, Reservation, note_read_to_send};
 use super::types::*;
 
 /// A read for replication or apply returns at most this many payload bytes, but at least one entry. This bounds the
@@ -202,7 +202,9 @@ impl LogStore {
         let mut reservation = Reservation::default();
         if let Some(reads) = reads {
             let bytes = payload_bytes(self.cached(READ_BYTES_MAX, range)?);
-            reservation = reads.reserve(&self.wal.budget(), bytes).await;
+            if bytes > FREE_BYTES_MAX {
+                reservation = reads.reserve(&self.wal.budget(), bytes).await;
+            }
         }
         Ok((self.read(READ_BYTES_MAX, || range).await?, reservation))
     }

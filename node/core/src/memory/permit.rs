@@ -14,6 +14,8 @@ pub enum Purpose {
     LookAhead,
     /// Large replies that are being built.
     Replies,
+    /// Shorter ones, which must not wait for those.
+    ShortReplies,
     /// Messages that are about to be sent to this node's clients.
     Deliveries,
     /// Messages that are about to be sent to the clients of other nodes.
@@ -30,9 +32,10 @@ pub enum Purpose {
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::LookAhead,
         Self::Replies,
+        Self::ShortReplies,
         Self::Deliveries,
         Self::RemoteDeliveries,
         Self::LogReads,
@@ -46,6 +49,7 @@ impl Purpose {
         match self {
             Self::LookAhead => "look_ahead",
             Self::Replies => "replies",
+            Self::ShortReplies => "short_replies",
             Self::Deliveries => "deliveries",
             Self::RemoteDeliveries => "remote_deliveries",
             Self::LogReads => "log_reads",
@@ -64,6 +68,7 @@ impl Purpose {
             Self::LogReads => share.min(256 << 20),
             // Building more at once would only take more threads.
             Self::Replies => share.min(64 << 20),
+            Self::ShortReplies => share.min(64 << 20) / 4,
             Self::Deliveries | Self::RemoteDeliveries | Self::PendingLetters => share.saturating_mul(2),
         }
     }

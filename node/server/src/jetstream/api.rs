@@ -85,7 +85,7 @@ impl ApiRelay {
 
     /// Executes a request that `peer` has forwarded, and returns the body of its response.
     pub(crate) async fn serve_peer(&self, peer: NodeId, account: &Account, call: ApiCall) -> Bytes {
-        let Some(_slot) = self.slots.take(account, call.subject.len() + call.headers.len() + call.payload.len()) else {
+        let Some(_slot) = self.slots.take(account, [&call.subject, &call.headers, &call.payload]) else {
             return ApiRoute::parse(&call.subject)
                 .map_or_else(Bytes::new, |route| envelope::failure(route.response_type(), &OVERLOADED).into());
         };

@@ -95,7 +95,7 @@ impl ClientApi {
 
     /// `from` is `None` if the node itself published the request.
     pub(super) fn serve(self: &Arc<Self>, account: &Account, from: Option<&ConnHandle>, msg: &Inbound<'_>) {
-        let Some(slot) = self.slots.take(account, msg.subject.len() + msg.headers.len() + msg.payload.len()) else {
+        let Some(slot) = self.slots.take(account, [msg.subject, msg.headers, msg.payload]) else {
             self.api_stats.count(account, true);
             if let Some((reply, route)) = msg.reply.zip(ApiRoute::parse(msg.subject)) {
                 let body = envelope::failure(route.response_type(), &OVERLOADED);
@@ -152,9 +152,9 @@ impl ClientApi {
         permit: &mut Option<Permit>,
     ) -> Option<Response> {
         let (router, inbox) = (self.broker.router(account), msg.reply.unwrap_or_default());
+        let bytes_max = |permit: &Option<Permit>| permit.as_ref().map_or(reply_size::UNRESERVED_BYTES, Permit::bytes);
         loop {
-            let bytes_max = permit.as_ref().map_or(reply_size::UNRESERVED_BYTES, Permit::bytes);
-            let headers = reply_size::with_limit(msg.headers, bytes_max);
+            let headers = reply_size::with_limit(msg.headers, bytes_max(permit));
             let mut call = pin!(self.api_relay.call(account, from, 0, msg.subject, &headers, msg.payload));
             let response = tokio::select! {
                 biased;
@@ -170,7 +170,7 @@ impl ClientApi {
             };
             let bytes = match reply_size::size_in(&body) {
                 Some(bytes) => bytes,
-                None if body.len() <= bytes_max => return Some(Ok(body)),
+                None if body.len() <= bytes_max(permit) => return Some(Ok(body)),
                 None => match router.reserve(inbox, body.len(), body.len()) {
                     Room::Full => body.len(),
                     Room::Reserved(_) | Room::Unneeded => return Some(Ok(body)),

@@ -75,13 +75,15 @@ impl ConsumerApi {
             super::api::stream_of(route).and_then(|stream| self.streams.replica_named(account, stream))
         {
             replica.between_entries().await;
-            memory.reserve(reply_bytes(&replica, route, payload)).await?;
+            if let R::ConsumerInfo { consumer, .. } = route {
+                memory.reserve(replica.read(|view| config_bytes(view, consumer))).await?;
+            }
         }
         match route {
             R::ConsumerCreate { stream, .. } | R::ConsumerDurableCreate { stream, .. } => {
-                self.create(account, route, stream, payload).await
+                Box::pin(self.create(account, route, stream, payload)).await
             }
-            R::ConsumerNames { stream } => self.names(account, route, stream, payload),
+            R::ConsumerNames { stream } => self.names(account, route, stream, payload, memory).await,
             R::ConsumerList { stream } => self.list(account, route, stream, payload, memory).await,
             R::ConsumerInfo { stream, consumer } if unmatched_pending::is_requested(payload) => {
                 self.unmatched_pending(account, route, stream, consumer).await
@@ -111,11 +113,22 @@ impl ConsumerApi {
         replica.read(|view| view.state.consumers().id_of(consumer)).map(drop).ok_or_else(|| missing(&replica))
     }
 
-    pub(crate) fn names(&self, account: &Account, route: &ApiRoute<'_>, stream: &str, payload: &[u8]) -> Answer {
+    async fn names(
+        &self,
+        account: &Account,
+        route: &ApiRoute<'_>,
+        stream: &str,
+        payload: &[u8],
+        memory: &mut ReplyMemory<'_>,
+    ) -> Answer {
         let request: ConsumerListRequest = parse_optional_body(payload)?;
         let replica = leader_of(&self.meta, &self.streams, account, stream)?;
-        let (page, consumers) = page_of_names(&replica, &request, NAMES_LIMIT);
-        ok(route, &ConsumerNamesResponse { page, consumers })
+        loop {
+            let (page, names) = page_of_names(&replica, &request, NAMES_LIMIT);
+            if let Some(consumers) = memory.reserve_or_drop(pages::bytes_of_names(&names), names).await? {
+                return ok(route, &ConsumerNamesResponse { page, consumers });
+            }
+        }
     }
 
     async fn list(
@@ -128,7 +141,12 @@ impl ConsumerApi {
     ) -> Answer {
         let request: ConsumerListRequest = parse_optional_body(payload)?;
         let replica = leader_of(&self.meta, &self.streams, account, stream)?;
-        let (page, names, _) = page_to_describe(&replica, &request);
+        let (page, names) = loop {
+            let (page, names, bytes) = page_to_describe(&replica, &request);
+            if let Some(names) = memory.reserve_or_drop(bytes, names).await? {
+                break (page, names);
+            }
+        };
         let (mut consumers, mut slice) = (Vec::new(), TimeSlice::start());
         for name in names {
             slice.yield_if_spent().await;
@@ -193,17 +211,6 @@ fn missing(replica: &Replica) -> error::ApiError {
 pub(crate) async fn describe(nodes: &Nodes, replica: &Replica, name: &str) -> Option<ConsumerInfo> {
     replica.count_pending(name).await;
     replica.consumer_info(name, nodes.cluster_of(replica))
-}
-
-/// About the size of the reply to a read, and zero for other requests.
-fn reply_bytes(replica: &Replica, route: &ApiRoute<'_>, payload: &[u8]) -> usize {
-    let request = || parse_optional_body::<ConsumerListRequest>(payload).unwrap_or_default();
-    match route {
-        ApiRoute::ConsumerNames { .. } => pages::bytes_of_names(&page_of_names(replica, &request(), NAMES_LIMIT).1),
-        ApiRoute::ConsumerList { .. } => page_to_describe(replica, &request()).2,
-        ApiRoute::ConsumerInfo { consumer, .. } => replica.read(|view| config_bytes(view, consumer)),
-        _ => 0,
-    }
 }
 
 fn config_bytes(view: &View<'_>, consumer: &str) -> usize {

@@ -137,6 +137,7 @@ impl Endpoints {
         }
     }
 
+    /// Large futures are boxed, because thousands of reads can wait at once and each takes the size of the largest.
     async fn dispatch(
         &self,
         account: &Account,
@@ -154,9 +155,9 @@ impl Endpoints {
                 messages::get(&replica, memory, route, request, bytes_max).await
             }
             R::Info => self.account_api.info(account, route).await,
-            R::StreamCreate { stream } => self.stream_api.create(account, route, stream, payload).await,
-            R::StreamUpdate { stream } => self.stream_api.update(account, route, stream, payload).await,
-            R::StreamDelete { stream } => self.stream_api.delete(account, route, stream, payload).await,
+            R::StreamCreate { stream } => Box::pin(self.stream_api.create(account, route, stream, payload)).await,
+            R::StreamUpdate { stream } => Box::pin(self.stream_api.update(account, route, stream, payload)).await,
+            R::StreamDelete { stream } => Box::pin(self.stream_api.delete(account, route, stream, payload)).await,
             R::StreamSnapshot { stream } => {
                 Box::pin(self.snapshot_api.snapshot(account, from, route, stream, payload)).await
             }
@@ -167,13 +168,15 @@ impl Endpoints {
             R::StreamList => self.stream_infos.list(account, route, payload, memory).await,
             R::StreamInfo { stream } => self.stream_infos.info(account, route, stream, payload, memory).await,
             R::StreamPurge { stream } => self.stream_api.purge(account, route, stream, payload).await,
-            R::StreamLeaderStepdown { stream } => self.stream_api.stepdown(account, route, stream, payload).await,
+            R::StreamLeaderStepdown { stream } => {
+                Box::pin(self.stream_api.stepdown(account, route, stream, payload)).await
+            }
             R::StreamMsgDelete { stream } => {
                 messages::delete(&self.meta, &self.streams, account, route, stream, payload).await
             }
             R::ConsumerLeaderStepdown { stream, consumer } => {
                 self.consumer_api.check_stepdown(account, stream, consumer).await?;
-                self.stream_api.stepdown(account, route, stream, payload).await
+                Box::pin(self.stream_api.stepdown(account, route, stream, payload)).await
             }
             R::MetaLeaderStepdown => self.account_api.meta_stepdown(route).await,
             R::StreamPeerRemove { stream } | R::StreamPeerEvacuate { stream } => {

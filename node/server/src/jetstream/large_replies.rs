@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use headwater_broker::{ConnHandle, Router};
 use headwater_core::ids::Account;
 use headwater_core::memory::{Growth, MemoryBudget, Permit, Pool, Purpose, Room, Waiter};
@@ -69,7 +70,7 @@ impl ReplyMemory<'_> {
             while is_long && self.from.is_none() && budget.is_full(Pool::Peers) && Instant::now() < deadline {
                 sleep(POLL).await;
             }
-            let mut permit = Permit::new(budget, Purpose::Replies);
+            let mut permit = Permit::new(budget, if is_long { Purpose::Replies } else { Purpose::ShortReplies });
             while !permit.try_grow_to(PEAK_FACTOR * bytes) {
                 sleep(POLL).await;
             }
@@ -78,6 +79,17 @@ impl ReplyMemory<'_> {
         };
         self.permit = Some(timeout(TURN_TIMEOUT, in_turn).await.ok().flatten().ok_or_else(|| overloaded(budget))?);
         Ok(())
+    }
+
+    /// Reserves for the reply about `chosen`, and returns that if there is no wait. Otherwise the caller chooses again,
+    /// because the choice must take no memory during the wait, and can have grown after it.
+    pub(super) async fn reserve_or_drop<T>(&mut self, bytes: usize, chosen: T) -> Result<Option<T>, ApiError> {
+        let is_covered = self.permit.as_ref().is_some_and(|permit| permit.bytes() >= PEAK_FACTOR * bytes);
+        if is_covered || self.reserve(bytes).now_or_never().transpose()?.is_some() {
+            return Ok(Some(chosen));
+        }
+        drop(chosen);
+        self.reserve(bytes + bytes / 4).await.map(|()| None)
     }
 
     /// Runs `build` off the data thread if the reply is large. The memory stays reserved if the request ends meanwhile.

@@ -26,7 +26,7 @@ use headwater_replica::{Replica, View};
 use headwater_transport::NodeTransport;
 
 use super::api::{Answer, ok};
-use super::large_replies::ReplyMemory;
+use super::large_replies::{ReplyMemory, SHORT_BYTES_MAX};
 use super::streams::leader_of;
 use crate::meta::Meta;
 use crate::meta::nodes::Nodes;
@@ -177,7 +177,8 @@ impl StreamInfos {
 
     /// Reserves for the names that a scan of the catalog collects.
     async fn reserve_for_scan(&self, memory: &mut ReplyMemory<'_>) -> Result<(), ApiError> {
-        memory.reserve(self.meta.read(|catalog| catalog.stream_count()) * NAME_BYTES).await
+        // SDKs look a subject up when they subscribe, which must not wait behind large replies.
+        memory.reserve(SHORT_BYTES_MAX.min(self.meta.read(|catalog| catalog.stream_count()) * NAME_BYTES)).await
     }
 
     pub(super) async fn names(
@@ -214,10 +215,12 @@ impl StreamInfos {
     ) -> Answer {
         let request = parse_optional_body(payload)?;
         self.reserve_for_scan(memory).await?;
-        // The page is chosen twice, so that its names take no memory during the wait.
-        let bytes = self.page_to_describe(account, &request).await.2;
-        memory.reserve(bytes).await?;
-        let (page, names, _) = self.page_to_describe(account, &request).await;
+        let (page, names) = loop {
+            let (page, names, bytes) = self.page_to_describe(account, &request).await;
+            if let Some(names) = memory.reserve_or_drop(bytes, names).await? {
+                break (page, names);
+            }
+        };
         let (streams, missing) = self.gather(account, names).await;
         let kind = route.response_type();
         Ok(memory.build(move || envelope::success(kind, &ListResponse { page, streams, missing })).await)
@@ -250,7 +253,7 @@ impl StreamInfos {
         self.meta.config_named(account, stream)?;
         memory.reserve(replica.read(|view| view.state.config_json().len())).await?;
         if request.deleted_details || !request.subjects_filter.is_empty() {
-            return self.info_with_details(&replica, route, &request, memory).await;
+            return Box::pin(self.info_with_details(&replica, route, &request, memory)).await;
         }
         let mut info = self.describe(&replica).await.ok_or(error::CLUSTER_NOT_AVAILABLE)?;
         info.cluster = self.with_leader(info.cluster);

@@ -14,7 +14,10 @@ const BURST_UNITS: usize = 16;
 const BURST_GAP: Duration = Duration::from_millis(250);
 
 /// First-come queues, one for each account and key. The request at the head of a queue holds its `T`.
-pub(super) struct Queues<K, T>(parking_lot::Mutex<BTreeMap<(Account, K), Arc<Mutex<T>>>>);
+pub(super) struct Queues<K, T>(parking_lot::Mutex<BTreeMap<(Account, K), Queue<T>>>);
+
+/// The lock is fair.
+type Queue<T> = Arc<Mutex<T>>;
 
 impl<K: Ord, T: Default> Queues<K, T> {
     pub(super) fn new() -> Self {

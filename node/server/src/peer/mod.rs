@@ -11,6 +11,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use headwater_core::ids::{Account, NodeId};
 use headwater_transport::{Kind, NodeTransport, RequestError, Respond};
 use serde::Serialize;
@@ -108,7 +109,8 @@ where
 {
     match R::decode(body).map(handle) {
         Ok(reply) => {
-            spawn(async move { respond.send(reply.await.map(|reply| parts(&reply))) });
+            // An async block would hold the future twice.
+            spawn(reply.map(|reply| respond.send(reply.map(|reply| parts(&reply)))));
         }
         Err(error) => respond.send(Err(headwater_transport::Rejection::failed(error))),
     }

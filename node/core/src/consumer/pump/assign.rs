@@ -17,6 +17,8 @@ use crate::stream::Retention;
 pub(super) const TURN_MAX: usize = 1024;
 /// The most lost messages skipped in one turn, because each may have cost a disk read.
 const LOST_MAX: usize = 64;
+/// The pause before the next check for room is at least this long for each request that is checked.
+const PAUSE_PER_REQUEST_NS: u64 = 20_000;
 /// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
 /// The delay before an unreadable message is tried again. Meanwhile a replica with peers gives up leadership.
@@ -172,9 +174,10 @@ impl ConsumerPump {
     }
 
     /// No event reports that there is room again, so a later turn checks.
-    pub(super) fn wait_for_room(&mut self, now: Timestamp) {
+    pub(super) fn wait_for_room(&mut self, requests: usize, now: Timestamp) {
         self.waiter = self.budget.as_ref().map(|budget| Waiter::new(budget.node()));
         let pause_ns = self.waiter.as_ref().map_or(MEMORY_PAUSE_NS, |waiter| waiter.pause().as_nanos() as u64);
+        let pause_ns = pause_ns.max(requests as u64 * PAUSE_PER_REQUEST_NS);
         self.paced_until = self.paced_until.into_iter().chain([now.plus_ns(pause_ns)]).min();
     }
 

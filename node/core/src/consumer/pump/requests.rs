@@ -268,11 +268,11 @@ impl Requests {
         self.aside.len() >= ASIDE_MAX
     }
 
-    /// Ends a turn: the requests that were set aside are served again, after the others. False if there are none.
-    pub(super) fn take_back(&mut self) -> bool {
-        let has_any = !self.aside.is_empty();
+    /// Ends a turn: the requests that were set aside are served again, after the others. Returns their number.
+    pub(super) fn take_back(&mut self) -> usize {
+        let count = self.aside.len();
         self.order.extend(self.aside.drain(..));
-        has_any
+        count
     }
 
     /// Assigns one message of `bytes` (0 without a byte limit) to the front request, and moves on to the next request.

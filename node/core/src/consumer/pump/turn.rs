@@ -324,8 +324,8 @@ impl ConsumerPump {
             self.permits.trim();
         }
         self.end_no_wait(decided, now, out);
-        if self.requests.take_back() {
-            self.wait_for_room(now);
+        if let lacking @ 1.. = self.requests.take_back() {
+            self.wait_for_room(lacking, now);
         }
         self.note_skip(state, view, decided);
     }

@@ -125,7 +125,7 @@ fn a_receiver_behind_thousands_without_room_is_served() {
     leader.subscribers.full.insert(b"slow");
     (0..3000).for_each(|_| leader.pull(id, "slow", 1));
     leader.pull(id, "fast", 1);
-    assert_eq!(leader.run(SECOND / 100).len(), 1);
+    assert_eq!(leader.run(SECOND / 10).len(), 1);
 }
 
 /// A consumer that has terminated 1,000 of 1,010 messages, and asks for the rest at `high` pressure.

@@ -25,7 +25,9 @@ pub(crate) async fn holders(
         add(pool.label(), budget.charged(pool));
     }
     // Permits for deliveries stand for output that does not exist yet.
-    for purpose in [Purpose::LookAhead, Purpose::Replies, Purpose::Pulls, Purpose::Acks, Purpose::LogReads] {
+    for purpose in
+        [Purpose::LookAhead, Purpose::Replies, Purpose::ShortReplies, Purpose::Pulls, Purpose::Acks, Purpose::LogReads]
+    {
         add(purpose.label(), budget.reserved(purpose));
     }
     add("subscriptions", broker.subscription_bytes());

@@ -11,6 +11,9 @@ use tokio::net::tcp::ReadHalf;
 use tokio::time::sleep;
 
 const CONNECT: &[u8] = b"CONNECT {\"verbose\":false,\"headers\":true,\"no_responders\":true}\r\n";
+const UPGRADE: &str = "Upgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Version: 13\r\n\
+    Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
+const DEFLATE: &str = "Sec-WebSocket-Extensions: permessage-deflate\r\n";
 const READ_BYTES: usize = 256 << 10;
 const SLOW_PAUSE: Duration = Duration::from_millis(100);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
@@ -23,6 +26,42 @@ pub(super) enum Reading {
     Fast,
     Slow,
     Never,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Transport {
+    Tcp,
+    WebSocket,
+    /// A WebSocket whose output the node compresses.
+    Compressed,
+}
+
+impl Transport {
+    async fn connect(self, address: &str) -> std::io::Result<TcpStream> {
+        let mut socket = TcpStream::connect(address).await?;
+        if self != Self::Tcp {
+            let extension = if self == Self::Compressed { DEFLATE } else { "" };
+            socket
+                .write_all(format!("GET / HTTP/1.1\r\nHost: {address}\r\n{UPGRADE}{extension}\r\n").as_bytes())
+                .await?;
+            let mut answer = Vec::new();
+            while !answer.ends_with(b"\r\n\r\n") {
+                answer.push(socket.read_u8().await?);
+            }
+        }
+        Ok(socket)
+    }
+
+    /// What precedes `len` bytes: for a WebSocket, the header of a binary frame whose mask changes nothing.
+    fn frame_header(self, len: usize) -> Vec<u8> {
+        let size = match len {
+            _ if self == Self::Tcp => return Vec::new(),
+            0..126 => vec![0x80 | len as u8],
+            126..0x1_0000 => [&[0xfe][..], &(len as u16).to_be_bytes()].concat(),
+            _ => [&[0xff][..], &(len as u64).to_be_bytes()].concat(),
+        };
+        [&[0x82][..], &size, &[0; 4]].concat()
+    }
 }
 
 /// What the clients of one multiplier have seen.
@@ -90,14 +129,14 @@ impl Script {
 /// Subscribes to everything below `inbox`, and writes one script after the other. `write` gets the number of each,
 /// which begins at 0 again when the client reconnects. Never returns.
 pub(super) async fn run(
-    address: &str,
+    (transport, address): (Transport, &str),
     inbox: &str,
     reading: Reading,
     tally: &Tally,
     mut write: impl FnMut(usize, &mut Script),
 ) {
     loop {
-        if let Ok(mut socket) = TcpStream::connect(address).await {
+        if let Ok(mut socket) = transport.connect(address).await {
             let (from, mut to) = socket.split();
             let writing = async {
                 let mut script = Script::default();
@@ -105,6 +144,7 @@ pub(super) async fn run(
                 script.raw(format!("SUB {inbox}.> 0\r\n"));
                 for round in 0.. {
                     write(round, &mut script);
+                    to.write_all(&transport.frame_header(script.bytes.len())).await?;
                     to.write_all(&script.bytes).await?;
                     tally.sent.update(|total| total + script.bytes.len());
                     sleep(std::mem::take(&mut script).pause).await;

@@ -9,13 +9,14 @@ use anyhow::{Context as _, ensure};
 use async_nats::{Client, Request};
 use bytes::Bytes;
 use futures::StreamExt as _;
+use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use headwater_cluster_tests::{Cluster, Node, api, noise};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::STEP_TIMEOUT;
-use super::client::{self, Script, Tally};
+use super::client::{self, Script, Tally, Transport};
 use super::plan::{Multiplier, Plan};
 
 const DATA_BYTES: usize = 24 << 20;
@@ -54,10 +55,21 @@ pub(super) fn address_of(node: &Node) -> String {
     node.url().trim_start_matches("nats://").to_owned()
 }
 
+async fn websocket_address_of(node: &Node) -> anyhow::Result<String> {
+    let page = reqwest::get(format!("{}/varz", node.http())).await?.text().await?;
+    let port = serde_json::from_str::<Value>(&page)?["websocket"]["port"].as_u64().context("no WebSocket port")?;
+    Ok(format!("127.0.0.1:{port}"))
+}
+
 pub(super) async fn prepare(cluster: &mut Cluster, plan: &Plan) -> anyhow::Result<Scene> {
     let chosen = || cluster.nodes().iter().enumerate().filter(|(at, _)| plan.node.is_none_or(|node| node == *at));
+    let address = async |(_, node)| match plan.transport {
+        Transport::Tcp => Ok(address_of(node)),
+        _ => websocket_address_of(node).await,
+    };
+    let addresses = try_join_all(chosen().map(address)).await?;
     let mut scene = Scene {
-        addresses: chosen().map(|(_, node)| address_of(node)).collect(),
+        addresses,
         admin_urls: chosen().map(|(_, node)| node.http()).collect(),
         // Some room is left for headers.
         payload: if plan.is_compressed {
@@ -178,7 +190,7 @@ impl Scene {
                     script.pause = ROUND_PAUSE;
                     self.write(multiplier, (index, round), &inbox, script);
                 };
-                client::run(address, &inbox, self.plan.reading, tally, write).await;
+                client::run((self.plan.transport, address), &inbox, self.plan.reading, tally, write).await;
             }
         }
     }
@@ -218,7 +230,7 @@ impl Scene {
         let publishes = ((4 << 20) / self.plan.size / self.plan.connections).clamp(1, 10 * requests);
         let seq = || 1 + self.number() * 7 % self.messages;
         match multiplier {
-            M::Pulls | M::Pushes | M::OrderKeys | M::DeadLetters | M::WaitingPulls | M::Watchers => {
+            M::Pulls | M::Pushes | M::OrderKeys | M::DeadLetters | M::WaitingPulls | M::Watchers | M::Acks => {
                 self.consume(multiplier, (index, round), inbox, script);
             }
             M::ApiGets => {
@@ -318,7 +330,7 @@ impl Scene {
         }
     }
 
-    /// Creates this client's consumers in its first round, and pulls in the later ones. Nothing is acknowledged.
+    /// Creates this client's consumers in its first round, and pulls in the later ones. No message is settled.
     fn consume(&self, multiplier: Multiplier, (index, round): (usize, usize), inbox: &str, script: &mut Script) {
         use Multiplier as M;
         script.pause = 10 * ROUND_PAUSE;
@@ -348,6 +360,10 @@ impl Scene {
                     script.api(&format!("CONSUMER.CREATE.DATA.{name}"), &format!("{inbox}.created"), &request);
                 }
                 M::Pushes | M::Watchers => {}
+                M::Acks if round > 1 => (1..=50).for_each(|seq| {
+                    let (subject, reason) = (format!("$JS.ACK.DATA.{name}.1.{seq}.{seq}.1.0"), self.text(3000));
+                    script.publish(&subject, &format!("{to}.{reason}"), if seq > 10 { "+WPI" } else { "-NAK" });
+                }),
                 M::WaitingPulls => (0..10).for_each(|_| script.api(&next, &format!("{to}.{}", self.text(3000)), &pull)),
                 _ => script.api(&next, &format!("{to}.{round}"), &pull),
             }

@@ -53,6 +53,9 @@ fn run(parent: &CgroupParent, plan: &Plan, report: &mut Vec<String>) -> anyhow::
     let cgroups = [parent.child("n1", LIMIT)?, parent.child("n2", LIMIT)?, parent.child("n3", LIMIT)?];
     let mut cluster = Cluster::in_cgroups(&cgroups)?;
     cluster.set_env("HEADWATER_MAX_PAYLOAD", &plan.size.max(1 << 20).to_string());
+    cluster.set_env("HEADWATER_WEBSOCKET_LISTEN", "127.0.0.1:0");
+    cluster.set_env("HEADWATER_WEBSOCKET_NO_TLS", "true");
+    cluster.set_env("HEADWATER_WEBSOCKET_COMPRESSION", "true");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let first_kill = async {
         while cgroups.iter().all(|cgroup| cgroup.oom_kills() == 0) {

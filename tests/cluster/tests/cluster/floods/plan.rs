@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::client::Reading;
+use super::client::{Reading, Transport};
 
 macro_rules! multipliers {
     ($($name:ident,)*) => {
@@ -21,7 +21,7 @@ macro_rules! multipliers {
 }
 
 multipliers! {
-    Pulls, Pushes, OrderKeys, DeadLetters, WaitingPulls, Watchers,
+    Pulls, Pushes, OrderKeys, DeadLetters, WaitingPulls, Watchers, Acks,
     ApiGets, DirectGets, DirectBatches, Listings, Monitoring, Snapshots, Restores, LargeRequests,
     FanOut, Subscriptions, Connections, Publishes, AtomicBatches, Purges,
     Subjects, MessageIds, Schedules, Streams, Durables, Mirrors,
@@ -46,6 +46,7 @@ pub(super) struct Plan {
     /// The streams compress, and the payloads are compressible.
     pub(super) is_compressed: bool,
     pub(super) reading: Reading,
+    pub(super) transport: Transport,
     /// For each multiplier.
     pub(super) connections: usize,
     /// The node that all clients use. `None` spreads them.
@@ -70,6 +71,7 @@ impl Plan {
             reading: pick(random, [Reading::Fast, Reading::Slow, Reading::Never]),
             connections: pick(random, [2, 20, 200]),
             node: pick(random, [None, Some(0), Some(1), Some(2)]),
+            transport: pick(random, [Transport::Tcp, Transport::Tcp, Transport::WebSocket, Transport::Compressed]),
         }
     }
 }
@@ -80,13 +82,13 @@ fn pick<T: Copy, const N: usize>(random: &mut StdRng, options: [T; N]) -> T {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { multipliers, size, replicas, reading, connections, .. } = self;
+        let Self { multipliers, size, replicas, reading, connections, transport, .. } = self;
         let memory = if self.is_in_memory { ", in memory" } else { "" };
         let compressed = if self.is_compressed { ", compressed" } else { "" };
         let nodes = self.node.map_or("all nodes".to_owned(), |node| format!("n{}", node + 1));
         write!(
             f,
-            "{multipliers:?}, {size} bytes, R{replicas}{memory}{compressed}, {connections} clients of {nodes}, reading {reading:?}"
+            "{multipliers:?}, {size} bytes, R{replicas}{memory}{compressed}, {connections} {transport:?} clients of {nodes}, reading {reading:?}"
         )
     }
 }
