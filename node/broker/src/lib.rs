@@ -17,7 +17,7 @@
 //! | `state` | The records that point to each other: the node, its routers, connections and subscriptions |
 //! | `subscribe` | Changes to interest, by clients, streams and peers |
 //! | `reply` | Direct replies to one connection |
-//! | `room` | Memory for the messages of senders that can wait |
+//! | `capacity` | Memory for the messages of senders that can wait |
 //! | `fanout`, `backlog` | Delivery to the subscribers of a message, at once or in slices |
 //! | [`route`] | Publishing: the lookup, and the hand-over to subscribers and streams |
 //! | `broker` | The handle: connections, logins and the routers of all accounts |
@@ -26,6 +26,7 @@
 
 mod backlog;
 mod broker;
+mod capacity;
 pub mod client;
 mod credentials;
 mod decode_any;
@@ -42,7 +43,6 @@ mod peer_wire;
 mod peers;
 mod reply;
 mod reply_cache;
-mod room;
 pub mod route;
 mod settings;
 mod state;

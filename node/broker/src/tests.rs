@@ -1,7 +1,7 @@
 //! Brokers joined by transports, with real clients on both sides.
 
+mod capacity;
 mod memory;
-mod room;
 mod turns;
 
 use std::net::SocketAddr;

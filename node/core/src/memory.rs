@@ -1,10 +1,11 @@
 //! The memory budget of a node.
 //!
 //! Caches and queues are bounded by their [`Pool`]'s share of the limit. Deliveries, look-ahead and large replies take
-//! a [`Permit`] first. Everything else, such as indexes and consumers, is bounded by [`Pressure`]: the node measures its
-//! use and rejects [`Growth`] near the limit.
+//! a [`Permit`] first. Everything else, such as indexes and consumers, is bounded by [`Pressure`]: the node measures
+//! its use and rejects [`Growth`] near the limit.
 
 mod budget;
+mod capacity;
 mod copies;
 mod creation;
 pub mod details;
@@ -16,11 +17,12 @@ mod permit;
 mod pressure;
 mod requests;
 mod reserve;
-mod room;
 #[cfg(test)]
 mod tests;
 
 pub use budget::{Charge, MemoryBudget, Pool};
+#[doc(hidden)]
+pub use capacity::{Capacity, Waiter};
 #[doc(hidden)]
 pub use copies::Headroom;
 pub(crate) use copies::{
@@ -38,5 +40,3 @@ pub use pressure::{Growth, Pressure};
 pub use requests::RequestBytes;
 #[doc(hidden)]
 pub use reserve::raft_group_reserve;
-#[doc(hidden)]
-pub use room::{Room, Waiter};

@@ -15,7 +15,7 @@ use headwater_core::budget::Budget;
 use headwater_core::catalog::{self, Catalog, CatalogCommand, CatalogResponse, NodeName, StreamEntry};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{RaftNodeId, StreamId, Term, Timestamp};
-use headwater_core::memory::{MemoryBudget, Pressure, Room};
+use headwater_core::memory::{Capacity, MemoryBudget, Pressure};
 use headwater_core::recovery::{Doubts, Stop};
 use headwater_core::stream::StreamState;
 use headwater_protocol::api::error::{self, ApiError};
@@ -178,8 +178,8 @@ pub trait Clients: Send + Sync {
     fn watch(&self, subject: &[u8], on_change: Arc<dyn Fn() + Send + Sync>) -> Box<dyn Any + Send>;
     /// Reserves memory for a message of `bytes` to the subject `to`, and for further ones up to `wanted` bytes in all.
     #[doc(hidden)]
-    fn reserve(&self, _to: &[u8], _bytes: usize, _wanted: usize) -> Room {
-        Room::Unneeded
+    fn reserve(&self, _to: &[u8], _bytes: usize, _wanted: usize) -> Capacity {
+        Capacity::Unneeded
     }
     /// The JetStream domain, which acks name.
     #[doc(hidden)]

@@ -44,7 +44,8 @@ kinds! {
     InterestDelta = 0x11,
     /// A message for the receiver's subscribers.
     Routed = 0x12,
-    /// As a message, asks for a [`Kind::InterestSync`]. As a request, asks how much more output an account's clients take.
+    /// As a message, asks for a [`Kind::InterestSync`]. As a request, asks how much more output an account's clients
+    /// take.
     InterestRequest = 0x13,
     /// Publishes forwarded to a stream's leader.
     PublishBatch = 0x20,

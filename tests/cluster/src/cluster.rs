@@ -91,7 +91,8 @@ impl Cluster {
         Cluster::prepare_below(&std::env::temp_dir(), server, always, count)
     }
 
-    /// Prepares one node for each cgroup. The stores are in `/var/tmp`, because a file in a tmpfs would count as memory.
+    /// Prepares one node for each cgroup. The stores are in `/var/tmp`, because a file in a tmpfs would count as
+    /// memory.
     ///
     /// # Errors
     /// As [`Cluster::prepare`].

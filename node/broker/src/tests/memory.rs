@@ -35,12 +35,13 @@ async fn slow_readers_are_closed_while_a_healthy_one_gets_everything() {
 #[tokio::test]
 async fn the_largest_outbox_is_evicted_first() {
     let (server, _) = limited(64);
-    let payload = vec![0; 1 << 20];
     let conns = [("a", 1), ("b", 6), ("c", 2)].map(|(subject, count)| {
         let conn = detached(&server.broker).unwrap();
         subscribe(&conn, subject, None, 1);
+        // Equal payloads would share their memory.
         let crowded = (0..count)
-            .filter(|_| server.broker.global.deliver(subject.as_bytes(), &message(subject, &payload)).crowded);
+            .map(|n| vec![16 * count + n; 1 << 20])
+            .filter(|payload| server.broker.global.deliver(subject.as_bytes(), &message(subject, payload)).crowded);
         assert_eq!(crowded.count() > 0, subject != "a");
         conn
     });

@@ -220,7 +220,7 @@ impl MemoryBudget {
         self.permits[purpose as usize].load(Relaxed)
     }
 
-    /// How many consumers and replies wait for room at their receivers.
+    /// How many consumers and replies wait for capacity at their receivers.
     #[doc(hidden)]
     pub fn waiters(&self) -> usize {
         self.waiters.load(Relaxed)

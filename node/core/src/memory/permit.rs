@@ -59,8 +59,8 @@ impl Purpose {
         }
     }
 
-    /// Deliveries only reserve space in a pool. Pending letters fit between the use at which writes are rejected and the
-    /// limit. The other shares and the pools, whose caches shrink under pressure, add up to about that use.
+    /// Deliveries only reserve space in a pool. Pending letters fit between the use at which writes are rejected and
+    /// the limit. The other shares and the pools, whose caches shrink under pressure, add up to about that use.
     fn share(self, limit: u64) -> usize {
         let share = usize::try_from(limit / 16).unwrap_or(usize::MAX);
         match self {

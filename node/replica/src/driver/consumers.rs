@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use headwater_core::consumer::{ConsumerEvent, ConsumerId, Listeners};
 use headwater_core::ids::Timestamp;
-use headwater_core::memory::{Purpose, Room};
+use headwater_core::memory::{Capacity, Purpose};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
@@ -118,7 +118,7 @@ impl Listeners for Driver {
         self.clients.is_bound(self.spec.stream, subject, group)
     }
 
-    fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Room {
+    fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Capacity {
         self.clients.reserve(to, bytes, wanted)
     }
 

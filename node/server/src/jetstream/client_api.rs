@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use headwater_broker::{Broker, ConnHandle, Inbound};
 use headwater_core::ids::Account;
-use headwater_core::memory::{MemoryBudget, Permit, Room};
+use headwater_core::memory::{Capacity, MemoryBudget, Permit};
 use headwater_protocol::api::envelope;
 use headwater_protocol::api::route::ApiRoute;
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::api::{ApiRelay, Response, is_repeatable};
 use super::api_slots::{ApiSlots, OVERLOADED};
 use super::copy::requests::{CopyApi, imported_stream};
-use super::large_replies::until_room;
+use super::large_replies::until_capacity;
 use super::reply_size;
 use crate::shard::LocalStreams;
 use crate::shard::advisories::Advisories;
@@ -47,7 +47,7 @@ impl ApiStats {
     }
 }
 
-/// A read gives up the room for its reply if it takes this long, so that a stream without a quorum blocks no other.
+/// A read gives up the capacity for its reply if it takes this long, so that a stream without a quorum blocks no other.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 
 /// Runs each request in a task of its own.
@@ -142,7 +142,7 @@ impl ClientApi {
         }
     }
 
-    /// Executes a read, and leaves in `permit` the room for a large reply. `None` if nobody would receive that.
+    /// Executes a read, and leaves in `permit` the capacity for a large reply. `None` if nobody would receive that.
     async fn read(
         &self,
         account: &Account,
@@ -172,13 +172,13 @@ impl ClientApi {
                 Some(bytes) => bytes,
                 None if body.len() <= bytes_max(permit) => return Some(Ok(body)),
                 None => match router.reserve(inbox, body.len(), body.len()) {
-                    Room::Full => body.len(),
-                    Room::Reserved(_) | Room::Unneeded => return Some(Ok(body)),
+                    Capacity::Full => body.len(),
+                    Capacity::Reserved(_) | Capacity::Unneeded => return Some(Ok(body)),
                 },
             };
             // Neither takes memory during the wait. The next reply may be a little longer.
             drop((body, permit.take()));
-            match until_room(&router, &self.budget, inbox, bytes + bytes / 16).await {
+            match until_capacity(&router, &self.budget, inbox, bytes + bytes / 16).await {
                 Ok(reserved) => *permit = Some(reserved?),
                 Err(error) => return Some(Err(Bytes::from(envelope::failure(route.response_type(), &error)))),
             }

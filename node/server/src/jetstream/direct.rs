@@ -6,7 +6,7 @@ use bytes::Bytes;
 use headwater_broker::{Inbound, Router};
 use headwater_core::budget::Budget;
 use headwater_core::ids::StreamSeq;
-use headwater_core::memory::{Permit, Room, Waiter};
+use headwater_core::memory::{Capacity, Permit, Waiter};
 use headwater_core::stream::{Damaged, Records, StorageKind};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
@@ -58,11 +58,11 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
     spawn(async move {
         let (mut out, mut is_complete) =
             (Outbox { held, permits, is_full, ..Outbox::new(&router, &replica, &reply) }, is_complete);
-        let mut last_room = Instant::now();
+        let mut last_capacity = Instant::now();
         while out.release().await && !is_complete {
             if !std::mem::take(&mut out.is_full) || std::mem::take(&mut out.has_sent) {
-                last_room = Instant::now();
-            } else if last_room.elapsed() < TURN_TIMEOUT {
+                last_capacity = Instant::now();
+            } else if last_capacity.elapsed() < TURN_TIMEOUT {
                 let waiter = Waiter::new(charge.budget());
                 tokio::time::sleep(waiter.pause()).await;
             } else {
@@ -97,9 +97,9 @@ struct Outbox<'a> {
     /// For the messages of this slice. Only the last has bytes left.
     permits: Vec<Permit>,
     unused_bytes: usize,
-    /// The requester has no room for the next message.
+    /// The requester has no capacity for the next message.
     is_full: bool,
-    /// It has had room for one since this was last reset.
+    /// It has had capacity for one since this was last reset.
     has_sent: bool,
 }
 
@@ -117,11 +117,11 @@ impl<'a> Outbox<'a> {
         }
     }
 
-    /// Loads message `seq`, and reserves room for it if it is above `free_bytes`. `following` messages may come after it
-    /// in this slice.
+    /// Loads message `seq`, and reserves capacity for it if it is above `free_bytes`. `following` messages may come
+    /// after it in this slice.
     fn prepare(&mut self, view: &View<'_>, seq: StreamSeq, free_bytes: usize, following: usize) -> Result<(), Stop> {
         let known_len = || view.store.known_lens(seq).map(|(head, payload)| head + payload);
-        // A large message is not loaded before there is room for it.
+        // A large message is not loaded before there is capacity for it.
         let before = known_len();
         if before.is_none() && !view.store.is_ready(seq) {
             return Err(Stop::Later);
@@ -131,13 +131,13 @@ impl<'a> Outbox<'a> {
         if bytes > self.unused_bytes {
             let wanted = bytes.saturating_mul(1 + following).min(SLICE_BYTES as usize).max(bytes);
             self.unused_bytes = match self.router.reserve(self.reply, bytes, wanted) {
-                Room::Reserved(permit) => {
+                Capacity::Reserved(permit) => {
                     let granted = permit.bytes();
                     self.permits.push(permit);
                     granted
                 }
-                Room::Unneeded => usize::MAX,
-                Room::Full => {
+                Capacity::Unneeded => usize::MAX,
+                Capacity::Full => {
                     self.is_full = true;
                     return Err(Stop::Later);
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use headwater_broker::{ConnHandle, Router};
 use headwater_core::ids::Account;
-use headwater_core::memory::{Growth, MemoryBudget, Permit, Pool, Purpose, Room, Waiter};
+use headwater_core::memory::{Capacity, Growth, MemoryBudget, Permit, Pool, Purpose, Waiter};
 use headwater_protocol::api::error::ApiError;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -103,8 +103,8 @@ impl ReplyMemory<'_> {
     }
 }
 
-/// Waits until the subscriber of `inbox` has room for a reply of `bytes`. `None` if there is no subscriber.
-pub(super) async fn until_room(
+/// Waits until the subscriber of `inbox` has capacity for a reply of `bytes`. `None` if there is no subscriber.
+pub(super) async fn until_capacity(
     router: &Router,
     budget: &Arc<MemoryBudget>,
     inbox: &[u8],
@@ -113,10 +113,10 @@ pub(super) async fn until_room(
     let (waiter, deadline) = (Waiter::new(budget), Instant::now() + TURN_TIMEOUT);
     loop {
         match router.reserve(inbox, bytes, bytes) {
-            Room::Reserved(permit) => return Ok(Some(permit)),
-            Room::Unneeded => return Ok(None),
-            Room::Full if Instant::now() >= deadline => return Err(overloaded(budget)),
-            Room::Full => sleep(waiter.pause()).await,
+            Capacity::Reserved(permit) => return Ok(Some(permit)),
+            Capacity::Unneeded => return Ok(None),
+            Capacity::Full if Instant::now() >= deadline => return Err(overloaded(budget)),
+            Capacity::Full => sleep(waiter.pause()).await,
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Keeps a large reply from being built or sent before the client's node has room for it (ADR 84).
+//! Keeps a large reply from being built or sent before the client's node has capacity for it (ADR 84).
 //!
-//! That node adds a header to a read, with the size that it takes. If the reply is larger, it gets only the size instead.
-//! It reserves that much and asks again. Earlier releases ignore the header.
+//! That node adds a header to a read, with the size that it takes. If the reply is larger, it gets only the size
+//! instead. It reserves that much and asks again. Earlier releases ignore the header.
 
 use headwater_protocol::headers::{HeaderBlock, HeaderBuilder};
 

@@ -17,7 +17,7 @@ use crate::stream::Retention;
 pub(super) const TURN_MAX: usize = 1024;
 /// The most lost messages skipped in one turn, because each may have cost a disk read.
 const LOST_MAX: usize = 64;
-/// The pause before the next check for room is at least this long for each request that is checked.
+/// The pause before the next check for capacity is at least this long for each request that is checked.
 const PAUSE_PER_REQUEST_NS: u64 = 20_000;
 /// The bytes that a pushed message costs besides its content: roughly its deliver subject and ack subject.
 const PUSH_OVERHEAD: u64 = 80;
@@ -68,7 +68,7 @@ impl ConsumerPump {
                 continue;
             }
             let bytes_left = waiting.bytes_left;
-            // A large message is not loaded before there is room for it.
+            // A large message is not loaded before there is capacity for it.
             let known_len = view.known_len(seq, headers_only);
             if known_len.is_some_and(|len| !self.reserve_or_set_aside(len, state, view, listeners)) {
                 continue;
@@ -151,7 +151,7 @@ impl ConsumerPump {
         }
     }
 
-    /// Whether the front request has room for a message of `len`. If not, it is the next request's turn.
+    /// Whether the front request has capacity for a message of `len`. If not, it is the next request's turn.
     fn reserve_or_set_aside(
         &mut self,
         len: usize,
@@ -173,8 +173,8 @@ impl ConsumerPump {
         fits
     }
 
-    /// No event reports that there is room again, so a later turn checks.
-    pub(super) fn wait_for_room(&mut self, requests: usize, now: Timestamp) {
+    /// No event reports that there is capacity again, so a later turn checks.
+    pub(super) fn wait_for_capacity(&mut self, requests: usize, now: Timestamp) {
         self.waiter = self.budget.as_ref().map(|budget| Waiter::new(budget.node()));
         let pause_ns = self.waiter.as_ref().map_or(MEMORY_PAUSE_NS, |waiter| waiter.pause().as_nanos() as u64);
         let pause_ns = pause_ns.max(requests as u64 * PAUSE_PER_REQUEST_NS);

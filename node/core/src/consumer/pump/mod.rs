@@ -190,7 +190,7 @@ pub struct ConsumerPump {
     ack_memory: (usize, Option<Permit>),
     /// For the dead letters that its pending messages can become.
     letters_permit: Option<Permit>,
-    /// There is a message to deliver, and a request has no room for it.
+    /// There is a message to deliver, and a request has no capacity for it.
     waiter: Option<Waiter>,
     pin: Option<Pin>,
     suspended_until: Option<Timestamp>,

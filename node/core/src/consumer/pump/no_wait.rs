@@ -1,8 +1,8 @@
 //! Decides when a `no_wait` request has got all that there is.
 //!
 //! Such a request does not wait for new messages or for other clients. It does wait for the pump: for reads and
-//! searches, and for the acks and naks that came before it. It also waits for room at its own client. A client takes its
-//! status for "the consumer is empty".
+//! searches, and for the acks and naks that came before it. It also waits for capacity at its own client. A client
+//! takes its status for "the consumer is empty".
 //!
 //! A read error can last for minutes, so the request waits for only one more attempt. It then ends with 408, because
 //! 404 would deny that there is a message.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::ConsumerEvent;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::memory::Room;
+use crate::memory::Capacity;
 
 /// The subscriptions on all nodes of the cluster.
 pub trait Listeners {
@@ -18,8 +18,8 @@ pub trait Listeners {
     fn is_captured(&self, consumer: &str, event: &ConsumerEvent) -> bool;
     /// Reserves memory for a message of `bytes` to the subject `to`, and for further ones up to `wanted` bytes in all.
     #[doc(hidden)]
-    fn reserve(&self, _to: &[u8], _bytes: usize, _wanted: usize) -> Room {
-        Room::Unneeded
+    fn reserve(&self, _to: &[u8], _bytes: usize, _wanted: usize) -> Capacity {
+        Capacity::Unneeded
     }
 }
 

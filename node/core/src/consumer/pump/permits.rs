@@ -6,7 +6,7 @@ use super::super::op::ConsumerId;
 use super::requests::Waiting;
 use super::{Listeners, Token};
 use crate::ids::Timestamp;
-use crate::memory::Room;
+use crate::memory::Capacity;
 
 /// The bytes that one consumer assigns in a turn, besides its last message.
 pub(super) const TURN_BYTES: usize = 1 << 20;
@@ -19,7 +19,7 @@ const HOLD_MAX_NS: u64 = 1_000_000_000;
 #[derive(Debug)]
 struct Grant {
     request: u64,
-    room: Room,
+    capacity: Capacity,
     unused_bytes: usize,
 }
 
@@ -32,7 +32,8 @@ pub(super) struct TurnPermits {
 }
 
 impl TurnPermits {
-    /// Whether there is room to send `bytes` to a request. `expected` counts the messages that may follow in this turn.
+    /// Whether there is capacity to send `bytes` to a request. `expected` counts the messages that may follow in this
+    /// turn.
     pub(super) fn reserve(
         &mut self,
         (request, waiting): (u64, &mut Waiting),
@@ -41,19 +42,19 @@ impl TurnPermits {
         listeners: &dyn Listeners,
     ) -> bool {
         match self.grants.get(waiting.grant).filter(|grant| grant.request == request) {
-            Some(Grant { room: Room::Full, .. }) => return false,
+            Some(Grant { capacity: Capacity::Full, .. }) => return false,
             Some(grant) if bytes <= grant.unused_bytes => return true,
             _ => {}
         }
         let wanted = bytes.saturating_mul(expected(waiting)).min(TURN_BYTES).max(bytes);
-        let room = listeners.reserve(&waiting.reply, bytes, wanted);
-        let unused_bytes = match &room {
-            Room::Reserved(permit) => permit.bytes(),
-            Room::Unneeded => usize::MAX,
-            Room::Full => 0,
+        let capacity = listeners.reserve(&waiting.reply, bytes, wanted);
+        let unused_bytes = match &capacity {
+            Capacity::Reserved(permit) => permit.bytes(),
+            Capacity::Unneeded => usize::MAX,
+            Capacity::Full => 0,
         };
         waiting.grant = self.grants.len();
-        self.grants.push(Grant { request, room, unused_bytes });
+        self.grants.push(Grant { request, capacity, unused_bytes });
         unused_bytes > 0
     }
 
@@ -66,7 +67,7 @@ impl TurnPermits {
     /// Returns what was not used.
     pub(super) fn trim(&mut self) {
         self.grants.retain_mut(|grant| {
-            let Room::Reserved(permit) = &mut grant.room else { return false };
+            let Capacity::Reserved(permit) = &mut grant.capacity else { return false };
             permit.shrink_to(permit.bytes() - std::mem::take(&mut grant.unused_bytes));
             permit.bytes() > 0
         });

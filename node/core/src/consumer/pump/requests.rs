@@ -12,7 +12,7 @@ use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction, Ticket}
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 use crate::memory::Permit;
 
-/// The most requests without room that a turn passes over.
+/// The most requests without capacity that a turn passes over.
 const ASIDE_MAX: usize = 1024;
 
 /// One open request. Its limits cover what is assigned, sent or not.
@@ -40,8 +40,8 @@ pub(super) struct Waiting {
     pub(super) ticket: u64,
     /// The position of its latest grant among the permits of a turn.
     pub(super) grant: usize,
-    /// Its client had no room for the last message that was meant for it.
-    lacks_room: bool,
+    /// Its client had no capacity for the last message that was meant for it.
+    lacks_capacity: bool,
     /// For its own memory, unless it is one of the few that may always wait.
     _permit: Option<Permit>,
     /// The subscriptions' generation at which the inbox last had a subscriber.
@@ -76,7 +76,7 @@ impl Waiting {
             group,
             ticket: 0,
             grant: 0,
-            lacks_room: false,
+            lacks_capacity: false,
             _permit: None,
             subscribed_at: None,
             is_endless: false,
@@ -114,7 +114,7 @@ pub(super) struct Requests {
     open: HashMap<u64, Waiting>,
     /// The requests that still want messages, in the order in which they are served.
     order: VecDeque<u64>,
-    /// Those of them that have no room in this turn. They are not in `order` meanwhile.
+    /// Those of them that have no capacity in this turn. They are not in `order` meanwhile.
     aside: Vec<u64>,
     next_id: u64,
     /// Not later than the earliest deadline.
@@ -144,9 +144,9 @@ impl Requests {
         self.order.iter().filter_map(|id| self.open.get(id)).any(|waiting| waiting.no_wait)
     }
 
-    /// The total number of messages that the requests still want, and have room for.
+    /// The total number of messages that the requests still want, and have capacity for.
     pub(super) fn demand(&self) -> u64 {
-        let wanting = self.order.iter().filter_map(|id| self.open.get(id)).filter(|waiting| !waiting.lacks_room);
+        let wanting = self.order.iter().filter_map(|id| self.open.get(id)).filter(|waiting| !waiting.lacks_capacity);
         wanting.map(|waiting| u64::from(waiting.remaining)).sum()
     }
 
@@ -254,16 +254,16 @@ impl Requests {
         Some((id, self.open.get_mut(&id)?))
     }
 
-    /// Leaves the front request out of this turn, because its client has no room.
+    /// Leaves the front request out of this turn, because its client has no capacity.
     pub(super) fn set_front_aside(&mut self) {
         if let Some((id, waiting)) = self.front() {
-            waiting.lacks_room = true;
+            waiting.lacks_capacity = true;
             self.order.pop_front();
             self.aside.push(id);
         }
     }
 
-    /// Whether the turn must end before all requests were tried. The next one goes on from there.
+    /// Whether the turn must end before all requests were tried. The next one continues from there.
     pub(super) fn has_set_aside_enough(&self) -> bool {
         self.aside.len() >= ASIDE_MAX
     }
@@ -287,7 +287,7 @@ impl Requests {
         debug_assert!(waiting.bytes_left.is_none_or(|left| bytes <= left), "an assigned message fits its request");
         waiting.remaining -= u32::from(!waiting.is_endless);
         waiting.unsent += 1;
-        waiting.lacks_room = false;
+        waiting.lacks_capacity = false;
         if let Some(left) = &mut waiting.bytes_left {
             *left -= bytes;
             if *left == 0 {

@@ -325,7 +325,7 @@ impl ConsumerPump {
         }
         self.end_no_wait(decided, now, out);
         if let lacking @ 1.. = self.requests.take_back() {
-            self.wait_for_room(lacking, now);
+            self.wait_for_capacity(lacking, now);
         }
         self.note_skip(state, view, decided);
     }

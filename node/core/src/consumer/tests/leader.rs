@@ -10,7 +10,7 @@ use crate::consumer::*;
 use crate::durability::Durability;
 use crate::frame::{Frame, OwnedRecord, StoredRecord};
 use crate::ids::*;
-use crate::memory::Room;
+use crate::memory::Capacity;
 use crate::stream::*;
 
 #[derive(Default)]
@@ -30,7 +30,7 @@ impl Records for Store {
 #[derive(Default)]
 pub(super) struct Subscribers {
     pub(super) gone: BTreeSet<&'static [u8]>,
-    /// These have no room for a message.
+    /// These have no capacity for a message.
     pub(super) full: BTreeSet<&'static [u8]>,
     pub(super) captures: bool,
     generation: Cell<u64>,
@@ -53,8 +53,8 @@ impl Listeners for Subscribers {
         self.captures
     }
 
-    fn reserve(&self, to: &[u8], _: usize, _: usize) -> Room {
-        if self.full.contains(to) { Room::Full } else { Room::Unneeded }
+    fn reserve(&self, to: &[u8], _: usize, _: usize) -> Capacity {
+        if self.full.contains(to) { Capacity::Full } else { Capacity::Unneeded }
     }
 }
 

@@ -93,7 +93,7 @@ fn acks_that_the_log_does_not_keep_up_with_have_a_share() {
 }
 
 #[test]
-fn delivery_waits_for_room_at_the_receiver() {
+fn delivery_waits_for_capacity_at_the_receiver() {
     let (mut leader, budget) = source(10, 1 << 30);
     let id = leader.create(json!({}));
     leader.subscribers.full.insert(b"slow");
@@ -104,7 +104,7 @@ fn delivery_waits_for_room_at_the_receiver() {
 }
 
 #[test]
-fn a_receiver_without_room_delays_no_other_even_with_a_better_priority() {
+fn a_receiver_without_capacity_delays_no_other_even_with_a_better_priority() {
     let (mut leader, _budget) = source(10, 1 << 30);
     let id = leader.create(json!({"priority_policy": "prioritized", "priority_groups": ["g"]}));
     leader.subscribers.full.insert(b"slow");
@@ -119,7 +119,7 @@ fn a_receiver_without_room_delays_no_other_even_with_a_better_priority() {
 }
 
 #[test]
-fn a_receiver_behind_thousands_without_room_is_served() {
+fn a_receiver_behind_thousands_without_capacity_is_served() {
     let (mut leader, _budget) = source(3, 1 << 30);
     let id = leader.create(json!({"max_waiting": 10_000}));
     leader.subscribers.full.insert(b"slow");
@@ -177,7 +177,7 @@ fn consumers_share_the_memory_for_look_ahead_and_continue_when_one_returns_it() 
     assert_eq!(leader.run(0).len(), 2);
     pull_in_order(&mut leader);
     assert_eq!(leader.run(0).len(), 1, "it does not get as far as the other key");
-    assert!((100 << 10..=128 << 10).contains(&budget.node().reserved(Purpose::LookAhead)));
+    assert!((128 << 10..160 << 10).contains(&budget.node().reserved(Purpose::LookAhead)));
     leader.pumps.remove(first);
     assert_eq!(leader.run(SECOND).len(), 1);
 }

@@ -13,7 +13,8 @@ const REPLICA_BYTES: usize = 100 << 10;
 /// An idle connection.
 const CONNECTION_BYTES: usize = 6 << 10;
 
-/// Bytes by holder. Caches and queues are counted, the others are estimates, and `other` is the rest of the measured use.
+/// Bytes by holder. Caches and queues are counted, the others are estimates, and `other` is the rest of the measured
+/// use.
 pub(crate) async fn holders(
     budget: &MemoryBudget,
     broker: &Broker,

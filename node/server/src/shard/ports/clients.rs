@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use headwater_broker::{Broker, ConnHandle, Inbound, Router};
 use headwater_core::ids::{Account, StreamId};
-use headwater_core::memory::Room;
+use headwater_core::memory::Capacity;
 use headwater_replica::ports::{Clients, Connection, Message, Reach};
 
 use crate::shard::publisher::MayBeStored;
@@ -53,7 +53,7 @@ impl Clients for ClientsPort {
         reach(&self.router.emit_except(except, to, &inbound(message)))
     }
 
-    fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Room {
+    fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Capacity {
         self.router.reserve(to, bytes, wanted)
     }
 

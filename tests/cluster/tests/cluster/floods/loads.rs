@@ -71,7 +71,7 @@ pub(super) async fn prepare(cluster: &mut Cluster, plan: &Plan) -> anyhow::Resul
     let mut scene = Scene {
         addresses,
         admin_urls: chosen().map(|(_, node)| node.http()).collect(),
-        // Some room is left for headers.
+        // Some capacity is left for headers.
         payload: if plan.is_compressed {
             vec![b'x'; plan.size - 192].into()
         } else {

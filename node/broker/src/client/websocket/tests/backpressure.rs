@@ -177,10 +177,11 @@ async fn a_client_that_does_not_read_delays_no_publisher() {
 #[tokio::test(start_paused = true)]
 async fn output_that_outruns_the_compressor_is_sent_uncompressed_and_closes_nobody() {
     let node = Node::new(64);
-    let reader = tokio::spawn(node.connect(LARGE_SOCKET, "SUB a 1\r\n").await.receive(200, 50_000));
+    let reader = tokio::spawn(node.connect(LARGE_SOCKET, "SUB a 1\r\n").await.receive(400, 25_000));
     let busy = node.compressor.queue.acquire_many(QUEUED_BYTES_MAX).await.unwrap();
-    let payload = vec![b'x'; 50_000];
-    for _ in 0..200 {
+    // Larger payloads would share their memory.
+    let payload = vec![b'x'; 25_000];
+    for _ in 0..400 {
         assert!(node.broker.global.publish(&Inbound { subject: b"a", reply: None, headers: b"", payload: &payload }));
     }
     sleep(2 * ClientLimits::default().write_deadline).await;

@@ -39,7 +39,12 @@ pub(super) fn register(budget: &MemoryBudget, holders: BTreeMap<&'static str, u6
         "Memory kept free for copies of large ids and configurations",
         budget.copy_bytes(),
     );
-    gauge(registry, "memory_waiters", "Consumers and replies that wait for room at their receivers", budget.waiters());
+    gauge(
+        registry,
+        "memory_waiters",
+        "Consumers and replies that wait for capacity at their receivers",
+        budget.waiters(),
+    );
 
     let rejections = Labeled::<Counter>::default();
     for growth in Growth::ALL {

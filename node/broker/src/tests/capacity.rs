@@ -1,6 +1,6 @@
-//! Senders that can wait reserve room at their receivers.
+//! Senders that can wait reserve capacity at their receivers.
 
-use headwater_core::memory::{Pool, Room};
+use headwater_core::memory::{Capacity, Pool};
 
 use super::memory::limited;
 use super::*;
@@ -15,16 +15,16 @@ fn stalled(broker: &Broker, filter: &str) -> ConnHandle {
     conn
 }
 
-fn has_room(router: &Router, to: &str, bytes: usize) -> bool {
-    matches!(router.reserve(to.as_bytes(), bytes, bytes), Room::Reserved(_))
+fn has_capacity(router: &Router, to: &str, bytes: usize) -> bool {
+    matches!(router.reserve(to.as_bytes(), bytes, bytes), Capacity::Reserved(_))
 }
 
-/// Sends different messages of 256 KiB while there is room, and returns how many.
+/// Sends different messages of 256 KiB while there is capacity, and returns how many.
 fn fill(router: &Router, to: &str) -> usize {
     let send = |number: &usize| {
         let mut payload = format!("{to} {number}").into_bytes();
         payload.resize(MIB / 4, 0);
-        has_room(router, to, payload.len()) && router.deliver(to.as_bytes(), &message(to, &payload)).any
+        has_capacity(router, to, payload.len()) && router.deliver(to.as_bytes(), &message(to, &payload)).any
     };
     (0..1000).take_while(send).count()
 }
@@ -42,11 +42,11 @@ async fn receivers_of_one_large_message_share_its_bytes() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_leaves_room_for_others() {
+async fn a_client_that_does_not_read_leaves_capacity_for_others() {
     let (server, _) = limited(256);
     let (router, conns) = (&server.broker.global, ["slow", "other"].map(|it| stalled(&server.broker, it)));
     assert!((8..32).contains(&fill(router, "slow")));
-    assert!(has_room(router, "other", MIB) && !conns[0].stopped().is_cancelled());
+    assert!(has_capacity(router, "other", MIB) && !conns[0].stopped().is_cancelled());
 }
 
 #[tokio::test]
@@ -55,14 +55,14 @@ async fn an_observer_of_all_subjects_neither_speaks_for_a_receiver_nor_delays_it
     let (router, _slow) = (&server.broker.global, stalled(&server.broker, "slow.*"));
     fill(router, "slow.1");
     let _observer = stalled(&server.broker, ">");
-    assert!(!has_room(router, "slow.1", 100));
+    assert!(!has_capacity(router, "slow.1", 100));
     fill(router, "anything");
     let _idle = stalled(&server.broker, "idle.*");
-    assert!(has_room(router, "idle.1", 100));
+    assert!(has_capacity(router, "idle.1", 100));
 }
 
 #[tokio::test]
-async fn one_account_cannot_take_all_room() {
+async fn one_account_cannot_take_all_capacity() {
     let (server, _) = limited(256);
     let (greedy, other) = (&server.broker.global, server.broker.router(&Account::new("other")));
     let _conns: Vec<_> = (0..100).map(|n| stalled(&server.broker, &n.to_string())).collect();
@@ -78,7 +78,7 @@ async fn clients_that_hold_memory_without_reading_lose_it_when_another_waits() {
     let conns: Vec<_> = (0..100).map(|n| stalled(&server.broker, &n.to_string())).collect();
     let holders = (0..100).filter(|n| fill(router, &n.to_string()) > 0).count();
     let (next, started) = (stalled(&server.broker, "next"), tokio::time::Instant::now());
-    while !has_room(router, "next", MIB) {
+    while !has_capacity(router, "next", MIB) {
         assert!(started.elapsed() < 2 * STALL_TIMEOUT);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

@@ -1,4 +1,4 @@
-//! Waiting for room at the receiver of a message (ADR 84).
+//! Waiting for capacity at the receiver of a message (ADR 84).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,7 +13,7 @@ const PAUSE_PER_WAITER: Duration = Duration::from_micros(100);
 
 /// The answer to a sender that can wait, and that asks for memory for its next messages.
 #[derive(Debug)]
-pub enum Room {
+pub enum Capacity {
     /// It covers at least the first message. Drop it when the messages are sent.
     Reserved(Permit),
     /// No client subscribes, so no memory is needed.
@@ -22,7 +22,7 @@ pub enum Room {
     Full,
 }
 
-/// A sender that has found no room. All waiters of a node try again equally often, so none is starved.
+/// A sender that has found no capacity. All waiters of a node try again equally often, so none is starved.
 #[derive(Debug)]
 pub struct Waiter(Arc<MemoryBudget>);
 

@@ -1,15 +1,15 @@
 //! Reserves memory for the messages of senders that can wait: consumers, gets and large replies (ADR 84).
 //!
-//! For a client of this node, the room follows from the output that is queued and reserved. Another node is asked for
-//! an [`Offer`] whenever half of its last one is used up. The request travels behind the messages, so the answer counts
-//! all of them.
+//! For a client of this node, the capacity follows from the output that is queued and reserved. Another node is asked
+//! for an [`Offer`] whenever half of its last one is used up. The request travels behind the messages, so the answer
+//! counts all of them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_core::memory::{Permit, Purpose, Room};
+use headwater_core::memory::{Capacity, Permit, Purpose};
 use headwater_transport::{Kind, NodeId, RequestError};
 
 use crate::memory::Use;
@@ -33,7 +33,7 @@ const RESERVED_BYTES_MAX: usize = 64 << 20;
 const RECEIVERS_MAX: usize = 8;
 /// What a peer is sent before its first answer.
 const FIRST_OFFER: Offer = Offer::of(256 << 10);
-/// What a node offers while only idle receivers have room.
+/// What a node offers while only idle receivers have capacity.
 const TIGHT_OFFER_BYTES: usize = 1 << 20;
 /// Stands for the answer of an earlier release, which rejects the request.
 const ASSUMED_OFFER: Offer = Offer::of(16 << 20);
@@ -46,10 +46,10 @@ const PAUSE_PER_FILTER: Duration = Duration::from_micros(20);
 impl Router {
     /// Reserves memory for a message of `bytes` to the subject `to`, and for further ones up to `wanted` bytes in all.
     #[doc(hidden)]
-    pub fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Room {
+    pub fn reserve(&self, to: &[u8], bytes: usize, wanted: usize) -> Capacity {
         let (routes, interest) = (&self.inner, &*self.inner.interest.lock());
         if let Some(only) = interest.last_delivery.get(to, &interest.backlog) {
-            return routes.reserve_here(&only.conn, bytes, wanted).map_or(Room::Full, Room::Reserved);
+            return routes.reserve_here(&only.conn, bytes, wanted).map_or(Capacity::Full, Capacity::Reserved);
         }
         let hits = interest.index.filters.matches(to);
         // The most specific filter is the receiver's. An observer of everything neither delays it nor speaks for it.
@@ -68,9 +68,9 @@ impl Router {
         });
         let mut attempts = here.chain(there).peekable();
         if attempts.peek().is_none() {
-            return Room::Unneeded;
+            return Capacity::Unneeded;
         }
-        attempts.flatten().next().map_or(Room::Full, Room::Reserved)
+        attempts.flatten().next().map_or(Capacity::Full, Capacity::Reserved)
     }
 
     /// Answers a peer that asks how much more this account's clients take.
