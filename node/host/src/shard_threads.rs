@@ -48,7 +48,12 @@ const BLOCKING_THREADS_MAX: usize = 64;
 /// If the process has no file descriptors left.
 pub fn runtime() -> io::Result<Runtime> {
     // A turn serves many ready sockets before it looks for new ones, which makes batches larger under load.
-    Builder::new_current_thread().enable_all().event_interval(61).max_blocking_threads(BLOCKING_THREADS_MAX).build()
+    Builder::new_current_thread()
+        .enable_all()
+        .event_interval(61)
+        .max_blocking_threads(BLOCKING_THREADS_MAX)
+        .thread_keep_alive(crate::memory::IDLE_THREAD_TIME)
+        .build()
 }
 
 /// The runtimes of all shards. Clones refer to the same ones.

@@ -1,13 +1,14 @@
 //! The thread that measures the process for the budget. A busy data thread cannot delay it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use headwater_core::memory::{MemoryBudget, Pressure};
 use headwater_platform::{MemoryGroup, platform};
 use tokio::sync::watch;
 
-use super::{anonymous_bytes, available_in, release_free_pages};
+use super::{IS_SHORT, anonymous_bytes, available_in, release_free_pages};
 
 /// The next sample is due before growth at this rate, 1 GB/s, can reach a level that rejects.
 const GROWTH_BYTES_PER_MS: u64 = 1_000_000;
@@ -87,7 +88,9 @@ impl Monitor {
             release_free_pages();
             anonymous = anonymous_bytes().unwrap_or(anonymous);
         }
-        self.budget.observe(anonymous + self.overhead)
+        let pressure = self.budget.observe(anonymous + self.overhead);
+        IS_SHORT.store(pressure > Pressure::Normal, Relaxed);
+        pressure
     }
 
     fn pause(&self) -> Duration {

@@ -332,7 +332,13 @@ pub(super) fn assemble(
         Box::pin(CopySupervisor::new(&config, &copy_api, &streams, &shutdown).run()),
         Box::pin(delete_abandoned_consumers(Arc::clone(&meta), Arc::clone(&streams), shutdown.clone())),
         Box::pin(Arc::clone(&backups).sweep(shutdown.clone())),
-        Box::pin(watch_memory(pressure, Arc::clone(&config.budget), Arc::clone(&space_watch), shutdown.clone())),
+        Box::pin(watch_memory(
+            pressure,
+            Arc::clone(&config.budget),
+            Arc::clone(&space_watch),
+            Arc::clone(&streams),
+            shutdown.clone(),
+        )),
     ];
     if config.websocket.is_some() && !config.nats.no_advertise {
         let (config, meta) = (Arc::clone(&config), Arc::clone(&meta));

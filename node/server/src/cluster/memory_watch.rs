@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::memory::{MemoryBudget, Pressure};
+use headwater_host::memory::release_if_short;
 use tokio::sync::watch;
 
 use super::space_watch::SpaceWatch;
 use crate::runtime::Shutdown;
+use crate::shard::LocalStreams;
 
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -16,9 +18,10 @@ pub(crate) async fn watch_memory(
     mut changes: watch::Receiver<Pressure>,
     budget: Arc<MemoryBudget>,
     space_watch: Arc<SpaceWatch>,
+    streams: Arc<LocalStreams>,
     shutdown: Shutdown,
 ) {
-    let mut known = Pressure::Normal;
+    let (mut known, threads) = (Pressure::Normal, streams.threads());
     loop {
         let pressure = *changes.borrow_and_update();
         if pressure != known {
@@ -33,9 +36,8 @@ pub(crate) async fn watch_memory(
         }
         tokio::select! {
             Ok(()) = changes.changed() => {}
-            // Pages that this thread allocated and other threads emptied can only be released from here.
             () = tokio::time::sleep(RELEASE_INTERVAL), if pressure >= Pressure::High => {
-                headwater_host::memory::release_free_pages();
+                (0..threads.count()).for_each(|shard| threads.spawn(shard, async { release_if_short() }));
             }
             () = shutdown.stopped.cancelled() => return,
         }

@@ -57,6 +57,7 @@ pub(crate) struct ApiRelay {
     endpoints: Arc<Endpoints>,
     /// For the requests of other nodes.
     slots: Arc<ApiSlots>,
+    budget: Arc<MemoryBudget>,
 }
 
 /// Encodes a successful response.
@@ -80,6 +81,7 @@ impl ApiRelay {
             streams: Arc::clone(streams),
             endpoints: Arc::clone(endpoints),
             slots: ApiSlots::new(budget),
+            budget: Arc::clone(budget),
         })
     }
 
@@ -114,6 +116,12 @@ impl ApiRelay {
         let fail = |e: &ApiError| Err(Bytes::from(envelope::failure(route.response_type(), e)));
         if subject.len() > ROUTED_BYTES_MAX {
             return fail(&SUBJECT_TOO_LONG);
+        }
+        if payload.len() > self.request_bytes_max() {
+            let most = self.request_bytes_max();
+            let description =
+                format!("the request is larger than the {most} bytes that the node's memory limit allows");
+            return fail(&ApiError { code: 400, err_code: 10_003, description: description.into() });
         }
         if let Err(e) = level::check(headers) {
             return fail(&e);
@@ -193,6 +201,11 @@ impl ApiRelay {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(RETRY);
         }
+    }
+
+    /// Parsed JSON can take 16 times its size. A configuration of the largest size always fits.
+    fn request_bytes_max(&self) -> usize {
+        usize::try_from(self.budget.limit() / 64).unwrap_or(usize::MAX).max(3 << 20)
     }
 
     /// Resolves once `node` is silent and another leads. Its link would take seconds to time out.

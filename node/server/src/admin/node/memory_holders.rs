@@ -25,10 +25,7 @@ pub(crate) async fn holders(
     for pool in Pool::ALL.into_iter().filter(|pool| *pool != Pool::Reserved) {
         add(pool.label(), budget.charged(pool));
     }
-    // Permits for deliveries stand for output that does not exist yet.
-    for purpose in
-        [Purpose::LookAhead, Purpose::Replies, Purpose::ShortReplies, Purpose::Pulls, Purpose::Acks, Purpose::LogReads]
-    {
+    for purpose in [Purpose::LookAhead, Purpose::Pulls, Purpose::Acks, Purpose::LogReads] {
         add(purpose.label(), budget.reserved(purpose));
     }
     add("subscriptions", broker.subscription_bytes());
@@ -45,6 +42,8 @@ pub(crate) async fn holders(
     let names = ["streams", "subjects", "message_ids", "consumers", "dead_letters", "in_memory_messages"];
     names.into_iter().zip(sums).for_each(|(holder, bytes)| add(holder, bytes));
     let rest = budget.used().saturating_sub(holders.values().sum());
-    holders.insert("other", rest);
+    // A reply reserves for its peak. Permits for deliveries and letters are left out, because those do not exist yet.
+    let replies = rest.min((budget.reserved(Purpose::Replies) + budget.reserved(Purpose::ShortReplies)) as u64);
+    holders.extend([(Purpose::Replies.label(), replies), ("other", rest - replies)]);
     holders
 }

@@ -264,7 +264,7 @@ impl Scene {
                 script.api("STREAM.SNAPSHOT.DATA", &reply(), &json!({"deliver_subject": to, "chunk_size": 1 << 20}));
             }
             M::LargeRequests => {
-                let filters = "\"a\",".repeat(self.plan.size / 4 - 40);
+                let filters = "\"a\",".repeat((self.plan.size / 4 / (1 + index % 2)).saturating_sub(40));
                 let body = format!(r#"{{"stream_name":"DATA","config":{{"filter_subjects":[{filters}"a"]}}}}"#);
                 (0..publishes).for_each(|_| script.publish("$JS.API.CONSUMER.CREATE.DATA", &reply(), &body));
             }
