@@ -13,11 +13,13 @@ use crate::fanout::{Behind, Fanout, Lagging, Outcome};
 use crate::memory::Use;
 use crate::message::{Envelope, Inbound, Source};
 use crate::state::interest::Interest;
-use crate::state::interest::backlog::{Cursor, Queued, TURN_UNITS};
+use crate::state::interest::backlog::{Backlog, Cursor, Queued, TURN_UNITS};
 use crate::state::router::Routes;
 
 /// Units for matching a queued message again.
 const RESUME_UNITS: usize = 8;
+/// A turn makes this many times more deliveries of a shared payload than it could copy.
+const SHARED_SPEEDUP: usize = 32;
 /// How long a turn waits for subscribers to read while the node is short of memory for output.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -75,32 +77,42 @@ impl Routes {
             }
             tokio::task::yield_now().await;
             let mut outcome = Outcome::default();
-            if !self.backlog_turn(&mut outcome) {
-                return;
-            }
+            let Some(is_urgent) = self.backlog_turn(&mut outcome) else { return };
             behind = outcome.behind;
             if let Some(lagging @ Lagging::Client(_)) = outcome.lagging
-                && self.node.memory.is_tight()
+                && memory.is_tight()
+                && !is_urgent
             {
                 lagging.wait(&self.node, DRAIN_TIMEOUT).await;
             }
         }
     }
 
-    /// Returns whether messages are left.
-    fn backlog_turn(self: &Arc<Self>, outcome: &mut Outcome) -> bool {
+    /// Whether peers have filled the backlog so far that their links would soon pause. It then waits for no client.
+    fn is_urgent(&self, backlog: &Backlog) -> bool {
+        let memory = &self.node.memory;
+        backlog.messages.back().is_some_and(|last| matches!(last.source, Source::Peer { .. }))
+            && memory.used(Use::Backlog) > memory.share(Use::Backlog) / 4
+    }
+
+    /// Returns `None` if no messages are left, and otherwise whether they are [urgent](Self::is_urgent).
+    fn backlog_turn(self: &Arc<Self>, outcome: &mut Outcome) -> Option<bool> {
         let interest = &mut *self.interest.lock();
         interest.backlog.credit = TURN_UNITS;
-        let mut budget = TURN_UNITS;
+        let (mut budget, is_urgent) = (TURN_UNITS, self.is_urgent(&interest.backlog));
         while budget > RESUME_UNITS
             && let Some(mut queued) = interest.backlog.messages.pop_front()
         {
             budget -= RESUME_UNITS;
             let [to, queues, subject, headers, payload] = &queued.parts;
+            // With the shared bytes as its payload, a delivery neither copies nor compares them.
+            let shared = is_urgent.then(|| self.payloads.share(payload, &self.node.memory, &self.output)).flatten();
+            let (payload, speedup) = shared.as_ref().map_or((&**payload, 1), |it| (it.bytes(), SHARED_SPEEDUP));
             let msg = &Inbound { subject, reply: queued.reply.as_deref(), headers, payload };
             let envelope = Envelope { to, msg, source: queued.source, queues };
             let mut hits = interest.index.filters.matches(to);
             hits.sort_unstable_by_key(|all| all.id);
+            budget *= speedup;
             let fanout = Fanout::new(self, &interest.peers, envelope, queued.serial_end, &mut budget, outcome);
             match fanout.run(&hits, &queued.cursor) {
                 Some(cursor) => {
@@ -109,12 +121,13 @@ impl Routes {
                 }
                 None => interest.backlog.finish(&queued),
             }
+            budget /= speedup;
             drop(hits);
             self.remove_ended(interest, outcome);
         }
         if interest.backlog.messages.is_empty() {
             interest.backlog.messages.shrink_to_fit();
         }
-        !interest.backlog.messages.is_empty()
+        (!interest.backlog.messages.is_empty()).then(|| self.is_urgent(&interest.backlog))
     }
 }

@@ -35,7 +35,8 @@ impl Payload {
     }
 
     fn equals(&self, other: &[u8]) -> bool {
-        self.bytes.last_chunk::<END_BYTES>() == other.last_chunk() && *self.bytes == *other
+        std::ptr::eq(self.bytes(), other)
+            || (self.bytes.last_chunk::<END_BYTES>() == other.last_chunk() && *self.bytes == *other)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Writes a connection's output in batches.
 
+use std::cell::Cell;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
@@ -15,6 +16,37 @@ use crate::{ClientLimits, ConnHandle};
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes written before other tasks run. As much as a fan-out can queue in one turn.
 const TURN_BYTES: usize = 8 << 20;
+/// The writers of a thread share those bytes, but each may write this much.
+const TURN_BYTES_MIN: usize = 64 << 10;
+
+thread_local! {
+    /// Counts the writes of at least [`TURN_BYTES_MIN`]. It wraps.
+    static LARGE_WRITES: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Shortens a writer's turns while others write much too, so that all of them together hold up nothing for long.
+struct Turn {
+    bytes_left: usize,
+    /// [`LARGE_WRITES`] after this writer's last one.
+    seen: usize,
+}
+
+impl Turn {
+    fn new() -> Self {
+        Self { bytes_left: TURN_BYTES, seen: LARGE_WRITES.get() }
+    }
+
+    /// How many of `bytes` to write now.
+    fn allow(&mut self, bytes: usize) -> usize {
+        if bytes >= TURN_BYTES_MIN {
+            let writers = LARGE_WRITES.get().wrapping_sub(self.seen).saturating_add(1);
+            self.seen = LARGE_WRITES.get().wrapping_add(1);
+            LARGE_WRITES.set(self.seen);
+            self.bytes_left = self.bytes_left.min(TURN_BYTES / writers).max(TURN_BYTES_MIN.min(self.bytes_left));
+        }
+        bytes.min(self.bytes_left.max(TURN_BYTES_MIN))
+    }
+}
 
 /// Where a connection's output goes.
 pub(super) trait Output: Send + 'static {
@@ -65,7 +97,7 @@ async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimit
     let mut batch = Chunk::default();
     let mut trims = interval_at(Instant::now() + TRIM_INTERVAL, TRIM_INTERVAL);
     trims.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut turn_bytes = 0;
+    let mut turn = Turn::new();
     loop {
         if to.answer_ping().await.is_err() {
             return conn.closing(CloseReason::WriteError);
@@ -86,14 +118,14 @@ async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimit
             }
             Taken::End => return,
         }
-        turn_bytes += batch.len();
-        if turn_bytes > TURN_BYTES {
-            turn_bytes = 0;
-            tokio::task::yield_now().await;
-        }
         let mut written = 0;
         while written < batch.len() {
-            let mut write = pin!(to.write(&batch[written..]));
+            if turn.bytes_left == 0 {
+                turn.bytes_left = TURN_BYTES;
+                tokio::task::yield_now().await;
+            }
+            let end = written + turn.allow(batch.len() - written);
+            let mut write = pin!(to.write(&batch[written..end]));
             let result = loop {
                 let result = timeout(limits.write_deadline, &mut write).await;
                 // A write that the node itself holds up gets more time.
@@ -105,6 +137,7 @@ async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimit
                 Ok(Ok(0)) => return conn.closing(CloseReason::WriteError),
                 Ok(Ok(bytes)) => {
                     written += bytes;
+                    turn.bytes_left = turn.bytes_left.saturating_sub(bytes);
                     conn.output_written(bytes);
                 }
                 Ok(Err(error)) => {
@@ -118,5 +151,19 @@ async fn write_all(conn: &ConnHandle, to: &mut impl Output, limits: &ClientLimit
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_writers_share_one_turn_and_a_lone_one_has_all_of_it() {
+        let mut turns: Vec<_> = (0..100).map(|_| Turn::new()).collect();
+        assert_eq!([(); 2].map(|()| turns[0].allow(TURN_BYTES)), [TURN_BYTES; 2]);
+        let mut round = || turns.iter_mut().map(|turn| turn.allow(TURN_BYTES)).sum::<usize>();
+        round();
+        assert!((TURN_BYTES / 2..=TURN_BYTES).contains(&round()));
     }
 }

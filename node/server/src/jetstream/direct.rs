@@ -2,6 +2,8 @@
 
 mod get;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use headwater_broker::{Inbound, Router};
 use headwater_core::budget::Budget;
@@ -13,6 +15,7 @@ use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::direct::{self, BatchPosition, DirectGet};
 use headwater_protocol::status::Status;
 use headwater_replica::{Replica, View};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use self::get::{Get, SLICE_BYTES, Stop};
@@ -27,8 +30,8 @@ const FRAMING_BYTES: usize = 256;
 const WAITING_BYTES: usize = 1024;
 
 /// Answers one request. Returns false if the stream does not allow direct gets, and the client then gets "no
-/// responders".
-pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bool {
+/// responders". Gets that need several slices take `turns`, so that the thread does other work between any two slices.
+pub(crate) fn serve(router: &Router, replica: &Replica, turns: &Arc<Mutex<()>>, msg: &Inbound<'_>) -> bool {
     let Some(ApiRoute::DirectGet { subject, stream }) = ApiRoute::parse(msg.subject) else { return false };
     // A mirror is asked under its origin's name only if it has `mirror_direct`.
     if !replica.allows_direct() && stream == replica.spec().name {
@@ -49,6 +52,7 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
         return true;
     }
     let (held, permits, is_full) = (out.held.take(), std::mem::take(&mut out.permits), out.is_full);
+    let (turns, mut is_long) = (Arc::clone(turns), out.has_sent);
     let held_bytes: usize = held.iter().flatten().map(|(headers, payload)| headers.len() + payload.len()).sum();
     let Some(charge) = replica.charge_request(WAITING_BYTES + msg.subject.len() + msg.payload.len() + held_bytes)
     else {
@@ -60,6 +64,7 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
             (Outbox { held, permits, is_full, ..Outbox::new(&router, &replica, &reply) }, is_complete);
         let mut last_capacity = Instant::now();
         while out.release().await && !is_complete {
+            is_long |= out.is_full || out.has_sent;
             if !std::mem::take(&mut out.is_full) || std::mem::take(&mut out.has_sent) {
                 last_capacity = Instant::now();
             } else if last_capacity.elapsed() < TURN_TIMEOUT {
@@ -69,7 +74,9 @@ pub(crate) fn serve(router: &Router, replica: &Replica, msg: &Inbound<'_>) -> bo
                 out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
                 return;
             }
+            let turn = if is_long { Some(turns.lock().await) } else { None };
             tokio::task::yield_now().await;
+            drop(turn);
             let slices = replica.read_in_slices(|view, budget| match out.slice(&mut get, view, budget) {
                 Err(Stop::Later) if !out.is_full && out.held.as_ref().is_none_or(Vec::is_empty) => {
                     out.return_permits();

@@ -9,6 +9,7 @@ use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::api::route::ApiRoute;
 use headwater_protocol::subject::ROUTED_BYTES_MAX;
+use headwater_replica::Replica;
 use headwater_transport::Kind;
 
 use super::wire::{Followed, Frame};
@@ -105,6 +106,11 @@ impl Ingress {
         lane == Lane::Read && self.shutdown.requested.is_cancelled() && self.streams.has_level_five()
     }
 
+    pub(super) fn get_directly(&self, account: &Account, replica: &Replica, msg: &Inbound<'_>) -> Attempt {
+        let turns = &self.long_gets[self.streams.threads().current()];
+        taken_if(direct::serve(&self.broker.router(account), replica, turns, msg))
+    }
+
     /// Handles a SERVICE frame from another node.
     pub(crate) fn on_service_frame(self: &Arc<Self>, account: Account, body: Bytes) {
         let home = match Frame::decode(&body) {
@@ -185,16 +191,14 @@ impl Ingress {
         let follower = replica.filter(|r| r.is_replicated() && !r.leads() && r.serves_reads());
         if let Some(replica) = &follower {
             match replica.read_from() {
-                ReadFrom::Replica => return taken_if(direct::serve(&self.broker.router(account), replica, msg)),
+                ReadFrom::Replica => return self.get_directly(account, replica, msg),
                 // A stopping node holds no requests, so it leaves the get to the leader.
                 ReadFrom::Nobody if !self.shutdown.requested.is_cancelled() => return Attempt::Later,
                 ReadFrom::Nobody | ReadFrom::Leader => {}
             }
         }
         match self.streams.leader(stream) {
-            LeaderLocation::Here(replica) if replica.has_leader_lease() => {
-                taken_if(direct::serve(&self.broker.router(account), &replica, msg))
-            }
+            LeaderLocation::Here(replica) if replica.has_leader_lease() => self.get_directly(account, &replica, msg),
             LeaderLocation::Here(_) => Attempt::Later,
             LeaderLocation::Node(node) if self.forward(account, (stream, Lane::Read), node, origin, msg) => {
                 Attempt::Taken

@@ -13,9 +13,8 @@ use headwater_protocol::api::linearizable_reads::{KEY, ON};
 use headwater_protocol::status::Status;
 use headwater_replica::Replica;
 
+use super::Ingress;
 use super::call::Origin;
-use super::{Ingress, taken_if};
-use crate::jetstream::direct;
 use crate::shard::held::{Attempt, Lane};
 use crate::shard::routes::LeaderLocation;
 
@@ -43,7 +42,7 @@ impl Ingress {
         if serves {
             let waiting = number.map(|number| WaitingRead { number, newest: self.held_reads.load(Relaxed) });
             match replica.linearizable_read_from(waiting) {
-                ReadFrom::Replica => return taken_if(direct::serve(&self.broker.router(account), replica, msg)),
+                ReadFrom::Replica => return self.get_directly(account, replica, msg),
                 // A stopping node holds no requests, so it leaves the get to the leader.
                 ReadFrom::Nobody if !self.shutdown.requested.is_cancelled() => return Attempt::Later,
                 ReadFrom::Nobody | ReadFrom::Leader => {}

@@ -50,6 +50,8 @@ pub(crate) struct Ingress {
     /// How many direct gets have been held. It is boxed so that counting does not evict the other fields from the
     /// caches of other threads.
     held_reads: Box<AtomicU64>,
+    /// For each shard, the queue of direct gets that continue.
+    long_gets: Vec<Arc<tokio::sync::Mutex<()>>>,
     own_id: NodeId,
     outstanding: Outstanding,
     /// The bytes of the requests that wait for their clients to reconnect to another node.
@@ -77,6 +79,7 @@ impl Ingress {
             streams: Arc::clone(streams),
             shutdown: shutdown.clone(),
             held_reads: Box::default(),
+            long_gets: (0..shards).map(|_| Arc::default()).collect(),
             own_id,
             outstanding: Outstanding::new(own_id, streams.routes(), budget),
             departing_bytes: AtomicUsize::new(0),

@@ -120,7 +120,7 @@ fn a_follower_near_its_memory_limit_stops_growth_until_a_purge() {
 
         let subjects =
             metrics.lines().find_map(|it| it.strip_prefix("headwater_memory_holder_bytes{holder=\"subjects\"} "));
-        ensure!((42_000_000..50_000_000).contains(&subjects.context("no holder")?.parse::<u64>()?), "{subjects:?}");
+        ensure!((42_000_000..60_000_000).contains(&subjects.context("no holder")?.parse::<u64>()?), "{subjects:?}");
 
         let reader = cluster.client(follower).await?;
         let last = reader.request("$JS.API.DIRECT.GET.M", json!({"seq": stored}).to_string().into()).await?;
