@@ -13,7 +13,7 @@ use crate::fanout::{Behind, Fanout, Lagging, Outcome};
 use crate::memory::Use;
 use crate::message::{Envelope, Inbound, Source};
 use crate::state::interest::Interest;
-use crate::state::interest::backlog::{Backlog, Cursor, Queued, TURN_UNITS};
+use crate::state::interest::backlog::{Cursor, Queued, TURN_UNITS};
 use crate::state::router::Routes;
 
 /// Units for matching a queued message again.
@@ -36,10 +36,10 @@ impl Routes {
         let Envelope { to, msg, source, queues } = envelope;
         let (backlog, memory) = (&mut interest.backlog, &self.node.memory);
         let (done, wait) = matches!(source, Source::Client { .. }).then(oneshot::channel).unzip();
-        let (waiting, share) = (memory.used(Use::Backlog), memory.share(Use::Backlog));
+        let (waiting, share) = (memory.backlog_bytes(), memory.share(Use::Backlog));
         if backlog.messages.is_empty() {
             self.node.runtime.spawn(Arc::clone(self).drain_backlog(outcome.behind.clone()));
-        } else if done.is_none() && waiting >= share {
+        } else if done.is_none() && memory.used(Use::Backlog) >= share {
             backlog.dropped += 1;
             if backlog.dropped.is_power_of_two() {
                 tracing::warn!(total = backlog.dropped, "messages were dropped: their fan-out cannot keep up");
@@ -51,6 +51,8 @@ impl Routes {
         for filter in &filters {
             *backlog.filters.get_or_insert_with(*filter, || 0) += 1;
         }
+        let bytes = 2 * size_of::<Queued>() + to.len() + queues.len() + msg.size();
+        let purpose = if done.is_some() { Use::PacedBacklog } else { Use::Backlog };
         backlog.messages.push_back(Queued {
             parts: [to, queues, msg.subject, msg.headers, msg.payload].map(Box::from),
             reply: msg.reply.map(Box::from),
@@ -59,7 +61,7 @@ impl Routes {
             cursor,
             filters,
             _done: done,
-            _memory: memory.hold(Use::Backlog, 2 * size_of::<Queued>() + to.len() + queues.len() + msg.size()),
+            _memory: memory.hold(purpose, bytes),
         });
         outcome.reach.any = true;
         outcome.reach.pending_bytes = outcome.reach.pending_bytes.max(waiting);
@@ -72,7 +74,7 @@ impl Routes {
             // Each turn renews the publishers' credit, so the first one waits too. A long backlog does not wait, because
             // it would hold up the links, which carry Raft.
             let memory = &self.node.memory;
-            if let Some(receiver) = behind.filter(|_| memory.used(Use::Backlog) <= memory.share(Use::Backlog) / 4) {
+            if let Some(receiver) = behind.filter(|_| memory.backlog_bytes() <= memory.share(Use::Backlog) / 4) {
                 receiver.wait().await;
             }
             tokio::task::yield_now().await;
@@ -88,18 +90,16 @@ impl Routes {
         }
     }
 
-    /// Whether peers have filled the backlog so far that their links would soon pause. It then waits for no client.
-    fn is_urgent(&self, backlog: &Backlog) -> bool {
-        let memory = &self.node.memory;
-        backlog.messages.back().is_some_and(|last| matches!(last.source, Source::Peer { .. }))
-            && memory.used(Use::Backlog) > memory.share(Use::Backlog) / 4
+    /// Whether the links would soon pause for the backlog. It then waits for no client.
+    fn is_urgent(&self) -> bool {
+        self.node.memory.used(Use::Backlog) > self.node.memory.share(Use::Backlog) / 4
     }
 
     /// Returns `None` if no messages are left, and otherwise whether they are [urgent](Self::is_urgent).
     fn backlog_turn(self: &Arc<Self>, outcome: &mut Outcome) -> Option<bool> {
         let interest = &mut *self.interest.lock();
         interest.backlog.credit = TURN_UNITS;
-        let (mut budget, is_urgent) = (TURN_UNITS, self.is_urgent(&interest.backlog));
+        let (mut budget, is_urgent) = (TURN_UNITS, self.is_urgent());
         while budget > RESUME_UNITS
             && let Some(mut queued) = interest.backlog.messages.pop_front()
         {
@@ -128,6 +128,6 @@ impl Routes {
         if interest.backlog.messages.is_empty() {
             interest.backlog.messages.shrink_to_fit();
         }
-        (!interest.backlog.messages.is_empty()).then(|| self.is_urgent(&interest.backlog))
+        (!interest.backlog.messages.is_empty()).then(|| self.is_urgent())
     }
 }

@@ -26,7 +26,10 @@ pub(crate) enum Use {
     Output,
     Input,
     Emitted,
+    /// Unfinished fan-outs of peers and of this node, which cannot wait for long.
     Backlog,
+    /// Those of clients. Each has at most one, and waits for it.
+    PacedBacklog,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +42,7 @@ pub(crate) enum Admission {
 #[derive(Debug)]
 pub(crate) struct Memory {
     budget: Arc<MemoryBudget>,
-    used: [AtomicUsize; 4],
+    used: [AtomicUsize; 5],
     /// How many large payloads of each size are in output, and the greatest of those sizes.
     large_payloads: Mutex<BTreeMap<usize, usize>>,
     largest_bytes: AtomicUsize,
@@ -89,6 +92,11 @@ impl Memory {
         self.used(Use::Output).saturating_sub(self.largest_bytes())
     }
 
+    /// All unfinished fan-outs, whoever has sent them.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.used(Use::Backlog) + self.used(Use::PacedBacklog)
+    }
+
     pub(crate) fn largest_bytes(&self) -> usize {
         self.largest_bytes.load(Relaxed)
     }
@@ -112,7 +120,7 @@ impl Memory {
                 capacity - self.budget.charged(Pool::Clients).saturating_sub(self.used(Use::Output)).min(capacity / 2)
             }
             Use::Input => capacity / 8,
-            Use::Emitted | Use::Backlog => (capacity / 4).min(QUEUE_BYTES_MAX),
+            Use::Emitted | Use::Backlog | Use::PacedBacklog => (capacity / 4).min(QUEUE_BYTES_MAX),
         }
     }
 
@@ -143,7 +151,7 @@ impl Memory {
 
     /// Whether output or unfinished fan-outs have grown so far that clients would soon be closed, or messages dropped.
     pub(crate) fn is_overrun(&self) -> bool {
-        self.output_bytes() > self.share(Use::Output) || self.used(Use::Backlog) > self.share(Use::Backlog) / 4
+        self.output_bytes() > self.share(Use::Output) || self.backlog_bytes() > self.share(Use::Backlog) / 4
     }
 
     /// The bytes that one monitoring page may take while it is built.

@@ -85,3 +85,17 @@ async fn clients_that_hold_memory_without_reading_lose_it_when_another_waits() {
     assert!(started.elapsed() >= STALL_TIMEOUT && !next.stopped().is_cancelled());
     assert_eq!(conns.iter().filter(|conn| conn.stopped().is_cancelled()).count(), holders);
 }
+
+#[tokio::test(start_paused = true)]
+async fn subscribers_that_do_not_read_do_not_keep_the_links_paused() {
+    let (server, _) = limited(256);
+    let (broker, started) = (&server.broker, tokio::time::Instant::now());
+    let _conns: Vec<_> = (0..200).map(|_| stalled(broker, "fan")).collect();
+    for number in 0..150 {
+        broker.global.deliver(b"fan", &message("fan", &vec![number; 100_000]));
+        while broker.is_behind() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    }
+    assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
+}
