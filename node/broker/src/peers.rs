@@ -52,7 +52,8 @@ impl Broker {
         }
     }
 
-    /// Whether the unfinished fan-outs of peers and of this node hold half of their share. Peers must then wait, or their messages would be dropped.
+    /// Whether the unfinished fan-outs of peers and of this node hold half of their share. Peers must then wait, or
+    /// their messages would be dropped.
     pub fn is_behind(&self) -> bool {
         let memory = &self.inner.memory;
         memory.used(Use::Backlog) > memory.share(Use::Backlog) / 2

@@ -16,6 +16,8 @@ pub enum Purpose {
     Replies,
     /// Shorter ones, which must not wait for those.
     ShortReplies,
+    /// Monitoring pages that wait for their readers.
+    Pages,
     /// Messages that are about to be sent to this node's clients.
     Deliveries,
     /// Messages that are about to be sent to the clients of other nodes.
@@ -32,10 +34,11 @@ pub enum Purpose {
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::LookAhead,
         Self::Replies,
         Self::ShortReplies,
+        Self::Pages,
         Self::Deliveries,
         Self::RemoteDeliveries,
         Self::LogReads,
@@ -50,6 +53,7 @@ impl Purpose {
             Self::LookAhead => "look_ahead",
             Self::Replies => "replies",
             Self::ShortReplies => "short_replies",
+            Self::Pages => "pages",
             Self::Deliveries => "deliveries",
             Self::RemoteDeliveries => "remote_deliveries",
             Self::LogReads => "log_reads",
@@ -64,7 +68,7 @@ impl Purpose {
     fn share(self, limit: u64) -> usize {
         let share = usize::try_from(limit / 16).unwrap_or(usize::MAX);
         match self {
-            Self::LookAhead | Self::Pulls | Self::Acks => share,
+            Self::LookAhead | Self::Pages | Self::Pulls | Self::Acks => share,
             Self::LogReads => share.min(256 << 20),
             // Building more at once would only take more threads.
             Self::Replies => share.min(64 << 20),

@@ -104,7 +104,7 @@ impl Replica for Unwritten {
 
     fn cannot_stage(&self, _error: &io::Error) {}
 
-    fn capacity(&self) -> Option<BoxFuture<'_, ()>> {
+    fn room(&self) -> Option<BoxFuture<'_, ()>> {
         None
     }
 

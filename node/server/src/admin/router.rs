@@ -5,8 +5,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::FromRef;
 use axum::http::{Method, StatusCode, Uri};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
+use axum::routing::{MethodRouter, delete, get, post, put};
 use headwater_broker::Broker;
 use headwater_transport::NodeTransport;
 
@@ -17,6 +18,7 @@ use super::cluster::replace_check::ReplaceChecker;
 use super::cluster::{fence, nodes, recover, replace_check, topology};
 use super::console::{self, Console, Leaders, Sampler};
 use super::http::error::Refusal;
+use super::http::large_pages::{PageTurns, in_turn};
 use super::http::relay::AdminRelay;
 use super::monitoring::health::Probes;
 use super::monitoring::jsz::Jsz;
@@ -101,27 +103,29 @@ extractable! {
 
 pub(crate) fn build(handlers: Handlers) -> Router {
     let stream = "/v1/streams/{account}/{name}";
+    let budget = Arc::clone(&handlers.config.budget);
+    let large = |page: MethodRouter<Shared>| page.layer(from_fn_with_state(PageTurns::new(&budget), in_turn));
     Router::new()
         .route("/", get(monitor::index))
         .route("/livez", get(health::livez))
         .route("/healthz", get(health::healthz))
         .route("/readyz", get(health::readyz))
-        .route("/metrics", get(metrics::get))
+        .route("/metrics", large(get(metrics::get)))
         .route("/varz", get(monitor::varz))
-        .route("/jsz", get(jsz::get))
-        .route("/connz", get(clients::connz))
-        .route("/subsz", get(clients::subsz))
-        .route("/subscriptionsz", get(clients::subsz))
+        .route("/jsz", large(get(jsz::get)))
+        .route("/connz", large(get(clients::connz)))
+        .route("/subsz", large(get(clients::subsz)))
+        .route("/subscriptionsz", large(get(clients::subsz)))
         .route("/accountz", get(clients::accountz))
         .route("/accstatz", get(clients::accstatz))
-        .route("/routez", get(routes::routez))
+        .route("/routez", large(get(routes::routez)))
         .route("/leafz", get(routes::leafz))
         .route("/gatewayz", get(routes::gatewayz))
         .route("/ui", get(console::assets::get))
         .route("/ui/", get(console::assets::remove_slash))
         .route("/ui/{file}", get(console::assets::get))
-        .route("/ui/api/view", get(console::get_view))
-        .route("/ui/api/sample", get(console::get_sample))
+        .route("/ui/api/view", large(get(console::get_view)))
+        .route("/ui/api/sample", large(get(console::get_sample)))
         .route("/ui/api/stream", get(console::stream::get))
         .route("/ui/api/consumers", get(console::consumers::get))
         .route("/ui/api/connections", get(console::connections::get))
@@ -132,7 +136,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/v1/reload", post(control::reload))
         .route("/v1/clients/{cid}/kick", post(control::kick))
         .route("/v1/memory", get(memory::get))
-        .route("/v1/recovery", get(recovery::get))
+        .route("/v1/recovery", large(get(recovery::get)))
         .route("/v1/recovery/history", get(history::list))
         .route("/v1/recovery/history/{account}/{name}", get(history::get))
         .route("/v1/restart-check", get(restart_check::get))
@@ -155,8 +159,8 @@ pub(crate) fn build(handlers: Handlers) -> Router {
             "/v1/streams/{account}/{name}/consumers/{consumer}",
             get(consumer_api::get).put(consumer_api::put).delete(consumer_api::delete),
         )
-        .route("/v1/consumers", get(consumer_api::list))
-        .route("/v1/inventory", get(backup::inventory))
+        .route("/v1/consumers", large(get(consumer_api::list)))
+        .route("/v1/inventory", large(get(backup::inventory)))
         .route(&format!("{stream}/backup"), post(backup::pin))
         .route(&format!("{stream}/restore"), get(backup::restore_status).post(backup::restore))
         .route("/v1/transfers/{id}", get(backup::keep_alive).delete(backup::close))

@@ -10,8 +10,10 @@ use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use headwater_broker::Broker;
 use headwater_core::ids::Account;
+use headwater_core::memory::Growth;
 use headwater_core::memory::Pressure;
 use headwater_core::stream::StorageKind;
+use headwater_core::stream::StreamState;
 use headwater_protocol::api::consumer::ConsumerInfo;
 use headwater_protocol::info::API_LEVEL;
 use headwater_protocol::rfc3339::ApiTime;
@@ -35,6 +37,9 @@ use crate::store::space::Space;
 
 /// What nats-server reports beside `sync_always`. Tools take a missing interval for a server that reports neither.
 const UNUSED_SYNC_INTERVAL: Duration = Duration::from_secs(120);
+
+/// A page up to this size is built at any memory pressure.
+const SMALL_PAGE_BYTES: usize = 4 << 20;
 
 /// Builds the JetStream sections of `/jsz` and `/varz`.
 pub(crate) struct Jsz {
@@ -76,6 +81,12 @@ struct Options {
 }
 
 impl Options {
+    /// About the memory that a stream's part of the page takes: collected, as a JSON value, and as text.
+    fn page_bytes(self, state: &StreamState) -> usize {
+        let config = if self.config { 2 * state.config_json().len() } else { 0 };
+        2 * (config + if self.consumers { state.memory_use(false).consumers } else { 0 })
+    }
+
     fn parse(q: &JszQuery) -> Result<Self, Refusal> {
         // Programs written for release 0.1.0 (level 2) may set its four flags with any value, or none.
         let is_set = |value: &Option<String>| {
@@ -136,11 +147,16 @@ pub(crate) async fn get(
     let mut out = jsz.summary(&listed, options, &broker).await;
     let mut by_account = vec![Vec::new(); listed.len()];
     if options.streams {
-        let mut slice = TimeSlice::start();
+        let (mut slice, mut page_bytes) = (TimeSlice::start(), 0);
         for replica in streams.replicas().all() {
             let Ok(account) = listed.binary_search(&replica.spec().account) else { continue };
             if options.stream_leader_only && !consumers::is_leader(&replica) {
                 continue;
+            }
+            page_bytes += replica.read(|view| options.page_bytes(view.state));
+            if page_bytes > SMALL_PAGE_BYTES && !jsz.config.budget.has_headroom(Growth::Reader, page_bytes as u64) {
+                let why = "the page does not fit in this node's free memory: ask for one account, or for fewer details";
+                return Err(Refusal::unavailable("memory_limit", why.to_owned()));
             }
             let found = if options.consumers { consumers::list(&nodes, &streams, &replica).await } else { Vec::new() };
             by_account[account].push((jsz.stream_detail(&replica, options), found));
