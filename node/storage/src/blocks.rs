@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use headwater_core::frame::{Frame, FrameKind};
-use headwater_core::ids::{LogIndex, StreamId, StreamSeq};
+use headwater_core::ids::{LogIndex, StreamId, StreamSeq, Timestamp};
 use headwater_core::memory::Pool;
 use headwater_core::replica::ack_gate::Need;
 use headwater_core::stream::{BlockIndex, FrameEntry, FrameMessages};
@@ -328,6 +328,8 @@ pub struct StreamStore {
     hole: RefCell<Option<Hole>>,
     /// The message whose read has just failed for a reason that may pass.
     failed_for_now: Cell<Option<StreamSeq>>,
+    /// The time of the first message, if that is so large that no `STREAM.INFO` should read it again.
+    first_time: Cell<Option<(StreamSeq, Timestamp)>>,
     /// The index of the block with that frame, which still describes the unreadable messages. One that could not be
     /// loaded is tried again after a tick.
     outlines: RefCell<Option<(BlockNumber, Option<BlockIndex>)>>,
@@ -383,6 +385,7 @@ impl StreamStore {
             damage: RefCell::new(None),
             hole: RefCell::new(None),
             failed_for_now: Cell::new(None),
+            first_time: Cell::new(None),
             outlines: RefCell::new(None),
         }
     }

@@ -155,6 +155,18 @@ pub trait Records {
         self.resident_outline(seq).map(|it| (it.subject.len() + it.headers_len, it.payload_len))
     }
 
+    /// When the stream's first message was stored. `None` if it is unreadable. A store may remember the answer.
+    #[doc(hidden)]
+    fn first_time(&self, seq: StreamSeq) -> Option<Timestamp> {
+        Some(self.stored_record(seq).ok()??.as_record().ts)
+    }
+
+    /// Whether [`first_time`](Self::first_time) would not wait for the disk, as for [`is_ready`](Self::is_ready).
+    #[doc(hidden)]
+    fn is_first_time_ready(&self, seq: StreamSeq) -> bool {
+        self.is_ready(seq)
+    }
+
     /// As [`resident_outline`](Self::resident_outline), for the stream's first message, which is about to be removed.
     /// A store may prepare for the removal of those that follow.
     fn first_outline(&self, seq: StreamSeq) -> Option<Outline> {

@@ -442,7 +442,7 @@ fn needs_target(source: &Replica, target: &str) -> bool {
 
 /// Whether the first message, whose time a description shows, is in memory.
 fn can_describe(view: &View<'_>) -> bool {
-    view.state.messages() == 0 || view.store.is_ready(view.state.first_seq())
+    view.state.messages() == 0 || view.store.is_first_time_ready(view.state.first_seq())
 }
 
 /// Whether a voter has yet to switch to a stricter mode. A setting without effect, such as the flush mode of an R1
@@ -470,8 +470,7 @@ fn describe_view(view: &View<'_>) -> Option<StreamInfo> {
     let counts = state.counts();
     let time = |seq: StreamSeq| {
         // An unreadable message gets the default time. The replica's phase reports the corruption.
-        let stored = view.store.stored_record(seq).ok().flatten();
-        stored.map_or(ApiTime::default(), |stored| ApiTime::from_ns(stored.as_record().ts.get()))
+        view.store.first_time(seq).map_or(ApiTime::default(), |time| ApiTime::from_ns(time.get()))
     };
     let first_ts = if counts.messages == 0 { ApiTime::default() } else { time(StreamSeq::new(counts.first_seq)) };
     let last_ts = if counts.last_ts.get() == 0 { ApiTime::default() } else { ApiTime::from_ns(counts.last_ts.get()) };

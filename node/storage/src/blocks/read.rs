@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use headwater_core::frame::{OwnedRecord, StoredRecord};
-use headwater_core::ids::StreamSeq;
+use headwater_core::ids::{StreamSeq, Timestamp};
 use headwater_core::stream::{BlockIndex, Damaged, Load, Outline, Records, Unavailable};
 
 use super::cache::FrameCache;
@@ -22,6 +22,9 @@ use super::{
 use crate::checkpoint::BlockNumber;
 use crate::disk::{allow_blocking, may_block};
 use crate::envelope::FileError;
+
+/// A smaller message is cheap to read again, and is usually cached.
+const REMEMBERED_TIME_BYTES_MIN: usize = 64 << 10;
 
 /// A message's location.
 struct Address {
@@ -75,6 +78,10 @@ impl StreamStore {
     pub fn take_pending_read(&self) -> Option<PendingRead> {
         let after = self.missed_after.take().into_iter().chain(self.closed.take_missed()).min()?;
         Some(PendingRead { loads: Arc::clone(&self.reader.loads), after })
+    }
+
+    fn remembered_time(&self, seq: StreamSeq) -> Option<Timestamp> {
+        self.first_time.get().filter(|(first, _)| *first == seq).map(|(_, time)| time)
     }
 
     /// The position in `frames` of the frame that has a message.
@@ -377,6 +384,19 @@ impl Records for StreamStore {
             Some(record) => Some((record.subject().len() + record.headers().len(), record.payload_len())),
             None => self.resident_outline(seq).map(|it| (it.subject.len() + it.headers_len, it.payload_len)),
         }
+    }
+
+    fn first_time(&self, seq: StreamSeq) -> Option<Timestamp> {
+        self.remembered_time(seq).or_else(|| {
+            let stored = self.stored_record(seq).ok()??;
+            let record = stored.as_record();
+            self.first_time.set((record.bytes().len() >= REMEMBERED_TIME_BYTES_MIN).then_some((seq, record.ts)));
+            Some(record.ts)
+        })
+    }
+
+    fn is_first_time_ready(&self, seq: StreamSeq) -> bool {
+        self.remembered_time(seq).is_some() || self.is_ready(seq)
     }
 
     fn first_outline(&self, seq: StreamSeq) -> Option<Outline> {
