@@ -11,6 +11,10 @@ use crate::hash::mix64;
 const SAMPLES: u64 = 1024;
 /// Budget units for adding a subject to a sorted map.
 const INSERT_COST: u64 = 8;
+/// The bytes of a subject that take one more unit to compare.
+const COMPARED_UNIT_BYTES: u64 = 256;
+/// The same for measuring and copying it.
+const INSERTED_UNIT_BYTES: u64 = 32;
 
 type Counts = BTreeMap<Box<[u8]>, u64>;
 
@@ -30,7 +34,9 @@ enum Pass {
 fn listed_bytes(subject: &[u8], messages: u64) -> usize {
     let escaped = subject.iter().filter(|byte| matches!(byte, ..b' ' | b'"' | b'\\')).count();
     let digits = messages.checked_ilog10().unwrap_or(0) as usize + 1;
-    String::from_utf8_lossy(subject).len() + 5 * escaped + digits + r#""":,"#.len()
+    // The strict check is many times faster.
+    let text = std::str::from_utf8(subject).map_or_else(|_| String::from_utf8_lossy(subject).len(), str::len);
+    text + 5 * escaped + digits + r#""":,"#.len()
 }
 
 /// A resumable [`SubjectIndex::subjects_page`]. Subjects that are added or removed meanwhile may or may not be counted.
@@ -113,6 +119,7 @@ impl SubjectListing {
         let Self { filter, limit, bytes_max, pass, walk, total, lowest, bytes, offset: _ } = self;
         let filter = filter.as_slice();
         walk.advance(index, filter, budget, |slot, subject, seqs, budget| {
+            budget.spend(subject.len() as u64 / COMPARED_UNIT_BYTES);
             if !covers_any(filter, subject) {
                 return true;
             }
@@ -133,7 +140,7 @@ impl SubjectListing {
                 }
                 Pass::Collect { start, skip, end } => {
                     if **start <= *subject && end.as_deref().is_none_or(|end| subject < end) {
-                        budget.spend(INSERT_COST);
+                        budget.spend(INSERT_COST + subject.len() as u64 / INSERTED_UNIT_BYTES);
                         let messages = seqs.len() + index.omitted_at(slot);
                         *bytes += listed_bytes(subject, messages);
                         if let Some(former) = lowest.insert(subject.into(), messages) {

@@ -292,8 +292,9 @@ impl ConsumerPump {
     pub fn check_subscribers(&mut self, listeners: &dyn Listeners, now: Timestamp) {
         if self.options.push.is_some() {
             self.update_binding(listeners, now);
-        } else {
-            self.retain_requests(now, |inbox| listeners.has_subscriber(inbox));
+        } else if !self.requests.is_empty() {
+            self.last_activity = now;
+            self.requests.retain(|waiting| waiting.has_subscriber(listeners));
         }
     }
 
