@@ -21,6 +21,7 @@ use super::outqueue::OutQueue;
 use super::switch::{Switch, switchable};
 use super::tls::{self, Socket};
 use super::traffic::Tally;
+use super::turns::Turns;
 use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response, relay};
 
 /// Longest header in front of a bulk stream.
@@ -264,7 +265,7 @@ async fn receive(
     stop: &CancellationToken,
 ) -> io::Result<()> {
     let mut busy = Busy::new(pulse, out, &inner.timing);
-    let (from, mut is_first) = (peer.node_id, true);
+    let (from, mut is_first, mut turns) = (peer.node_id, true, Turns::default());
     while let Some(has_more) = incoming.fill().await? {
         if std::mem::take(&mut is_first) {
             inner.handler.on_first_bytes(peer);
@@ -297,7 +298,7 @@ async fn receive(
             handled += 1;
             if handled == TURN_FRAMES_MAX {
                 end_turn(inner, from, &mut busy).await;
-                tokio::task::yield_now().await;
+                turns.end_step().await;
                 handled = 0;
             }
         }
@@ -306,7 +307,7 @@ async fn receive(
             end_turn(inner, from, &mut busy).await;
         }
         if has_more {
-            tokio::task::yield_now().await;
+            turns.end_step().await;
         }
     }
     Ok(())

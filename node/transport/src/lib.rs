@@ -33,6 +33,7 @@ mod test_support;
 mod tests;
 mod tls;
 mod traffic;
+mod turns;
 mod typed;
 
 #[cfg(test)]

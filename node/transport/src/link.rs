@@ -17,6 +17,7 @@ use super::outqueue::OutQueue;
 use super::pending::PendingRequests;
 use super::tls::Socket;
 use super::traffic::Tally;
+use super::turns::Turns;
 use super::{Inner, NodeId, QUEUE_BYTES_MAX, Rejection, RequestError};
 
 #[derive(Debug)]
@@ -129,7 +130,7 @@ async fn send(mut write: WriteHalf<Socket>, link: Arc<Link>, watched: Option<Tim
 }
 
 async fn receive(mut read: ReadHalf<Socket>, link: Arc<Link>, stop: CancellationToken) -> io::Result<()> {
-    let mut buffer = FrameBuffer::default();
+    let (mut buffer, mut turns) = (FrameBuffer::default(), Turns::default());
     loop {
         let filled = buffer.fill(&mut read).await?;
         if filled.bytes == 0 {
@@ -156,7 +157,7 @@ async fn receive(mut read: ReadHalf<Socket>, link: Arc<Link>, stop: Cancellation
             return Ok(());
         }
         if filled.more {
-            tokio::task::yield_now().await;
+            turns.end_step().await;
         }
     }
 }

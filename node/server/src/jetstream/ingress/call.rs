@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use headwater_broker::{ConnHandle, Inbound, Turn};
+use headwater_broker::{Bottleneck, ConnHandle, Inbound, Turn};
 use headwater_core::ids::{Account, NodeId, StreamId};
 use headwater_core::read_lease::ReadFrom;
 use headwater_protocol::api::route::ApiRoute;
@@ -13,11 +13,14 @@ use headwater_replica::Replica;
 use headwater_transport::Kind;
 
 use super::wire::{Followed, Frame};
-use super::{Ingress, taken_if};
+use super::{Ingress, block_on, taken_if};
 use crate::jetstream::{consumer_input, direct};
 use crate::shard::held::{Attempt, Key, Lane, OwnedMessage, Request};
 use crate::shard::no_responders::send_no_responders;
 use crate::shard::routes::LeaderLocation;
+
+/// Ordinary pulls and acks are smaller. They never wait for a link, which publishers may keep crowded.
+const SMALL_BYTES_MAX: usize = 1024;
 
 /// Where a pull, an ack or a direct get came from.
 pub(super) enum Origin {
@@ -39,8 +42,24 @@ impl Ingress {
             return false;
         }
         let Some(key) = self.key_of(account, msg) else { return self.ignores_unknown(msg) };
+        if msg.subject.len() + msg.reply.map_or(0, <[u8]>::len) + msg.headers.len() + msg.payload.len()
+            > SMALL_BYTES_MAX
+        {
+            self.note_crowded_link(turn, key);
+        }
         self.hand_off(turn, (account, from), key, msg)
             || self.call_here(turn, account, key, Origin::Client(from.cloned()), msg)
+    }
+
+    /// Makes the sender wait while the link to the stream's leader is crowded. A follower answers gets itself.
+    fn note_crowded_link(&self, turn: &mut Turn, (stream, lane): Key) {
+        if let LeaderLocation::Node(node) = self.streams.leader(stream)
+            && self.transport.is_crowded(self.transport.queued_bytes(node))
+            && (lane != Lane::Read || self.streams.routes().replica(stream).is_none())
+        {
+            block_on(turn, Bottleneck::Link(node.untyped()));
+            turn.is_over = true;
+        }
     }
 
     fn key_of(&self, account: &Account, msg: &Inbound<'_>) -> Option<Key> {

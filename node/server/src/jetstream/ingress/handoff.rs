@@ -91,7 +91,7 @@ impl Ingress {
             // Check again after every batch: many sessions can resume at once, long before the other shard has admitted
             // any of their messages.
             self.note_backpressure(turn, home, (stream, lane));
-            turn.is_over = threads.is_full(home) || self.streams.held().is_full((stream, lane));
+            turn.is_over |= threads.is_full(home) || self.streams.held().is_full((stream, lane));
         }
         true
     }

@@ -1,0 +1,54 @@
+//! Gives the reader of a link its share of a busy thread.
+//!
+//! A link carries the traffic of all of a peer's clients and Raft groups, but is one task among a task for each local
+//! client. With one step per turn, its queue would grow with the number of busy clients, and delay everything in it.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// A reader may take one more step for each such time that the other tasks have taken.
+const TIME_PER_STEP: Duration = Duration::from_millis(1);
+/// What the reader passes on waits in memory until its turn has ended.
+const EXTRA_STEPS_MAX: u128 = 15;
+
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    steps_left: u128,
+}
+
+impl Turns {
+    /// Ends a step, which is one read or a bounded number of frames. Other tasks run if it was the last of its turn.
+    pub(super) async fn end_step(&mut self) {
+        if let Some(left) = self.steps_left.checked_sub(1) {
+            self.steps_left = left;
+            return;
+        }
+        let yielded = Instant::now();
+        tokio::task::yield_now().await;
+        self.steps_left = (yielded.elapsed().as_nanos() / TIME_PER_STEP.as_nanos()).min(EXTRA_STEPS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_turn_grows_with_the_time_that_other_tasks_take() {
+        for (others_ms, extra_steps) in [(0, 0), (4, 4), (500, 15)] {
+            let mut turns = Turns::default();
+            {
+                let mut last_step = pin!(turns.end_step());
+                assert!((&mut last_step).now_or_never().is_none());
+                tokio::time::advance(Duration::from_millis(others_ms)).await;
+                last_step.await;
+            }
+            assert_eq!(std::iter::from_fn(|| turns.end_step().now_or_never()).count(), extra_steps);
+        }
+    }
+}
