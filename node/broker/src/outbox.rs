@@ -258,7 +258,7 @@ impl<S> Outbox<S> {
         self.after_push(state, added, true)
     }
 
-    #[inline]
+    #[inline(always)]
     fn after_push(&self, state: &mut OutState<S>, added: usize, has_grown: bool) -> Pushed {
         let pending = state.pending;
         state.pending += added;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::memory::{AccountOutput, Held, Memory, Use};
 
 /// A smaller payload is always copied.
-const SHARED_BYTES_MIN: usize = 32 << 10;
+pub(crate) const SHARED_BYTES_MIN: usize = 32 << 10;
 /// A larger payload is always shared. Below this, that would cost a system call, so it is done only to save memory.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 /// How many payloads can be recognized.
@@ -55,7 +55,6 @@ pub(crate) struct Payloads(Mutex<VecDeque<(usize, Weak<Payload>)>>);
 
 impl Payloads {
     /// A shared payload with these bytes. `None` if copying them is better.
-    #[inline]
     pub(crate) fn share(
         &self,
         bytes: &[u8],

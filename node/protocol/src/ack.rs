@@ -44,6 +44,18 @@ impl<'a> AckSubject<'a> {
         }
     }
 
+    /// The stream's name in either form. It is cheaper than [`parse`](Self::parse), and does not check the other tokens.
+    #[doc(hidden)]
+    pub fn stream_of(subject: &'a [u8]) -> Option<&'a str> {
+        let rest = subject.strip_prefix(PREFIX.as_bytes())?;
+        let position = match rest.iter().filter(|byte| **byte == b'.').count() + 1 {
+            7 => 0,
+            9.. => 2,
+            _ => return None,
+        };
+        std::str::from_utf8(rest.split(|byte| *byte == b'.').nth(position)?).ok()
+    }
+
     /// Reads either form; the second is `$JS.ACK.<domain or _>.<account hash>.<as the first>[.<token>…]`.
     pub fn parse(subject: &'a [u8]) -> Option<Self> {
         let rest = std::str::from_utf8(subject.strip_prefix(PREFIX.as_bytes())?).ok()?;
@@ -176,6 +188,15 @@ mod tests {
         assert_eq!(second, ack);
         let with_token = AckSubject::parse(b"$JS.ACK.hub.hash.pl.c1.1.2.3.1796058757024082469.4.rnd.x").unwrap();
         assert_eq!(with_token, AckSubject { domain: Some("hub"), ..ack });
+        for (subject, stream) in [
+            ("$JS.ACK.pl.c1.1.2.3.4.5", Some("pl")),
+            ("$JS.ACK._.hash.pl.c1.1.2.3.4.5", Some("pl")),
+            ("$JS.ACK.hub.hash.pl.c1.1.2.3.4.5.rnd.x", Some("pl")),
+            ("$JS.ACK.pl.c1.1.2.3.4.5.6", None),
+            ("$JS.FC.pl.c1.1.2.3.4.5", None),
+        ] {
+            assert_eq!(AckSubject::stream_of(subject.as_bytes()), stream, "{subject}");
+        }
         for bad in [
             "$JS.ACK.",
             "$JS.ACK.a.b.1.2.3.4",

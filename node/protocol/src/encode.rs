@@ -76,7 +76,7 @@ pub fn msg(out: &mut impl BufMut, to: Address<'_>, payload: &[u8]) {
 }
 
 /// The `MSG` line alone: the caller sends `payload_len` bytes and CRLF after it.
-#[inline]
+#[inline(always)]
 pub fn msg_line(out: &mut impl BufMut, to: Address<'_>, payload_len: usize) {
     out.put_slice(b"MSG ");
     to.put(out);

@@ -27,6 +27,7 @@ use crate::memory::Admission;
 use crate::message::Inbound;
 use crate::observed::OnBlocked;
 use crate::outbox::{Chunk, LINE_BYTES, OutState, Outbox, Pushed, Taken};
+use crate::payloads::SHARED_BYTES_MIN;
 
 const HEADERS: u8 = 1;
 const NO_RESPONDERS: u8 = 2;
@@ -153,16 +154,12 @@ impl Conn {
             self.grant_response(reply);
         }
         let headers = self.has(HEADERS);
-        let routes = &self.router().inner;
-        let pushed = match routes.payloads.share(msg.payload, &routes.node.memory, &routes.output) {
-            Some(payload) => {
-                let block = if headers { msg.headers } else { &[] };
-                self.out.push_shared(state, |bytes| write_head(bytes, address, block, msg.payload.len()), payload)
-            }
-            None => self.out.push_locked(state, LINE_BYTES + to.key.sid.len() + msg.size(), |bytes| {
+        let may_share = msg.payload.len() >= SHARED_BYTES_MIN;
+        let pushed = may_share.then(|| self.push_shared(state, address, msg)).flatten().unwrap_or_else(|| {
+            self.out.push_locked(state, LINE_BYTES + to.key.sid.len() + msg.size(), |bytes| {
                 encode::deliver(bytes, address, msg.headers, msg.payload, headers);
-            }),
-        };
+            })
+        });
         let waiting = self.after_push(pushed)?;
         if !state.unanswered.is_empty() {
             state.unanswered.remove(msg.subject);
@@ -173,6 +170,22 @@ impl Conn {
         Some(waiting)
     }
 
+    /// Queues a message with a reference to its payload. `None` if copying it is better.
+    #[cold]
+    #[inline(never)]
+    fn push_shared(
+        &self,
+        state: &mut OutState<Arc<Subscription>>,
+        to: Address<'_>,
+        msg: &Inbound<'_>,
+    ) -> Option<Pushed> {
+        let routes = &self.router().inner;
+        let payload = routes.payloads.share(msg.payload, &routes.node.memory, &routes.output)?;
+        let headers = if self.has(HEADERS) { msg.headers } else { &[] };
+        Some(self.out.push_shared(state, |bytes| write_head(bytes, to, headers, msg.payload.len()), payload))
+    }
+
+    #[inline]
     fn after_push(&self, pushed: Pushed) -> Option<usize> {
         match pushed {
             Pushed::Waiting(waiting) => Some(waiting),

@@ -22,7 +22,7 @@ pub(super) fn is_response(subject: &[u8]) -> bool {
 
 /// The stream that such a subject names.
 pub(super) fn stream_of_response(subject: &[u8]) -> Option<&str> {
-    AckSubject::parse(subject).map(|ack| ack.stream).or_else(|| Some(FlowSubject::parse(subject)?.stream))
+    AckSubject::stream_of(subject).or_else(|| Some(FlowSubject::parse(subject)?.stream))
 }
 
 /// Passes a message to its consumer. Returns false if there is no such consumer.
