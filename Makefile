@@ -243,8 +243,8 @@ floods: ## flood three nodes in memory cgroups until they reject; PARTS=subjects
 	  $(RUNNER) $(CARGO) run --release --locked -q -p headwater-cluster-tests --example floods
 
 flood-seeds: ## random floods of three nodes in memory cgroups; FLOOD_SEEDS=300 (7 s each) from FIRST=1 on; needs root
-	@$(CARGO) build --workspace --bin headwater --test cluster --locked -q
-	@HEADWATER_BIN=$(TARGET_DIR)/debug/headwater HEADWATER_FLOOD_SEEDS=$(or $(FLOOD_SEEDS),300) HEADWATER_FLOOD_FIRST=$(FIRST) \
+	@$(BUILD_SHIPPED)
+	@HEADWATER_BIN=$(SHIPPED) HEADWATER_FLOOD_SEEDS=$(or $(FLOOD_SEEDS),300) HEADWATER_FLOOD_FIRST=$(FIRST) \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture floods::
 
 micro: ## each stage of the publish path by itself (criterion, which compares with its last run)
