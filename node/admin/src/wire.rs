@@ -8,6 +8,8 @@ mod details;
 mod lost;
 mod memory;
 #[doc(hidden)]
+pub mod pause;
+#[doc(hidden)]
 pub mod replay;
 
 use crate::{ReplicaPhase, ReplicaRole, Storage, SyncMode, config};

@@ -182,7 +182,7 @@ fn render_text(seen: &[Seen], detailed: &[Seen<FullReport>]) -> String {
 /// The lines on each replica's last recovery, on a running one, and on what a crash would replay.
 fn render_records(seen: &[Seen<FullReport>]) -> String {
     let mut text = String::new();
-    for FullReport { detailed, replays } in seen.iter().filter_map(|node| node.report.as_ref().ok()) {
+    for FullReport { detailed, replays, .. } in seen.iter().filter_map(|node| node.report.as_ref().ok()) {
         let DetailedReport { report, details, .. } = detailed;
         for group in &report.groups {
             let last = details.get(&group.group).and_then(|details| details.last_recovery);
@@ -410,7 +410,7 @@ mod tests {
         let report = node.report.as_ref().unwrap().clone();
         let detailed = DetailedReport { report, details: Default::default(), resources: None };
         let replays = [(3, ReplayDetails { replay: Some(Replay::IN_MEMORY), ..ReplayDetails::default() })].into();
-        let sent = serde_json::to_string(&FullReport { detailed, replays }).unwrap();
+        let sent = serde_json::to_string(&FullReport { detailed, replays, paused_streams: None }).unwrap();
         let full: FullReport = serde_json::from_str(&sent).unwrap();
         let text = render_text(&[node], &[Seen { name: "n1".into(), url: String::new(), report: Ok(full) }]);
         assert!(text.lines().nth(1).unwrap().trim_end().ends_with(" memory"), "{text}");

@@ -9,6 +9,7 @@ use headwater_plan::Request;
 use headwater_plan::backup::StoredStream;
 use headwater_plan::redundancy::ReplaceCheck;
 use headwater_plan::topology::{BalancePause, NodeTopology, TopologyReport};
+use headwater_plan::wire::pause::StreamPause;
 use headwater_plan::wire::{
     DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, MemoryReport, NodeChange,
     NodeReport, NodesReport, RecoveryReport, RestartCheck, StreamReport,
@@ -337,6 +338,16 @@ impl AdminClient {
 
     async fn read<A: DeserializeOwned>(&self, node: &str, path: &[&str]) -> Result<A, ClientError> {
         self.call(node, Method::GET, path, None::<&()>, READ_DEADLINE).await
+    }
+
+    /// `PUT /v1/streams/{account}/{name}/pause`.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Release 0.2.0 does not have this route.
+    #[doc(hidden)]
+    pub async fn pause(&self, node: &str, account: &str, name: &str, pause: &StreamPause) -> Result<(), ClientError> {
+        let IgnoredAny = self.change(node, Method::PUT, &["v1", "streams", account, name, "pause"], pause).await?;
+        Ok(())
     }
 
     async fn change<A: DeserializeOwned>(

@@ -37,6 +37,8 @@ pub use blocked::{
 pub use details::{add_details, add_subjects};
 #[doc(hidden)]
 pub use details::{add_replays, keep_rejoining};
+#[doc(hidden)]
+pub use overrides::{note_owners_pause, note_partial_pause};
 pub(crate) use warnings::raised;
 #[doc(hidden)]
 pub use warnings::sharing_warning;

@@ -3,8 +3,6 @@
 //! The fence is a short lease in the cluster's catalog, with a fencing token that every change carries. Nodes reject
 //! older tokens, so a deposed operator cannot act, and only one planner changes a cluster at a time.
 
-use std::sync::Arc;
-
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -59,11 +57,7 @@ impl Observer {
     /// Releases every fence that this process holds, so that a successor need not wait for it to expire. Best effort.
     pub(crate) async fn release_fences(&self) {
         let ask = FenceRequest { holder: self.holder.clone(), ttl_ms: 0 };
-        let clusters: Vec<_> = {
-            let clusters = self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            clusters.values().map(Arc::clone).collect()
-        };
-        for memory in clusters {
+        for memory in self.memories() {
             let mut memory = memory.lock().await;
             let held = memory.fence.take().is_some_and(|(since, _)| since.elapsed() < FENCE_TTL);
             let Some((_, observation)) = memory.round.take().filter(|_| held) else {

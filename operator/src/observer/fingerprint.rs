@@ -169,11 +169,11 @@ mod tests {
             "resources": {"memory": memory, "store_capacity_bytes": 1000},
         });
         *report.pointer_mut(pointer).unwrap() = value;
-        let FullReport { detailed: DetailedReport { report, details, resources }, replays } =
+        let FullReport { detailed: DetailedReport { report, details, resources }, replays, .. } =
             serde_json::from_value(report).unwrap();
         let answer = NodeAnswer { name: "n1".into(), url: "u".into(), pod: None, at: now(), report: Ok(report) };
         let address = Address { account: "A".into(), stream: "S".into(), consumer: None };
-        Hashes::of(&[answer], &[Details { replicas: details, replays, resources }]).of_stream(&address)
+        Hashes::of(&[answer], &[Details { replicas: details, replays, resources, paused: None }]).of_stream(&address)
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod fence;
 mod fingerprint;
 mod inventory;
 mod membership;
+mod pauses;
 mod recoveries;
 mod streams;
 mod test_write;
@@ -94,12 +95,13 @@ pub(crate) struct Observation {
     hashes: OnceLock<fingerprint::Hashes>,
 }
 
-/// What a node reports for status only.
+/// What a node reports besides the input of the planners.
 #[derive(Debug, Default)]
 struct Details {
     replicas: NodeDetails,
     replays: NodeReplays,
     resources: Option<NodeResources>,
+    paused: Option<pauses::Pauses>,
 }
 
 impl Observation {
@@ -244,6 +246,10 @@ impl Observer {
     fn memory(&self, key: &ClusterKey) -> Arc<Mutex<ClusterCache>> {
         let mut clusters = self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         Arc::clone(clusters.entry(key.clone()).or_default())
+    }
+
+    fn memories(&self) -> Vec<Arc<Mutex<ClusterCache>>> {
+        self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner).values().map(Arc::clone).collect()
     }
 
     /// Drops what is known of a cluster whose object is gone.
@@ -395,9 +401,10 @@ impl Observer {
             }
         };
         let (report, details) = match nodes.full_recovery(&url).await {
-            Ok(FullReport { detailed: DetailedReport { report, details, resources }, replays }) => {
-                (Ok(report), Details { replicas: details, replays, resources })
-            }
+            Ok(FullReport { detailed: DetailedReport { report, details, resources }, replays, paused_streams }) => (
+                Ok(report),
+                Details { replicas: details, replays, resources, paused: paused_streams.map(pauses::by_name) },
+            ),
             Err(error) => (Err(error), Details::default()),
         };
         self.metrics.node_called(NodeCall::Observe, report.is_ok());

@@ -49,11 +49,24 @@ impl Observer {
             Request::Durability(_) => NodeCall::DurabilityStep,
             Request::Transfer(_) => NodeCall::Leadership,
         };
+        let send = |url| observation.nodes.send(url, account, name, request);
+        self.change_stream(observation, first, (account, name), call, send).await
+    }
+
+    /// Like [`Self::send`], for any request that `send` makes to a node's URL.
+    pub(super) async fn change_stream<'a, F: Future<Output = Result<(), ClientError>>>(
+        &self,
+        observation: &'a Observation,
+        first: Option<&str>,
+        (account, name): (&str, &str),
+        call: NodeCall,
+        send: impl Fn(&'a str) -> F,
+    ) -> Result<(), ClientError> {
         let mut nodes: Vec<_> = answering(observation).collect();
         nodes.sort_by_key(|answer| first != Some(node_name(answer)));
         let mut result = Err(ClientError::nobody(observation.answers.len()));
         for answer in nodes {
-            result = observation.nodes.send(&answer.url, account, name, request).await;
+            result = send(&answer.url).await;
             self.metrics.node_called(call, result.is_ok());
             match &result {
                 Err(error) if error.class() == FailureClass::Transient => {

@@ -26,7 +26,7 @@ use crate::reconciler::inputs::Input;
 use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::pending::Pending;
 use crate::reconciler::requeue::{no_error, readable, within};
-use crate::reconciler::{pass, sweep, wave};
+use crate::reconciler::{pass, pauses, sweep, wave};
 use crate::stop::{stopped_before_sync, until_stopped};
 
 /// Objects of one kind reconciled at a time; most of one reconcile is waiting for nodes.
@@ -46,7 +46,8 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         control::<ObjectStore>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
         control::<Consumer>(Arc::clone(&context), &subscribers, stop).boxed_local(),
     ]);
-    let background = futures::future::join(watch_clusters(&context, &subscribers), wave::run(&context));
+    let background =
+        futures::future::join3(watch_clusters(&context, &subscribers), wave::run(&context), pauses::run(&context));
     futures::future::select(background.boxed_local(), controllers).await;
 }
 

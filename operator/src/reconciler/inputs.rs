@@ -135,6 +135,11 @@ impl Inputs {
         self.wake.notify_one();
     }
 
+    /// An object from the watch cache.
+    pub(super) fn cached<K: Input>(&self, namespace: &str, name: &str) -> Option<Arc<Guarded<K>>> {
+        K::cache(self).get()?.get(&ObjectRef::new(name).within(namespace))
+    }
+
     /// Waits for changes, and returns their clusters.
     pub(crate) async fn changed(&self) -> HashSet<ClusterKey> {
         self.wake.notified().await;

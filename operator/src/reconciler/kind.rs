@@ -57,6 +57,11 @@ pub(crate) trait Target: Send + Sync + 'static {
     fn address(&self) -> Address;
     /// Subjects it to what its cluster allows. Call it with the cluster that the next plan is made for.
     fn follow_policy(&mut self, _cluster: &StreamCluster) {}
+    /// Makes it wait like a paused object, if the plan continues a change that the stream's owner has paused. Returns
+    /// whether it must be planned again.
+    fn follow_pause(&mut self, _observation: &Observation, _planned: &Plan) -> bool {
+        false
+    }
     fn observe(
         &self,
         context: &Context,

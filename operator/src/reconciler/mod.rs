@@ -13,6 +13,7 @@ pub(crate) mod kind;
 pub(crate) mod owner;
 mod pacer;
 mod pass;
+pub(crate) mod pauses;
 mod pending;
 pub(crate) mod requeue;
 mod sweep;

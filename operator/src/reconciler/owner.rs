@@ -1,6 +1,7 @@
 //! Whether the object that owns a stream or consumer still exists.
 
 use kube_client::Api;
+use kube_client::core::PartialObjectMeta;
 
 use headwater_crds::{AdoptionPolicy, UpdatePolicy};
 use headwater_plan::wire::Owner;
@@ -11,8 +12,20 @@ use crate::reconciler::kind::Object;
 
 /// An object that cannot be read is assumed to exist.
 pub(crate) async fn is_gone<K: Object>(context: &Context, namespace: &str, name: &str) -> bool {
+    matches!(metadata::<K>(context, namespace, name).await, Ok(None))
+}
+
+/// `None` if the object certainly does not exist.
+pub(super) async fn metadata<K: Object>(
+    context: &Context,
+    namespace: &str,
+    name: &str,
+) -> kube_client::Result<Option<PartialObjectMeta<K>>> {
     let objects: Api<K> = Api::namespaced(context.quick.clone(), namespace);
-    objects.get_metadata(name).await.is_err_and(|error| says_gone(&error, name))
+    match objects.get_metadata(name).await {
+        Err(error) if says_gone(&error, name) => Ok(None),
+        found => found.map(Some),
+    }
 }
 
 /// The other object that owns the stream, if adoption depends on whether that object still exists.

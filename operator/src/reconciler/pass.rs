@@ -4,6 +4,7 @@
 mod deletion;
 mod execute;
 mod joining;
+mod pause;
 mod recoveries;
 mod settled;
 mod tenancy;
@@ -115,7 +116,13 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let mut observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Current).await;
         observation.check()?;
         let mut observed = self.observe(&target, &cluster, &observation, Freshness::Current).await;
+        if let Some(next) = Box::pin(self.pass_on_pause(&target, &observation, &mut observed)).await? {
+            return Ok(next);
+        }
         let mut planned = self.plan(&target, &observed);
+        if target.follow_pause(&observation, &planned) {
+            planned = self.plan(&target, &observed);
+        }
         if let Some(next) = Box::pin(self.join_wave(&target, &cluster, &observation, &mut observed, &planned)).await? {
             return Ok(next);
         }

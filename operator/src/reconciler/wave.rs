@@ -21,6 +21,7 @@ use crate::observer::{ClusterKey, Freshness, Observation, ROUND_MAX_AGE};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::reconciler::kind::Target as _;
+use crate::reconciler::pauses;
 use crate::reconciler::waves::Member;
 
 /// The shortest pause between rounds, in which steps take effect.
@@ -123,6 +124,9 @@ impl<'a> Wave<'a> {
                 true => drop(self.waiting.insert(uid.clone(), since)),
                 false => need = Need::Nothing,
             }
+        }
+        if pauses::is_held_by_another(observation, desired) {
+            need = Need::Nothing;
         }
         if need == Need::Nothing {
             self.context.waves.release(&self.key, member);

@@ -18,7 +18,7 @@ use crate::clock::now;
 use crate::observer::{Address, Freshness, Observation};
 use crate::reconciler::context::Context;
 use crate::reconciler::kind::{Status, Target};
-use crate::reconciler::owner;
+use crate::reconciler::{owner, pauses};
 
 impl Target for Desired {
     type Observed = Observed;
@@ -38,6 +38,16 @@ impl Target for Desired {
 
     fn follow_policy(&mut self, cluster: &StreamCluster) {
         Desired::follow_policy(self, cluster);
+    }
+
+    fn follow_pause(&mut self, observation: &Observation, planned: &Plan) -> bool {
+        let changes_durability = matches!(
+            planned.step,
+            Some(Step::ProposeDurability { .. } | Step::GrantDurability { .. } | Step::TransferLeadership { .. })
+        );
+        let must_wait = changes_durability && pauses::is_held_by_another(observation, self);
+        self.paused |= must_wait;
+        must_wait
     }
 
     async fn observe(
@@ -91,6 +101,7 @@ impl Target for Desired {
     ) -> StreamStatus {
         let mut computed = observation.stream_status(self, observed, plan, published);
         status::add_subjects(&mut computed, &observed.stream, published);
+        pauses::explain(&mut computed, observation, self, &observed.stream);
         computed
     }
 

@@ -67,6 +67,7 @@ label_values! {
         Fence = "fence",
         PutStream = "put_stream",
         DeleteStream = "delete_stream",
+        PauseStream = "pause_stream",
         GetConsumer = "get_consumer",
         ListConsumers = "list_consumers",
         ChangeConsumer = "change_consumer",

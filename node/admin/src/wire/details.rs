@@ -6,6 +6,7 @@ use crate::{LastRecovery, RecoveryCause};
 use headwater_protocol::rfc3339::ApiTime;
 use serde::{Deserialize, Serialize};
 
+use super::pause::PausedStream;
 use super::replay::{NodeReplays, ReplayDetails};
 use super::{GroupReport, NodeResources, RecoveryReport, StoreSpace, id_text};
 
@@ -99,6 +100,8 @@ pub struct DetailedReport {
 pub struct FullReport {
     pub detailed: DetailedReport,
     pub replays: NodeReplays,
+    /// From the node's copy of the catalog. `None` from a release that keeps no pauses.
+    pub paused_streams: Option<Vec<PausedStream>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -115,6 +118,8 @@ struct Json {
     format_level: u16,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     resources: Option<NodeResources>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    paused_streams: Option<Vec<PausedStream>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -129,12 +134,13 @@ struct Group {
 
 impl From<DetailedReport> for Json {
     fn from(detailed: DetailedReport) -> Self {
-        FullReport { detailed, replays: NodeReplays::new() }.into()
+        FullReport { detailed, replays: NodeReplays::new(), paused_streams: None }.into()
     }
 }
 
 impl From<FullReport> for Json {
-    fn from(FullReport { detailed: DetailedReport { report, details, resources }, replays }: FullReport) -> Self {
+    fn from(FullReport { detailed, replays, paused_streams }: FullReport) -> Self {
+        let DetailedReport { report, details, resources } = detailed;
         let RecoveryReport { cluster_id, node, node_id, boot_id, groups, space, format_level } = report;
         let groups = groups
             .into_iter()
@@ -144,12 +150,12 @@ impl From<FullReport> for Json {
                 report,
             })
             .collect();
-        Self { cluster_id, resources, node, node_id, boot_id, groups, space, format_level }
+        Self { cluster_id, resources, node, node_id, boot_id, groups, space, format_level, paused_streams }
     }
 }
 
 impl From<Json> for DetailedReport {
-    fn from(Json { cluster_id, resources, node, node_id, boot_id, groups, space, format_level }: Json) -> Self {
+    fn from(Json { cluster_id, resources, node, node_id, boot_id, groups, space, format_level, .. }: Json) -> Self {
         let details = groups.iter().map(|group| (group.report.group, group.details.clone())).collect();
         let groups = groups.into_iter().map(|group| group.report).collect();
         Self {
@@ -161,8 +167,8 @@ impl From<Json> for DetailedReport {
 }
 
 impl From<Json> for FullReport {
-    fn from(json: Json) -> Self {
+    fn from(mut json: Json) -> Self {
         let replays = json.groups.iter().map(|group| (group.report.group, group.replay)).collect();
-        Self { detailed: json.into(), replays }
+        Self { paused_streams: json.paused_streams.take(), detailed: json.into(), replays }
     }
 }

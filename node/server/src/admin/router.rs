@@ -31,7 +31,7 @@ use super::node::recovery::Reporter;
 use super::node::{config, control, history, maintenance, memory, recovery, restart_check};
 use super::streams::consumer_api::AdminConsumers;
 use super::streams::steps::Steps;
-use super::streams::{backup, catalog, consumer_api, losses, steps};
+use super::streams::{backup, catalog, consumer_api, losses, pause, steps};
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::regroup::ForcedRecovery;
 use crate::config::NodeConfig;
@@ -153,6 +153,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/v1/nodes/{name}/replace-check", get(replace_check::get))
         .route("/v1/nodes/{name}/stay", post(nodes::stay))
         .route(stream, get(catalog::get).put(catalog::put).delete(catalog::delete))
+        .route(&format!("{stream}/pause"), put(pause::put))
         .route(&format!("{stream}/losses"), delete(losses::delete))
         .route(&format!("{stream}/durability/step"), post(steps::durability::post))
         .route(

@@ -1,7 +1,7 @@
-//! Two situations that override the conditions derived from the plan.
+//! Situations that override the conditions derived from the plan.
 
 use headwater_crds::conditions::find;
-use headwater_crds::{Condition, ConditionType, Reason};
+use headwater_crds::{Condition, ConditionType, Reason, StreamStatus};
 
 use super::{NO, Report, YES};
 use crate::wire::is_lost;
@@ -50,6 +50,26 @@ impl Report<'_> {
             );
         }
     }
+}
+
+/// Adds to a paused object's status that the nodes do not hold its pause, and why.
+pub fn note_partial_pause(status: &mut StreamStatus, why: &str) {
+    if let Some(message) = pause_message(status) {
+        *message = format!("{message}; the nodes may still finish a durability change: {why}");
+    }
+}
+
+/// Says in the status that the pause is not the object's own.
+pub fn note_owners_pause(status: &mut StreamStatus) {
+    if let Some(message) = pause_message(status) {
+        "the object that owns the stream has paused its changes".clone_into(message);
+    }
+}
+
+fn pause_message(status: &mut StreamStatus) -> Option<&mut String> {
+    let mut conditions = status.conditions.iter_mut();
+    let reconciling = conditions.find(|it| it.r#type == ConditionType::Reconciling.as_str())?;
+    (reconciling.reason == Reason::Paused.as_str()).then_some(&mut reconciling.message)
 }
 
 fn set(conditions: &mut Vec<Condition>, new: Condition) {

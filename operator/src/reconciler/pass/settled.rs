@@ -32,7 +32,10 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let observation = observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
         observation.check()?;
         let fingerprint = observer.fingerprint(&observation, &address).await;
-        let observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
+        let mut observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
+        if Self::has_unknown_pause(&target, &observation, &mut observed) {
+            return Ok(None);
+        }
         let planned = self.plan(&target, &observed);
         let computed = self.report(&target, &observation, &observed, &planned);
         if planned.step.is_some() || self.pace(&planned, &computed).outcome != Outcome::Settled {

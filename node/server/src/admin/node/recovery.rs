@@ -18,6 +18,7 @@ use headwater_protocol::rfc3339;
 use headwater_replica::{Replica, report};
 
 use crate::admin::http::relay::FromPeer;
+use crate::admin::streams::pause;
 use crate::meta;
 use crate::meta::Meta;
 use crate::meta::formats::Formats;
@@ -55,7 +56,8 @@ pub(crate) async fn get(
     let memory = super::memory::describe(Reading::of(memory.budget()));
     let resources = Some(NodeResources { memory, store_capacity_bytes: reporter.space.capacity() });
     let (details, replays) = reporter.details().await;
-    let full = FullReport { detailed: DetailedReport { report, resources, details }, replays };
+    let paused_streams = Some(pause::list(&reporter.meta));
+    let full = FullReport { detailed: DetailedReport { report, resources, details }, replays, paused_streams };
     blocking(move || Json(full).into_response()).await
 }
 

@@ -9,13 +9,14 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use headwater_admin::wire;
 use headwater_admin::wire::{StreamDelete, StreamPut, StreamReport};
-use headwater_core::catalog::{FenceNumber, Owner, StreamEntry, StreamKey};
+use headwater_core::catalog::{FenceNumber, StreamEntry, StreamKey};
 use headwater_core::ids::Account;
 use headwater_credentials::auth_file::is_account_name;
 use headwater_protocol::api::stream_config::StreamConfig;
 use headwater_protocol::rfc3339::ApiTime;
 use serde_json::json;
 
+use super::owner;
 use crate::admin::cluster::fence::Fences;
 use crate::admin::http::call::Call;
 use crate::admin::http::error::Refusal;
@@ -24,9 +25,6 @@ use crate::jetstream::stream_catalog::{ChangeError, StreamCatalog};
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::shard::catch_up::CatchUp;
-
-/// The prefix of the stored UID of an owner that adopted an existing stream.
-const ADOPTED: &str = "adopted:";
 
 type Name = Path<(String, String)>;
 
@@ -57,18 +55,21 @@ async fn require_lease(meta: &Meta) -> Result<(), Refusal> {
     waited.map_err(|_| Refusal::no_leader("the catalog's leader cannot reach a quorum"))?
 }
 
-fn owner_report(owner: &Owner) -> wire::Owner {
-    let uid = owner.uid.as_deref().unwrap_or_default();
-    let (adopted, uid) = match uid.strip_prefix(ADOPTED) {
-        Some(uid) => (true, uid),
-        None => (false, uid),
-    };
-    wire::Owner { namespace: owner.namespace.clone(), name: owner.name.clone(), uid: uid.to_owned(), adopted }
+/// The stream's entry. Must run on the catalog's leader.
+pub(super) async fn current_entry(meta: &Meta, account: &Account, name: &str) -> Result<StreamEntry, Refusal> {
+    require_lease(meta).await?;
+    entry(meta, account, name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))
 }
 
-fn owner_record(owner: &wire::Owner) -> Owner {
-    let uid = if owner.adopted { format!("{ADOPTED}{}", owner.uid) } else { owner.uid.clone() };
-    Owner { namespace: owner.namespace.clone(), name: owner.name.clone(), uid: Some(uid).filter(|u| !u.is_empty()) }
+pub(super) fn check_owner(entry: &StreamEntry, asking: Option<&wire::Owner>) -> Result<(), Refusal> {
+    match (asking, entry.owner.as_ref().map(owner::report)) {
+        (None, None) => Ok(()),
+        (Some(asking), Some(owner)) if asking.same(&owner) => Ok(()),
+        (_, theirs) => {
+            let whose = theirs.map_or_else(|| "nobody".to_owned(), |o| o.to_string());
+            Err(Refusal::conflict("not_owner", format!("the stream belongs to {whose}")))
+        }
+    }
 }
 
 /// Converts a catalog entry into the admin API's type.
@@ -78,7 +79,7 @@ pub(crate) fn stream_report(entry: &StreamEntry) -> StreamReport {
         account: entry.key.account.clone(),
         name: entry.key.name.clone(),
         config: entry.config.clone(),
-        owner: entry.owner.as_ref().map(owner_report),
+        owner: entry.owner.as_ref().map(owner::report),
         generation: entry.generation.get(),
         created: created.ok().and_then(|v| v.as_str().map(str::to_owned)).unwrap_or_default(),
     }
@@ -102,8 +103,7 @@ pub(crate) async fn get(
         };
         return admin_relay.forward_to_meta_leader(&call).await;
     }
-    require_lease(&meta).await?;
-    let entry = entry(&meta, account, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
+    let entry = current_entry(&meta, account, &name).await?;
     Ok(Json(stream_report(&entry)).into_response())
 }
 
@@ -149,7 +149,7 @@ async fn put_here(
     // checked.
     fences.verify(put.fence).await?;
     require_lease(meta).await?;
-    let owner = put.owner.as_ref().map(owner_record);
+    let owner = put.owner.as_ref().map(|owner| owner::record(owner, false));
     let Some(current) = entry(meta, account, name) else {
         if put.generation != 0 {
             return Err(Refusal::not_found(format!("the stream {name} of generation {} is gone", put.generation)));
@@ -182,9 +182,7 @@ pub(crate) async fn delete(
     if !meta.leads() {
         return admin_relay.forward_to_meta_leader(&call).await;
     }
-    require_lease(&meta).await?;
-    let current =
-        entry(&meta, account, &name).ok_or_else(|| Refusal::not_found(format!("there is no stream {name}")))?;
+    let current = current_entry(&meta, account, &name).await?;
     if current.generation.get() != delete.generation {
         return Err(Refusal::conflict(
             "stale_generation",
@@ -194,31 +192,7 @@ pub(crate) async fn delete(
             ),
         ));
     }
-    let theirs = current.owner.as_ref().map(owner_report);
-    let owned = match (&delete.owner, &theirs) {
-        (None, None) => true,
-        (Some(asking), Some(owner)) => asking.same(owner),
-        _ => false,
-    };
-    if !owned {
-        let whose = theirs.map_or_else(|| "nobody".to_owned(), |o| o.to_string());
-        return Err(Refusal::conflict("not_owner", format!("the stream belongs to {whose}")));
-    }
+    check_owner(&current, delete.owner.as_ref())?;
     stream_catalog.delete_in_catalog(account, &name, current.owner, Some(FenceNumber::new(delete.fence))).await?;
     Ok(Json(json!({"deleted": true})).into_response())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_owner_round_trips_through_the_catalog() {
-        for adopted in [false, true] {
-            for uid in ["", "0b3c"] {
-                let owner = wire::Owner { namespace: "shop".into(), name: "orders".into(), uid: uid.into(), adopted };
-                assert_eq!(owner_report(&owner_record(&owner)), owner);
-            }
-        }
-    }
 }

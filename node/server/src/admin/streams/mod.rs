@@ -5,5 +5,7 @@ pub(super) mod catalog;
 pub(crate) mod consumer_api;
 pub(super) mod consumers;
 pub(super) mod losses;
+mod owner;
+pub(super) mod pause;
 pub(crate) mod planner;
 pub(crate) mod steps;

@@ -2,8 +2,8 @@
 //!
 //! A client's stream update puts the new durability into the catalog, and from there into the stream's Raft log. The
 //! replicas must then be switched one at a time. An operator does that if it holds the fence. Otherwise the catalog's
-//! leader does it here, with the same planning code. While all streams are known to be in sync, the planner sends no
-//! requests and writes nothing.
+//! leader does it here, with the same planning code, unless the stream's owner has paused it. While all streams are
+//! known to be in sync, the planner sends no requests and writes nothing.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -19,6 +19,7 @@ use headwater_core::ids::{Account, Generation, LogIndex, NodeId, StreamId};
 use headwater_replica::{Replica, View};
 
 use super::catalog::stream_report;
+use super::owner::is_paused;
 use super::steps::Steps;
 use crate::admin;
 use crate::admin::StepOutcome;
@@ -123,7 +124,9 @@ impl Planner {
         let (mut unsettled, mut slice) = (Vec::new(), TimeSlice::start());
         for id in streams {
             slice.yield_if_spent().await;
-            let Some(entry) = self.meta.read(|c| c.stream(id).cloned()) else { continue };
+            let Some(entry) = self.meta.read(|c| c.stream(id).filter(|entry| !is_paused(entry)).cloned()) else {
+                continue;
+            };
             // The target of an unreadable configuration is unknown, so there is nothing to roll out.
             let Ok(config) = self.meta.config_in(&entry) else { continue };
             let is_settled = match self.streams.routes().replica(id) {

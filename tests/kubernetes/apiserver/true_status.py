@@ -1,0 +1,72 @@
+"""A pause holds without the operator, and a status that the API server rejects does not leave a false one behind."""
+
+import json
+import time
+from typing import Any
+
+from cases import STREAMS, js, shard
+from harness import World
+from kinds import apply_all, converged, manifest, patch, reaches, restart_operator, typed_case
+from lib.kube import TIMEOUT, get, kubectl
+from lib.waiting import expect, wait_until
+
+# The nodes' planner takes a turn each second.
+PLANNER_TURNS_SECONDS = 2.5
+
+shard("fleet")
+
+
+def report(world: Any) -> Any:
+    return world.nodes[0].get("/v1/recovery")
+
+
+def paused_streams(world: World) -> list[str]:
+    return sorted(each["name"] for each in report(world)["paused_streams"])
+
+
+def sync_modes(world: World, name: str) -> list[str]:
+    [group] = [each for each in report(world)["groups"] if each["stream"] == name]
+    return sorted(voter["effective"]["sync_mode"] for voter in group["voters"])
+
+
+def ask_for_no_wait(world: World, name: str) -> None:
+    config = js(world, f"STREAM.INFO.{name}")["config"]
+    answer = js(world, f"STREAM.UPDATE.{name}", config | {"metadata": {"headwater.sync_mode": "noWait"}})
+    expect("error" not in answer, f"{name}: {answer}")
+
+
+@typed_case
+def a_pause_holds_without_the_operator_and_ends_with_its_object(world: World) -> None:
+    """the nodes leave a paused stream alone, and continue once its annotation or its object is gone"""
+    held = ["p-deleted", "p-resumed"]
+    objects = [manifest("Stream", name, replicas=3, updatePolicy="CreateOnly") for name in (*held, "p-free")]
+    apply_all(*objects, manifest("Stream", "p-observer", name="p-resumed", updatePolicy="ObserveOnly"))
+    for name in (*held, "p-free"):
+        converged("Stream", name)
+    apply_all(manifest("Stream", "p-rival", name="p-resumed"))
+    reaches("Stream", "p-rival", "Stalled", "True", "AdoptionRefused")
+    kubectl("annotate", STREAMS, *held, "headwater.dev/paused=true")
+    for name in held:
+        reaches("Stream", name, "Reconciling", "False", "Paused", "remove the annotation")
+    expect(paused_streams(world) == held, "the status says so before the nodes know")
+
+    world.operator.stop()
+    for name in (*held, "p-free"):
+        ask_for_no_wait(world, name)
+    wait_until(TIMEOUT, "the nodes change the other stream", lambda: sync_modes(world, "p-free") == ["noWait"] * 3)
+    time.sleep(PLANNER_TURNS_SECONDS)
+    expect([sync_modes(world, name) for name in held] == [["always"] * 3] * 2, "a paused stream has changed")
+
+    kubectl("delete", STREAMS, "p-deleted")
+    restart_operator(world)
+    reaches("Stream", "p-observer", "DurabilityInSync", "False", "Rolling")
+    reaches("Stream", "p-observer", "Reconciling", "False", "Paused", "the object that owns the stream")
+    wait_until(TIMEOUT, "the deleted object's pause ends", lambda: paused_streams(world) == ["p-resumed"])
+    expect(sync_modes(world, "p-resumed") == ["always"] * 3, "another object has changed a paused stream")
+    expect(condition(get(STREAMS, "p-rival"), "Stalled")[0] == "True", "the owner's pause has hidden a conflict")
+    kubectl("annotate", STREAMS, "p-resumed", "headwater.dev/paused-")
+    wait_until(TIMEOUT, "the change finishes", lambda: sync_modes(world, "p-resumed") == ["noWait"] * 3)
+    wait_until(TIMEOUT, "the pause ends", lambda: not paused_streams(world))
+    kubectl("delete", STREAMS, "p-rival", "p-resumed", "p-free", "p-observer")
+    for name in (*held, "p-free"):
+        js(world, f"STREAM.DELETE.{name}")
