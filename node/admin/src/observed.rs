@@ -336,6 +336,11 @@ pub fn assemble(account: &str, stream: &str, answers: &[NodeAnswer], entry: Stre
     let mut replicas: Vec<ReplicaView> = Vec::new();
     for voter in &lead.voters {
         let mut view = replica_view(&voter.node, Some(voter.node_id), &nodes, &groups, now);
+        if lead.learners.contains(&voter.node) && view.boot_id.is_some() {
+            // What the node reports is its new replica.
+            let former = ReplicaView::unknown(&voter.node, "its new replica does not vote yet", view.at);
+            view = ReplicaView { pod: view.pod, boot_id: view.boot_id, ..former };
+        }
         view.recorded =
             Some(Recorded { effective: voter.effective, generation: voter.generation, granted: voter.granted });
         replicas.push(view);

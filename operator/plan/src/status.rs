@@ -350,11 +350,16 @@ impl Report<'_> {
         }
         let mut reason = Reason::AllRecovered;
         let mut texts = Vec::new();
-        for replica in &self.observed.replicas {
+        let has_former_voter = |node: &str| self.observed.voters().any(|voter| voter.node == node);
+        for replica in self.by_node() {
             match &replica.reach {
                 Reach::Unreachable { why } => {
                     reason = worse(reason, Reason::ReplicaMissing);
                     texts.push(format!("{} does not answer: {why}", replica.node));
+                }
+                Reach::Reachable if replica.phase.serves() && !replica.voter && has_former_voter(&replica.node) => {
+                    reason = worse(reason, Reason::ReplicaRecovering);
+                    texts.push(format!("{} has a new replica, which does not vote yet", replica.node));
                 }
                 Reach::Reachable if replica.phase.serves() => {}
                 Reach::Reachable => {
@@ -376,7 +381,7 @@ impl Report<'_> {
             return (NO, reason, texts.join("; "));
         }
         if texts.is_empty() {
-            let text = format!("{} of {0} replicas", self.observed.replicas.len());
+            let text = format!("{} of {0} replicas", self.by_node().count());
             return (YES, Reason::AllRecovered, text);
         }
         (NO, reason, texts.join("; "))
@@ -475,11 +480,16 @@ impl Report<'_> {
         })
     }
 
+    /// One replica for each node. A node that refills its replica is both the former voter and a learner, and the one
+    /// that answers stands for it.
+    fn by_node(&self) -> impl Iterator<Item = &ReplicaView> {
+        let nodes = self.observed.replicas.chunk_by(|a, b| a.node == b.node);
+        nodes.filter_map(|members| members.iter().max_by_key(|member| member.reach.is_reachable()))
+    }
+
     fn replicas(&self) -> Vec<ReplicaStatus> {
         let desired = self.observed.group.as_ref().map(|group| group.desired);
-        self.observed
-            .replicas
-            .iter()
+        self.by_node()
             .map(|replica| {
                 let marks = replica.watermarks;
                 let known = replica.reach.is_reachable();

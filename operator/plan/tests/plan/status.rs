@@ -380,3 +380,35 @@ fn an_operation_keeps_its_start_and_fence_until_it_changes() {
     let second = report(&world, &wanted, Some(&first)).operation.unwrap();
     assert_eq!(Some(&second), first.operation.as_ref());
 }
+
+#[test]
+fn a_node_that_refills_its_replica_is_listed_once_and_does_not_count_for_the_quorum() {
+    let (mut world, wanted) = (idle().0, desired_state(ASYNC));
+    let refilling = |world: &World, former_id: u64| {
+        let mut answers = world.answers();
+        let lead = &mut answers[0].report.as_mut().unwrap().groups[0];
+        (lead.voters[1].node_id, lead.learners) = (former_id, vec!["n2".to_owned()]);
+        let seen = assemble("$G", NAME, &answers, world.entry(), world.now());
+        status::report(&wanted, &seen, &plan(&wanted, &seen, world.now()), None, world.now())
+    };
+    let says = |status: &StreamStatus, kind| {
+        let condition = find(&status.conditions, kind).unwrap();
+        format!("{}: {}", condition.reason, condition.message)
+    };
+    // The node has the same store, or a new one.
+    for former_id in [2, 99] {
+        (world.node("n2").phase, world.node("n3").up) = (ReplicaPhase::CatchingUp, true);
+        let status = refilling(&world, former_id);
+        let listed: Vec<_> = status.replicas.iter().map(|replica| (replica.node.as_str(), replica.phase)).collect();
+        let recovered = ReplicaPhase::Recovered;
+        assert_eq!(listed, [("n1", recovered), ("n2", ReplicaPhase::CatchingUp), ("n3", recovered)]);
+        assert_eq!(says(&status, ConditionType::Recovered), "ReplicaRecovering: n2 is CatchingUp");
+        assert!(says(&status, ConditionType::Ready).starts_with("Available"));
+
+        (world.node("n2").phase, world.node("n3").up) = (recovered, false);
+        let status = refilling(&world, former_id);
+        assert!(says(&status, ConditionType::Recovered).contains("n2 has a new replica, which does not vote yet"));
+        assert_eq!(says(&status, ConditionType::Ready), "NoQuorum: only 1 of 3 voters are able to answer");
+        assert_eq!(status.ready_replicas.as_deref(), Some("1/3"));
+    }
+}
