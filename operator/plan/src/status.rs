@@ -28,12 +28,12 @@ use crate::time::Now;
 use crate::wire::{Durability, LossKind};
 use crate::wording::{self, BY_ITSELF, CHECK_NODES, CHECK_REPLICA, Kind};
 
-#[doc(hidden)]
-pub use blocked::obstructed;
 pub use blocked::{
     account_not_found, awaiting_restore, cluster_not_found, cluster_trouble, invalid, refused, restore_not_found,
     unreachable,
 };
+#[doc(hidden)]
+pub use blocked::{fallbacks, obstructed};
 pub use details::{add_details, add_subjects};
 #[doc(hidden)]
 pub use details::{add_replays, keep_rejoining};

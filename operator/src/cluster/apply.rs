@@ -13,7 +13,7 @@ use headwater_crds::{ClusterReason, StreamClusterSpec};
 use headwater_plan::cluster::Problem;
 
 use crate::certificates::Data;
-use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message};
+use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message, is_refusal};
 use crate::ownership::{check_pvcs, conflict, find, is_ours};
 use crate::resources::{self, GeneratedSecret, Manifest};
 
@@ -57,12 +57,6 @@ pub(crate) async fn apply(
         }
         Err(error) => Err(error),
     }
-}
-
-/// Whether the API server rejected the object itself, so that a retry cannot help.
-fn is_refusal(error: &kube_client::Error) -> bool {
-    // The API server reports an unknown field with status 500.
-    matches!(code(error), Some(400 | 403 | 422)) || error_message(error).contains("typed patch object")
 }
 
 /// Deletes an object that is no longer wanted, if it exists and is the cluster's.

@@ -116,6 +116,12 @@ pub(crate) fn code(error: &kube_client::Error) -> Option<u16> {
     }
 }
 
+/// Whether the API server rejected the object itself, so that a retry cannot help.
+pub(crate) fn is_refusal(error: &kube_client::Error) -> bool {
+    // The API server reports an unknown field and a duplicate key with status 500.
+    matches!(code(error), Some(400 | 403 | 413 | 422)) || error_message(error).contains("typed patch object")
+}
+
 /// The API server's message, without the rest of its response.
 pub(crate) fn error_message(error: &kube_client::Error) -> String {
     match error {

@@ -5,6 +5,7 @@ mod deletion;
 mod execute;
 mod joining;
 mod pause;
+mod publish;
 mod recoveries;
 mod settled;
 mod tenancy;
@@ -13,7 +14,6 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use kube_client::{Api, ResourceExt as _};
-use tokio::time::Instant;
 
 use headwater_crds::conditions::{AccessReason, find};
 use headwater_crds::{ConditionType, StreamCluster, StreamStatus};
@@ -22,8 +22,6 @@ use headwater_plan::events::object_events;
 use headwater_plan::{Plan, Step, StreamView, WaitingOn, refusal, status, wording};
 
 use crate::clock::now;
-use crate::kubernetes::definitions;
-use crate::kubernetes::writes::write_status;
 use crate::observer::{ClusterKey, Freshness, Observation};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
@@ -288,43 +286,6 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         } else {
             Next::new(Outcome::Settled, self.context.resync)
         }
-    }
-
-    async fn publish_unplanned(&self, shared: StreamStatus) -> kube_client::Result<()> {
-        self.publish(self.published().cloned().unwrap_or_default().with_shared(shared)).await
-    }
-
-    /// Queues the object for a write of its numbers, and returns whether its time has come.
-    fn has_write_slot(&self) -> bool {
-        let pacer = if K::KIND == Kind::Consumer { &self.context.consumer_writes } else { &self.context.stream_writes };
-        self.context.note(&self.uid, |note| *note.write_slot.get_or_insert_with(|| pacer.reserve()) <= Instant::now())
-    }
-
-    /// Writes the status if that is due, with an event for each notable change.
-    async fn publish(&self, computed: T::Status) -> kube_client::Result<()> {
-        let (published, about) = (self.published().cloned().unwrap_or_default(), self.object.object_ref(&()));
-        let computed = definitions::storable(&K::kind(&()), computed);
-        let mut shared = computed.shared().into_owned();
-        let held = self.context.note(&self.uid, |note| note.unreported_recoveries.clone());
-        self.context.events.publish_recoveries(&about, &published.shared(), &mut shared, &held).await;
-        let computed = computed.with_shared(shared);
-        let written = self.context.note(&self.uid, |note| note.status_written);
-        let since_ms = written.map_or(i64::MAX, |at| i64::try_from(at.elapsed().as_millis()).unwrap_or(i64::MAX));
-        if !published.write_due(&computed, since_ms) {
-            return Ok(());
-        }
-        // Changes of state, and the progress of a recovery or a flush, do not queue.
-        if !published.write_due(&computed, status::INDEX_WRITE_BUSY_MS) && !self.has_write_slot() {
-            return Ok(());
-        }
-        write_status(&self.context.client, self.object, &computed).await?;
-        self.context.metrics.status_written(K::KIND);
-        self.context.note(&self.uid, |note| (note.status_written, note.write_slot) = (Some(Instant::now()), None));
-        let events = object_events::between(&published.shared(), &computed.shared());
-        for (reason, note) in events {
-            self.context.events.publish(&about, reason, note).await;
-        }
-        Ok(())
     }
 }
 

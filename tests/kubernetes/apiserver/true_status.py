@@ -2,12 +2,13 @@
 
 import json
 import time
+from collections.abc import Callable
 from typing import Any
 
 from cases import STREAMS, js, shard
 from harness import World
 from kinds import apply_all, converged, manifest, patch, reaches, restart_operator, typed_case
-from lib.kube import TIMEOUT, get, kubectl
+from lib.kube import TIMEOUT, condition, get, kubectl
 from lib.waiting import expect, wait_until
 
 # The nodes' planner takes a turn each second.
@@ -70,3 +71,44 @@ def a_pause_holds_without_the_operator_and_ends_with_its_object(world: World) ->
     kubectl("delete", STREAMS, "p-rival", "p-resumed", "p-free", "p-observer")
     for name in (*held, "p-free"):
         js(world, f"STREAM.DELETE.{name}")
+
+
+def reject_statuses(unless: str) -> None:
+    rule = {"apiGroups": ["headwater.dev"], "apiVersions": ["*"], "operations": ["UPDATE"]}
+    match = {"resourceRules": [rule | {"resources": ["streams/status"], "resourceNames": ["rejected"]}]}
+    # Another field manager writes ReconcileFailed, and leaves the rest as it is.
+    is_failure = "request.options.fieldManager == 'headwater-operator-failures'"
+    policy = {"matchConstraints": match, "validations": [{"expression": f"{is_failure} || {unless}"}]}
+    binding = {"policyName": "statuses", "validationActions": ["Deny"]}
+    for kind, spec in (("ValidatingAdmissionPolicy", policy), ("ValidatingAdmissionPolicyBinding", binding)):
+        head = {"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": "statuses"}}
+        kubectl("apply", "-f", "-", stdin=json.dumps(head | {"spec": spec}))
+
+
+@typed_case
+def a_rejected_status_is_followed_by_a_smaller_one(world: World) -> None:
+    """a status that the API server rejects gives way to its conditions alone, or else to Ready=Unknown"""
+    apply_all(manifest("Stream", "rejected", deletionPolicy="Delete"))
+    converged("Stream", "rejected")
+
+    def edit_until(what: str, holds: Callable[[Any], bool]) -> None:
+        """A policy takes a moment to come into force."""
+
+        def probe() -> bool:
+            patch("Stream", "rejected", description=str(time.time()))
+            return holds(get(STREAMS, "rejected"))
+
+        wait_until(TIMEOUT, what, probe)
+
+    try:
+        reject_statuses(unless="!has(object.status.replicas) || size(object.status.replicas) == 0")
+        edit_until("the details are gone", lambda found: not found["status"].get("replicas"))
+        reaches("Stream", "rejected", "ReconcileFailed", "True", "APIError", "ValidatingAdmissionPolicy")
+        expect(condition(get(STREAMS, "rejected"), "Ready")[0] == "True", "the stream serves")
+        reject_statuses(unless="object.status.conditions.all(c, c.type != 'Ready' || c.status != 'True')")
+        edit_until("Ready is unknown", lambda found: condition(found, "Ready")[0] == "Unknown")
+    finally:
+        kubectl("delete", "validatingadmissionpolicybinding,validatingadmissionpolicy", "statuses")
+    edit_until("the status is whole again", lambda found: bool(found["status"].get("replicas")))
+    converged("Stream", "rejected")
+    kubectl("delete", STREAMS, "rejected")

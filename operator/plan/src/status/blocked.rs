@@ -99,6 +99,23 @@ pub fn refused(status: &mut StreamStatus, generation: i64, why: &str, now: Now) 
     ));
 }
 
+/// What to write, in this order, after the API server has rejected `computed`: its conditions without the details,
+/// and then conditions that claim nothing.
+pub fn fallbacks(computed: &StreamStatus, previous: &StreamStatus, now: Now) -> [StreamStatus; 2] {
+    let generation = computed.observed_generation.unwrap_or(0);
+    let text = "the API server rejects this object's status; see the condition ReconcileFailed";
+    let ready = (ConditionStatus::Unknown, Reason::Unknown.as_str(), text);
+    let unknown = blocked(generation, ready, None, Some(previous), now);
+    let brief = StreamStatus {
+        leader: computed.leader.clone(),
+        promise: computed.promise.clone(),
+        ready_replicas: computed.ready_replicas.clone(),
+        conditions: computed.conditions.clone(),
+        ..unknown.clone()
+    };
+    [brief, StreamStatus { replicas: Vec::new(), ..unknown }]
+}
+
 fn blocked(
     generation: i64,
     (ready, reason, text): (ConditionStatus, &str, &str),
