@@ -91,11 +91,11 @@ async fn control<K: Runnable>(
 ) {
     served::until_listable(context.api::<K>()).await;
     let reader = writer.as_reader();
-    let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
+    let events = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
         .modify(shrink)
         .reflect(writer)
-        .inspect(move |_| on_change())
-        .applied_objects();
+        .inspect(move |_| on_change());
+    let objects = watches::stored_objects(events, reader.clone());
     let jobs = watches::watch(context.api::<Job>(), watcher::Config::default().labels(NAME_LABEL)).touched_objects();
     Controller::for_stream(objects, reader)
         .with_config(Config::default().concurrency(CONCURRENCY))

@@ -59,13 +59,11 @@ pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
         () = until_stopped(stop.clone()) => return,
     };
     let (reader, writer) = reflector::store();
-    let objects = watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default())
-        .reflect(writer)
-        .applied_objects()
-        .predicate_filter(
-            predicates::generation.combine(predicates::annotations),
-            kube_runtime::PredicateConfig::default(),
-        );
+    let events = watches::watch(context.api::<Guarded<StreamCluster>>(), watcher::Config::default()).reflect(writer);
+    let objects = watches::stored_objects(events, reader.clone()).predicate_filter(
+        predicates::generation.combine(predicates::annotations),
+        kube_runtime::PredicateConfig::default(),
+    );
     Controller::for_stream(objects, reader.clone())
         .with_config(Config::default().concurrency(CONCURRENCY))
         .watches_stream(parts::<Pod>(&context), |pod| cluster_of(&pod))

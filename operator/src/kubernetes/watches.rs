@@ -6,9 +6,11 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kube_client::core::DeserializeGuard;
 use kube_client::{Api, Resource};
+use kube_runtime::reflector::Store;
+use kube_runtime::watcher::Event;
 use kube_runtime::{WatchStreamExt as _, watcher};
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
@@ -32,7 +34,7 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(24);
 pub(crate) fn watch<K>(
     api: Api<K>,
     config: watcher::Config,
-) -> impl Stream<Item = watcher::Result<watcher::Event<K>>> + Send + 'static
+) -> impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static
 where
     K: Resource + Clone + Debug + DeserializeOwned + Send + 'static,
 {
@@ -53,7 +55,55 @@ where
         .filter(|event| std::future::ready(event.is_ok()))
 }
 
+/// The objects that are added or changed, from events that have passed through the writer of `store`.
+///
+/// A list reaches the store only after its last page, and a controller reconciles what is in the store. So listed
+/// objects are held back until then.
+pub(crate) fn stored_objects<K>(
+    events: impl Stream<Item = watcher::Result<Event<K>>>,
+    store: Store<K>,
+) -> impl Stream<Item = watcher::Result<K>>
+where
+    K: Resource<DynamicType = ()> + Clone + Send + Sync + 'static,
+{
+    events.flat_map(move |event| match event {
+        Ok(Event::Apply(object)) => stream::iter([Ok(object)]).boxed(),
+        Ok(Event::InitDone) => stream::iter(store.state()).map(|object| Ok(K::clone(&object))).boxed(),
+        Ok(Event::Init | Event::InitApply(_) | Event::Delete(_)) => stream::empty().boxed(),
+        Err(error) => stream::iter([Err(error)]).boxed(),
+    })
+}
+
 fn says_kind_is_missing(error: &watcher::Error) -> bool {
     use watcher::Error::{InitialListFailed, WatchStartFailed};
     matches!(error, InitialListFailed(error) | WatchStartFailed(error) if code(error) == Some(404))
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use kube_client::ResourceExt as _;
+    use kube_runtime::reflector::{self, ObjectRef};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_listed_object_triggers_only_once_the_store_has_it() {
+        let object = |name: &str, version: &str| -> ConfigMap {
+            serde_json::from_value(serde_json::json!({"metadata": {"name": name, "resourceVersion": version}})).unwrap()
+        };
+        let first = [Event::Init, Event::InitApply(object("edited", "1")), Event::InitDone];
+        let again = [object("edited", "2"), object("new", "3")].map(Event::InitApply);
+        let last = [Event::InitDone, Event::Apply(object("new", "4")), Event::Delete(object("new", "5"))];
+        let events = first.into_iter().chain([Event::Init]).chain(again).chain(last);
+        let (reader, writer) = reflector::store();
+        let triggers = stored_objects(stream::iter(events).map(Ok).reflect(writer), reader.clone()).map(|object| {
+            let object = object.unwrap();
+            assert_eq!(reader.get(&ObjectRef::from_obj(&object)).as_deref(), Some(&object));
+            object.resource_version().unwrap()
+        });
+        let mut versions: Vec<_> = triggers.collect().await;
+        versions.sort();
+        assert_eq!(versions, ["1", "2", "3", "4"]);
+    }
 }

@@ -84,11 +84,11 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
     context.metrics.census.follow(K::KIND, reader.clone(), |object| Some(object.published()?.conditions()));
     // Status writes must not trigger a reconcile.
     let changed = predicates::generation.combine(predicates::finalizers).combine(predicates::annotations);
-    let objects = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
+    let events = watches::watch(context.api::<Guarded<K>>(), watcher::Config::default())
         .modify(shrink)
         .inspect(context.access.track(reader.clone()))
-        .reflect(writer)
-        .applied_objects()
+        .reflect(writer);
+    let objects = watches::stored_objects(events, reader.clone())
         .predicate_filter(changed, kube_runtime::PredicateConfig::default())
         .inspect({
             // An edit or a pause stops the stream's steps at once, however many reconciles are queued.
