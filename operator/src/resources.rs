@@ -119,7 +119,6 @@ impl Blueprint<'_> {
                     "name": self.name,
                     "uid": self.uid,
                     "controller": true,
-                    "blockOwnerDeletion": true,
                 }],
             },
         });
