@@ -6,7 +6,7 @@ import unittest
 from fixtures import Storage, cluster, create
 from lib.fake_s3 import FakeS3
 from lib.files import scratch
-from lib.loopback import Response
+from lib.loopback import Response, serve
 from lib.s3 import BUCKET
 from lib.token_service import TokenService
 
@@ -80,6 +80,14 @@ class Identities(unittest.TestCase):
         for source, variable in zip(SOURCES, ("WEB_IDENTITY", "CONTAINER_AUTHORIZATION"), strict=True):
             self.assertIn(f"AWS_{variable}_TOKEN_FILE", self.run_as(source, "list", fails="AccessDenied"))
         self.assertEqual(len(self.tokens.failures), 1)
+
+    def test_a_token_in_the_clear_bypasses_the_proxy(self):
+        proxied = []
+        with serve(lambda request: proxied.append(request.path) or Response(503)) as port:
+            proxy = f"http://127.0.0.1:{port}"
+            self.run_as("pod-identity", "list", "--s3-retry-for=0s", fails="StorageUnavailable", HTTP_PROXY=proxy)
+        self.assertEqual(len(self.tokens.issued), 1)
+        self.assertEqual({path.split("/")[2] for path in proxied}, {f"127.0.0.1:{self.s3.port}"})
 
     def test_sts_needs_a_trusted_certificate(self):
         storage = Storage(f"s3://{BUCKET}", self.s3.port, **self.tokens.environment())

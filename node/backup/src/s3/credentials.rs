@@ -21,6 +21,7 @@ const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 const WEB_TOKEN_FILE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const AGENT_URL: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const AGENT_TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
+const EVERY_HOST: &str = "*,0.0.0.0/0,::/0";
 /// The agents of ECS and EKS, which run on the same host and have no TLS.
 const AGENTS: [IpAddr; 3] = [
     IpAddr::V4(Ipv4Addr::new(169, 254, 170, 2)),
@@ -113,7 +114,13 @@ impl Source {
                         "{AGENT_TOKEN_FILE} {token_file} contains a line break or another control character"
                     )));
                 }
-                let builder = builder(url.scheme() == "http")?
+                let is_http = url.scheme() == "http";
+                let mut builder = builder(is_http)?;
+                if is_http {
+                    // The library has no switch for `HTTP_PROXY`, but a proxy that applies to no host replaces it.
+                    builder = builder.with_proxy_url(url.as_str()).with_proxy_excludes(EVERY_HOST);
+                }
+                let builder = builder
                     .with_config(Key::ContainerCredentialsFullUri, url)
                     .with_config(Key::ContainerAuthorizationTokenFile, token_file);
                 let settings = "the service account's pod identity association, and AWS_CONTAINER_CREDENTIALS_FULL_URI";
