@@ -42,7 +42,7 @@ const SUBJECT: &str = r"^[^\s.]+(\.[^\s.]+)*$";
     printcolumn(name = "Dead-Letters-Held", type_ = "integer", json_path = ".status.deadLettersHeld"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(name = "Name-On-Server", type_ = "string", json_path = ".status.name", priority = 1),
-    printcolumn(name = "Account", type_ = "string", json_path = ".spec.account", priority = 1),
+    printcolumn(name = "Account", type_ = "string", json_path = ".*.account", priority = 1),
     printcolumn(name = "Redelivered", type_ = "integer", json_path = ".status.redelivered", priority = 1),
     printcolumn(name = "Observed", type_ = "date", json_path = ".status.observedAt", priority = 1),
     printcolumn(

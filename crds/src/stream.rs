@@ -88,7 +88,8 @@ use crate::units;
     ),
     printcolumn(name = "Subjects", type_ = "string", json_path = ".spec.subjects", priority = 1),
     printcolumn(name = "Replicas", type_ = "integer", json_path = ".spec.replicas", priority = 1),
-    printcolumn(name = "Account", type_ = "string", json_path = ".spec.account", priority = 1),
+    // The spec names the account, or else the status has the one that the namespace is bound to.
+    printcolumn(name = "Account", type_ = "string", json_path = ".*.account", priority = 1),
     validation = Rule::new(
         "(has(self.spec.name) ? self.spec.name : self.metadata.name) == (has(oldSelf.spec.name) ? oldSelf.spec.name : oldSelf.metadata.name)"
     ).message("spec.name is immutable: a stream is never renamed; create another Stream and delete this one"),

@@ -29,7 +29,7 @@ const SUBJECT_AND_QUEUE: &str = r"^[^\s.]+(\.[^\s.]+)*( [^\s]+)?$";
     selectable = ".spec.account",
     printcolumn(name = "Ready", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].status"#),
     printcolumn(name = "Status", type_ = "string", json_path = r#".status.conditions[?(@.type=="Ready")].reason"#),
-    printcolumn(name = "Account", type_ = "string", json_path = ".spec.account"),
+    printcolumn(name = "Account", type_ = "string", json_path = ".*.account"),
     printcolumn(name = "Secret", type_ = "string", json_path = ".status.secretName"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
     printcolumn(name = "Login", type_ = "string", json_path = ".status.name", priority = 1),

@@ -14,7 +14,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// The namespace and context. All other settings come from the kubeconfig.
+/// The namespace, the context and whom to impersonate. All other settings come from the kubeconfig.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Place {
     /// Namespace (default: the context's)
@@ -23,6 +23,21 @@ pub(crate) struct Place {
     /// Kubeconfig context (default: the current one)
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) context: Option<String>,
+    /// User or service account to impersonate
+    #[arg(long = "as", global = true, value_name = "USER")]
+    pub(crate) as_user: Option<String>,
+    /// Group to impersonate; repeatable
+    #[arg(long, global = true, value_name = "GROUP", requires = "as_user")]
+    pub(crate) as_group: Vec<String>,
+}
+
+impl Place {
+    /// The flags that make kubectl use the same API server with the same rights.
+    pub(crate) fn kubectl_flags(&self) -> Vec<String> {
+        let context = self.context.iter().map(|context| format!("--context={context}"));
+        let user = self.as_user.iter().map(|user| format!("--as={user}"));
+        context.chain(user).chain(self.as_group.iter().map(|group| format!("--as-group={group}"))).collect()
+    }
 }
 
 #[derive(Debug, Subcommand)]

@@ -8,7 +8,8 @@ use headwater_plan::{Request, split_qualified};
 
 use crate::cli::{Output, Wide};
 use crate::nodes;
-use crate::objects::Kubernetes;
+use crate::objects::{ClusterKey, Kubernetes};
+use crate::show::Objects;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct DiscardLostArgs {
@@ -63,8 +64,13 @@ async fn cluster(kubernetes: &Kubernetes, name: Option<&str>) -> anyhow::Result<
     if let Some(name) = name {
         return kubernetes.cluster(name).await;
     }
-    let mut clusters = kubernetes.read(Wide { all_namespaces: false }).await?.clusters;
+    let Objects { mut clusters, streams, .. } = kubernetes.read(Wide { all_namespaces: false }).await?;
     let namespace = &kubernetes.namespace;
+    if let ([], [stream, ..]) = (&clusters[..], &streams[..]) {
+        let key = ClusterKey::of(&stream.metadata, &stream.spec.cluster_ref);
+        let cluster = kubernetes.within(&key.namespace).cluster(&key.name).await;
+        return cluster.context("discard-lost needs the rights of the StreamCluster's administrator");
+    }
     ensure!(
         clusters.len() < 2,
         "namespace {namespace} has or uses several StreamClusters: name one with --cluster, and its namespace with -n"

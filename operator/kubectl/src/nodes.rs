@@ -65,9 +65,7 @@ pub(crate) async fn all(kubernetes: &Kubernetes, cluster: &StreamCluster) -> any
 pub(crate) async fn reach(kubernetes: &Kubernetes, pod: &Pod) -> Node {
     let (name, scheme) = (pod.name_any(), AdminAccess::of(&pod.metadata).scheme());
     let mut command = Command::new("kubectl");
-    if let Some(context) = &kubernetes.context {
-        command.args(["--context", context]);
-    }
+    command.args(&kubernetes.kubectl_flags);
     command.args(["--namespace", &kubernetes.namespace, "port-forward", "--address", "127.0.0.1"]);
     command.args([format!("pod/{name}"), format!(":{ADMIN_PORT}")]);
     let opened = tokio::time::timeout(FORWARD_TIMEOUT, open(command)).await;

@@ -57,18 +57,22 @@ pub(crate) fn shared_note(clusters: &[StreamCluster], wide: Wide) -> Option<Stri
 pub(crate) struct Kubernetes {
     pub(crate) client: Client,
     pub(crate) namespace: String,
-    pub(crate) context: Option<String>,
+    pub(crate) kubectl_flags: Vec<String>,
 }
 
 impl Kubernetes {
     pub(crate) async fn connect(place: &Place) -> anyhow::Result<Self> {
         let options = KubeConfigOptions { context: place.context.clone(), ..KubeConfigOptions::default() };
-        let config = Config::from_kubeconfig(&options)
+        let mut config = Config::from_kubeconfig(&options)
             .await
             .context("there is no usable kubeconfig; check KUBECONFIG and --context")?;
+        if place.as_user.is_some() {
+            config.auth_info.impersonate.clone_from(&place.as_user);
+            config.auth_info.impersonate_groups = Some(place.as_group.clone());
+        }
         let namespace = place.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
         let client = crate::proxy::client(config).context("the kubeconfig cannot be used")?;
-        Ok(Self { client, namespace, context: place.context.clone() })
+        Ok(Self { client, namespace, kubectl_flags: place.kubectl_flags() })
     }
 
     /// The same connection, with another namespace selected.

@@ -53,6 +53,9 @@ def a_plan_says_what_then_happens(world: World) -> None:
         expect(not get(STREAMS, "planned", space.name), "plan has created a Stream")
         space.apply(first)
         space.roll_out()
+        as_team = f"--as=system:serviceaccount:{space.name}:team"
+        errors = space.plugin("discard-lost", "planned", as_team, code=1)[1]
+        expect("rights of the StreamCluster's administrator" in errors and ":team" in errors, errors)
         wait_until(TIMEOUT, "it is ready", is_condition(resource(reader), "reader", "Ready", "True", None, space.name))
         kubectl("patch", STREAMS, "planned", "-n", space.name, "--type=merge", "-p", '{"spec":{"maxMsgs":7}}')
         space.roll_out("planned")

@@ -82,6 +82,9 @@ def teams_share_a_cluster(world: World) -> None:
         for kind, name in EXAMPLE.items():
             cluster.reaches(kind, name, space=space)
             expect(get(resource(kind), name, space)["status"]["account"] == BINDINGS[space], f"{kind} in {space}")
+    for kind, name in EXAMPLE.items():
+        table = kubectl("get", resource(kind), name, "-n", BANK, "-o", "wide")[0]
+        expect(BINDINGS[BANK] in table.split(), f"no account in {table}")
 
     shop, bank, own = (login(cluster, space, "app") for space in (SHOP, BANK, PLATFORM))
     expect([each["user"] for each in (shop, bank, own)] == ["team-shop__app", "team-bank__app", "app"], "logins")

@@ -31,7 +31,7 @@ impl Report<'_> {
         }
         let text = format!(
             "the files of the only replica, on {}, are gone with all messages and consumers; to continue with an empty \
-             stream, run: kubectl headwater discard-lost {} -n {}",
+             stream, have the StreamCluster's administrator run: kubectl headwater discard-lost {} -n {}",
             lost.node,
             crate::qualified_name(&self.desired.account, &self.desired.name),
             self.desired.owner.namespace
