@@ -263,6 +263,16 @@ fn pages_that_are_limited_by_size_cover_every_subject_once() {
 }
 
 #[test]
+fn a_slice_of_a_listing_copies_few_long_subjects() {
+    let mut world = World::new(settings(Retention::Limits));
+    (0..300).for_each(|n| _ = world.seq(&format!("s.{n}.{}", "x".repeat(2_000)), &[]));
+    world.drain();
+    let mut listing = SubjectListing::new(b">", 0, 1_000, usize::MAX);
+    assert!(!listing.advance(world.leader.state.subjects(), &mut Budget::new(1_000)));
+    assert!((1..=16).contains(&listing.held()), "{} subjects", listing.held());
+}
+
+#[test]
 fn every_page_of_subjects_is_found_in_slices() {
     let mut world = World::new(settings(Retention::Limits));
     fill(&mut world, 9_000, 6_000);

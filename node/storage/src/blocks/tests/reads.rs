@@ -61,6 +61,19 @@ fn a_frame_larger_than_the_cache_is_not_read_again_for_each_message() {
 }
 
 #[test]
+fn the_time_of_a_large_first_message_is_read_once() {
+    let (disk, store) = written(large_blocks(), 3, 1, 4 << 20);
+    for raw in 1..=2 {
+        let time = Some(Timestamp::new(1_000_000 + raw - 1));
+        assert_eq!(store.first_time(seq(raw)), time);
+        assert!(store.record(seq(3)).unwrap().is_some());
+        let before = disk.bytes_read();
+        assert!(store.is_first_time_ready(seq(raw)));
+        assert_eq!((store.first_time(seq(raw)), disk.bytes_read()), (time, before));
+    }
+}
+
+#[test]
 fn large_messages_are_outlined_without_a_read() {
     let check = |disk: &SimDisk, store: &StreamStore, live: &SeqSet| {
         for seq in live.iter() {
