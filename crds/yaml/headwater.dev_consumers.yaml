@@ -47,7 +47,7 @@ spec:
       name: Name-On-Server
       priority: 1
       type: string
-    - jsonPath: .spec.account
+    - jsonPath: .*.account
       name: Account
       priority: 1
       type: string

@@ -22,7 +22,7 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Status
       type: string
-    - jsonPath: .spec.account
+    - jsonPath: .*.account
       name: Account
       type: string
     - jsonPath: .status.secretName

@@ -80,7 +80,7 @@ spec:
       name: Replicas
       priority: 1
       type: integer
-    - jsonPath: .spec.account
+    - jsonPath: .*.account
       name: Account
       priority: 1
       type: string
