@@ -18,8 +18,8 @@ use crate::state::router::Routes;
 
 /// Units for matching a queued message again.
 const RESUME_UNITS: usize = 8;
-/// A turn makes this many times more deliveries of a shared payload than it could copy.
-const SHARED_SPEEDUP: usize = 32;
+/// Delivering a shared payload of any size is as much work as copying this many bytes.
+const SHARED_COST_BYTES: usize = 512;
 /// How long a turn waits for subscribers to read while the node is short of memory for output.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
@@ -107,7 +107,8 @@ impl Routes {
             let [to, queues, subject, headers, payload] = &queued.parts;
             // With the shared bytes as its payload, a delivery neither copies nor compares them.
             let shared = is_urgent.then(|| self.payloads.share(payload, &self.node.memory, &self.output)).flatten();
-            let (payload, speedup) = shared.as_ref().map_or((&**payload, 1), |it| (it.bytes(), SHARED_SPEEDUP));
+            let speedup = if shared.is_some() { payload.len().div_ceil(SHARED_COST_BYTES) } else { 1 };
+            let payload = shared.as_ref().map_or(&**payload, |it| it.bytes());
             let msg = &Inbound { subject, reply: queued.reply.as_deref(), headers, payload };
             let envelope = Envelope { to, msg, source: queued.source, queues };
             let mut hits = interest.index.filters.matches(to);

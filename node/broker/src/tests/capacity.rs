@@ -99,3 +99,18 @@ async fn subscribers_that_do_not_read_do_not_keep_the_links_paused() {
     }
     assert!(started.elapsed() < Duration::from_secs(1), "{:?}", started.elapsed());
 }
+
+#[tokio::test]
+async fn large_messages_for_many_subscribers_pause_the_links_for_few_turns() {
+    let (server, _) = limited(256);
+    let _conns: Vec<_> = (0..500).map(|_| stalled(&server.broker, "fan")).collect();
+    for number in 0..15 {
+        server.broker.global.deliver(b"fan", &message("fan", &vec![number; MIB]));
+    }
+    let mut turns = 0;
+    while server.broker.is_behind() {
+        tokio::task::yield_now().await;
+        turns += 1;
+    }
+    assert!((1..=4).contains(&turns), "{turns} turns");
+}
