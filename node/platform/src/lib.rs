@@ -84,6 +84,9 @@ pub trait Platform {
 
     /// Hints that the kernel should queue at most `bytes` that it has not yet sent on a TCP socket.
     fn limit_unsent_bytes(&self, socket: BorrowedFd<'_>, bytes: u32);
+    /// Hints that the kernel should hold at most `bytes` that have arrived on a TCP socket and are not yet read.
+    #[doc(hidden)]
+    fn limit_unread_bytes(&self, _socket: BorrowedFd<'_>, _bytes: usize) {}
 }
 
 /// Whether a file system protects its metadata against a power loss.

@@ -142,6 +142,17 @@ impl Platform for Linux {
             tracing::debug!(%error, "the kernel does not limit unsent bytes");
         }
     }
+
+    fn limit_unread_bytes(&self, socket: BorrowedFd<'_>, bytes: usize) {
+        // The kernel doubles the size that it is given, and no longer tunes it. It cuts a size above `rmem_max`, which
+        // would throttle the connection.
+        let size = bytes / 2;
+        if read("/proc/sys/net/core/rmem_max").trim().parse().is_ok_and(|allowed: usize| allowed >= size)
+            && let Err(error) = socket2::SockRef::from(&socket).set_recv_buffer_size(size)
+        {
+            tracing::debug!(%error, "the kernel does not limit unread bytes");
+        }
+    }
 }
 
 /// A kernel file's text; empty if it cannot be read.
@@ -175,6 +186,19 @@ mod tests {
                 assert_eq!(result.unwrap_err().kind(), io::ErrorKind::InvalidInput);
             }
         }
+    }
+
+    #[test]
+    fn a_receive_buffer_is_limited_only_to_a_size_that_the_kernel_grants() {
+        let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        let initial = socket.recv_buffer_size().unwrap();
+        let size_after = |bytes| {
+            Linux.limit_unread_bytes(std::os::fd::AsFd::as_fd(&socket), bytes);
+            socket.recv_buffer_size().unwrap()
+        };
+        assert_eq!(size_after(usize::MAX), initial);
+        let has_setting = Path::new("/proc/sys/net/core/rmem_max").exists();
+        assert_eq!(size_after(100_000), if has_setting { 100_000 } else { initial });
     }
 
     #[test]

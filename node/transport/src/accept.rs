@@ -22,7 +22,7 @@ use super::switch::{Switch, switchable};
 use super::tls::{self, Socket};
 use super::traffic::Tally;
 use super::turns::Turns;
-use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response, relay};
+use super::{BulkStream, Inner, Kind, NodeId, QUEUE_BYTES_MAX, Rejection, Response, connect, relay};
 
 /// Longest header in front of a bulk stream.
 pub(super) const BULK_HEADER_BYTES_MAX: usize = 1 << 20;
@@ -162,7 +162,7 @@ async fn handshake(
     stream: TcpStream,
     mover: &Mover,
 ) -> Result<(Socket, Purpose, PeerHello), HandshakeError> {
-    stream.set_nodelay(true)?;
+    connect::tune(&stream)?;
     let mut socket = tls::accept(inner.handler.tls(), MovableTcp::new(stream, mover)).await?;
     let stream = &mut socket;
     let local = inner.handler.local_hello();

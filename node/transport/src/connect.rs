@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -17,6 +18,19 @@ use super::{Inner, NodeId, relay};
 
 /// Resolved addresses of one target tried per dial.
 const ADDRESSES_MAX: usize = 4;
+const UNSENT_BYTES_MAX: u32 = 1 << 20;
+/// A sender with Linux's default settings has no more in flight.
+const UNREAD_BYTES_MAX: usize = 4 << 20;
+
+/// Keeps the kernel's queues short. They count against the memory limit and delay Raft, and backpressure cannot see them.
+pub(super) fn tune(stream: &TcpStream) -> io::Result<()> {
+    if !tokio::simulated::is_active() {
+        let platform = headwater_platform::platform();
+        platform.limit_unsent_bytes(stream.as_fd(), UNSENT_BYTES_MAX);
+        platform.limit_unread_bytes(stream.as_fd(), UNREAD_BYTES_MAX);
+    }
+    stream.set_nodelay(true)
+}
 
 pub(super) async fn open(inner: &Inner, addr: &str, mover: &Mover) -> Result<Socket, HandshakeError> {
     tls::dial(inner.handler.tls(), inner.timing.handshake_max, mover, || connect_tcp(addr, &inner.timing)).await
@@ -31,7 +45,7 @@ async fn connect_tcp(addr: &str, timing: &Timing) -> io::Result<TcpStream> {
     for addr in resolved.into_iter().take(ADDRESSES_MAX) {
         match timeout(timing.connect_max, TcpStream::connect(addr)).await {
             Ok(Ok(stream)) => {
-                stream.set_nodelay(true)?;
+                tune(&stream)?;
                 return Ok(stream);
             }
             Ok(Err(error)) => last = error,

@@ -105,7 +105,7 @@ const ALLOWED: [(&str, &str); 16] = [
     ("admin", "protocol"),
     ("storage", "core platform"),
     ("host", "admin core credentials platform runtime storage"),
-    ("transport", "core credentials runtime"),
+    ("transport", "core credentials platform runtime"),
     ("raft", "core platform runtime storage transport"),
     ("broker", "core credentials host platform protocol runtime transport"),
     ("replica", "admin core protocol raft runtime storage"),
