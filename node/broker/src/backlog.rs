@@ -22,6 +22,8 @@ const RESUME_UNITS: usize = 8;
 const SHARED_COST_BYTES: usize = 512;
 /// How long a turn waits for subscribers to read while the node is short of memory for output.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
+/// How often a waiting backlog checks whether it has grown long.
+const LENGTH_POLL: Duration = Duration::from_millis(5);
 
 impl Routes {
     /// Queues the rest of a fan-out. A client must wait for the returned receiver before it publishes again. A peer's
@@ -71,22 +73,32 @@ impl Routes {
 
     async fn drain_backlog(self: Arc<Self>, mut behind: Option<Behind>) {
         loop {
-            // Each turn renews the publishers' credit, so the first one waits too. A long backlog does not wait, because
-            // it would hold up the links, which carry Raft.
-            let memory = &self.node.memory;
-            if let Some(receiver) = behind.filter(|_| memory.backlog_bytes() <= memory.share(Use::Backlog) / 4) {
-                receiver.wait().await;
+            // Each turn renews the publishers' credit, so the first one waits too.
+            if let Some(receiver) = behind {
+                tokio::select! {
+                    biased;
+                    () = self.until_backlog_is_long() => {}
+                    () = receiver.wait() => {}
+                }
             }
             tokio::task::yield_now().await;
             let mut outcome = Outcome::default();
             let Some(is_urgent) = self.backlog_turn(&mut outcome) else { return };
             behind = outcome.behind;
             if let Some(lagging @ Lagging::Client(_)) = outcome.lagging
-                && memory.is_tight()
+                && self.node.memory.is_tight()
                 && !is_urgent
             {
                 lagging.wait(&self.node, DRAIN_TIMEOUT).await;
             }
+        }
+    }
+
+    /// A long backlog waits for no receiver, because it would hold up the links, which carry Raft.
+    async fn until_backlog_is_long(&self) {
+        let memory = &self.node.memory;
+        while memory.backlog_bytes() <= memory.share(Use::Backlog) / 4 {
+            tokio::time::sleep(LENGTH_POLL).await;
         }
     }
 

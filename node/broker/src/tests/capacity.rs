@@ -114,3 +114,17 @@ async fn large_messages_for_many_subscribers_pause_the_links_for_few_turns() {
     }
     assert!((1..=4).contains(&turns), "{turns} turns");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_stops_waiting_for_compression_once_it_would_pause_the_links() {
+    let (server, _) = limited(256);
+    let conns: Vec<_> = (0..200).map(|_| stalled(&server.broker, "fan")).collect();
+    conns.iter().for_each(|conn| conn.0.out.set_held_up(true));
+    let deliver = |number| server.broker.global.deliver(b"fan", &message("fan", &vec![number; MIB]));
+    deliver(0);
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    (1..12).for_each(|number| _ = deliver(number));
+    assert!(server.broker.is_behind());
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    assert!(!server.broker.is_behind());
+}
