@@ -51,6 +51,7 @@ def a_pause_holds_without_the_operator_and_ends_with_its_object(world: World) ->
         reaches("Stream", name, "Reconciling", "False", "Paused", "remove the annotation")
     expect(paused_streams(world) == held, "the status says so before the nodes know")
 
+    assert world.operator
     world.operator.stop()
     for name in (*held, "p-free"):
         ask_for_no_wait(world, name)
