@@ -15,6 +15,7 @@ import random
 import ssl
 import tempfile
 import time
+from datetime import datetime
 from pathlib import Path
 
 import bad_changes
@@ -77,7 +78,10 @@ def in_background(function):
 
 
 def under_load(function, longest_gap=LONGEST_GAP):
-    """Registers a case during which publishers are at work, and after which everything is audited."""
+    """Registers a case during which publishers are at work, and after which everything is audited.
+
+    `longest_gap` is in seconds, or a function of the world that returns them after the case.
+    """
     @functools.wraps(function)
     def run(world):
         world.ledger.publish()
@@ -92,7 +96,8 @@ def under_load(function, longest_gap=LONGEST_GAP):
                 world.settled()
             raise
         took = time.monotonic() - begun
-        return "; ".join(filter(None, [f"{took:.0f} s", note, world.account(longest_gap)]))
+        limit = longest_gap(world) if callable(longest_gap) else longest_gap
+        return "; ".join(filter(None, [f"{took:.0f} s", note, world.account(limit)]))
     return case(run)
 
 
@@ -481,13 +486,24 @@ def a_wiped_pod_waits_for_the_pod_with_the_messages(world):
 shard("rolls")
 
 
-@functools.partial(under_load, longest_gap=20)
+def slowest_pod_start(world):
+    """The most seconds that Kubernetes took from creating one of the pods to starting its container."""
+    def seconds(pod):
+        started = pod["status"]["containerStatuses"][0]["state"]["running"]["startedAt"]
+        return (datetime.fromisoformat(started) - datetime.fromisoformat(pod["metadata"]["creationTimestamp"])).total_seconds()
+
+    return max(map(seconds, world.pods().values()))
+
+
+# No node runs while the kubelets start the pods, which takes 2 s on an idle machine and 20 s on a busy one.
+@functools.partial(under_load, longest_gap=lambda world: slowest_pod_start(world) + 15)
 def all_pods_are_deleted_at_once_and_recover(world):
     """all pods are deleted at once: they start together, wait for nobody, and serve again"""
     before = uids(world)
     delete_pods(*before)
     world.settled(120)
     all_new(world, before)
+    expect(not (crashed := [name for name in before if restarts(name)]), f"restarted after their start: {crashed}")
 
 
 # A publisher can stay on that machine, or return to it, through all 10 s of flapping. TCP's retransmissions can miss every
