@@ -11,6 +11,8 @@ mod memory;
 pub mod pause;
 #[doc(hidden)]
 pub mod replay;
+#[doc(hidden)]
+pub mod streams;
 
 use crate::{ReplicaPhase, ReplicaRole, Storage, SyncMode, config};
 use serde::{Deserialize, Serialize};

@@ -31,7 +31,7 @@ use super::node::recovery::Reporter;
 use super::node::{config, control, history, maintenance, memory, recovery, restart_check};
 use super::streams::consumer_api::AdminConsumers;
 use super::streams::steps::Steps;
-use super::streams::{backup, catalog, consumer_api, losses, pause, steps};
+use super::streams::{backup, catalog, consumer_api, list, losses, pause, steps};
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::regroup::ForcedRecovery;
 use crate::config::NodeConfig;
@@ -152,6 +152,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/v1/nodes/{name}/leave", post(nodes::leave))
         .route("/v1/nodes/{name}/replace-check", get(replace_check::get))
         .route("/v1/nodes/{name}/stay", post(nodes::stay))
+        .route("/v1/streams", large(get(list::get)))
         .route(stream, get(catalog::get).put(catalog::put).delete(catalog::delete))
         .route(&format!("{stream}/pause"), put(pause::put))
         .route(&format!("{stream}/losses"), delete(losses::delete))

@@ -4,6 +4,7 @@ pub(super) mod backup;
 pub(super) mod catalog;
 pub(crate) mod consumer_api;
 pub(super) mod consumers;
+pub(super) mod list;
 pub(super) mod losses;
 mod owner;
 pub(super) mod pause;

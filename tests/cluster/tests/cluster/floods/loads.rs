@@ -27,13 +27,14 @@ const REQUESTS_PER_ROUND: usize = 200;
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 const FOREVER: Duration = Duration::from_secs(3600);
 const SECOND_NS: u64 = 1_000_000_000;
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 9] = [
     "/metrics",
     "/connz?subs=detail&limit=100000",
     "/subsz?subs=1&limit=1000000",
     "/jsz?consumers=true&config=true",
     "/v1/recovery",
     "/v1/inventory",
+    "/v1/streams",
     "/v1/consumers",
     "/ui/api/view",
 ];
