@@ -1,5 +1,6 @@
 //! What planners read from a stream's JetStream configuration.
 
+use headwater_protocol::api::backup::{META_RESTORE, META_RESTORED_FROM};
 use headwater_protocol::api::in_memory;
 use headwater_protocol::api::stream_config::StreamSource;
 #[doc(hidden)]
@@ -112,6 +113,26 @@ pub fn allow_async_flush(config: &Value) -> bool {
 #[doc(hidden)]
 pub fn is_in_memory(config: &Value) -> bool {
     metadata_text(config, in_memory::KEY) == Some(in_memory::ON)
+}
+
+/// The backup that a stream came from.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RestoredFrom<'a> {
+    Backup {
+        id: &'a str,
+        started: &'a str,
+    },
+    /// The restore ended at a time or a sequence, or was made by a release up to 0.2.0.
+    Unknown,
+}
+
+/// `None` unless a restore with a restore id has created the stream.
+#[doc(hidden)]
+pub fn restored_from(config: &Value) -> Option<RestoredFrom<'_>> {
+    metadata_text(config, META_RESTORE)?;
+    let backup = metadata_text(config, META_RESTORED_FROM).and_then(|text| text.split_once(' '));
+    Some(backup.map_or(RestoredFrom::Unknown, |(id, started)| RestoredFrom::Backup { id, started }))
 }
 
 fn metadata_text<'a>(config: &'a Value, key: &str) -> Option<&'a str> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::archive;
+use headwater_protocol::api::backup::META_RESTORED_FROM;
 use headwater_protocol::api::backup::{RESTORE_EMPTIED, RestoreOptions, RestoreStatus, WRITE_BYTES_MAX};
 use headwater_protocol::api::stream_config::Retention;
 use serde::Serialize;
@@ -171,7 +172,7 @@ impl<'a> Restoration<'a> {
 
 async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> Result<Restored> {
     let Restoration { cluster, plan, report, .. } = restoration;
-    let Sources { id, is_partial, streams: backups, mut earlier, mut missing } =
+    let Sources { id, started, is_partial, streams: backups, mut earlier, mut missing } =
         Sources::find(repository, plan.id.as_ref(), &plan.selection).await?;
     report.borrow_mut().is_partial = is_partial;
     if backups.len() + missing.len() > 1
@@ -189,7 +190,14 @@ async fn restore_all(repository: &Repository, restoration: &Restoration<'_>) -> 
     let existing: BTreeMap<_, _> = existing.collect();
     let (mut targets, mut skipped, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
     for backup in &backups {
-        let (name, options) = plan.target(backup, inventory.nodes)?;
+        let (name, mut options) = plan.target(backup, inventory.nodes)?;
+        options.config.metadata.remove(META_RESTORED_FROM);
+        // The backup's time says nothing of a stream that is restored only in part.
+        if options.restore_id.is_some() && options.up_to_seq.or(options.up_to_time).is_none() {
+            let copy = earlier.iter().find(|copy| copy.stream == backup.stream);
+            let (id, started) = copy.map_or((&id, started), |copy| (&copy.id, copy.started));
+            options.config.metadata.insert(META_RESTORED_FROM.to_owned(), format!("{id} {started}"));
+        }
         match existing.get(&name) {
             None => uploads.push((backup, name.clone(), options)),
             Some(by) if by.is_some() && *by == options.restore_id => {

@@ -18,6 +18,7 @@ pub struct EarlierCopy {
 
 pub(crate) struct Sources {
     pub(crate) id: BackupId,
+    pub(crate) started: ApiTime,
     pub(crate) is_partial: bool,
     /// The copies of the selected streams, including the earlier ones.
     pub(crate) streams: Vec<StreamBackup>,
@@ -37,7 +38,7 @@ impl Sources {
         let selected = BTreeSet::from_iter(selection.pick(names, |name| name, &format!("backup {id}"))?);
         streams.retain(|copy| selected.contains(&copy.stream));
         missing.retain(|each| selected.contains(&each.stream));
-        let mut sources = Self { id, is_partial, streams, earlier: Vec::new(), missing };
+        let mut sources = Self { id, started: manifest.started, is_partial, streams, earlier: Vec::new(), missing };
         if !sources.missing.is_empty() {
             sources.add_earlier_copies(repository, &manifest.cluster).await?;
             sources.warn_of_older_origins();

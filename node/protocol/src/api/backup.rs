@@ -9,6 +9,13 @@ use super::error::ApiError;
 use super::stream::StreamState;
 use super::stream_config::{Retention, StreamConfig};
 
+/// Stream metadata key with the id of the restore that created the stream.
+#[doc(hidden)]
+pub const META_RESTORE: &str = "_nats.headwater.restore";
+/// Set with [`META_RESTORE`]: the backup's id and its start time, with a space between them.
+#[doc(hidden)]
+pub const META_RESTORED_FROM: &str = "_nats.headwater.restored_from";
+
 /// The most archive bytes that one request to the admin API carries.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
 /// The error code of [`bad_archive`].

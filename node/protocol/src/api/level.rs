@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::api::backup::{META_RESTORE, META_RESTORED_FROM};
 use crate::api::error::{self, ApiError};
 use crate::api::stream_config::SETTING_KEYS;
 use crate::headers::{HeaderBlock, name};
@@ -63,11 +64,16 @@ pub fn user_entries(metadata: &Metadata) -> impl Iterator<Item = (&str, &str)> {
 /// Bytes of the keys and values, without those that the server adds: a configuration at the limit must still be valid
 /// when it comes back in an update or a restore.
 pub(crate) fn size(metadata: &Metadata) -> usize {
-    let is_added =
-        |key: &str| [META_REQUIRED_LEVEL, META_LEVEL, META_VERSION].contains(&key) || SETTING_KEYS.contains(&key);
-    metadata.iter().filter(|(key, _)| !is_added(key)).map(|(key, value)| key.len() + value.len()).sum()
+    let is_added = |key: &str, value: &str| {
+        [META_REQUIRED_LEVEL, META_LEVEL, META_VERSION].contains(&key)
+            || SETTING_KEYS.contains(&key)
+            || ([META_RESTORE, META_RESTORED_FROM].contains(&key) && value.len() <= RESTORE_VALUE_BYTES_MAX)
+    };
+    metadata.iter().filter(|(key, value)| !is_added(key, value)).map(|(key, value)| key.len() + value.len()).sum()
 }
 
+/// Enough for a backup's id and its time. Clients can set these keys too.
+const RESTORE_VALUE_BYTES_MAX: usize = 256;
 /// Most bytes of metadata.
 pub(crate) const METADATA_BYTES_MAX: usize = 128 * 1024;
 
@@ -75,6 +81,14 @@ pub(crate) const METADATA_BYTES_MAX: usize = 128 * 1024;
 mod tests {
     use super::*;
     use crate::headers::HeaderBuilder;
+
+    #[test]
+    fn what_a_restore_adds_does_not_count_toward_the_limit() {
+        let with =
+            |value: &str| Metadata::from([META_RESTORE, META_RESTORED_FROM].map(|key| (key.into(), value.into())));
+        assert_eq!(size(&with("nightly 2026-01-01T00:00:00Z")), 0);
+        assert!(size(&with(&"x".repeat(1000))) > 2000);
+    }
 
     #[test]
     fn levels_up_to_ours_pass() {

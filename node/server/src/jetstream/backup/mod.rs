@@ -18,7 +18,9 @@ use bytes::Bytes;
 use headwater_core::catalog::UnreadableConfig;
 use headwater_core::ids::{Account, NodeId, StreamSeq};
 use headwater_core::memory::MemoryBudget;
-use headwater_protocol::api::backup::{DeadLetterRoute, Inventory, InventoryEntry, LinkedInventory, RestoreOptions};
+use headwater_protocol::api::backup::{
+    DeadLetterRoute, Inventory, InventoryEntry, LinkedInventory, META_RESTORE, RestoreOptions,
+};
 use headwater_protocol::api::error::ApiError;
 use headwater_transport::NodeTransport;
 use serde::{Deserialize, Serialize};
@@ -35,9 +37,6 @@ use crate::shard::LocalStreams;
 use crate::shard::catch_up::CatchUp;
 use crate::store::Store;
 use crate::store::space::Space;
-
-/// Metadata key with the id of the restore that created a stream.
-const META_RESTORE: &str = "_nats.headwater.restore";
 
 /// Runs on the first data thread.
 pub(crate) struct Backups {
