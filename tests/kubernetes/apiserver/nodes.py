@@ -187,6 +187,36 @@ def a_wal_volume_grows_and_is_replaced_with_its_store(world: World) -> None:
         kubectl("delete", "-n", SPACE, *objects, "--wait=false")
 
 
+def a_recreated_cluster_cannot_add_a_wal_volume(world: World) -> None:
+    """on kept PVCs or an orphaned StatefulSet, plan and the status name storage.wal, and no pod is created"""
+    name = "kept"
+    volume = {"capacity": {"storage": "3Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/nowhere"}}
+    spec = {"storageClassName": name, **volume}
+    apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec})
+
+    def cluster(**more: Any) -> dict[str, Any]:
+        spec = {"replicas": 1, "storage": {"size": "3Gi", "storageClassName": name, **more}}
+        metadata = {"name": name, "namespace": namespace()}
+        return {"apiVersion": "headwater.dev/v1alpha1", "kind": "StreamCluster", "metadata": metadata, "spec": spec}
+
+    def is_refused(text: str) -> None:
+        planned = kubectl("headwater", "plan", "-f", "-", "-n", SPACE, stdin=json.dumps(cluster(wal={})), ok=False)[0]
+        expect(f"spec.storage.wal is set, but {text}" in planned, planned)
+        apply(cluster(wal={}))
+        wait_until(TIMEOUT, "it is stalled", lambda: says("Stalled", "True", "Refused", text, name))
+        says("RolloutComplete", "False", "RollBlocked", text, name)
+        expect(not get("pvc", f"wal-{name}-0", SPACE), "a PVC for the WAL was created")
+
+    apply(cluster())
+    wait_until(2 * TIMEOUT, "it is bound", lambda: get("pvc", f"data-{name}-0", SPACE)["status"]["phase"] == "Bound")
+    kubectl("delete", CLUSTERS, name, "-n", SPACE, "--cascade=orphan")
+    is_refused(f"StatefulSet {name} has no volume for the WAL")
+    kubectl("delete", f"{CLUSTERS}/{name}", f"statefulset/{name}", "-n", SPACE)
+    is_refused(f"PVC data-{name}-0 exists without wal-{name}-0")
+    expect(not get("statefulset", name, SPACE), "a StatefulSet was created")
+    kubectl("delete", "-n", SPACE, f"{CLUSTERS}/{name}", f"pvc/data-{name}-0", f"pv/{name}", "--wait=false")
+
+
 def a_large_cluster_advertises_each_pod(world: World) -> None:
     """of seven nodes (long form: nine), five vote, and each has a Service and its own address in connect_urls"""
     pods = started(world)
@@ -298,6 +328,7 @@ def pod_services_are_checked_and_can_be_turned_off(world: World) -> None:
 shard("nodes")
 case(a_failed_expansion_can_be_rolled_back)
 case(a_wal_volume_grows_and_is_replaced_with_its_store)
+case(a_recreated_cluster_cannot_add_a_wal_volume)
 case(a_large_cluster_advertises_each_pod)
 case(a_roll_waits_for_its_window)
 case(a_scale_in_removes_pvcs_and_services)

@@ -2,6 +2,7 @@
 //!
 //! The PVCs are patched directly, because a StatefulSet's `volumeClaimTemplates` are immutable.
 
+mod layout;
 mod removal;
 mod size;
 
@@ -19,6 +20,8 @@ use crate::scale::{self, ScaleStep};
 use crate::status::raised;
 use crate::wire::NodesReport;
 
+#[doc(hidden)]
+pub use layout::wal_conflict;
 pub use removal::REMOVED_ANNOTATION;
 
 /// The planner's input.

@@ -1,12 +1,15 @@
 //! Keeps the cluster's Kubernetes objects as the spec describes them.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kube_client::api::ListParams;
 use kube_client::{Api, Resource as _};
 use tracing::debug;
 
 use headwater_plan::cluster::template::grown_bootstrap_size;
+use headwater_plan::cluster::volumes::wal_conflict;
 use headwater_plan::cluster::{Problem, TokenProblem};
 use headwater_plan::roll;
 
@@ -44,6 +47,9 @@ impl Pass<'_> {
         set: Option<&StatefulSet>,
         rollout: &Rollout,
     ) -> kube_client::Result<Option<Problem>> {
+        if let Some(problem) = Box::pin(self.wal_conflict(set)).await? {
+            return Ok(Some(problem));
+        }
         let blueprint = self.current_blueprint(set);
         let Wanted { set, others: mut manifests } = match Wanted::new(&blueprint, &rollout.secrets) {
             Ok(wanted) => wanted,
@@ -68,6 +74,12 @@ impl Pass<'_> {
         let problem = self.apply_all(&manifests).await?;
         self.record(|applied| applied.is_complete = problem.is_none());
         Ok(problem)
+    }
+
+    async fn wal_conflict(&self, set: Option<&StatefulSet>) -> kube_client::Result<Option<Problem>> {
+        let api: Api<PersistentVolumeClaim> = Api::namespaced(self.context.client.clone(), &self.namespace);
+        let pvcs = if set.is_none() { api.list(&ListParams::default()).await?.items } else { Vec::new() };
+        Ok(wal_conflict(self.cluster, set, &pvcs))
     }
 
     /// Changes the record of what was applied, unless a watch event has dropped it.

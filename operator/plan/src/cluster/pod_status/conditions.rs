@@ -204,6 +204,11 @@ fn rollout(found: Findings<'_>, decision: &Decision) -> Answer {
             let why = format!("the StatefulSet has not been created{cause}");
             (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why)
         }
+        // The StatefulSet has no revision because the operator leaves it alone.
+        RollStep::Wait { .. } if stopped && found.view.revision.is_none() => {
+            let why = found.problem.map(|problem| problem.why.clone()).unwrap_or_default();
+            (ConditionStatus::False, ClusterReason::RollBlocked.as_str(), why)
+        }
         RollStep::Wait { why } => {
             let restarting = decision.operation.as_ref().is_some_and(|operation| operation.pod.is_some());
             let reason = match found.view.settings.paused {
