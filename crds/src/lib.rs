@@ -58,5 +58,9 @@ pub const PAUSED_ANNOTATION: &str = "headwater.dev/paused";
 /// set it.
 #[doc(hidden)]
 pub const ROLL_PAUSED_BY_ANNOTATION: &str = "headwater.dev/roll-paused-by";
+/// Annotation of a stream or bucket that clears `DataLost` after the stream was replaced or emptied. Its value is a
+/// time, and covers the losses up to then.
+#[doc(hidden)]
+pub const ACKNOWLEDGE_LOSS_ANNOTATION: &str = "headwater.dev/acknowledge-loss";
 /// Annotation that removes the finalizer even if the cluster cannot be reached.
 pub const FORCE_FINALIZE_ANNOTATION: &str = "headwater.dev/force-finalize";

@@ -155,6 +155,8 @@ string_enum! {
         AddressNotInCertificate,
         /// A consumer's dead letters wait in its stream, because their target stream rejects them.
         DeadLettersHeld,
+        /// A stream is weaker than its cluster's `streamPolicy.minSyncMode`.
+        BelowFloor,
     }
 }
 

@@ -10,6 +10,7 @@ use headwater_plan::backup::StoredStream;
 use headwater_plan::redundancy::ReplaceCheck;
 use headwater_plan::topology::{BalancePause, NodeTopology, TopologyReport};
 use headwater_plan::wire::pause::StreamPause;
+use headwater_plan::wire::streams::StreamList;
 use headwater_plan::wire::{
     DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, MemoryReport, NodeChange,
     NodeReport, NodesReport, RecoveryReport, RestartCheck, StreamReport,
@@ -203,6 +204,17 @@ impl AdminClient {
     /// `NotFound` among others, if there is none.
     pub async fn stream(&self, node: &str, account: &str, name: &str) -> Result<StreamReport, ClientError> {
         self.read(node, &["v1", "streams", account, name]).await
+    }
+
+    /// `GET /v1/streams`. The streams are left out if the catalog's index is still `unless_index`.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Release 0.2.0 does not have this route.
+    #[doc(hidden)]
+    pub async fn streams(&self, node: &str, unless_index: Option<u64>) -> Result<StreamList, ClientError> {
+        let mut url = joined(node, &[])?;
+        url.set_query(unless_index.map(|index| format!("unless_index={index}")).as_deref());
+        self.read(url.as_str(), &["v1", "streams"]).await
     }
 
     /// The streams of `GET /v1/inventory`.

@@ -94,8 +94,8 @@ fn awaits(conditions: &[Condition]) -> String {
         (None, None) => {
             let lost = holds(ConditionType::DataLost).map(|lost| format!("data was lost: {}", lost.message));
             let deferred = conditions.iter().find(|condition| condition.reason == OUTSIDE_WINDOW);
-            let held = conditions.iter().find(|condition| condition.r#type == Warning::DeadLettersHeld.as_str());
-            lost.or(deferred.or(held).map(|condition| condition.message.clone())).unwrap_or_default()
+            let warning = conditions.iter().find(|condition| is_shown_warning(condition));
+            lost.or(deferred.or(warning).map(|condition| condition.message.clone())).unwrap_or_default()
         }
     }
 }
@@ -256,10 +256,14 @@ fn by_cause<'a>(objects: impl Iterator<Item = (String, &'a [Condition])>) -> Vec
     groups
 }
 
+fn is_shown_warning(condition: &Condition) -> bool {
+    [Warning::DeadLettersHeld, Warning::BelowFloor].iter().any(|warning| condition.r#type == warning.as_str())
+}
+
 fn is_wrong(condition: &Condition) -> bool {
     let abnormal = [ConditionType::Reconciling, ConditionType::Stalled, ConditionType::DataLost];
     let of_operator = [headwater_plan::failure::RECONCILE_FAILED, headwater_plan::failure::KIND_UNAVAILABLE];
     let when_true = abnormal.iter().map(|kind| kind.as_str()).chain(of_operator).any(|kind| kind == condition.r#type)
-        || condition.r#type == Warning::DeadLettersHeld.as_str();
+        || is_shown_warning(condition);
     (condition.status == ConditionStatus::True) == when_true
 }

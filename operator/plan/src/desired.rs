@@ -7,8 +7,8 @@ mod origins;
 use std::fmt;
 
 use headwater_crds::{
-    AdoptionPolicy, DeletionPolicy, GoDuration, PAUSED_ANNOTATION, Storage, Stream, StreamCluster, StreamSpec,
-    SyncMode, UpdatePolicy, jetstream,
+    ACKNOWLEDGE_LOSS_ANNOTATION, AdoptionPolicy, DeletionPolicy, GoDuration, PAUSED_ANNOTATION, Storage, Stream,
+    StreamCluster, StreamSpec, SyncMode, UpdatePolicy, jetstream,
 };
 use headwater_protocol::api::stream_rules::SUBJECTS_WORK_MAX;
 use headwater_protocol::api::{in_memory, replay_limit};
@@ -78,6 +78,10 @@ pub struct Desired {
     pub applied_to: Option<String>,
     source: Source,
     floor: Option<Floor>,
+    /// Whether its cluster keeps a new stream with `storage: memory` in memory.
+    has_in_memory_streams: bool,
+    /// The value of the annotation that acknowledges losses.
+    acknowledged_loss: Option<String>,
 }
 
 /// Where the desired configuration comes from.
@@ -110,6 +114,7 @@ impl Desired {
             // A bad duration was found above, by the same parser, together with the rest.
             _ => return Err(Problems(problems)),
         };
+        let annotation = |key: &str| metadata.annotations.as_ref()?.get(key);
         let bound = stream.tenant().and_then(|tenant| tenant.recorded_account());
         Ok(Self {
             account: bound.unwrap_or(spec.account()).to_owned(),
@@ -122,11 +127,7 @@ impl Desired {
             },
             generation: metadata.generation.unwrap_or(0),
             deleting: metadata.deletion_timestamp.is_some(),
-            paused: metadata
-                .annotations
-                .as_ref()
-                .and_then(|annotations| annotations.get(PAUSED_ANNOTATION))
-                .is_some_and(|value| value == "true"),
+            paused: annotation(PAUSED_ANNOTATION).is_some_and(|value| value == "true"),
             deletion: spec.deletion(),
             update: spec.update(),
             adoption: spec.adoption_policy.unwrap_or_default(),
@@ -137,6 +138,8 @@ impl Desired {
                 .and_then(|applied| applied.created.clone()),
             source: Source::Manifest { metadata_name, spec: Box::new(spec.clone()), config, if_adopted: None },
             floor: None,
+            has_in_memory_streams: false,
+            acknowledged_loss: annotation(ACKNOWLEDGE_LOSS_ANNOTATION).cloned(),
         })
     }
 
@@ -156,6 +159,8 @@ impl Desired {
             applied_to: None,
             source: Source::Server,
             floor: None,
+            has_in_memory_streams: false,
+            acknowledged_loss: None,
         }
     }
 
@@ -169,6 +174,17 @@ impl Desired {
             _ => name.to_owned(),
         };
         self.floor = mode.map(|mode| Floor { cluster: name, mode });
+        self.has_in_memory_streams = crate::cluster::template::has_in_memory_streams(cluster);
+    }
+
+    /// Whether the stream would live in memory if it were created now, as far as the cluster's spec shows.
+    #[doc(hidden)]
+    pub fn is_created_in_memory(&self) -> bool {
+        self.has_in_memory_streams && self.new_config().map(Self::storage) == Some(Storage::Memory)
+    }
+
+    pub(crate) fn acknowledged_loss(&self) -> Option<&str> {
+        self.acknowledged_loss.as_deref()
     }
 
     pub(crate) fn floor(&self) -> Option<&Floor> {

@@ -51,6 +51,9 @@ pub enum Reason {
     LeftToAnother,
     RunSucceeded,
     RunFailed,
+    PromiseWeakened,
+    /// `DriftCorrected` as a warning: a client had weakened the stream.
+    WeakeningCorrected,
 }
 
 impl Reason {
@@ -59,7 +62,8 @@ impl Reason {
         match self {
             Self::StreamCreated => "StreamCreated",
             Self::ConfigApplied => "ConfigApplied",
-            Self::DriftCorrected => "DriftCorrected",
+            Self::DriftCorrected | Self::WeakeningCorrected => "DriftCorrected",
+            Self::PromiseWeakened => "PromiseWeakened",
             Self::Adopted => "Adopted",
             Self::AdoptionRefused => "AdoptionRefused",
             Self::FlushDraining => "FlushDraining",
@@ -122,6 +126,8 @@ impl Reason {
             | Self::ReplaceBlocked
             | Self::CanaryFailed
             | Self::RunFailed
+            | Self::PromiseWeakened
+            | Self::WeakeningCorrected
             | Self::ReplicaFailed => true,
             Self::StreamCreated
             | Self::ConfigApplied

@@ -5,9 +5,11 @@
 
 use serde_json::Value;
 
-use headwater_crds::jetstream::{sync_interval_ms, sync_mode};
+use headwater_admin::config::is_in_memory;
+use headwater_crds::jetstream::sync_mode;
 use headwater_crds::{SyncMode, UpdatePolicy};
 
+use crate::wire::Durability;
 use crate::{Desired, Step, StreamView, policy};
 
 /// The reason in the conditions of an object that is below the floor.
@@ -30,13 +32,21 @@ fn weakness(mode: SyncMode) -> u8 {
     }
 }
 
-/// Whether a fault can lose more under `to` than under `from`. Async flush makes no difference to that.
-fn weakens(from: &Value, to: &Value) -> bool {
-    let rank = |config: &Value| {
-        let mode = sync_mode(config);
-        (weakness(mode), sync_interval_ms(config).filter(|_| mode == SyncMode::Interval))
-    };
-    rank(to) > rank(from)
+/// Whether a fault can lose more under `durability` than under `other`. Async flush makes no difference to that.
+pub fn is_weaker(durability: Durability, other: Durability) -> bool {
+    let rank =
+        |it: Durability| (weakness(it.sync_mode), it.sync_interval_ms.filter(|_| it.sync_mode == SyncMode::Interval));
+    rank(durability) > rank(other)
+}
+
+/// Whether an update lets a fault lose more. The settings of an in-memory stream have no effect.
+pub(crate) fn weakens(from: &Value, to: &Value) -> bool {
+    !is_in_memory(from) && is_weaker(Durability::from_config(to), Durability::from_config(from))
+}
+
+/// Whether a stream with this mode is below the floor. One that lives in memory counts as the weakest.
+pub(crate) fn is_below(floor: SyncMode, mode: SyncMode, lives_in_memory: bool) -> bool {
+    weakness(if lives_in_memory { SyncMode::NoWait } else { mode }) > weakness(floor)
 }
 
 /// The configuration that the object asks for. An adopted stream supplies what the spec leaves unset.
@@ -54,8 +64,19 @@ pub(crate) fn violation(desired: &Desired, stream: &StreamView) -> Option<String
         return None;
     }
     let mode = sync_mode(&asked(desired, stream)?);
-    if weakness(mode) <= weakness(*floor) {
+    let lives_in_memory = match stream {
+        StreamView::Present(server) => is_in_memory(&server.config),
+        StreamView::Absent => desired.is_created_in_memory(),
+        StreamView::Unknown { .. } => false,
+    };
+    if !is_below(*floor, mode, lives_in_memory) {
         return None;
+    }
+    if lives_in_memory {
+        return Some(format!(
+            "with spec.storage memory the stream lives in memory, which counts as noWait, but \
+             spec.streamPolicy.minSyncMode of StreamCluster {cluster} is {floor}; replace it with a stream in files"
+        ));
     }
     let is_written = desired.new_config().is_some_and(|config| sync_mode(config) == mode);
     let asks = match is_written {

@@ -25,7 +25,8 @@ pub mod desired;
 pub mod events;
 #[doc(hidden)]
 pub mod failure;
-mod floor;
+#[doc(hidden)]
+pub mod floor;
 pub mod lint;
 mod policy;
 #[doc(hidden)]

@@ -7,6 +7,7 @@
 mod blocked;
 mod details;
 mod floor;
+mod loss;
 mod overrides;
 mod warnings;
 mod write;
@@ -25,7 +26,7 @@ use crate::safety::{self, Acting, Progress};
 use crate::step::{Plan, Step, WaitingOn};
 use crate::switch::Switch;
 use crate::time::Now;
-use crate::wire::{Durability, LossKind};
+use crate::wire::Durability;
 use crate::wording::{self, BY_ITSELF, CHECK_NODES, CHECK_REPLICA, Kind};
 
 pub use blocked::{
@@ -37,6 +38,9 @@ pub use blocked::{fallbacks, obstructed};
 pub use details::{add_details, add_subjects};
 #[doc(hidden)]
 pub use details::{add_replays, keep_rejoining};
+#[doc(hidden)]
+pub use floor::cluster_floor_warning;
+pub(crate) use loss::has_later_loss;
 #[doc(hidden)]
 pub use overrides::{note_owners_pause, note_partial_pause};
 pub(crate) use warnings::raised;
@@ -63,7 +67,8 @@ pub fn report(
         StreamView::Present(server) => Some(server),
         StreamView::Absent | StreamView::Unknown { .. } => None,
     };
-    let report = Report { kind: Kind::of(desired), desired, observed, plan, server, previous, now: now.to_string() };
+    let report =
+        Report { kind: Kind::of(desired), desired, observed, plan, server, previous, at: now, now: now.to_string() };
     let mut status = report.status();
     if observed.stream != StreamView::Absent {
         details::keep_recoveries(&mut status, previous);
@@ -71,8 +76,7 @@ pub fn report(
     status
 }
 
-/// Carries the previous `DataLost` condition over. That a stream was recreated stays on record until the object is
-/// deleted.
+/// Carries the previous `DataLost` condition over, into a status that was made without the nodes.
 fn keep_data_lost(conditions: &mut Vec<Condition>, old: &[Condition]) {
     conditions.extend(headwater_crds::conditions::find(old, ConditionType::DataLost).cloned());
 }
@@ -84,6 +88,8 @@ struct Report<'a> {
     plan: &'a Plan,
     server: Option<&'a ServerStream>,
     previous: Option<&'a StreamStatus>,
+    at: Now,
+    /// `at`, as conditions show it.
     now: String,
 }
 
@@ -102,7 +108,7 @@ impl Report<'_> {
         let ready = self.ready(&config);
         let stalled = match self.plan.stalled() {
             Some(waiting) => self.wait(YES, waiting),
-            None => match self.lost(LossKind::Damaged) {
+            None => match self.damage() {
                 Some(lost) if self.plan.step.is_none() && self.plan.waiting.is_empty() => (
                     YES,
                     Reason::MessagesDamaged,
@@ -123,13 +129,10 @@ impl Report<'_> {
         .into_iter()
         .map(|(kind, (status, reason, text))| self.condition(kind, status, reason, text))
         .collect();
-        match self.data_lost() {
-            Some((reason, text)) => conditions.push(self.condition(ConditionType::DataLost, YES, reason, text)),
-            None if self.losses_are_over() => {}
-            None => keep_data_lost(&mut conditions, self.old()),
-        }
+        conditions.extend(self.data_lost());
         self.keep_ready_during_edit(&mut conditions);
         self.report_floor(&mut conditions);
+        conditions.extend(self.floor_warning());
         self.report_lost_volume(&mut conditions);
         let ready_replicas = self.observed.voters().filter(|voter| voter.is_sound()).count();
         let applied = self.observed.replicas.iter().filter_map(|replica| {
@@ -268,7 +271,7 @@ impl Report<'_> {
         if let Some(why) = self.observed.no_room() {
             return (NO, Reason::VolumeFull, why);
         }
-        if let Some(lost) = self.lost(LossKind::Damaged) {
+        if let Some(lost) = self.damage() {
             return (NO, Reason::MessagesDamaged, format!("all other messages are available: {lost}"));
         }
         if config.0 != YES {
@@ -375,7 +378,7 @@ impl Report<'_> {
                 }
             }
         }
-        if let Some(lost) = self.lost(LossKind::Damaged) {
+        if let Some(lost) = self.damage() {
             let reason = if texts.is_empty() { Reason::MessagesDamaged } else { reason };
             texts.push(lost);
             return (NO, reason, texts.join("; "));
@@ -553,66 +556,6 @@ impl Report<'_> {
                 Some(earlier)
             }
             _ => Some(LastApplied { config_hash, time: self.now.clone(), created: Some(server.created.clone()) }),
-        }
-    }
-
-    /// The losses of this kind that the replicas report, if any.
-    fn lost(&self, kind: LossKind) -> Option<String> {
-        let of = |replica: &'_ ReplicaView| {
-            let losses = replica.losses.iter().filter(|loss| loss.kind == kind);
-            losses.map(|loss| format!("{}: {loss}", replica.node)).collect::<Vec<_>>()
-        };
-        let texts: Vec<String> = self.observed.replicas.iter().flat_map(of).collect();
-        (!texts.is_empty()).then(|| texts.join("; "))
-    }
-
-    /// Why acknowledged data is gone, if it is.
-    fn data_lost(&self) -> Option<(Reason, String)> {
-        const SINCE: &str = "; since then: ";
-        if let Some(text) = self.recreated() {
-            return Some((Reason::StreamRecreated, text));
-        }
-        let lost = |(kind, reason)| self.lost(kind).map(|text| (reason, text));
-        let (reason, text) = lost((LossKind::Damaged, Reason::MessagesDamaged))
-            .or_else(|| lost((LossKind::Unsynced, Reason::MessagesUnsynced)))?;
-        let old = headwater_crds::conditions::find(self.old(), ConditionType::DataLost);
-        match old.filter(|old| old.reason == Reason::StreamRecreated.as_str()) {
-            Some(old) => {
-                let recreated = old.message.split(SINCE).next().unwrap_or_default();
-                Some((Reason::StreamRecreated, format!("{recreated}{SINCE}{text}")))
-            }
-            None => Some((reason, text)),
-        }
-    }
-
-    /// Whether `DataLost` may be cleared: it came from a replica's report, and every replica is open and reachable. The
-    /// caller has checked that none reports a loss.
-    fn losses_are_over(&self) -> bool {
-        // A replica that is not open yet cannot report its losses.
-        let knows = |replica: &ReplicaView| replica.reach.is_reachable() && replica.role != ReplicaRole::Unknown;
-        let old = headwater_crds::conditions::find(self.old(), ConditionType::DataLost);
-        let replicas = &self.observed.replicas;
-        old.is_some_and(|old| old.reason != Reason::StreamRecreated.as_str())
-            && !replicas.is_empty()
-            && replicas.iter().all(knows)
-    }
-
-    /// A message if the stream that this object managed has been deleted or replaced on the server.
-    fn recreated(&self) -> Option<String> {
-        let known = self.previous?.last_applied.as_ref()?.created.as_deref()?;
-        match &self.observed.stream {
-            StreamView::Unknown { .. } => None,
-            StreamView::Absent if self.desired.deleting => None,
-            StreamView::Absent => {
-                Some(format!("the stream created {known} is gone from the server; its messages are lost"))
-            }
-            // An in-memory stream gets a new creation time whenever it starts empty. A replacement would have no owner.
-            StreamView::Present(server) if self.is_in_memory() && self.desired.manages(server) => None,
-            StreamView::Present(server) if server.created != known => Some(format!(
-                "the stream created {known} was replaced by one created {}; earlier messages are lost",
-                server.created
-            )),
-            StreamView::Present(_) => None,
         }
     }
 }

@@ -33,8 +33,8 @@ use headwater_crds::{Condition, SecretKeyRef, StreamCluster, StreamStatus};
 use headwater_plan::cluster::TokenProblem;
 use headwater_plan::cluster::security::AdminAccess;
 use headwater_plan::failure::{self, Failure};
-use headwater_plan::wire::replay::NodeReplays;
-use headwater_plan::wire::{DetailedReport, FullReport, NodeDetails, NodeResources};
+use headwater_plan::wire::replay::{NodeReplays, lives_in_memory};
+use headwater_plan::wire::{DetailedReport, FullReport, GroupReport, NodeDetails, NodeResources};
 use headwater_plan::{Desired, NodeAnswer, Observed, Plan, StreamView, status};
 
 use crate::clock::now;
@@ -129,13 +129,23 @@ impl Observation {
             .filter_map(|(answer, details)| Some((node_name(answer), details.resources?)))
     }
 
-    /// The conditions that warn of the nodes' resources, of mistakes in sharing the cluster, and of missing kinds.
+    /// Every replica's report, and whether it lives in memory.
+    fn replicas(&self) -> impl Iterator<Item = (&GroupReport, bool)> {
+        self.answers.iter().zip(&self.details).flat_map(|(answer, details)| {
+            let groups = answer.report.iter().flat_map(|report| &report.groups);
+            groups.map(|group| (group, lives_in_memory(&details.replays, group)))
+        })
+    }
+
+    /// The conditions that warn of the nodes' resources, of mistakes in sharing the cluster, of streams below its
+    /// floor, and of missing kinds.
     pub(crate) fn cluster_warnings(&self, cluster: &StreamCluster) -> Vec<Condition> {
         let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
         let nodes: Vec<_> = self.resources().collect();
         let generation = cluster.metadata.generation.unwrap_or(0);
         let mut warnings = status::resource_warnings(&nodes, None, generation, previous, now());
         warnings.extend(status::sharing_warning(cluster, now()));
+        warnings.extend(status::cluster_floor_warning(cluster, self.replicas(), now()));
         let (missing, forbidden) = (served::missing(), served::forbidden());
         warnings.extend(failure::kind_unavailable(&missing, &forbidden, generation, previous, now()));
         warnings
@@ -250,6 +260,17 @@ impl Observer {
 
     fn memories(&self) -> Vec<Arc<Mutex<ClusterCache>>> {
         self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner).values().map(Arc::clone).collect()
+    }
+
+    /// The last poll of each cluster that is not being polled at this moment.
+    pub(crate) fn last_polls(&self) -> Vec<Arc<Observation>> {
+        let last = |memory: &Arc<Mutex<ClusterCache>>| Some(Arc::clone(&memory.try_lock().ok()?.round.as_ref()?.1));
+        self.memories().iter().filter_map(last).collect()
+    }
+
+    /// Whether a cluster has been polled, and not forgotten since.
+    pub(crate) fn knows(&self, key: &ClusterKey) -> bool {
+        self.clusters.lock().unwrap_or_else(std::sync::PoisonError::into_inner).contains_key(key)
     }
 
     /// Drops what is known of a cluster whose object is gone.

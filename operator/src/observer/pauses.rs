@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use headwater_admin_client::ClientError;
 use headwater_crds::ReplicaRole;
+use headwater_plan::NodeAnswer;
 use headwater_plan::wire::pause::{PausedStream, StreamPause};
 use headwater_plan::wire::{GroupReport, Owner};
 
@@ -14,6 +15,9 @@ use crate::telemetry::metrics::NodeCall;
 /// The owners of paused streams, by account and name.
 pub(crate) type Pauses = BTreeMap<(String, String), Owner>;
 
+/// A node, its replica of the catalog, and the pauses in that.
+type Catalog<'a> = (&'a NodeAnswer, &'a GroupReport, Option<&'a Pauses>);
+
 pub(super) fn by_name(streams: Vec<PausedStream>) -> Pauses {
     streams.into_iter().map(|stream| ((stream.account, stream.name), stream.owner)).collect()
 }
@@ -21,20 +25,25 @@ pub(super) fn by_name(streams: Vec<PausedStream>) -> Pauses {
 impl Observation {
     /// From the catalog's leader, or else its most recent copy. `None` if that node's release keeps no pauses.
     pub(crate) fn pauses(&self) -> Option<&Pauses> {
+        self.newest_catalog()?.2
+    }
+
+    /// The catalog's leader, or else the node with its most recent copy.
+    pub(super) fn newest_catalog(&self) -> Option<Catalog<'_>> {
         let recency =
             |catalog: &GroupReport| (catalog.term, catalog.role == ReplicaRole::Leader, catalog.watermarks.applied);
-        self.catalogs().max_by_key(|(catalog, _)| recency(catalog))?.1
+        self.catalogs().max_by_key(|(_, catalog, _)| recency(catalog))
     }
 
     /// Whether a node would ignore a pause if it led the catalog.
     pub(crate) fn has_node_without_pauses(&self) -> bool {
-        self.catalogs().any(|(_, pauses)| pauses.is_none())
+        self.catalogs().any(|(.., pauses)| pauses.is_none())
     }
 
-    fn catalogs(&self) -> impl Iterator<Item = (&GroupReport, Option<&Pauses>)> {
+    fn catalogs(&self) -> impl Iterator<Item = Catalog<'_>> {
         self.answers.iter().zip(&self.details).filter_map(|(answer, details)| {
             let catalog = answer.report.as_ref().ok()?.groups.iter().find(|group| group.stream.is_empty())?;
-            Some((catalog, details.paused.as_ref()))
+            Some((answer, catalog, details.paused.as_ref()))
         })
     }
 }

@@ -3,6 +3,7 @@
 use tracing::debug;
 
 use headwater_admin_client::{ClientError, FailureClass};
+use headwater_plan::wire::streams::StreamList;
 use headwater_plan::{Request, StreamView};
 
 use super::{Observation, Observer, answering, node_name, note_refusal};
@@ -29,6 +30,13 @@ impl Observer {
                 .collect();
         }
         StreamView::Unknown { why: why.join("; ") }
+    }
+
+    /// The list of streams from the node whose copy of the catalog was the most recent in this poll.
+    pub(crate) async fn stream_list(&self, observation: &Observation, unless_index: Option<u64>) -> Option<StreamList> {
+        let (answer, ..) = observation.newest_catalog()?;
+        let list = observation.nodes.streams(&answer.url, unless_index).await;
+        list.inspect_err(|error| debug!(node = %answer.name, %error, "the streams cannot be listed")).ok()
     }
 
     /// Sends a change to one node after another, starting with `first`, until one accepts it or fails with an error

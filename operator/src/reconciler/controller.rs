@@ -26,6 +26,7 @@ use crate::reconciler::inputs::Input;
 use crate::reconciler::kind::{Object, Status as _};
 use crate::reconciler::pending::Pending;
 use crate::reconciler::requeue::{no_error, readable, within};
+use crate::reconciler::weakenings::{self, Queues};
 use crate::reconciler::{pass, pauses, sweep, wave};
 use crate::stop::{stopped_before_sync, until_stopped};
 
@@ -40,14 +41,21 @@ type Subscribers = RefCell<Vec<Arc<Pending>>>;
 /// Runs until `stop`, then until running reconciles have ended.
 pub(crate) async fn run(context: Arc<Context>, stop: watch::Receiver<bool>) {
     let subscribers = Subscribers::default();
+    let queues = Queues::default();
+    let Queues { streams, key_values, object_stores } = &queues;
     let controllers = futures::future::join_all([
-        control::<Stream>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
-        control::<KeyValue>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
-        control::<ObjectStore>(Arc::clone(&context), &subscribers, stop.clone()).boxed_local(),
-        control::<Consumer>(Arc::clone(&context), &subscribers, stop).boxed_local(),
+        control::<Stream>(Arc::clone(&context), &subscribers, Arc::clone(streams), stop.clone()).boxed_local(),
+        control::<KeyValue>(Arc::clone(&context), &subscribers, Arc::clone(key_values), stop.clone()).boxed_local(),
+        control::<ObjectStore>(Arc::clone(&context), &subscribers, Arc::clone(object_stores), stop.clone())
+            .boxed_local(),
+        control::<Consumer>(Arc::clone(&context), &subscribers, Arc::default(), stop).boxed_local(),
     ]);
-    let background =
-        futures::future::join3(watch_clusters(&context, &subscribers), wave::run(&context), pauses::run(&context));
+    let background = futures::future::join4(
+        watch_clusters(&context, &subscribers),
+        wave::run(&context),
+        pauses::run(&context),
+        weakenings::run(&context, &queues),
+    );
     futures::future::select(background.boxed_local(), controllers).await;
 }
 
@@ -75,7 +83,13 @@ async fn watch_clusters(context: &Context, subscribers: &Subscribers) {
         .await;
 }
 
-async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscribers, stop: watch::Receiver<bool>) {
+/// `drifted` names the objects whose streams or consumers have changed on the nodes.
+async fn control<K: Object + Input>(
+    context: Arc<Context>,
+    subscribers: &Subscribers,
+    drifted: Arc<Pending>,
+    stop: watch::Receiver<bool>,
+) {
     tokio::select! {
         () = served::until_listable(context.api::<K>()) => {}
         () = until_stopped(stop.clone()) => return,
@@ -99,7 +113,6 @@ async fn control<K: Object + Input>(context: Arc<Context>, subscribers: &Subscri
                 context.waves.leave(&uid);
             }
         });
-    let drifted = Arc::<Pending>::default();
     // A task of its own, because the controller stops polling its triggers during a shutdown.
     tokio::spawn(sweep::run(Arc::clone(&context), reader.clone(), Arc::clone(&drifted)));
     let requested = futures::stream::select(context.waves.released(K::KIND), drifted.stream());

@@ -19,3 +19,4 @@ pub(crate) mod requeue;
 mod sweep;
 mod wave;
 mod waves;
+mod weakenings;

@@ -1,14 +1,16 @@
-"""A pause holds without the operator, and a status that the API server rejects does not leave a false one behind."""
+"""The status stays true through a pause, a client's edit, a loss and a rejected write."""
 
 import json
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
-from cases import STREAMS, js, shard
+from cases import CLUSTERS, STREAMS, is_condition, js, shard
 from harness import World
 from kinds import apply_all, converged, manifest, patch, reaches, restart_operator, typed_case
-from lib.kube import TIMEOUT, condition, get, kubectl
+from lib.kube import TIMEOUT, condition, get, kubectl, told
+from lib.processes import run
 from lib.waiting import expect, wait_until
 
 # The nodes' planner takes a turn each second.
@@ -72,6 +74,74 @@ def a_pause_holds_without_the_operator_and_ends_with_its_object(world: World) ->
     kubectl("delete", STREAMS, "p-rival", "p-resumed", "p-free", "p-observer")
     for name in (*held, "p-free"):
         js(world, f"STREAM.DELETE.{name}")
+
+
+def set_floor(mode: str | None) -> None:
+    kubectl(
+        "patch",
+        CLUSTERS,
+        "headwater",
+        "--type=merge",
+        "-p",
+        json.dumps({"spec": {"streamPolicy": {"minSyncMode": mode}}}),
+    )
+
+
+@typed_case
+def a_stream_that_a_client_weakens_is_reported_without_a_resync(world: World) -> None:
+    """a weaker promise and its correction are Warnings, and what is below the floor is flagged, with or without an owner"""
+    assert world.operator
+    world.operator.stop()
+    world.operator = world.start_operator("--resync-seconds", "3600")
+    names = ["w-kept", "w-enforced"]
+    try:
+        set_floor("interval")
+        apply_all(
+            manifest("Stream", "w-kept", replicas=3, updatePolicy="CreateOnly", deletionPolicy="Delete"),
+            manifest("Stream", "w-enforced", replicas=3, deletionPolicy="Delete"),
+        )
+        for name in names:
+            converged("Stream", name)
+        js(world, "STREAM.CREATE.w-unowned", {"name": "w-unowned"})
+        for name in (*names, "w-unowned"):
+            ask_for_no_wait(world, name)
+        told("w-kept", "PromiseWeakened", "Warning", contains=["from always+async to noWait"])
+        status = reaches("Stream", "w-kept", "BelowFloor", "True", "BelowMinSyncMode", "has syncMode noWait")
+        expect(status["promise"]["syncMode"] == "noWait", status["promise"])
+        told("w-enforced", "DriftCorrected", "Warning")
+        flagged = is_condition(CLUSTERS, "headwater", "BelowFloor", "True", contains=["w-kept, w-unowned"])
+        wait_until(TIMEOUT, "the cluster names both", flagged)
+    finally:
+        set_floor(None)
+        restart_operator(world)
+    kubectl("delete", STREAMS, *names)
+    js(world, "STREAM.DELETE.w-unowned")
+
+
+@typed_case
+def a_restored_stream_names_its_backup_until_that_is_acknowledged(world: World) -> None:
+    """DataLost names the backup that a stream came back from, and the annotation in its message clears it"""
+    apply_all(manifest("Stream", "restored", deletionPolicy="Delete"))
+    converged("Stream", "restored")
+    token = Path(world.dir, "backup-token")
+    token.write_text(world.token)
+    target = [
+        f"--storage={world.dir}/restored",
+        f"--url={world.nodes[0].url()}",
+        f"--admin-token-file={token}",
+        "--stream=restored",
+    ]
+    run([world.node_binary, "backup", "create", *target, "--id=monday"])
+    kubectl("annotate", STREAMS, "restored", "headwater.dev/paused=true")
+    reaches("Stream", "restored", "Reconciling", "False", "Paused")
+    js(world, "STREAM.DELETE.restored")
+    run([world.node_binary, "backup", "restore", *target, "--restore-id=first"])
+    kubectl("annotate", STREAMS, "restored", "headwater.dev/paused-")
+    converged("Stream", "restored")
+    reaches("Stream", "restored", "DataLost", "True", "StreamRecreated", "restored from backup monday, taken at 20")
+    kubectl("annotate", STREAMS, "restored", condition(get(STREAMS, "restored"), "DataLost")[2].split()[-1])
+    wait_until(TIMEOUT, "it is cleared", lambda: condition(get(STREAMS, "restored"), "DataLost")[0] is None)
+    kubectl("delete", STREAMS, "restored")
 
 
 def reject_statuses(unless: str) -> None:

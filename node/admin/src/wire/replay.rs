@@ -7,7 +7,7 @@ use headwater_protocol::rfc3339::ApiTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::RecoveryRecord;
+use super::{GroupReport, RecoveryRecord};
 use crate::{GoDuration, LastRecovery};
 
 /// More keys of an entry in `groups` of `GET /v1/recovery`. Earlier releases send none of them.
@@ -26,6 +26,11 @@ pub struct ReplayDetails {
 
 /// The [`ReplayDetails`] of one node's replicas, by group id.
 pub type NodeReplays = BTreeMap<u64, ReplayDetails>;
+
+/// Whether a replica lives in memory. One that is not running does not say.
+pub fn lives_in_memory(replays: &NodeReplays, group: &GroupReport) -> bool {
+    replays.get(&group.group).and_then(|details| details.replay).is_some_and(|replay| replay.in_memory)
+}
 
 /// What a crash would replay now.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,15 @@
 //! What the user can learn of a cluster that the manifests change or refer to.
 
 use anyhow::Context as _;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube_client::api::ListParams;
 use kube_client::{Api, Error};
 use serde_json::Value;
 
 use headwater_crds::StreamCluster;
+use headwater_plan::cluster::Problem;
+use headwater_plan::cluster::volumes::wal_conflict;
+use headwater_plan::preview::cluster::emptied_by_restart;
 use headwater_plan::{NodeAnswer, Now};
 
 use crate::objects::{ClusterKey, Kubernetes};
@@ -15,6 +20,29 @@ use crate::roll::now;
 pub(super) struct Nodes {
     pub(super) connection: Connection,
     pub(super) answers: Vec<NodeAnswer>,
+}
+
+impl Nodes {
+    /// A line for each stream that a restart of every node empties, and for each node that does not say.
+    pub(super) async fn emptied_by_restarts(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for answer in self.answers.iter().filter(|answer| answer.report.is_ok()) {
+            match self.connection.client.full_recovery(&answer.url).await {
+                Ok(report) => lines.extend(emptied_by_restart(&report)),
+                Err(why) => lines.push(format!("the in-memory streams of {} are unknown: {why}", answer.name)),
+            }
+        }
+        lines
+    }
+}
+
+/// Why a new cluster cannot use what a predecessor has left behind. What the user may not read counts as absent.
+pub(super) async fn leftover_conflict(kubernetes: &Kubernetes, new: &StreamCluster) -> Option<Problem> {
+    let name = new.metadata.name.as_deref().filter(|_| new.spec.external.is_none())?;
+    let set = kubernetes.pods(name).await.ok().and_then(|(set, _)| set);
+    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(kubernetes.client.clone(), &kubernetes.namespace);
+    let pvcs = pvcs.list(&ListParams::default()).await.map(|list| list.items).unwrap_or_default();
+    wal_conflict(new, set.as_ref(), &pvcs)
 }
 
 pub(super) struct Cluster {

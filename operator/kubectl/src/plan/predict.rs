@@ -23,7 +23,7 @@ use headwater_plan::{Desired, Observed, StreamView, assemble, qualified_name, sc
 
 use super::CONCURRENCY;
 use super::affected::{self, CLIENT_KINDS};
-use super::clusters::{Cluster, Nodes};
+use super::clusters::{Cluster, Nodes, leftover_conflict};
 use super::dry_run::Edit;
 use super::fields;
 use super::input::{Id, Kind};
@@ -189,8 +189,8 @@ impl<'a> Predictor<'a> {
             entry.notes.push(without_nodes(&why));
             implied(entry.id.kind, stored, cluster)
         });
-        if observed.stream == StreamView::Absent && desired.new_config().map(Desired::storage) == Some(Storage::Memory)
-        {
+        let may_live_in_memory = desired.new_config().map(Desired::storage) == Some(Storage::Memory);
+        if observed.stream == StreamView::Absent && may_live_in_memory && !desired.is_created_in_memory() {
             let note = "if the nodes have HEADWATER_MEMORY_STREAMS=memory, it lives in memory, and can lose everything";
             entry.notes.push(note.to_owned());
         }
@@ -254,17 +254,21 @@ impl<'a> Predictor<'a> {
 
     async fn cluster(&self, key: &ClusterKey, cluster: &Cluster, entry: &mut Entry) -> Forecast {
         let Some(new) = &cluster.applied else { return Forecast::default() };
-        let Some(old) = cluster.stored.as_ref().filter(|old| old.spec.external.is_none()) else {
-            return preview::cluster::forecast(None, new, &Running::new(&new.spec, None), None, cluster.at);
-        };
         let kubernetes = &self.kubernetes.within(&key.namespace);
+        let Some(old) = cluster.stored.as_ref().filter(|old| old.spec.external.is_none()) else {
+            return match Box::pin(leftover_conflict(kubernetes, new)).await {
+                Some(problem) => Forecast::stalled(problem.why),
+                None => preview::cluster::forecast(None, new, &Running::new(&new.spec, None), None, cluster.at),
+            };
+        };
         let set = kubernetes.pods(&key.name).await.ok().and_then(|(set, _)| set);
         let running = Running::new(&old.spec, set.as_ref());
         entry.restarts = restart::causes(&old.spec, &new.spec, &running);
         let mut view = None;
         if !entry.restarts.is_empty() {
-            if cluster.nodes.is_ok() {
+            if let Ok(nodes) = &cluster.nodes {
                 view = Box::pin(roll::observe(kubernetes, old)).await.ok().map(|(view, ..)| view);
+                entry.notes.extend(Box::pin(nodes.emptied_by_restarts()).await);
             }
             let conditions = old.status.as_ref().map_or(&[][..], |status| &status.conditions);
             if find(conditions, ConditionType::RolloutComplete).is_some_and(|it| it.status == ConditionStatus::False) {

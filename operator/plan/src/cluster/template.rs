@@ -11,3 +11,13 @@ pub const DEFAULT_REQUESTS: [(&str, &str); 2] = [("cpu", "100m"), ("memory", "25
 pub fn grown_bootstrap_size(recorded: i32, replicas: i32) -> i32 {
     if replicas > 1 { recorded.max(3) } else { recorded }
 }
+
+/// Whether the pod template makes the nodes keep new `memory` streams in memory. A value from a ConfigMap, or that of
+/// an external cluster's nodes, is not seen.
+pub(crate) fn has_in_memory_streams(cluster: &headwater_crds::StreamCluster) -> bool {
+    let template = serde_json::to_value(&cluster.spec.pod_template).unwrap_or_default();
+    let named = |list: &serde_json::Value, name: &str| list.as_array()?.iter().rfind(|it| it["name"] == name).cloned();
+    named(&template["spec"]["containers"], "node")
+        .and_then(|node| named(&node["env"], "HEADWATER_MEMORY_STREAMS"))
+        .is_some_and(|variable| variable["value"] == "memory")
+}

@@ -1,15 +1,19 @@
 //! Derives the events of a stream, bucket or consumer from steps and status changes, without IO.
 
+use headwater_admin::config::FieldChange;
 use headwater_crds::conditions::find;
 use headwater_crds::{
     Condition, ConditionStatus, ConditionType, FORCE_FINALIZE_ANNOTATION, FlushMode, ReplicaPhase, ReplicaStatus,
     StreamStatus,
 };
+use serde_json::{Value, json};
 
 use crate::events::Reason;
+use crate::preview::stream::durability_of;
+use crate::status::has_later_loss;
 use crate::switch::Switch;
 use crate::wording::{self, Kind};
-use crate::{Now, Observed, Step};
+use crate::{Now, Observed, Step, floor};
 
 /// The event of a step that was taken.
 ///
@@ -18,7 +22,9 @@ pub fn of_step(step: &Step, published: Option<&StreamStatus>, generation: i64) -
     let note = wording::step(Kind::Stream, step);
     let reason = match step {
         Step::CreateStream { .. } => Reason::StreamCreated,
-        Step::UpdateStream { .. } if was_synced(published, generation) => Reason::DriftCorrected,
+        Step::UpdateStream { config, changes, .. } if was_synced(published, generation) => {
+            if tightens(config, changes) { Reason::WeakeningCorrected } else { Reason::DriftCorrected }
+        }
         Step::UpdateStream { .. } => Reason::ConfigApplied,
         Step::Adopt { .. } => Reason::Adopted,
         Step::ProposeDurability { .. } | Step::GrantDurability { .. } => Reason::DurabilityStep,
@@ -26,6 +32,17 @@ pub fn of_step(step: &Step, published: Option<&StreamStatus>, generation: i64) -
         Step::DeleteStream { .. } => Reason::StreamDeleted,
     };
     (reason, note)
+}
+
+/// Whether an update to `config` makes the stream's promise stronger.
+fn tightens(config: &Value, changes: &[FieldChange]) -> bool {
+    let mut before = json!({"metadata": config["metadata"].as_object().cloned().unwrap_or_default()});
+    for change in changes {
+        if let Some(key) = change.field.strip_prefix("metadata.") {
+            before["metadata"][key] = change.from.clone();
+        }
+    }
+    floor::weakens(config, &before)
 }
 
 /// Whether a step that was taken gets an event. A proposal changes no replica, and would only repeat the update that
@@ -67,9 +84,11 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
         };
         events.push((reason, message));
     }
-    if let Some(message) = became(old, new, ConditionType::DataLost, ConditionStatus::True) {
-        events.push((Reason::DataLost, message));
-    }
+    let [lost_before, lost] = [old, new].map(|status| find(&status.conditions, ConditionType::DataLost));
+    let lost_again = lost.filter(|lost| lost_before.is_some_and(|before| has_later_loss(before, lost)));
+    let loss = became(old, new, ConditionType::DataLost, ConditionStatus::True);
+    events.extend(loss.or_else(|| Some(lost_again?.message.clone())).map(|message| (Reason::DataLost, message)));
+    events.extend(weakening(old, new).map(|note| (Reason::PromiseWeakened, note)));
     for replica in &new.replicas {
         let before = old.replicas.iter().find(|before| before.node == replica.node);
         // An entry without `observedAt` or a message only holds the last recovery.
@@ -116,6 +135,12 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
         events.push((Reason::Recovered, message));
     }
     events
+}
+
+/// What the promise was and is, if a fault can now lose more.
+fn weakening(old: &StreamStatus, new: &StreamStatus) -> Option<String> {
+    let (before, now) = (durability_of(old.promise.as_ref()?), durability_of(new.promise.as_ref()?));
+    floor::is_weaker(now, before).then(|| format!("a fault can now lose more: durability went from {before} to {now}"))
 }
 
 /// The event for a replica that has entered another phase. `Recovered` has one event for the whole stream instead.
@@ -172,20 +197,18 @@ pub fn hold_deletion(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
-    fn status(value: serde_json::Value) -> StreamStatus {
+    fn status(value: Value) -> StreamStatus {
         serde_json::from_value(value).unwrap()
     }
 
-    fn condition(kind: &str, answer: &str, reason: &str, message: &str) -> serde_json::Value {
+    fn condition(kind: &str, answer: &str, reason: &str, message: &str) -> Value {
         json!({"type": kind, "status": answer, "reason": reason, "message": message,
                "observedGeneration": 3, "lastTransitionTime": "2026-01-01T00:00:00Z"})
     }
 
-    fn replica(phase: &str) -> serde_json::Value {
+    fn replica(phase: &str) -> Value {
         json!([{"node": "n1", "role": "Follower", "phase": phase, "message": "connection refused"}])
     }
 

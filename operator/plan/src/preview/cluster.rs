@@ -5,12 +5,13 @@ use headwater_crds::{RolloutStrategy, StreamCluster, StreamClusterSpec};
 
 use super::Forecast;
 use super::restart::{Running, causes};
-use crate::Now;
 use crate::cluster::pause::Pause;
 use crate::roll::deferral::{self, Deferral};
 use crate::roll::{self, ClusterView, RollStep};
 use crate::scale::{self, ScaleStep, ScaleView};
-use crate::wire::{CatalogueRole, NodeReport, NodeState, NodesReport};
+use crate::wire::replay::lives_in_memory;
+use crate::wire::{CatalogueRole, DetailedReport, FullReport, GroupReport, NodeReport, NodeState, NodesReport};
+use crate::{Now, qualified_name};
 
 /// A revision that no pod has.
 const NEXT_REVISION: &str = "next";
@@ -72,6 +73,18 @@ pub fn block_scale_in(forecast: &mut Forecast, nodes: usize, streams: &[(String,
     let Some(why) = scale::too_few(nodes, &larger) else { return };
     forecast.steps.retain(|step| !["Leave", "Shrink", "Forget", "DeleteVolumes"].contains(&step.kind));
     forecast.stalled = Some(format!("spec.replicas: {why}; lower their replicas first"));
+}
+
+/// A line for each stream that a restart of this node empties: it lives in memory, and has no other replica.
+pub fn emptied_by_restart(node: &FullReport) -> impl Iterator<Item = String> {
+    let DetailedReport { report, details, .. } = &node.detailed;
+    let is_only_copy = |group: &&GroupReport| group.voters.len() <= 1 && lives_in_memory(&node.replays, group);
+    report.groups.iter().filter(is_only_copy).map(|group| {
+        let name = qualified_name(&group.account, &group.stream);
+        let contents = details.get(&group.group).and_then(|details| details.contents.as_ref());
+        let count = contents.map(|contents| format!(" (now {})", contents.messages)).unwrap_or_default();
+        format!("the restart removes all messages of {name}{count}, which lives in memory and has one replica")
+    })
 }
 
 fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, now: Now) {

@@ -1,6 +1,6 @@
 //! Limits how often `Stream.status` is written.
 
-use headwater_crds::{FlushMode, StreamStatus};
+use headwater_crds::{ConditionType, FlushMode, StreamStatus};
 
 /// The interval between writes of changed indexes while a step is in progress, or a replica recovers or drains (ms).
 pub const INDEX_WRITE_BUSY_MS: i64 = 10_000;
@@ -88,7 +88,8 @@ fn without_numbers(status: &StreamStatus) -> StreamStatus {
     for replay in status.replays.values_mut() {
         (replay.bytes, replay.estimated_ms) = (0, None);
     }
-    for condition in &mut status.conditions {
+    // Another loss may differ from the last only in its time.
+    for condition in status.conditions.iter_mut().filter(|it| it.r#type != ConditionType::DataLost.as_str()) {
         without_digits(&mut condition.message);
     }
     status

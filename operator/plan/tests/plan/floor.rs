@@ -2,7 +2,8 @@
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, DeletionPolicy, StreamCluster};
-use headwater_plan::{Desired, Step, plan, status};
+use headwater_plan::events::object_events;
+use headwater_plan::{Desired, Plan, Step, plan, status};
 
 use crate::world::{Script, World, desired_state};
 
@@ -108,5 +109,45 @@ fn the_floor_of_a_cluster_in_another_namespace_is_named_with_that_namespace() {
         desired.follow_policy(&cluster);
         let message = stall(&World::empty(3), &desired);
         assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn a_stream_that_a_client_has_weakened_is_flagged_on_its_object_and_on_the_cluster() {
+    let cluster = "metadata: {name: hw}\nspec: {streamPolicy: {minSyncMode: interval}}";
+    let cluster: StreamCluster = serde_yaml::from_str(cluster).unwrap();
+    for (spec, in_memory, is_below) in [(NO_WAIT, false, true), (INTERVAL, false, false), ("replicas: 3", true, true)] {
+        let mut world = World::with(&desired_state(spec), 3);
+        world.set_metadata("headwater.in_memory", &in_memory.to_string());
+        let (desired, observed) = (under("interval", "replicas: 3, updatePolicy: ObserveOnly"), world.observe());
+        let status = status::report(&desired, &observed, &plan(&desired, &observed, world.now()), None, world.now());
+        assert_eq!(status.conditions.iter().any(|it| it.r#type == "BelowFloor"), is_below, "{spec}");
+
+        let reports: Vec<_> = world.answers().into_iter().map(|answer| answer.report.unwrap()).collect();
+        let replicas = reports.iter().flat_map(|report| &report.groups).map(|group| (group, in_memory));
+        let expected = format!("1 stream is weaker than spec.streamPolicy.minSyncMode interval: {}", desired.name);
+        let warning = status::cluster_floor_warning(&cluster, replicas, world.now());
+        assert_eq!(warning.map(|it| it.message), is_below.then_some(expected));
+    }
+}
+
+#[test]
+fn a_weaker_promise_and_its_correction_are_warnings() {
+    let status_of = |spec: &str| {
+        let (world, desired) = (World::with(&desired_state(spec), 3), desired_state(spec));
+        status::report(&desired, &world.observe(), &Plan::default(), None, world.now())
+    };
+    let (strong, weak) = (status_of(INTERVAL), status_of(NO_WAIT));
+    let events = object_events::between(&strong, &weak);
+    assert!(matches!(&events[..], [(reason, note)] if reason.is_warning() && note.contains("to noWait")), "{events:?}");
+    assert_eq!(object_events::between(&weak, &strong), []);
+
+    let desired = desired_state(INTERVAL);
+    for (drifted, is_warning) in [(NO_WAIT, true), ("replicas: 3", false), (&format!("{INTERVAL}, maxAge: 1h"), false)]
+    {
+        let world = World::with(&desired_state(drifted), 3);
+        let step = plan(&desired, &world.observe(), world.now()).step.unwrap();
+        let (reason, _) = object_events::of_step(&step, Some(&strong), desired.generation);
+        assert_eq!((reason.text(), reason.is_warning()), ("DriftCorrected", is_warning), "{drifted}");
     }
 }

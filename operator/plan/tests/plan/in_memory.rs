@@ -2,6 +2,8 @@
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, StreamStatus, SyncMode};
+use headwater_plan::events::Reason;
+use headwater_plan::events::object_events::between;
 use headwater_plan::preview::stream::{forecast, from_status, set_node_count};
 use headwater_plan::{Desired, Observed, Step, StreamView, plan, status};
 
@@ -63,8 +65,10 @@ fn a_manifest_that_names_the_key_is_told_where_to_set_it() {
 }
 
 #[test]
-fn an_empty_start_is_no_data_loss_but_a_replacement_is() {
-    for (in_memory, keeps_owner, is_lost) in [("true", true, false), ("true", false, true), ("false", true, true)] {
+fn an_empty_start_is_a_loss_with_a_reason_of_its_own() {
+    for (in_memory, keeps_owner, reason) in
+        [("true", true, "StreamEmptied"), ("true", false, "StreamRecreated"), ("false", true, "StreamRecreated")]
+    {
         let mut world = world(in_memory);
         let before = report(&world, None);
         "2026-02-02T00:00:00Z".clone_into(&mut world.stream.as_mut().unwrap().created);
@@ -72,8 +76,51 @@ fn an_empty_start_is_no_data_loss_but_a_replacement_is() {
             world.set_owner(None);
         }
         let after = report(&world, Some(&before));
-        assert_eq!(find(&after.conditions, ConditionType::DataLost).is_some(), is_lost, "{in_memory}, {keeps_owner}");
+        assert_eq!(find(&after.conditions, ConditionType::DataLost).unwrap().reason, reason, "{in_memory}");
+        let later = report(&world, Some(&after));
+        assert_eq!(find(&later.conditions, ConditionType::DataLost), find(&after.conditions, ConditionType::DataLost));
     }
+}
+
+#[test]
+fn each_empty_start_is_written_at_once_and_gets_one_event() {
+    let mut world = world("true");
+    let mut before = report(&world, None);
+    for (created, events) in [("2026-02-02T00:00:00Z", 1), ("2026-02-02T00:00:00Z", 0), ("2026-02-03T00:00:00Z", 1)] {
+        created.clone_into(&mut world.stream.as_mut().unwrap().created);
+        let after = report(&world, Some(&before));
+        assert_eq!(status::write_due(&before, &after, 0), events == 1);
+        assert_eq!(between(&before, &after).iter().filter(|(reason, _)| *reason == Reason::DataLost).count(), events);
+        before = after;
+    }
+}
+
+#[test]
+fn a_stream_that_its_object_has_created_again_was_not_emptied_by_a_restart() {
+    let mut world = world("true");
+    let before = report(&world, None);
+    let mut stream = world.stream.take().unwrap();
+    let gone = report(&world, Some(&before));
+    "2026-02-02T00:00:00Z".clone_into(&mut stream.created);
+    world.stream = Some(stream);
+    let after = report(&world, Some(&gone));
+    assert_eq!(find(&after.conditions, ConditionType::DataLost).unwrap().reason, "StreamRecreated");
+}
+
+#[test]
+fn a_new_stream_that_will_live_in_memory_is_below_every_floor_but_the_weakest() {
+    let under = |floor: &str, setting: &str| {
+        let node = format!("{{name: node, env: [{{name: HEADWATER_MEMORY_STREAMS, value: {setting}}}]}}");
+        let spec = format!("streamPolicy: {{minSyncMode: {floor}}}, podTemplate: {{spec: {{containers: [{node}]}}}}");
+        let mut desired = desired_state(SPEC);
+        desired.follow_policy(&serde_yaml::from_str(&format!("metadata: {{name: hw}}\nspec: {{{spec}}}")).unwrap());
+        let world = World::empty(3);
+        let predicted = forecast(&desired, world.observe(), world.now());
+        predicted.stalled.unwrap_or_else(|| predicted.after.unwrap().to_string())
+    };
+    assert!(under("interval", "memory").contains("lives in memory, which counts as noWait"));
+    assert_eq!(under("noWait", "memory"), "R3 memory");
+    assert!(under("always", "files").starts_with("R3 always"));
 }
 
 #[test]

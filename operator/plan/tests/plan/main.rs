@@ -7,6 +7,7 @@ mod floor;
 mod in_memory;
 mod kinds;
 mod lint;
+mod losses;
 mod origins;
 mod preview;
 mod properties;

@@ -1,0 +1,153 @@
+//! The `DataLost` condition, and the annotation that acknowledges it.
+//!
+//! Replicas report their own losses, until an administrator accepts them on the nodes. That a whole stream was replaced
+//! or emptied shows only in its creation time. So the condition itself records that, until it is acknowledged.
+
+use headwater_admin::config::{RestoredFrom, restored_from};
+use headwater_crds::conditions::find;
+use headwater_crds::{ACKNOWLEDGE_LOSS_ANNOTATION, Condition, ConditionType, Reason, ReplicaRole};
+use jiff::Timestamp;
+
+use super::{Report, YES};
+use crate::observed::{ReplicaView, ServerStream, StreamView};
+use crate::wire::LossKind;
+
+/// The reason after an in-memory stream has started empty.
+const STREAM_EMPTIED: &str = "StreamEmptied";
+/// Precedes what the replicas of a stream's successor report.
+const SINCE: &str = "; since then: ";
+const BAD_ANNOTATION: &str = "; the object's acknowledgement is ignored, because it is not an RFC 3339 time";
+/// Precedes the annotation, with which a message ends.
+const ADVICE: &str = "; to acknowledge this, annotate the object with ";
+
+/// What happened, without advice.
+struct Finding {
+    reason: &'static str,
+    text: String,
+}
+
+impl Report<'_> {
+    /// The damage that the replicas report, if any.
+    pub(super) fn damage(&self) -> Option<String> {
+        self.lost(LossKind::Damaged)
+    }
+
+    pub(super) fn data_lost(&self) -> Option<Condition> {
+        let old = find(self.old(), ConditionType::DataLost);
+        let lost = |kind, reason: Reason| self.lost(kind).map(|text| Finding { reason: reason.as_str(), text });
+        let reported = lost(LossKind::Damaged, Reason::MessagesDamaged)
+            .or_else(|| lost(LossKind::Unsynced, Reason::MessagesUnsynced));
+        let Finding { reason, text } = match (self.replacement(old), self.server) {
+            // Without the stream's creation time, nothing can be acknowledged.
+            (Some(_), None) if self.observed.stream != StreamView::Absent => return old.cloned(),
+            (Some(gone), None) => gone,
+            (Some(Finding { reason, text }), Some(server)) if !self.is_acknowledged(&server.created) => {
+                let since = reported.map(|then| format!("{SINCE}{}", then.text)).unwrap_or_default();
+                let advice =
+                    format!("{}{ADVICE}{ACKNOWLEDGE_LOSS_ANNOTATION}={}", self.bad_annotation(), server.created);
+                Finding { reason, text: format!("{text}{since}{advice}") }
+            }
+            (Some(_), Some(_)) => reported?,
+            // A replica that does not answer may still have the loss that it has reported.
+            (None, _) if reported.is_none() && !self.knows_losses() => return old.cloned(),
+            (None, _) => reported?,
+        };
+        let (kind, generation) = (ConditionType::DataLost, self.desired.generation);
+        Some(Condition::new(kind, YES, reason, text, generation, self.old(), &self.now))
+    }
+
+    /// The losses of this kind that the replicas report, if any.
+    fn lost(&self, kind: LossKind) -> Option<String> {
+        let of = |replica: &'_ ReplicaView| {
+            let losses = replica.losses.iter().filter(|loss| loss.kind == kind);
+            losses.map(|loss| format!("{}: {loss}", replica.node)).collect::<Vec<_>>()
+        };
+        let texts: Vec<String> = self.observed.replicas.iter().flat_map(of).collect();
+        (!texts.is_empty()).then(|| texts.join("; "))
+    }
+
+    /// Whether every replica is reachable and open. Before that, a replica cannot report its losses.
+    fn knows_losses(&self) -> bool {
+        let knows = |replica: &ReplicaView| replica.reach.is_reachable() && replica.role != ReplicaRole::Unknown;
+        !self.observed.replicas.is_empty() && self.observed.replicas.iter().all(knows)
+    }
+
+    fn is_acknowledged(&self, created: &str) -> bool {
+        let until = self.desired.acknowledged_loss().and_then(parse);
+        until.zip(parse(created)).is_some_and(|(until, created)| created <= until)
+    }
+
+    fn bad_annotation(&self) -> &'static str {
+        let is_bad = self.desired.acknowledged_loss().is_some_and(|value| parse(value).is_none());
+        if is_bad { BAD_ANNOTATION } else { "" }
+    }
+
+    /// What became of the stream that this object managed, if it was deleted, replaced or emptied.
+    fn replacement(&self, old: Option<&Condition>) -> Option<Finding> {
+        let recorded = old.and_then(recorded);
+        let known = self.previous.and_then(|previous| previous.last_applied.as_ref()?.created.as_deref());
+        let Some(known) = known else { return recorded };
+        let recreated = |text| Finding { reason: Reason::StreamRecreated.as_str(), text };
+        match &self.observed.stream {
+            StreamView::Absent if !self.desired.deleting => {
+                Some(recreated(format!("the stream created {known} is gone from the server; its messages are lost")))
+            }
+            StreamView::Present(server) if server.created != known => {
+                let advised = old.filter(|_| recorded.is_some()).map(advised_value);
+                Some(match advised {
+                    // Only the first sight of the new stream tells how it came about, because the object then adopts it.
+                    Some(Some(created)) if created == server.created => return recorded,
+                    // A replacement has no owner, unless this object has created it after finding the stream gone.
+                    _ if self.is_in_memory() && self.desired.manages(server) && advised != Some(None) => Finding {
+                        reason: STREAM_EMPTIED,
+                        text: format!(
+                            "the stream lives in memory, and started empty at {} because all its replicas had \
+                             restarted; any messages and consumers that it had are lost",
+                            server.created
+                        ),
+                    },
+                    _ => recreated(replaced(known, server)),
+                })
+            }
+            StreamView::Absent | StreamView::Present(_) | StreamView::Unknown { .. } => recorded,
+        }
+    }
+}
+
+fn replaced(known: &str, server: &ServerStream) -> String {
+    match restored_from(&server.config) {
+        Some(RestoredFrom::Backup { id, started }) => format!(
+            "the stream was restored from backup {id}, taken at {started}; any messages that it took after that are lost"
+        ),
+        Some(RestoredFrom::Unknown) => {
+            "the stream was restored from a backup; any messages that the restore did not bring back are lost"
+                .to_owned()
+        }
+        None => format!(
+            "the stream created {known} was replaced by one created {}; earlier messages are lost, unless they were \
+             restored",
+            server.created
+        ),
+    }
+}
+
+/// The replacement that an earlier condition records.
+fn recorded(old: &Condition) -> Option<Finding> {
+    let reason = [Reason::StreamRecreated.as_str(), STREAM_EMPTIED].into_iter().find(|reason| old.reason == *reason)?;
+    let end = [SINCE, BAD_ANNOTATION, ADVICE].into_iter().filter_map(|part| old.message.find(part)).min();
+    Some(Finding { reason, text: old.message[..end.unwrap_or(old.message.len())].to_owned() })
+}
+
+/// The value of the annotation that would acknowledge this condition: the present stream's creation time.
+fn advised_value(condition: &Condition) -> Option<&str> {
+    Some(condition.message.rsplit_once(ADVICE)?.1.split_once('=')?.1)
+}
+
+/// Whether the stream that `old` ended with has been lost in its turn.
+pub(crate) fn has_later_loss(old: &Condition, new: &Condition) -> bool {
+    recorded(new).is_some() && advised_value(old).is_some_and(|created| advised_value(new) != Some(created))
+}
+
+fn parse(time: &str) -> Option<Timestamp> {
+    time.parse().ok()
+}
