@@ -199,6 +199,9 @@ def a_recreated_cluster_cannot_add_a_wal_volume(world: World) -> None:
         metadata = {"name": name, "namespace": namespace()}
         return {"apiVersion": "headwater.dev/v1alpha1", "kind": "StreamCluster", "metadata": metadata, "spec": spec}
 
+    def is_bound() -> bool:
+        return bool((pvc := get("pvc", f"data-{name}-0", SPACE)) and pvc["status"]["phase"] == "Bound")
+
     def is_refused(text: str) -> None:
         planned = kubectl("headwater", "plan", "-f", "-", "-n", SPACE, stdin=json.dumps(cluster(wal={})), ok=False)[0]
         expect(f"spec.storage.wal is set, but {text}" in planned, planned)
@@ -208,7 +211,7 @@ def a_recreated_cluster_cannot_add_a_wal_volume(world: World) -> None:
         expect(not get("pvc", f"wal-{name}-0", SPACE), "a PVC for the WAL was created")
 
     apply(cluster())
-    wait_until(2 * TIMEOUT, "it is bound", lambda: get("pvc", f"data-{name}-0", SPACE)["status"]["phase"] == "Bound")
+    wait_until(2 * TIMEOUT, "it is bound", is_bound)
     kubectl("delete", CLUSTERS, name, "-n", SPACE, "--cascade=orphan")
     is_refused(f"StatefulSet {name} has no volume for the WAL")
     kubectl("delete", f"{CLUSTERS}/{name}", f"statefulset/{name}", "-n", SPACE)

@@ -89,7 +89,7 @@ def set_floor(mode: str | None) -> None:
 
 @typed_case
 def a_stream_that_a_client_weakens_is_reported_without_a_resync(world: World) -> None:
-    """a weaker promise and its correction are Warnings, and what is below the floor is flagged, with or without an owner"""
+    """a weaker promise and its correction are Warnings, and streams below the floor are flagged, owned or not"""
     assert world.operator
     world.operator.stop()
     world.operator = world.start_operator("--resync-seconds", "3600")
