@@ -21,10 +21,14 @@ use super::writer::{self, Output};
 use crate::broker::Greeting;
 use crate::route::Publisher;
 use crate::state::conn::CloseReason;
-use crate::{Broker, ConnHandle, Inbound};
+use crate::{Bottleneck, Broker, ConnHandle, Inbound};
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
 const CROWD_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// A full queue that all streams share pauses a session for at most `SHARED_PAUSE_MIN` plus the time that its last turn's
+/// input takes at this rate. So a client that sends little does not wait behind all those that keep the queue full.
+const SHARED_BYTES_PER_SECOND: u32 = 12 << 10;
+const SHARED_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Units of work before a session yields, however much its socket holds. An operation is one unit.
 const TURN_UNITS: usize = 8192;
 /// Bytes of input that count as one more unit.
@@ -49,6 +53,8 @@ struct Session {
     publisher: Publisher,
     /// Units of work since the session last yielded.
     work: usize,
+    /// Bytes of input in the last turn.
+    turn_bytes: usize,
     /// The client has changed so many subscriptions that the session must wait for the peers to apply them.
     must_pace: bool,
     pings_unanswered: u32,
@@ -94,6 +100,7 @@ pub(super) async fn run<O: Output>(
         violations: 0,
         publisher: Publisher::default(),
         work: 0,
+        turn_bytes: 0,
         must_pace: false,
         pings_unanswered: 0,
         in_messages: 0,
@@ -203,10 +210,15 @@ impl Session {
 
     /// Applies backpressure before the next read, and yields to other tasks.
     async fn between_turns(&mut self, buffer: &ReadBuffer) {
-        if let Some(backpressure) =
-            self.broker.jetstream().and_then(|js| js.backpressure(std::mem::take(&mut self.publisher.turn)))
-        {
-            backpressure.await;
+        let (turn, bytes) = (std::mem::take(&mut self.publisher.turn), std::mem::take(&mut self.turn_bytes));
+        let is_shared = turn.blocked_on.iter().all(|queue| matches!(queue, Bottleneck::Link(_) | Bottleneck::Shard(_)));
+        match self.broker.jetstream().and_then(|js| js.backpressure(turn)) {
+            Some(backpressure) if is_shared => {
+                let pause = SHARED_PAUSE_MIN + Duration::from_secs(bytes as u64) / SHARED_BYTES_PER_SECOND;
+                let _has_waited_its_share = Box::pin(timeout(pause, backpressure)).await;
+            }
+            Some(backpressure) => backpressure.await,
+            None => {}
         }
         if let Some(deferred) = self.publisher.deferred.take() {
             let _delivered = deferred.await;
@@ -277,6 +289,7 @@ impl Session {
                 Ok(consumed) => {
                     buffer.consume(consumed);
                     buffer.want(0);
+                    self.turn_bytes += consumed;
                     self.work += 1 + consumed / UNIT_BYTES;
                     self.must_pace = self.subscriptions_changed && self.conn.0.router().inner.must_pace(unpaced_bytes);
                 }

@@ -12,12 +12,12 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::listener;
 use crate::test_support::{listener as bind, until};
-use crate::{Broker, ClientLimits, ConnHandle, Inbound, JetStream, ServerInfo, Turn};
+use crate::{Bottleneck, Broker, ClientLimits, ConnHandle, Inbound, JetStream, ServerInfo, Turn};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const QUIET: &str = r#"CONNECT {"verbose":false,"pedantic":false,"headers":true,"no_responders":true,"protocol":1}"#;
@@ -471,7 +471,8 @@ struct Recorder {
     serviced: Mutex<Vec<String>>,
     turns: AtomicUsize,
     leaderless: AtomicBool,
-    full: AtomicBool,
+    /// A queue that every publish finds full, and that never drains.
+    full: Mutex<Option<Bottleneck>>,
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -491,7 +492,7 @@ impl JetStream for Recorder {
     }
     fn publish(
         &self,
-        _: &mut Turn,
+        turn: &mut Turn,
         _: &Account,
         from: Option<&ConnHandle>,
         stream: StreamId,
@@ -500,6 +501,7 @@ impl JetStream for Recorder {
         if self.leaderless.load(Ordering::Relaxed) {
             return false;
         }
+        turn.blocked_on.extend(*self.full.lock());
         let mut stored = self.stored.lock();
         stored.push((stream, text(msg.subject), from.is_some()));
         if let (Some(from), Some(reply)) = (from, msg.reply) {
@@ -511,9 +513,8 @@ impl JetStream for Recorder {
     fn turn_end(&self) {
         self.turns.fetch_add(1, Ordering::Relaxed);
     }
-    fn backpressure(&self, _: Turn) -> Option<BoxFuture<'static, ()>> {
-        let full = self.full.swap(false, Ordering::Relaxed);
-        full.then(|| Box::pin(sleep(Duration::from_millis(200))) as BoxFuture<'static, ()>)
+    fn backpressure(&self, turn: Turn) -> Option<BoxFuture<'static, ()>> {
+        (!turn.blocked_on.is_empty()).then(|| Box::pin(std::future::pending()) as BoxFuture<'static, ()>)
     }
 }
 
@@ -592,16 +593,24 @@ async fn api_requests_go_to_jetstream_first() {
 }
 
 #[tokio::test]
-async fn a_session_stops_reading_under_backpressure() {
-    let server = server();
-    let js = Arc::new(Recorder::default());
+async fn a_session_stops_reading_under_backpressure_unless_it_has_added_little_to_a_shared_queue() {
+    let (server, js, stream) = (server(), Arc::new(Recorder::default()), StreamId::new(7));
     server.broker.set_jetstream(Arc::clone(&js) as Arc<dyn JetStream>);
-    let mut client = Client::new(&server).await;
-    js.full.store(true, Ordering::Relaxed);
-    client.expect_nothing().await;
-    let started = std::time::Instant::now();
-    client.expect_nothing().await;
-    assert!(started.elapsed() > Duration::from_millis(150));
+    server.broker.global.add_stream(stream, &["orders".to_owned()]);
+    let (own, shared) = (Bottleneck::Replica(stream), Bottleneck::Shard(0));
+    for (queue, bytes, continues) in [(own, 1, false), (shared, 500_000, false), (shared, 2, true)] {
+        *js.full.lock() = Some(queue);
+        let mut client = Client::new(&server).await;
+        client.send(&format!("SUB ack.{bytes} 1\r\nPUB orders ack.{bytes} {bytes}\r\n{}\r\n", "x".repeat(bytes))).await;
+        assert!(client.line().await.starts_with("MSG ack."));
+        client.line().await;
+        if continues {
+            client.expect_nothing().await;
+        } else {
+            let answered = timeout(Duration::from_millis(200), client.expect_nothing()).await;
+            assert!(answered.is_err(), "{queue:?} has not paused a publisher of {bytes} bytes");
+        }
+    }
 }
 
 #[tokio::test]
