@@ -3,8 +3,8 @@
 use std::fmt::Debug;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube_client::api::{ListParams, ObjectMeta};
-use kube_client::{Api, Resource as _};
+use kube_client::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, ObjectMeta};
+use kube_client::{Api, Client, Resource as _};
 use serde::de::DeserializeOwned;
 
 use headwater_crds::{ClusterReason, StreamCluster};
@@ -25,6 +25,26 @@ pub(crate) fn is_ours(object: &ObjectMeta, cluster: &str) -> bool {
         }
         None => label(object, CLUSTER_LABEL) == Some(cluster) && label(object, MANAGED_BY.0) == Some(MANAGED_BY.1),
     }
+}
+
+/// Whether writing `wanted` would give the object an owner that is gone or being deleted. Kubernetes would then delete
+/// what `kubectl delete --cascade=orphan` has just kept. The owner is read anew, because a reconcile can outlast it.
+///
+/// # Errors
+/// The API server's.
+pub(crate) async fn gains_deleted_owner(
+    client: &Client,
+    found: &ObjectMeta,
+    wanted: &ObjectMeta,
+) -> kube_client::Result<bool> {
+    let has = |uid: &str| found.owner_references.iter().flatten().any(|owner| owner.uid == uid);
+    let Some(owner) = wanted.owner_references.iter().flatten().find(|owner| !has(&owner.uid)) else { return Ok(false) };
+    let (group, version) = owner.api_version.split_once('/').unwrap_or_default();
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, &owner.kind));
+    let namespace = found.namespace.as_deref().unwrap_or_default();
+    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &resource);
+    let live = find(&api, &owner.name).await?.map(|live| live.metadata);
+    Ok(live.is_none_or(|live| live.uid.as_ref() != Some(&owner.uid) || live.deletion_timestamp.is_some()))
 }
 
 /// Whether `name` is `PREFIX-ORDINAL`. Copies of pods and PVCs carry the cluster's labels under other names.

@@ -7,6 +7,7 @@ use kube_client::api::PostParams;
 use kube_client::{Api, ResourceExt as _};
 
 use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message};
+use crate::ownership::gains_deleted_owner;
 use crate::resources::MANAGED_BY;
 
 #[derive(Debug)]
@@ -78,7 +79,12 @@ impl Edit {
     }
 
     /// Writes the Secret if it differs, and says whether it did. Fails if it has changed since it was read.
-    pub(super) async fn save(self, api: &Api<Secret>) -> kube_client::Result<bool> {
+    pub(super) async fn save(mut self, api: &Api<Secret>) -> kube_client::Result<bool> {
+        if let Some(found) = &self.found
+            && Box::pin(gains_deleted_owner(&api.clone().into_client(), &found.metadata, &self.wanted.metadata)).await?
+        {
+            self.wanted.metadata.owner_references.clone_from(&found.metadata.owner_references);
+        }
         let params = PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
         match &self.found {
             Some(found) if *found == self.wanted => return Ok(false),

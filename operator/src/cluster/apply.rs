@@ -14,11 +14,14 @@ use headwater_plan::cluster::Problem;
 
 use crate::certificates::Data;
 use crate::kubernetes::writes::{FIELD_MANAGER, code, error_message, is_refusal};
-use crate::ownership::{check_pvcs, conflict, find, is_ours};
+use crate::ownership::{check_pvcs, conflict, find, gains_deleted_owner, is_ours};
 use crate::resources::{self, GeneratedSecret, Manifest};
 
+/// How often an apply is repeated because the object has changed since it was read.
+const CONFLICTS_MAX: usize = 5;
+
 /// Applies one object, overriding other field managers, unless its name is taken by an object that does not belong to
-/// the cluster.
+/// the cluster. An object that the cluster's deletion has orphaned is left alone.
 ///
 /// # Errors
 /// The API server's, unless it refuses the object itself, which is the inner error.
@@ -27,14 +30,31 @@ pub(crate) async fn apply(
     namespace: &str,
     manifest: &Manifest,
 ) -> kube_client::Result<Result<(), Problem>> {
+    for _ in 0..CONFLICTS_MAX {
+        match Box::pin(apply_once(client, namespace, manifest)).await {
+            Err(error) if code(&error) == Some(409) => {}
+            outcome => return outcome,
+        }
+    }
+    Box::pin(apply_once(client, namespace, manifest)).await
+}
+
+async fn apply_once(client: &Client, namespace: &str, manifest: &Manifest) -> kube_client::Result<Result<(), Problem>> {
     let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, &manifest.resource);
     let mut object = manifest.object.clone();
     let cluster = manifest.object["metadata"]["labels"][resources::CLUSTER_LABEL].as_str().unwrap_or_default();
     let existing = find(&api, &manifest.name).await?;
-    // Both preconditions fail if another object takes the name in between. No object has version 1, and a create
-    // ignores it.
+    // Both preconditions fail if another object takes the name in between, and the first also if this one is orphaned.
+    // No object has version 1, and a create ignores it.
     match &existing {
-        Some(found) if is_ours(&found.metadata, cluster) => object["metadata"]["uid"] = json!(found.metadata.uid),
+        Some(found) if is_ours(&found.metadata, cluster) => {
+            let wanted = serde_json::from_value(object["metadata"].clone()).map_err(kube_client::Error::SerdeError)?;
+            if gains_deleted_owner(client, &found.metadata, &wanted).await? {
+                return Ok(Ok(()));
+            }
+            object["metadata"]["uid"] = json!(found.metadata.uid);
+            object["metadata"]["resourceVersion"] = json!(found.metadata.resource_version);
+        }
         Some(_) => return Ok(Err(conflict(&manifest.resource.kind, &manifest.name))),
         None => object["metadata"]["resourceVersion"] = json!("1"),
     }
@@ -186,9 +206,71 @@ fn named_secrets(spec: &StreamClusterSpec) -> Vec<(&'static str, &str, Vec<&'sta
 
 #[cfg(test)]
 mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use http::{Method, Request, Response};
+    use k8s_openapi::api::core::v1::Service;
+    use kube_client::api::ApiResource;
+    use kube_client::client::Body;
     use kube_client::core::Status;
+    use serde_json::Value;
 
     use super::*;
+
+    /// Applies a Service whose owner has the UID `1`. The server holds `clusters`, and orphans the Service just before
+    /// its request number `orphaned_at`. Returns whether the Service has an owner afterwards.
+    async fn is_owned_after_apply(clusters: Value, orphaned_at: usize) -> bool {
+        let owner = json!({"apiVersion": "headwater.dev/v1alpha1", "kind": "StreamCluster", "name": "hw", "uid": "1",
+            "controller": true});
+        let labels = json!({resources::CLUSTER_LABEL: "hw", resources::MANAGED_BY.0: resources::MANAGED_BY.1});
+        let metadata = json!({"name": "hw", "namespace": "shop", "labels": labels, "ownerReferences": [owner]});
+        let object = json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata});
+        let mut stored = object.clone();
+        stored["metadata"]["resourceVersion"] = json!("7");
+        let state = Arc::new(Mutex::new((stored, 0)));
+        let shared = Arc::clone(&state);
+        let server = tower::service_fn(move |request: Request<Body>| {
+            let (shared, clusters) = (Arc::clone(&shared), clusters.clone());
+            async move {
+                let (head, body) = request.into_parts();
+                let sent: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
+                let (stored, count) = &mut *shared.lock().unwrap();
+                if std::mem::replace(count, *count + 1) == orphaned_at {
+                    stored["metadata"]["ownerReferences"] = Value::Null;
+                    stored["metadata"]["resourceVersion"] = json!("8");
+                }
+                let version = &sent["metadata"]["resourceVersion"];
+                let (status, answer) = if head.method == Method::GET {
+                    let items = if head.uri.path().ends_with("/streamclusters") { clusters } else { json!([stored]) };
+                    (200, json!({"metadata": {}, "items": items}))
+                } else if version.is_null() || *version == stored["metadata"]["resourceVersion"] {
+                    stored.clone_from(&sent);
+                    (200, sent)
+                } else {
+                    (409, json!({"status": "Failure", "code": 409, "reason": "Conflict", "message": "modified"}))
+                };
+                Response::builder().status(status).body(Body::from(answer.to_string().into_bytes()))
+            }
+        });
+        let manifest = Manifest { resource: ApiResource::erase::<Service>(&()), name: "hw".to_owned(), object };
+        apply(&Client::new(server, "shop"), "shop", &manifest).await.unwrap().unwrap();
+        state.lock().unwrap().0["metadata"]["ownerReferences"].is_array()
+    }
+
+    #[tokio::test]
+    async fn an_orphan_is_adopted_only_by_a_cluster_that_is_not_being_deleted() {
+        for (clusters, is_adopted) in [
+            (json!([{"metadata": {"uid": "1"}}]), true),
+            (json!([{"metadata": {"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}}]), false),
+            (json!([{"metadata": {"uid": "2"}}]), false),
+            (json!([]), false),
+        ] {
+            for orphaned_at in [0, 1] {
+                let is_owned = is_owned_after_apply(clusters.clone(), orphaned_at).await;
+                assert_eq!(is_owned, is_adopted, "{clusters}, orphaned before request {orphaned_at}");
+            }
+        }
+    }
 
     #[test]
     fn a_refused_pod_is_reported_until_one_is_created() {
