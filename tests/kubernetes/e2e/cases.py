@@ -486,20 +486,18 @@ def a_wiped_pod_waits_for_the_pod_with_the_messages(world):
 shard("rolls")
 
 
-def slowest_pod_start(world):
-    """The most seconds that Kubernetes took from creating one of the pods to starting its container."""
-    def seconds(pod):
-        started = pod["status"]["containerStatuses"][0]["state"]["running"]["startedAt"]
-        return (datetime.fromisoformat(started) - datetime.fromisoformat(pod["metadata"]["creationTimestamp"])).total_seconds()
-
-    return max(map(seconds, world.pods().values()))
+def time_to_replace_pods(world):
+    """The seconds from the deletion of the pods to the start of the last new container."""
+    states = (pod["status"]["containerStatuses"][0]["state"] for pod in world.pods().values())
+    return max(datetime.fromisoformat(state["running"]["startedAt"]).timestamp() for state in states) - world.pods_deleted_at
 
 
-# No node runs while the kubelets start the pods, which takes 2 s on an idle machine and 20 s on a busy one.
-@functools.partial(under_load, longest_gap=lambda world: slowest_pod_start(world) + 15)
+# No node runs while Kubernetes removes, creates and starts the pods, which takes over 20 s on a busy machine.
+@functools.partial(under_load, longest_gap=lambda world: time_to_replace_pods(world) + 15)
 def all_pods_are_deleted_at_once_and_recover(world):
     """all pods are deleted at once: they start together, wait for nobody, and serve again"""
     before = uids(world)
+    world.pods_deleted_at = time.time()
     delete_pods(*before)
     world.settled(120)
     all_new(world, before)
