@@ -24,7 +24,7 @@ spec:
       args:
         - check
         - --server={{ .Values.test.server | default (include "headwater.clientURL" .) }}
-        - --replicas={{ $cluster.replicas | default (empty $cluster.external | ternary 3 1) }}
+        - --replicas={{ $cluster.replicas | default (empty $cluster.external | ternary 3 (($cluster.streamPolicy).minReplicas | default 1)) | min 5 }}
         {{- if $auth }}
         - --auth-file=/etc/headwater/auth/auth.toml
         {{- end }}
