@@ -14,6 +14,7 @@ use headwater_core::durability::{SYNC_INTERVAL_KEY, SYNC_MODE_KEY};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::ids::{Account, Generation};
 use headwater_core::memory::{Headroom, Limit, MemoryBudget};
+use headwater_protocol::api::backup::{META_RESTORE, META_RESTORED_FROM};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::stream_config::{PersistMode, Storage, StreamConfig};
 use headwater_protocol::api::stream_rules::Context as Rules;
@@ -215,6 +216,8 @@ impl StreamCatalog {
             self.require_format_level(&config).await?;
         }
         let mut stored = config.clone();
+        // A copy of a restored stream's configuration must not make the new stream look restored.
+        stored.metadata.retain(|key, _| key != META_RESTORE && key != META_RESTORED_FROM);
         level::stamp_stored(&mut stored.metadata, config.required_level());
         super::literal_subjects::check_stream(account, &config);
         let wanted = usize::try_from(config.num_replicas).unwrap_or(1);

@@ -25,10 +25,17 @@ pub(super) struct Nodes {
 impl Nodes {
     /// A line for each stream that a restart of every node empties, and for each node that does not say.
     pub(super) async fn emptied_by_restarts(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        for answer in self.answers.iter().filter(|answer| answer.report.is_ok()) {
-            match self.connection.client.full_recovery(&answer.url).await {
-                Ok(report) => lines.extend(emptied_by_restart(&report)),
+        let (client, mut lines, mut streams) = (&self.connection.client, Vec::new(), None);
+        for answer in &self.answers {
+            let report = match &answer.report {
+                Ok(_) => client.full_recovery(&answer.url).await.map_err(|why| why.to_string()),
+                Err(why) => Err(why.clone()),
+            };
+            if report.is_ok() && streams.is_none() {
+                streams = client.streams(&answer.url, None).await.ok().and_then(|list| list.streams);
+            }
+            match report {
+                Ok(report) => lines.extend(emptied_by_restart(&report, streams.as_deref())),
                 Err(why) => lines.push(format!("the in-memory streams of {} are unknown: {why}", answer.name)),
             }
         }

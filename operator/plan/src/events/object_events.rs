@@ -139,7 +139,11 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
 
 /// What the promise was and is, if a fault can now lose more.
 fn weakening(old: &StreamStatus, new: &StreamStatus) -> Option<String> {
-    let (before, now) = (durability_of(old.promise.as_ref()?), durability_of(new.promise.as_ref()?));
+    // A status has no promise while the stream has no leader.
+    let of_replicas = old.replicas.iter().filter_map(|replica| replica.effective.as_ref()).map(durability_of);
+    let weakest = of_replicas.reduce(|one, other| if floor::is_weaker(other, one) { other } else { one });
+    let before = old.promise.as_ref().map(durability_of).or(weakest)?;
+    let now = durability_of(new.promise.as_ref()?);
     floor::is_weaker(now, before).then(|| format!("a fault can now lose more: durability went from {before} to {now}"))
 }
 

@@ -1,5 +1,7 @@
 //! The forecast for a StreamCluster.
 
+use std::collections::BTreeSet;
+
 use headwater_crds::cluster::VolumeRetention;
 use headwater_crds::{RolloutStrategy, StreamCluster, StreamClusterSpec};
 
@@ -10,6 +12,7 @@ use crate::roll::deferral::{self, Deferral};
 use crate::roll::{self, ClusterView, RollStep};
 use crate::scale::{self, ScaleStep, ScaleView};
 use crate::wire::replay::lives_in_memory;
+use crate::wire::streams::ListedStream;
 use crate::wire::{CatalogueRole, DetailedReport, FullReport, GroupReport, NodeReport, NodeState, NodesReport};
 use crate::{Now, qualified_name};
 
@@ -76,15 +79,23 @@ pub fn block_scale_in(forecast: &mut Forecast, nodes: usize, streams: &[(String,
 }
 
 /// A line for each stream that a restart of this node empties: it lives in memory, and has no other replica.
-pub fn emptied_by_restart(node: &FullReport) -> impl Iterator<Item = String> {
+pub fn emptied_by_restart(node: &FullReport, streams: Option<&[ListedStream]>) -> Vec<String> {
     let DetailedReport { report, details, .. } = &node.detailed;
-    let is_only_copy = |group: &&GroupReport| group.voters.len() <= 1 && lives_in_memory(&node.replays, group);
-    report.groups.iter().filter(is_only_copy).map(|group| {
+    // A larger stream has one voter while it is refilled, and a roll waits for that.
+    let larger = streams.into_iter().flatten().filter(|stream| stream.replicas > 1);
+    let larger: BTreeSet<(&str, &str)> = larger.map(|stream| (&*stream.account, &*stream.name)).collect();
+    let is_only_copy = |group: &&GroupReport| {
+        group.voters.len() <= 1
+            && lives_in_memory(&node.replays, group)
+            && !larger.contains(&(&*group.account, &*group.stream))
+    };
+    let line = |group: &GroupReport| {
         let name = qualified_name(&group.account, &group.stream);
         let contents = details.get(&group.group).and_then(|details| details.contents.as_ref());
         let count = contents.map(|contents| format!(" (now {})", contents.messages)).unwrap_or_default();
         format!("the restart removes all messages of {name}{count}, which lives in memory and has one replica")
-    })
+    };
+    report.groups.iter().filter(is_only_copy).map(line).collect()
 }
 
 fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, now: Now) {

@@ -1,7 +1,7 @@
 //! `streamPolicy.minSyncMode`.
 
 use headwater_crds::conditions::find;
-use headwater_crds::{ConditionType, DeletionPolicy, StreamCluster};
+use headwater_crds::{ConditionType, DeletionPolicy, StreamCluster, StreamStatus};
 use headwater_plan::events::object_events;
 use headwater_plan::{Desired, Plan, Step, plan, status};
 
@@ -141,6 +141,8 @@ fn a_weaker_promise_and_its_correction_are_warnings() {
     let events = object_events::between(&strong, &weak);
     assert!(matches!(&events[..], [(reason, note)] if reason.is_warning() && note.contains("to noWait")), "{events:?}");
     assert_eq!(object_events::between(&weak, &strong), []);
+    let without_leader = StreamStatus { promise: None, ..strong.clone() };
+    assert_eq!(object_events::between(&without_leader, &weak), events);
 
     let desired = desired_state(INTERVAL);
     for (drifted, is_warning) in [(NO_WAIT, true), ("replicas: 3", false), (&format!("{INTERVAL}, maxAge: 1h"), false)]

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use headwater_crds::cluster::WAL_VOLUME;
 use headwater_crds::{ClusterReason, StreamCluster};
@@ -23,7 +24,8 @@ pub fn wal_conflict(
 ) -> Option<Problem> {
     let own = cluster.metadata.name.as_deref().unwrap_or_default();
     let wants_wal = cluster.spec.storage.as_ref().is_some_and(|storage| storage.wal.is_some());
-    let why = match set {
+    // Another application's StatefulSet is a conflict of names, which is reported elsewhere.
+    let why = match set.filter(|set| is_labelled(&set.metadata, own)) {
         Some(set) => {
             let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
             match (wants_wal, templates.any(|template| name(template) == WAL_VOLUME)) {
@@ -40,6 +42,10 @@ pub fn wal_conflict(
 const WITH: &str = "delete this StreamCluster, and create it again with storage.wal";
 const WITHOUT: &str = "delete this StreamCluster, and create it again without storage.wal";
 
+fn is_labelled(object: &ObjectMeta, cluster: &str) -> bool {
+    object.labels.as_ref().is_some_and(|labels| labels.get(CLUSTER_LABEL).is_some_and(|it| it == cluster))
+}
+
 fn in_pvcs(cluster: &str, replicas: usize, wants_wal: bool, pvcs: &[PersistentVolumeClaim]) -> Option<String> {
     let ordinals = |volume: &str, counts: &dyn Fn(&PersistentVolumeClaim) -> bool| -> BTreeSet<usize> {
         let kept = pvcs.iter().filter(|pvc| pvc.metadata.deletion_timestamp.is_none() && counts(pvc));
@@ -49,7 +55,7 @@ fn in_pvcs(cluster: &str, replicas: usize, wants_wal: bool, pvcs: &[PersistentVo
     };
     // The StatefulSet labels those that it creates, and one that is not bound has no data.
     let was_used = |pvc: &PersistentVolumeClaim| {
-        pvc.metadata.labels.as_ref().is_some_and(|labels| labels.get(CLUSTER_LABEL).is_some_and(|it| it == cluster))
+        is_labelled(&pvc.metadata, cluster)
             && pvc.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Bound"))
     };
     let stores = ordinals("data", &was_used);
@@ -57,13 +63,13 @@ fn in_pvcs(cluster: &str, replicas: usize, wants_wal: bool, pvcs: &[PersistentVo
     if wants_wal {
         let why = format!(
             "is set, but PVC data-{cluster}-{first} exists without {WAL_VOLUME}-{cluster}-{first}, so it holds its own \
-             WAL; {WITHOUT}, or delete the PVCs to start empty, or create the WAL's too if no node has used them"
+             WAL; {WITHOUT}"
         );
         stores.is_disjoint(&ordinals(WAL_VOLUME, &|_| true)).then_some(why)
     } else {
         let why = format!(
             "is not set, but the existing PVC data-{cluster}-{first} has its WAL in {WAL_VOLUME}-{cluster}-{first}; \
-             {WITH}, or delete the WAL's PVCs if the nodes have never started with them"
+             {WITH}; deleting the WAL's PVCs instead can lose messages"
         );
         stores.is_subset(&ordinals(WAL_VOLUME, &was_used)).then_some(why)
     }
@@ -110,7 +116,9 @@ mod tests {
     #[test]
     fn an_orphaned_stateful_set_decides_before_the_volumes() {
         let spec = json!({"selector": {}, "template": {}, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
-        let set: StatefulSet = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let mut set: StatefulSet = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        assert!(wal_conflict(&cluster(true), Some(&set), &[]).is_none(), "it is another application's");
+        set.metadata.labels = Some([(CLUSTER_LABEL.to_owned(), "hw".to_owned())].into());
         let pvcs = [pvc("data-hw-0"), pvc("wal-hw-0")];
         assert!(wal_conflict(&cluster(false), Some(&set), &pvcs).is_none());
         let why = wal_conflict(&cluster(true), Some(&set), &pvcs).unwrap().why;
