@@ -16,7 +16,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use headwater_core::consumer::EndReason;
-use headwater_core::ids::{NodeId, RaftNodeId, UntypedNodeId};
+use headwater_core::ids::{NodeId, RaftNodeId, Timestamp, UntypedNodeId};
+use headwater_core::loss::LossKind;
 use headwater_core::replica::lifecycle::Failure;
 use headwater_raft::{GroupState, RaftGroup};
 use headwater_storage::FileError;
@@ -162,6 +163,19 @@ impl Replica {
         self.0.env.blocking(move |_| driver.save_losses()).await?;
         self.0.copy_losses().await;
         Ok(count)
+    }
+
+    /// As [`accept_losses`](Self::accept_losses), for the unsynced losses that were noticed up to `until`. Unlike
+    /// accepting damage, that drops no message. `None` if it could not be saved.
+    #[doc(hidden)]
+    pub async fn accept_unsynced_losses(&self, until: Timestamp) -> Option<usize> {
+        let mut losses = self.0.read(Machine::current_losses);
+        losses.withdraw(|loss| loss.accepted || loss.kind != LossKind::Unsynced || loss.since > until);
+        let count = losses.iter().count();
+        losses.accept_at(self.0.env.host.now());
+        self.0.adopt_losses(losses).await?;
+        self.0.copy_losses().await;
+        Some(count)
     }
 
     /// Permanently stops taking publishes and commands. The replica keeps its Raft role, and still applies what its

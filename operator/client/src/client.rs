@@ -362,6 +362,21 @@ impl AdminClient {
         Ok(())
     }
 
+    /// Accepts the unsynced losses that this node noticed up to `until`.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Release 0.2.0 does not have this route.
+    #[doc(hidden)]
+    pub async fn accept_unsynced(&self, node: &str, account: &str, name: &str, until: &str) -> Result<(), ClientError> {
+        #[derive(Serialize)]
+        struct Acceptance<'a> {
+            until: &'a str,
+        }
+        let path = ["v1", "streams", account, name, "losses", "unsynced"];
+        let IgnoredAny = self.change(node, Method::DELETE, &path, &Acceptance { until }).await?;
+        Ok(())
+    }
+
     async fn change<A: DeserializeOwned>(
         &self,
         node: &str,

@@ -39,6 +39,27 @@ impl Observer {
         list.inspect_err(|error| debug!(node = %answer.name, %error, "the streams cannot be listed")).ok()
     }
 
+    /// Tells a node to accept the unsynced losses that it noticed up to `until`.
+    ///
+    /// # Errors
+    /// The node's refusal or failure.
+    pub(crate) async fn accept_unsynced(
+        &self,
+        observation: &Observation,
+        (account, name): (&str, &str),
+        node: &str,
+        until: &str,
+    ) -> Result<(), ClientError> {
+        let answer = answering(observation).find(|answer| node_name(answer) == node);
+        let url = &answer.ok_or_else(|| ClientError::nobody(1))?.url;
+        let result = observation.nodes.accept_unsynced(url, account, name, until).await;
+        self.metrics.node_called(NodeCall::AcceptLoss, result.is_ok());
+        if result.is_ok() {
+            self.memory(&observation.key).lock().await.changed.insert((account.to_owned(), name.to_owned()));
+        }
+        result
+    }
+
     /// Sends a change to one node after another, starting with `first`, until one accepts it or fails with an error
     /// that is not transient.
     ///

@@ -4,6 +4,7 @@
 mod deletion;
 mod execute;
 mod joining;
+mod losses;
 mod pause;
 mod publish;
 mod recoveries;
@@ -114,6 +115,11 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         let mut observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Current).await;
         observation.check()?;
         let mut observed = self.observe(&target, &cluster, &observation, Freshness::Current).await;
+        if Box::pin(self.accept_losses(&target, &observation, &mut observed)).await {
+            observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Current).await;
+            observation.check()?;
+            observed = Box::pin(self.observe(&target, &cluster, &observation, Freshness::Current)).await;
+        }
         if let Some(next) = Box::pin(self.pass_on_pause(&target, &observation, &mut observed)).await? {
             return Ok(next);
         }

@@ -68,6 +68,7 @@ label_values! {
         PutStream = "put_stream",
         DeleteStream = "delete_stream",
         PauseStream = "pause_stream",
+        AcceptLoss = "accept_loss",
         GetConsumer = "get_consumer",
         ListConsumers = "list_consumers",
         ChangeConsumer = "change_consumer",

@@ -156,6 +156,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route(stream, get(catalog::get).put(catalog::put).delete(catalog::delete))
         .route(&format!("{stream}/pause"), put(pause::put))
         .route(&format!("{stream}/losses"), delete(losses::delete))
+        .route(&format!("{stream}/losses/unsynced"), delete(losses::delete_unsynced))
         .route(&format!("{stream}/durability/step"), post(steps::durability::post))
         .route(
             "/v1/streams/{account}/{name}/consumers/{consumer}",

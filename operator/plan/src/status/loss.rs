@@ -1,15 +1,17 @@
 //! The `DataLost` condition, and the annotation that acknowledges it.
 //!
-//! Replicas report their own losses, until an administrator accepts them on the nodes. That a whole stream was replaced
-//! or emptied shows only in its creation time. So the condition itself records that, until it is acknowledged.
+//! Replicas report their own losses, until those are accepted on the nodes. The annotation does that for unsynced
+//! losses, but not for damage, whose acceptance drops messages. That a whole stream was replaced or emptied shows only
+//! in its creation time. So the condition itself records that, until it is acknowledged.
 
 use headwater_admin::config::{RestoredFrom, restored_from};
 use headwater_crds::conditions::find;
-use headwater_crds::{ACKNOWLEDGE_LOSS_ANNOTATION, Condition, ConditionType, Reason, ReplicaRole};
+use headwater_crds::{ACKNOWLEDGE_LOSS_ANNOTATION, Condition, ConditionType, Reason, ReplicaRole, UpdatePolicy};
 use jiff::Timestamp;
 
 use super::{Report, YES};
-use crate::observed::{ReplicaView, ServerStream, StreamView};
+use crate::Desired;
+use crate::observed::{Observed, ReplicaView, ServerStream, StreamView};
 use crate::wire::LossKind;
 
 /// The reason after an in-memory stream has started empty.
@@ -19,6 +21,7 @@ const SINCE: &str = "; since then: ";
 const BAD_ANNOTATION: &str = "; the object's acknowledgement is ignored, because it is not an RFC 3339 time";
 /// Precedes the annotation, with which a message ends.
 const ADVICE: &str = "; to acknowledge this, annotate the object with ";
+const NOT_ACCEPTED: &str = "; the nodes have not taken the object's acknowledgement, as those of 0.2.0 and earlier cannot";
 
 /// What happened, without advice.
 struct Finding {
@@ -37,6 +40,12 @@ impl Report<'_> {
         let lost = |kind, reason: Reason| self.lost(kind).map(|text| Finding { reason: reason.as_str(), text });
         let reported = lost(LossKind::Damaged, Reason::MessagesDamaged)
             .or_else(|| lost(LossKind::Unsynced, Reason::MessagesUnsynced));
+        let with_advice = |Finding { reason, mut text }| {
+            if reason == Reason::MessagesUnsynced.as_str() {
+                text.extend(self.unsynced_advice());
+            }
+            Finding { reason, text }
+        };
         let Finding { reason, text } = match (self.replacement(old), self.server) {
             // Without the stream's creation time, nothing can be acknowledged.
             (Some(_), None) if self.observed.stream != StreamView::Absent => return old.cloned(),
@@ -47,13 +56,24 @@ impl Report<'_> {
                     format!("{}{ADVICE}{ACKNOWLEDGE_LOSS_ANNOTATION}={}", self.bad_annotation(), server.created);
                 Finding { reason, text: format!("{text}{since}{advice}") }
             }
-            (Some(_), Some(_)) => reported?,
+            (Some(_), Some(_)) => with_advice(reported?),
             // A replica that does not answer may still have the loss that it has reported.
             (None, _) if reported.is_none() && !self.knows_losses() => return old.cloned(),
-            (None, _) => reported?,
+            (None, _) => with_advice(reported?),
         };
         let (kind, generation) = (ConditionType::DataLost, self.desired.generation);
         Some(Condition::new(kind, YES, reason, text, generation, self.old(), &self.now))
+    }
+
+    fn unsynced_advice(&self) -> Option<String> {
+        let newest = self.observed.replicas.iter().flat_map(unsynced).max()?.1;
+        Some(match self.is_acknowledged(newest) {
+            _ if !may_accept(self.desired, self.server?) => {
+                "; only the object that manages the stream can acknowledge this".to_owned()
+            }
+            true => NOT_ACCEPTED.to_owned(),
+            false => format!("{}{ADVICE}{ACKNOWLEDGE_LOSS_ANNOTATION}={newest}", self.bad_annotation()),
+        })
     }
 
     /// The losses of this kind that the replicas report, if any.
@@ -112,6 +132,28 @@ impl Report<'_> {
             StreamView::Absent | StreamView::Present(_) | StreamView::Unknown { .. } => recorded,
         }
     }
+}
+
+/// The nodes that report unsynced losses which the object acknowledges, each with the time of the newest of those.
+pub fn acknowledged_losses(desired: &Desired, observed: &Observed) -> Vec<(String, String)> {
+    let is_allowed = matches!(&observed.stream, StreamView::Present(server) if may_accept(desired, server));
+    let Some(until) = desired.acknowledged_loss().and_then(parse).filter(|_| is_allowed) else { return Vec::new() };
+    let newest = |replica: &ReplicaView| {
+        let (_, since) = unsynced(replica).filter(|(at, _)| *at <= until).max()?;
+        Some((replica.node.clone(), since.to_owned()))
+    };
+    observed.replicas.iter().filter_map(newest).collect()
+}
+
+/// An acceptance hides the loss from every user of the stream.
+fn may_accept(desired: &Desired, server: &ServerStream) -> bool {
+    desired.manages(server) && desired.update != UpdatePolicy::ObserveOnly
+}
+
+/// When the replica noticed each of its unsynced losses, parsed and as it was reported.
+fn unsynced(replica: &ReplicaView) -> impl Iterator<Item = (Timestamp, &str)> {
+    let losses = replica.losses.iter().filter(|loss| loss.kind == LossKind::Unsynced);
+    losses.filter_map(|loss| Some((parse(&loss.since)?, loss.since.as_str())))
 }
 
 fn replaced(known: &str, server: &ServerStream) -> String {

@@ -26,12 +26,22 @@ impl Object {
         object
     }
 
-    /// Reconciles, and returns the message of `DataLost`.
-    fn loss(&mut self) -> Option<String> {
+    fn desired(&self) -> Desired {
         let mut stream = manifest(SPEC);
         stream.metadata.annotations =
             self.annotation.map(|it| [(ACKNOWLEDGE_LOSS_ANNOTATION.into(), it.into())].into());
-        let (desired, observed, now) = (Desired::from_stream(&stream).unwrap(), self.world.observe(), self.world.now());
+        Desired::from_stream(&stream).unwrap()
+    }
+
+    /// The nodes that are to accept a loss, and up to which time.
+    fn acceptances(&self) -> Vec<String> {
+        let losses = status::acknowledged_losses(&self.desired(), &self.world.observe());
+        losses.into_iter().map(|(node, until)| format!("{node} {until}")).collect()
+    }
+
+    /// Reconciles, and returns the message of `DataLost`.
+    fn loss(&mut self) -> Option<String> {
+        let (desired, observed, now) = (self.desired(), self.world.observe(), self.world.now());
         let status = status::report(&desired, &observed, &plan(&desired, &observed, now), self.status.as_ref(), now);
         find(&self.status.insert(status).conditions, ConditionType::DataLost).map(|lost| lost.message.clone())
     }
@@ -110,6 +120,7 @@ fn an_acknowledgement_hides_neither_damage_nor_a_missing_stream() {
     object.annotation = Some("2999-01-01T00:00:00Z");
     object.report(LossKind::Damaged, FIRST);
     assert_eq!(object.loss().unwrap(), "n1: message 7 cannot be read: a majority stopped");
+    assert!(object.acceptances().is_empty());
     object.world.node("n1").losses.clear();
     (object.world.stream, object.world.leader) = (None, None);
     assert!(object.loss().unwrap().ends_with("is gone from the server; its messages are lost"));
@@ -122,4 +133,21 @@ fn an_acknowledgement_that_is_no_time_is_pointed_out_once() {
     object.annotation = Some("true");
     object.loss().unwrap();
     assert_eq!(object.loss().unwrap().matches("is not an RFC 3339 time").count(), 1);
+}
+
+#[test]
+fn the_nodes_accept_the_unsynced_losses_that_their_streams_owner_acknowledges() {
+    let mut object = Object::new();
+    object.report(LossKind::Unsynced, FIRST);
+    object.report(LossKind::Unsynced, SECOND);
+    assert!(object.acceptances().is_empty());
+    assert!(object.loss().unwrap().ends_with(&format!("acknowledge-loss={SECOND}")));
+    object.annotation = Some("2026-02-02T12:00:00Z");
+    assert_eq!(object.acceptances(), [format!("n1 {FIRST}")]);
+    object.annotation = Some("2999-01-01T00:00:00Z");
+    assert_eq!(object.acceptances(), [format!("n1 {SECOND}")]);
+    assert!(object.loss().unwrap().contains("the nodes have not taken"));
+    object.world.set_owner(None);
+    assert!(object.acceptances().is_empty());
+    assert!(object.loss().unwrap().contains("only the object that manages the stream"));
 }

@@ -94,6 +94,36 @@ fn a_loss_report_outlives_its_replicas_until_it_is_accepted() {
 }
 
 #[test]
+fn unsynced_losses_are_accepted_up_to_a_time_and_a_later_one_is_reported() {
+    each(3, [()], async |world, ()| {
+        let stream = with_loss(world, 3).await?;
+        let path = format!("/v1/streams/%24G/{}/losses/unsynced", stream.name);
+        let accept = async |until: &str| {
+            let answer = http::request(0, "DELETE", &path, &serde_json::json!({"until": until})).await;
+            answer.and_then(|answer| answer.body["accepted"].as_u64()).context("no answer")
+        };
+        let losses = stream.replica(0).context("no replica")?.report().losses;
+        let newest = losses.iter().map(|loss| loss.since).max().context("no loss")?.get();
+        let oldest = losses.iter().map(|loss| loss.since).min().context("no loss")?.get();
+        let at = headwater_protocol::rfc3339::format;
+        ensure!(accept(&at(oldest - 1)).await? == 0 && reports_loss(&stream, 0), "an earlier time has covered it");
+        ensure!(accept(&at(newest)).await? > 0, "nothing was accepted");
+        let is_cleared = || world.hosts().all(|host| !reports_loss(&stream, host));
+        world.until(RECOVERED_MS, "no replica reports it", is_cleared).await?;
+
+        world.run_for(RECOVERED_MS).await?;
+        stream.start_publisher(100);
+        world.run_for(500).await?;
+        stream.stop_load();
+        world.crash_all(Crash::Kill);
+        world.start_all();
+        world.until(REJOINED_MS, "the next loss is reported", || reports_loss(&stream, 0)).await?;
+        ensure!(accept(&at(newest)).await? == 0 && reports_loss(&stream, 0), "the old time has covered it");
+        Ok(())
+    });
+}
+
+#[test]
 fn a_former_replica_keeps_its_loss_report_until_another_has_saved_it() {
     each(3, [()], async |world, ()| {
         let stream = with_loss(world, 1).await?;
