@@ -161,6 +161,17 @@ pub use window::{RolloutWindow, Weekday};
         "!has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) \
          || !has(self.websocket.noAuthUser) || has(self.auth) || (has(self.users) && self.users.enabled)"
     ).message("websocket.noAuthUser needs auth or users.enabled; without them, every client may do everything").field_path(".websocket"),
+    validation = Rule::new(
+        "!has(self.streamPolicy) || !has(self.streamPolicy.enforce) || !self.streamPolicy.enforce || !has(self.external)"
+    ).message("streamPolicy.enforce cannot configure external nodes: start them with --min-sync-mode or --min-replicas").field_path(".streamPolicy"),
+    validation = Rule::new(
+        "!has(self.streamPolicy) || !has(self.streamPolicy.enforce) || !self.streamPolicy.enforce \
+         || has(self.streamPolicy.minSyncMode) || has(self.streamPolicy.minReplicas)"
+    ).message("streamPolicy.enforce needs minSyncMode or minReplicas").field_path(".streamPolicy"),
+    validation = Rule::new(
+        "has(self.external) || !has(self.streamPolicy) || !has(self.streamPolicy.minReplicas) \
+         || self.streamPolicy.minReplicas <= (has(self.replicas) ? self.replicas : 3)"
+    ).message("streamPolicy.minReplicas exceeds replicas, so no stream could be created").field_path(".streamPolicy"),
     validation = Rule::new("has(self.external) == has(oldSelf.external)")
         .message("external can neither be added nor removed: data does not move between clusters; create another StreamCluster")
         .field_path(".external"),
@@ -313,8 +324,8 @@ pub struct StreamClusterSpec {
     #[schemars(length(max = 45), regex(pattern = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?$"))]
     pub await_restore: Option<String>,
 
-    /// What the cluster's Streams, KeyValues and ObjectStores may ask for. It does not bind NATS clients. A change
-    /// restarts no pod.
+    /// What the cluster's Streams, KeyValues and ObjectStores may ask for. Without `enforce`, it does not bind NATS
+    /// clients, and a change restarts no pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream_policy: Option<StreamPolicy>,
 

@@ -341,6 +341,19 @@ fn an_allowed_namespace_has_an_account_of_its_own() {
 }
 
 #[test]
+fn a_floor_can_be_met_and_enforced() {
+    let changes = [
+        ("", "streamPolicy: {enforce: true, minReplicas: 3}", ""),
+        ("", "streamPolicy: {enforce: true}", "needs minSyncMode or minReplicas"),
+        ("", "streamPolicy: {minReplicas: 5}", "exceeds replicas"),
+        ("", "replicas: 5, streamPolicy: {minReplicas: 5}", ""),
+        ("external: {}", "external: {}, streamPolicy: {minReplicas: 5, enforce: false}", ""),
+        ("external: {}", "external: {}, streamPolicy: {minReplicas: 3, enforce: true}", "--min-replicas"),
+    ];
+    check_changes(&crd::cluster(), &changes);
+}
+
+#[test]
 fn rules_of_accounts_and_users() {
     let accounts = [
         ("", "name: x, jetstream: false, maxConnections: 1", ""),

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::SyncMode;
 
-/// What the cluster's Streams, KeyValues and ObjectStores may ask for. It does not bind NATS clients. A change
-/// restarts no pod.
+/// What the cluster's Streams, KeyValues and ObjectStores may ask for. Without `enforce`, it does not bind NATS
+/// clients, and a change restarts no pod.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -16,6 +16,27 @@ pub struct StreamPolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "sync_modes")]
     pub min_sync_mode: Option<SyncMode>,
+
+    /// Fewest `replicas` allowed. An object below it is Stalled, and its stream is not created, adopted or shrunk.
+    /// Default: no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 5))]
+    pub min_replicas: Option<i32>,
+
+    /// Makes the nodes reject a create, update or restore below the floor, whoever sends it. Every change of an
+    /// enforced floor restarts the pods. Not allowed with `external`. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enforce: Option<bool>,
+}
+
+impl StreamPolicy {
+    /// The nodes' settings, by their keys in the configuration file.
+    #[doc(hidden)]
+    pub fn node_settings(&self) -> Vec<(&'static str, String)> {
+        let mode = self.min_sync_mode.map(|mode| ("min-sync-mode", mode.to_string()));
+        let replicas = self.min_replicas.map(|count| ("min-replicas", count.to_string()));
+        mode.into_iter().chain(replicas).filter(|_| self.enforce == Some(true)).collect()
+    }
 }
 
 /// The modes without the enum's own description, which names a default.

@@ -155,7 +155,7 @@ string_enum! {
         AddressNotInCertificate,
         /// A consumer's dead letters wait in its stream, because their target stream rejects them.
         DeadLettersHeld,
-        /// A stream is weaker than its cluster's `streamPolicy.minSyncMode`.
+        /// A stream is weaker than its cluster's `streamPolicy` allows.
         BelowFloor,
     }
 }

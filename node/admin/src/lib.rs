@@ -9,6 +9,8 @@ pub mod conditions;
 pub mod config;
 pub mod consumer;
 pub mod duration;
+#[doc(hidden)]
+pub mod floor;
 pub mod lint;
 #[doc(hidden)]
 pub mod lists;

@@ -15,7 +15,7 @@ use headwater_protocol::api::{in_memory, replay_limit};
 use headwater_protocol::subject::FilterSet;
 use serde_json::Value;
 
-use crate::floor::Floor;
+use crate::floor::{self, ClusterFloor};
 use crate::observed::ServerStream;
 use crate::tenancy::Member as _;
 use crate::wire::Owner;
@@ -77,7 +77,7 @@ pub struct Desired {
     /// The creation time of the stream that this object manages, according to its status.
     pub applied_to: Option<String>,
     source: Source,
-    floor: Option<Floor>,
+    floor: Option<ClusterFloor>,
     /// Whether its cluster keeps a new stream with `storage: memory` in memory.
     has_in_memory_streams: bool,
     /// The value of the annotation that acknowledges losses.
@@ -167,13 +167,12 @@ impl Desired {
     /// Subjects this state to the `streamPolicy` of its cluster, in place of any earlier one.
     #[doc(hidden)]
     pub fn follow_policy(&mut self, cluster: &StreamCluster) {
-        let mode = cluster.spec.stream_policy.as_ref().and_then(|policy| policy.min_sync_mode);
         let name = cluster.metadata.name.as_deref().unwrap_or_default();
         let name = match cluster.metadata.namespace.as_deref() {
             Some(namespace) if namespace != self.owner.namespace => format!("{namespace}/{name}"),
             _ => name.to_owned(),
         };
-        self.floor = mode.map(|mode| Floor { cluster: name, mode });
+        self.floor = floor::of(cluster).map(|floor| ClusterFloor { cluster: name, floor });
         self.has_in_memory_streams = crate::cluster::template::has_in_memory_streams(cluster);
     }
 
@@ -187,7 +186,7 @@ impl Desired {
         self.acknowledged_loss.as_deref()
     }
 
-    pub(crate) fn floor(&self) -> Option<&Floor> {
+    pub(crate) fn floor(&self) -> Option<&ClusterFloor> {
         self.floor.as_ref()
     }
 

@@ -161,6 +161,7 @@ async fn poll(context: &Context, watched: &StreamCluster, platform: Platform) ->
     let spread = Box::pin(crate::cluster::topology::reconcile(context, cluster, &observation, false)).await.condition;
     computed.conditions.extend(Some(spread).filter(|spread| spread.status != ConditionStatus::Unknown));
     computed.conditions.extend(observation.cluster_warnings(cluster));
+    computed.conditions.extend(Box::pin(context.observer.floor_warning(&observation, cluster)).await);
     let outcome = outcome(&computed);
     publish(context, cluster, computed).await?;
     Ok(Next::new(outcome, if outcome == Outcome::Settled { IDLE_POLL } else { ACTIVE_POLL }))

@@ -220,6 +220,7 @@ impl Pass<'_> {
             Box::pin(crate::cluster::topology::reconcile(self.context, self.cluster, observation, is_rolling)).await;
         computed.conditions.push(spread.condition);
         computed.conditions.extend(observation.cluster_warnings(self.cluster));
+        computed.conditions.extend(Box::pin(self.context.observer.floor_warning(observation, self.cluster)).await);
         computed.conditions.extend(seen.volumes.plan.conditions(self.cluster, now()));
         computed.conditions.extend(Box::pin(self.address_warning()).await?);
         computed.conditions.extend(Box::pin(crate::access::auth_file::withheld(self.context, self.cluster)).await?);

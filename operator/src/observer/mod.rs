@@ -137,15 +137,13 @@ impl Observation {
         })
     }
 
-    /// The conditions that warn of the nodes' resources, of mistakes in sharing the cluster, of streams below its
-    /// floor, and of missing kinds.
+    /// The conditions that warn of the nodes' resources, of mistakes in sharing the cluster, and of missing kinds.
     pub(crate) fn cluster_warnings(&self, cluster: &StreamCluster) -> Vec<Condition> {
         let previous = cluster.status.as_ref().map_or(&[][..], |status| &status.conditions);
         let nodes: Vec<_> = self.resources().collect();
         let generation = cluster.metadata.generation.unwrap_or(0);
         let mut warnings = status::resource_warnings(&nodes, None, generation, previous, now());
         warnings.extend(status::sharing_warning(cluster, now()));
-        warnings.extend(status::cluster_floor_warning(cluster, self.replicas(), now()));
         let (missing, forbidden) = (served::missing(), served::forbidden());
         warnings.extend(failure::kind_unavailable(&missing, &forbidden, generation, previous, now()));
         warnings

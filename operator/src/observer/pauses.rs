@@ -18,6 +18,10 @@ pub(crate) type Pauses = BTreeMap<(String, String), Owner>;
 /// A node, its replica of the catalog, and the pauses in that.
 type Catalog<'a> = (&'a NodeAnswer, &'a GroupReport, Option<&'a Pauses>);
 
+fn recency((_, catalog, _): &Catalog<'_>) -> (u64, bool, u64) {
+    (catalog.term, catalog.role == ReplicaRole::Leader, catalog.watermarks.applied)
+}
+
 pub(super) fn by_name(streams: Vec<PausedStream>) -> Pauses {
     streams.into_iter().map(|stream| ((stream.account, stream.name), stream.owner)).collect()
 }
@@ -25,14 +29,14 @@ pub(super) fn by_name(streams: Vec<PausedStream>) -> Pauses {
 impl Observation {
     /// From the catalog's leader, or else its most recent copy. `None` if that node's release keeps no pauses.
     pub(crate) fn pauses(&self) -> Option<&Pauses> {
-        self.newest_catalog()?.2
+        self.catalogs().max_by_key(recency)?.2
     }
 
-    /// The catalog's leader, or else the node with its most recent copy.
-    pub(super) fn newest_catalog(&self) -> Option<Catalog<'_>> {
-        let recency =
-            |catalog: &GroupReport| (catalog.term, catalog.role == ReplicaRole::Leader, catalog.watermarks.applied);
-        self.catalogs().max_by_key(|(_, catalog, _)| recency(catalog))
+    /// The nodes with a copy of the catalog, beginning with its leader, or else the most recent copy.
+    pub(super) fn by_catalog_recency(&self) -> Vec<&NodeAnswer> {
+        let mut catalogs: Vec<_> = self.catalogs().collect();
+        catalogs.sort_by_key(recency);
+        catalogs.into_iter().rev().map(|(answer, ..)| answer).collect()
     }
 
     /// Whether a node would ignore a pause if it led the catalog.

@@ -3,10 +3,12 @@
 use tracing::debug;
 
 use headwater_admin_client::{ClientError, FailureClass};
+use headwater_crds::{Condition, StreamCluster};
 use headwater_plan::wire::streams::StreamList;
-use headwater_plan::{Request, StreamView};
+use headwater_plan::{Request, StreamView, floor, status};
 
 use super::{Observation, Observer, answering, node_name, note_refusal};
+use crate::clock::now;
 use crate::telemetry::metrics::NodeCall;
 
 impl Observer {
@@ -32,11 +34,30 @@ impl Observer {
         StreamView::Unknown { why: why.join("; ") }
     }
 
-    /// The list of streams from the node whose copy of the catalog was the most recent in this poll.
+    /// The list of streams from the node whose copy of the catalog was the most recent in this poll, or from the next
+    /// if that one has stopped since.
     pub(crate) async fn stream_list(&self, observation: &Observation, unless_index: Option<u64>) -> Option<StreamList> {
-        let (answer, ..) = observation.newest_catalog()?;
-        let list = observation.nodes.streams(&answer.url, unless_index).await;
-        list.inspect_err(|error| debug!(node = %answer.name, %error, "the streams cannot be listed")).ok()
+        for answer in observation.by_catalog_recency() {
+            match observation.nodes.streams(&answer.url, unless_index).await {
+                Ok(list) => return Some(list),
+                Err(error) => {
+                    debug!(node = %answer.name, %error, "the streams cannot be listed");
+                    if error.class() != FailureClass::Transient {
+                        break;
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// The cluster's condition for streams below its floor.
+    pub(crate) async fn floor_warning(&self, observation: &Observation, cluster: &StreamCluster) -> Option<Condition> {
+        if !floor::is_set(cluster) {
+            return None;
+        }
+        let listed = self.stream_list(observation, None).await.and_then(|list| list.streams);
+        status::cluster_floor_warning(cluster, listed.as_deref(), observation.replicas(), now())
     }
 
     /// Tells a node to accept the unsynced losses that it noticed up to `until`.

@@ -4,7 +4,7 @@ use serde_json::json;
 use thiserror::Error;
 use toml::{Table, Value};
 
-use headwater_crds::cluster::{Quantity, QuantityError};
+use headwater_crds::cluster::{Quantity, QuantityError, StreamPolicy};
 use headwater_plan::access::auth_file_secret;
 
 use super::{Blueprint, CLIENT_PORT, CLUSTER_PORT, HTTP_PORT, remotes, secrets, security, websocket};
@@ -47,6 +47,9 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     }
     if let Some(path) = remotes::path(cluster) {
         set("remotes-file", path.into());
+    }
+    for (key, value) in cluster.spec.stream_policy.iter().flat_map(StreamPolicy::node_settings) {
+        set(key, value.into());
     }
     let config = cluster.spec.config.clone().unwrap_or_default();
     let bytes = |field, quantity: Option<Quantity>| {

@@ -12,7 +12,10 @@ use super::Blueprint;
 
 const DEFAULT_IMAGE: &str = "headwater:0.1.0";
 /// Specs whose fields affect each other, or that spell out a default.
-const SPECIAL: [&str; 18] = [
+const SPECIAL: [&str; 21] = [
+    "{streamPolicy: {enforce: true, minReplicas: 3}}",
+    "{streamPolicy: {enforce: true, minReplicas: 2}}",
+    "{streamPolicy: {enforce: true, minReplicas: 3, minSyncMode: always}}",
     "{replicas: 1}",
     "{replicas: 5}",
     "{image: 'headwater:0.1.0'}",

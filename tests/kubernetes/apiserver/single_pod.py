@@ -52,7 +52,7 @@ def single_pod(world: World, space: str, **more: Any) -> Iterator[Any]:
     # The pod's other settings name paths and hosts that do not exist here.
     settings = pod["metadata"]["annotations"]["headwater.dev/config"].replace("0.0.0.0", ip).splitlines()
     config = world.dir / f"{space}-config.toml"
-    config.write_text("\n".join(line for line in settings if line.startswith("websocket-")))
+    config.write_text("\n".join(line for line in settings if line.startswith(("websocket-", "min-"))))
     node.start(f"--auth-file={file}", f"--config={config}", alone=True)
     threading.Thread(target=keep_delivering, daemon=True).start()
     try:

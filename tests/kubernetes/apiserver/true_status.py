@@ -1,17 +1,20 @@
 """The status stays true through a pause, a client's edit, a loss and a rejected write."""
 
 import json
+import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from cases import CLUSTERS, STREAMS, is_condition, js, shard
+from cases import CLUSTERS, STREAMS, is_condition, js, publish, shard
 from harness import World
 from kinds import apply_all, converged, manifest, patch, reaches, restart_operator, typed_case
 from lib.kube import TIMEOUT, condition, get, kubectl, told
 from lib.processes import run
 from lib.waiting import expect, wait_until
+from single_pod import single_pod
+from users_cluster import declare, is_at, secret
 
 # The nodes' planner takes a turn each second.
 PLANNER_TURNS_SECONDS = 2.5
@@ -142,6 +145,43 @@ def a_restored_stream_names_its_backup_until_that_is_acknowledged(world: World) 
     kubectl("annotate", STREAMS, "restored", condition(get(STREAMS, "restored"), "DataLost")[2].split()[-1])
     wait_until(TIMEOUT, "it is cleared", lambda: condition(get(STREAMS, "restored"), "DataLost")[0] is None)
     kubectl("delete", STREAMS, "restored")
+
+
+@typed_case
+def an_unsynced_loss_is_cleared_on_the_node_by_the_annotation(world: World) -> None:
+    """after kill -9 a noWait stream has DataLost, and the annotation in its message clears the node's report too"""
+    apply_all(manifest("Stream", "unsynced", subjects=["unsynced"], syncMode="noWait", deletionPolicy="Delete"))
+    converged("Stream", "unsynced")
+    [node] = [each for each in world.nodes if each.name == get(STREAMS, "unsynced")["status"]["leader"]]
+    publish(world, "unsynced", 10)
+    node.process.kill()
+    node.start()
+    patch("Stream", "unsynced", description="so that it is reconciled before the next resync")
+    reaches("Stream", "unsynced", "DataLost", "True", "MessagesUnsynced", "acknowledge-loss=20")
+    kubectl("annotate", STREAMS, "unsynced", condition(get(STREAMS, "unsynced"), "DataLost")[2].split()[-1])
+    wait_until(TIMEOUT, "it is cleared", lambda: condition(get(STREAMS, "unsynced"), "DataLost")[0] is None)
+    [group] = [each for each in node.get("/v1/recovery")["groups"] if each["stream"] == "unsynced"]
+    expect(not group.get("losses"), group)
+    kubectl("delete", STREAMS, "unsynced")
+
+
+@typed_case
+def an_enforced_floor_binds_clients(world: World) -> None:
+    """with streamPolicy.enforce, a node that has the pod's settings rejects a client's weaker stream"""
+    space = "floored"
+    with single_pod(world, space, streamPolicy={"enforce": True, "minSyncMode": "always"}) as node:
+        declare("User", "app", space=space)
+        wait_until(TIMEOUT, "the User is ready", lambda: is_at("User", "app", "Available", space=space))
+        login = secret("app-nats", space)
+        client = ["nats", f"--server=127.0.0.1:{node.listen}", f"--user={login['user']}"]
+        client += [f"--password={login['password']}", "request", "--raw", "$JS.API.STREAM.CREATE.S"]
+
+        def create(mode: str) -> str:
+            config = json.dumps({"name": "S", "metadata": {"headwater.sync_mode": mode}})
+            return subprocess.run([*client, config], capture_output=True, text=True, check=True).stdout
+
+        expect("below the server's min-sync-mode always" in (answer := create("interval")), answer)
+        expect('"did_create":true' in (answer := create("always")), answer)
 
 
 def reject_statuses(unless: str) -> None:

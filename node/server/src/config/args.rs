@@ -179,6 +179,15 @@ pub struct NodeArgs {
     /// or memory [default: files]
     #[arg(long, env = "HEADWATER_MEMORY_STREAMS", value_name = "files|memory", help_heading = "Storage")]
     pub(crate) memory_streams: Option<String>,
+    /// Reject a create, update or restore that would put a stream below this sync mode: always, interval or noWait. An
+    /// in-memory stream counts as noWait. Set it on every node [default: no limit]
+    #[arg(long, env = "HEADWATER_MIN_SYNC_MODE", value_name = "MODE", help_heading = "Limits")]
+    pub(crate) min_sync_mode: Option<String>,
+    /// Reject a create, update or restore that would put a stream below this many replicas, from 1 to 5. Set it on
+    /// every node [default: no limit]
+    #[arg(long, env = "HEADWATER_MIN_REPLICAS", value_name = "COUNT", allow_negative_numbers = true)]
+    #[arg(help_heading = "Limits")]
+    pub(crate) min_replicas: Option<String>,
     /// Memory that the node may use, in bytes or like 512MiB; above 70 % of it the node rejects requests that need
     /// more. 0 disables the limit [default: the cgroup's limit, or the machine's memory]
     #[arg(long, env = "HEADWATER_MEMORY_LIMIT", value_name = "SIZE", allow_negative_numbers = true)]
@@ -295,6 +304,8 @@ impl NodeArgs {
             scrub_every,
             snapshot_rate,
             memory_streams,
+            min_sync_mode,
+            min_replicas,
             format_level,
             max_round_trip,
             topology_host,
@@ -354,6 +365,8 @@ impl NodeArgs {
             ("scrub-every", scrub_every),
             ("snapshot-rate", snapshot_rate),
             ("memory-streams", memory_streams),
+            ("min-sync-mode", min_sync_mode),
+            ("min-replicas", min_replicas),
             ("format-level", format_level),
             ("topology-host", topology_host),
             ("topology-zone", topology_zone),

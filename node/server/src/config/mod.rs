@@ -3,6 +3,7 @@
 mod admin_tokens;
 mod args;
 mod file;
+mod floor;
 mod http;
 mod memory;
 pub mod nats;
@@ -24,6 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_admin::floor::Floor;
 use headwater_broker::client::credentials::Credentials;
 use headwater_broker::client::tls::{ClientTls, Handshake};
 use headwater_core::format_level::FormatLevel;
@@ -92,6 +94,7 @@ pub struct NodeConfig {
     pub(crate) snapshot_rate: u64,
     /// The default for new streams with storage type `memory`.
     pub(crate) keeps_memory_streams_in_memory: bool,
+    pub(crate) floor: Floor,
     pub(crate) max_round_trip_ms: u64,
     pub(crate) threads: usize,
     pub(crate) format_level: FormatLevel,

@@ -17,6 +17,8 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         scrub_every: Some("0s".into()),
         snapshot_rate: Some("fast".into()),
         memory_streams: Some("ram".into()),
+        min_sync_mode: Some("never".into()),
+        min_replicas: Some("6".into()),
         format_level: Some("0".into()),
         threads: Some("0".into()),
         ..NodeArgs::default()
@@ -35,6 +37,8 @@ fn every_problem_is_reported_at_once_and_names_its_flag() {
         "--scrub-every",
         "--snapshot-rate",
         "--memory-streams",
+        "--min-sync-mode",
+        "--min-replicas",
         "--format-level",
         "--threads",
     ] {

@@ -38,6 +38,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
     let given = args.clone();
     let mut problems = Vec::new();
     let spread = SpreadSettings::parse(&args, &mut problems);
+    let floor = super::floor::parse(&args, &mut problems);
     let memory_limit = memory::memory_limit(&args, &mut problems);
     let limits = memory::count_limits(&args, &mut problems);
 
@@ -281,6 +282,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             scrub_every,
             snapshot_rate,
             keeps_memory_streams_in_memory,
+            floor,
             threads,
             format_level,
             spread,

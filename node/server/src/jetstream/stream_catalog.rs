@@ -1,5 +1,6 @@
 //! Creates, updates and deletes streams in the catalog, for the JetStream API and the admin API.
 
+pub(crate) mod floor;
 pub(crate) mod restore;
 
 use std::cell::Cell;
@@ -7,6 +8,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use headwater_admin::floor::Floor;
 use headwater_core::catalog::{
     CatalogCommand, CatalogRefusal, CatalogResponse, FenceNumber, Owner, StreamEntry, StreamKey, UnreadableConfig,
 };
@@ -52,6 +54,7 @@ pub(crate) struct StreamCatalog {
     groups: Receiver,
     sync_interval: Option<Duration>,
     keeps_memory_streams_in_memory: bool,
+    floor: Floor,
     remotes: Arc<Remotes>,
     infos: Arc<StreamInfos>,
     /// Serializes the changes whose checks depend on other streams: a creation near the limit on streams, and a change
@@ -141,6 +144,7 @@ impl StreamCatalog {
             groups: groups.clone(),
             sync_interval: config.nats.sync_interval,
             keeps_memory_streams_in_memory: config.keeps_memory_streams_in_memory,
+            floor: config.floor,
             remotes: Arc::clone(remotes),
             infos: Arc::clone(infos),
             creating: tokio::sync::Mutex::default(),
@@ -215,6 +219,7 @@ impl StreamCatalog {
             in_memory::turn_on_by_default(&mut config);
             self.require_format_level(&config).await?;
         }
+        floor::check(self.floor, None, &config)?;
         let mut stored = config.clone();
         // A copy of a restored stream's configuration must not make the new stream look restored.
         stored.metadata.retain(|key, _| key != META_RESTORE && key != META_RESTORED_FROM);
@@ -285,6 +290,7 @@ impl StreamCatalog {
         limits::check_stream(&config, Some(current))?;
         let next = stream_rules::validate_stream_update(current, config, &self.rules(pedantic))?;
         headwater_replica::config::durability(&next).map_err(error::stream_invalid_config)?;
+        floor::check(self.floor, Some(current), &next)?;
         self.require_format_level(&next).await?;
         if next == *current && owner.as_ref().is_none_or(|o| entry.owner.as_ref() == Some(o)) {
             self.advisories.stream_updated(account, &key.name);

@@ -10,7 +10,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use serde_json::{Value, json};
 
 use headwater_crds::StreamClusterSpec;
-use headwater_crds::cluster::{PortTls, Quantity};
+use headwater_crds::cluster::{PortTls, Quantity, StreamPolicy};
 
 use crate::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
 use crate::cluster::template::{BOOTSTRAP_SIZE_ANNOTATION, DEFAULT_REQUESTS, grown_bootstrap_size};
@@ -33,6 +33,7 @@ pub const IN_TEMPLATE: &[&str] = &[
     "resources",
     "security",
     "storage",
+    "streamPolicy",
     "tls",
     "tolerations",
     "topologySpreadConstraints",
@@ -47,7 +48,6 @@ pub const NOT_IN_TEMPLATE: &[&str] = &[
     "networkPolicy",
     "rollout",
     "service",
-    "streamPolicy",
     "topology",
 ];
 /// Empty, these render as if they were absent.
@@ -136,6 +136,8 @@ fn by_field(spec: &StreamClusterSpec, running: &Running) -> BTreeMap<String, Val
     all["users"] = json!(spec.enabled_users().is_some());
     all["auth"] = json!(spec.auth.as_ref().filter(|_| spec.enabled_users().is_none()));
     all["storage"] = json!(spec.storage.as_ref().and_then(|storage| storage.wal.as_ref()).map(|_| "wal"));
+    let enforced = spec.stream_policy.as_ref().map(StreamPolicy::node_settings);
+    all["streamPolicy"] = json!(enforced.filter(|settings| !settings.is_empty()));
     let mut resources = spec.resources.clone().unwrap_or_default();
     for (resource, least) in DEFAULT_REQUESTS {
         if !resources.limits.contains_key(resource) {

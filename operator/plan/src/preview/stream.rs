@@ -54,7 +54,7 @@ pub fn forecast(desired: &Desired, mut observed: Observed, now: Now) -> Forecast
         }
         recover(&mut observed, before, now);
     }
-    forecast.stalled = forecast.stalled.or_else(|| floor::violation(desired, &observed.stream));
+    forecast.stalled = forecast.stalled.or_else(|| Some(floor::violation(desired, &observed.stream)?.why));
     forecast.after = guarantee(&observed, weakest(&observed));
     forecast
 }

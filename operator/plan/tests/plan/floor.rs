@@ -1,8 +1,10 @@
-//! `streamPolicy.minSyncMode`.
+//! `streamPolicy`.
 
 use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, DeletionPolicy, StreamCluster, StreamStatus};
 use headwater_plan::events::object_events;
+use headwater_plan::wire::Durability;
+use headwater_plan::wire::streams::ListedStream;
 use headwater_plan::{Desired, Plan, Step, plan, status};
 
 use crate::world::{Script, World, desired_state};
@@ -126,7 +128,7 @@ fn a_stream_that_a_client_has_weakened_is_flagged_on_its_object_and_on_the_clust
         let reports: Vec<_> = world.answers().into_iter().map(|answer| answer.report.unwrap()).collect();
         let replicas = reports.iter().flat_map(|report| &report.groups).map(|group| (group, in_memory));
         let expected = format!("1 stream is weaker than spec.streamPolicy.minSyncMode interval: {}", desired.name);
-        let warning = status::cluster_floor_warning(&cluster, replicas, world.now());
+        let warning = status::cluster_floor_warning(&cluster, None, replicas, world.now());
         assert_eq!(warning.map(|it| it.message), is_below.then_some(expected));
     }
 }
@@ -152,4 +154,42 @@ fn a_weaker_promise_and_its_correction_are_warnings() {
         let (reason, _) = object_events::of_step(&step, Some(&strong), desired.generation);
         assert_eq!((reason.text(), reason.is_warning()), ("DriftCorrected", is_warning), "{drifted}");
     }
+}
+
+fn with_min_replicas() -> StreamCluster {
+    serde_yaml::from_str("metadata: {name: hw}\nspec: {streamPolicy: {minReplicas: 3, minSyncMode: interval}}").unwrap()
+}
+
+#[test]
+fn a_stream_is_neither_created_with_too_few_replicas_nor_shrunk_to_them() {
+    let under = |spec: &str| {
+        let mut desired = desired_state(spec);
+        desired.follow_policy(&with_min_replicas());
+        desired
+    };
+    assert_eq!(
+        stall(&World::empty(3), &under("")),
+        "spec.replicas is 1, but spec.streamPolicy.minReplicas of StreamCluster hw is 3; set spec.replicas to 3 or more"
+    );
+    let both = stall(&World::empty(3), &under("syncMode: noWait"));
+    assert!(both.contains("minSyncMode") && both.contains("minReplicas"), "{both}");
+    let large = World::with(&desired_state("replicas: 3"), 3);
+    let shrunk = outcome(&large, &under("replicas: 2, maxAge: 1h"));
+    assert!(shrunk.starts_with("- False/BelowMinReplicas True/BelowMinReplicas"), "{shrunk}");
+    let small = World::with(&desired_state("replicas: 1"), 3);
+    assert_eq!(outcome(&small, &under("replicas: 1")), "- True/Available True/BelowMinReplicas True/InSync");
+    assert!(outcome(&small, &under("replicas: 2")).starts_with("UpdateStream"));
+}
+
+#[test]
+fn a_stream_below_the_floor_is_flagged_while_its_node_is_down() {
+    let durability = Durability::from_config(&serde_json::json!({}));
+    let listed = [("SINGLE", 1), ("TRIPLE", 3)].map(|(name, replicas)| {
+        let (account, name) = ("$G".to_owned(), name.to_owned());
+        ListedStream { account, name, owner: None, replicas, in_memory: false, durability }
+    });
+    let now = World::empty(3).now();
+    let warning = status::cluster_floor_warning(&with_min_replicas(), Some(&listed), std::iter::empty(), now).unwrap();
+    assert_eq!(warning.reason, "BelowMinReplicas");
+    assert_eq!(warning.message, "1 stream is weaker than spec.streamPolicy.minReplicas 3: SINGLE");
 }

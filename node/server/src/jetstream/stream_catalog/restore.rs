@@ -9,7 +9,7 @@ use headwater_protocol::api::stream_config::{Storage, StreamConfig};
 use headwater_protocol::api::stream_rules;
 use serde::{Deserialize, Serialize};
 
-use super::{ChangeError, StreamCatalog, account_limits, required_tags};
+use super::{ChangeError, StreamCatalog, account_limits, floor, required_tags};
 use crate::store::limits::Need;
 
 /// A stream whose files are complete and durable on one node.
@@ -87,6 +87,7 @@ impl StreamCatalog {
     /// `is_reserved` says whether the stream [may use the reserve of memory](Self::is_reserved_target).
     async fn admit_restore(&self, key: &StreamKey, config: &StreamConfig, is_reserved: bool) -> Result<(), ApiError> {
         self.check_lease().await.map_err(ChangeError::from)?;
+        floor::check(self.floor, None, config)?;
         let limits = self.accounts.limits(&key.account).filter(|limits| !limits.lacks_jetstream);
         let limits = limits
             .ok_or_else(|| rejected(format_args!("account {} does not exist or lacks JetStream", key.account)))?;

@@ -6,6 +6,7 @@ mod consumers;
 mod events;
 mod failovers;
 mod features;
+mod floor;
 mod large_requests;
 mod memory;
 mod push;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
+use headwater_admin::floor::Strength;
 use headwater_admin::wire;
 use headwater_admin::wire::{DurabilityStep, DurabilityStepKind};
 use headwater_core::durability::{Durability, DurabilityCommand, FlushMode, SyncMode};
@@ -19,16 +20,30 @@ use crate::admin::http::call::Call;
 use crate::admin::http::error::Refusal;
 use crate::admin::http::relay::AdminRelay;
 use crate::admin::streams::catalog::check_account;
+use crate::config::NodeConfig;
+use crate::jetstream::stream_catalog::floor;
+use crate::meta::Meta;
 use crate::shard::routes::LeaderLocation;
 
 pub(crate) async fn post(
     State(admin_relay): State<Arc<AdminRelay>>,
+    State(config): State<Arc<NodeConfig>>,
+    State(meta): State<Arc<Meta>>,
     State(steps): State<Arc<Steps>>,
     Path((account, name)): Path<(String, String)>,
     call: Call,
 ) -> Result<Response, Refusal> {
     let account = &check_account(&account, &name)?;
     let body: DurabilityStep = call.parse()?;
+    if let (DurabilityStepKind::Propose, Some(durability)) = (body.kind, body.desired)
+        && let Ok(Some(stream)) = meta.config_named(account, &name)
+    {
+        // A proposal changes the replicas without passing through the catalog.
+        let configured = floor::strength(&stream.api);
+        if let Some(shortfall) = config.floor.forbids(Some(configured), Strength { durability, ..configured }).next() {
+            return Err(Refusal::bad("bad_durability", floor::explain(shortfall)));
+        }
+    }
     match steps.durability_step(account, &name, &body).await? {
         StepOutcome::Done => Ok(Json(json!({"generation": body.generation})).into_response()),
         StepOutcome::ForwardTo(node) => admin_relay.forward(&call, node).await,
