@@ -93,7 +93,6 @@ pub fn sync_mode(config: &Value) -> SyncMode {
     match metadata_text(config, META_SYNC_MODE) {
         Some("interval") => SyncMode::Interval,
         Some("noWait") => SyncMode::NoWait,
-        None if config["persist_mode"] == "async" => SyncMode::NoWait,
         _ => SyncMode::Always,
     }
 }

@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use crate::SyncMode;
-use crate::config::is_in_memory;
+use crate::config::{META_SYNC_MODE, is_in_memory};
 use crate::wire::Durability;
 use crate::wire::streams::ListedStream;
 
@@ -38,7 +38,10 @@ impl Strength {
     /// Of a JetStream configuration.
     pub fn of(config: &Value) -> Self {
         let replicas = config["num_replicas"].as_u64().and_then(|count| usize::try_from(count).ok());
-        let (durability, in_memory) = (Durability::from_config(config), is_in_memory(config));
+        let (mut durability, in_memory) = (Durability::from_config(config), is_in_memory(config));
+        if config["persist_mode"] == "async" && config["metadata"][META_SYNC_MODE].is_null() {
+            durability.sync_mode = SyncMode::NoWait;
+        }
         Self { durability, in_memory, replicas: replicas.unwrap_or(1).max(1) }
     }
 }
@@ -139,7 +142,8 @@ mod tests {
 
     #[test]
     fn the_async_persist_mode_counts_as_no_wait_unless_a_sync_mode_overrides_it() {
-        let mode = |metadata| Strength::of(&json!({"persist_mode": "async", "metadata": metadata})).durability.sync_mode;
+        let mode =
+            |metadata| Strength::of(&json!({"persist_mode": "async", "metadata": metadata})).durability.sync_mode;
         assert_eq!(mode(json!({})), SyncMode::NoWait);
         assert_eq!(mode(json!({"headwater.sync_mode": "always"})), SyncMode::Always);
     }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use headwater_core::archive;
-use headwater_protocol::api::backup::{META_RESTORED_FROM, RESTORE_EMPTIED, RestoreOptions, RestoreStatus, WRITE_BYTES_MAX};
+use headwater_protocol::api::backup::{
+    META_RESTORED_FROM, RESTORE_EMPTIED, RestoreOptions, RestoreStatus, WRITE_BYTES_MAX,
+};
 use headwater_protocol::api::stream_config::Retention;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};

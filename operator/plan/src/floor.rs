@@ -69,7 +69,11 @@ pub(crate) fn asked(desired: &Desired, stream: &StreamView) -> Option<Strength> 
             (Strength::of(&config), is_in_memory(&server.config))
         }
         StreamView::Absent => (Strength::of(desired.new_config()?), desired.is_created_in_memory()),
-        StreamView::Unknown { .. } => (Strength::of(desired.new_config()?), false),
+        StreamView::Unknown { .. } => {
+            let written = Strength::of(desired.new_config()?);
+            // One replica is the default, in whose place an adopted stream may have more.
+            (Strength { replicas: if written.replicas == 1 { usize::MAX } else { written.replicas }, ..written }, false)
+        }
     };
     Some(Strength { in_memory, ..strength })
 }
@@ -101,9 +105,10 @@ fn explain(desired: &Desired, cluster: &str, shortfall: Shortfall) -> String {
             let allowed = if floor == SyncMode::Interval { "interval or always" } else { floor.as_str() };
             (asks("syncMode", has.to_string(), is_written), format!("set spec.syncMode to {allowed}"))
         }
-        Shortfall::Replicas { has, floor } => {
-            (asks("replicas", has.to_string(), desired.replicas() == has), format!("set spec.replicas to {floor} or more"))
-        }
+        Shortfall::Replicas { has, floor } => (
+            asks("replicas", has.to_string(), desired.replicas() == has),
+            format!("set spec.replicas to {floor} or more"),
+        ),
     };
     let (field, value) = limit(shortfall);
     format!("{asks}, but {field} of StreamCluster {cluster} is {value}; {advice}")

@@ -129,10 +129,16 @@ async fn apply(client: &Client, namespace: &str, task: &Task<'_>, manifest: &Val
         if task.schedule.is_some() { ApiResource::erase::<CronJob>(&()) } else { ApiResource::erase::<Job>(&()) };
     let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource);
     let (kind, name) = (&resource.kind, task.workload_name());
-    if let Some(existing) = api.get_opt(&name).await?
+    let existing = api.get_opt(&name).await?;
+    if let Some(existing) = &existing
         && !existing.owner_references().iter().any(|owner| manifest["metadata"]["labels"][OWNER_LABEL] == owner.uid)
     {
         return Ok(Some((RunReason::NameTaken, format!("{kind} {name} exists and does not belong to this object"))));
+    }
+    let mut manifest = manifest.clone();
+    if let Some(version) = existing.and_then(|existing| existing.metadata.resource_version) {
+        // One that is orphaned in between must not get its owner back.
+        manifest["metadata"]["resourceVersion"] = version.into();
     }
     match api.patch(&name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(manifest)).await {
         Err(error) if matches!(code(&error), Some(400 | 403 | 422)) => {

@@ -249,7 +249,7 @@ pub(crate) struct NeedsTls13 {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 57] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 59] {
         let Self {
             config: _,
             needs_tls13: _,
@@ -391,8 +391,9 @@ pub(super) const SWITCHES: [&str; 6] = [
 pub(super) const LISTS: [&str; 3] = ["peers", "tags", "websocket-allowed-origins"];
 
 /// Keys that hold a number.
-pub(super) const NUMBERS: [&str; 13] = [
+pub(super) const NUMBERS: [&str; 14] = [
     "threads",
+    "min-replicas",
     "memory-limit",
     "max-streams",
     "max-consumers",

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::events::Reason;
 use crate::preview::stream::durability_of;
-use crate::status::has_later_loss;
+use crate::status::{has_later_loss, shows_in_memory};
 use crate::switch::Switch;
 use crate::wording::{self, Kind};
 use crate::{Now, Observed, Step, floor};
@@ -139,10 +139,10 @@ pub fn between(old: &StreamStatus, new: &StreamStatus) -> Vec<(Reason, String)> 
 
 /// What the promise was and is, if a fault can now lose more.
 fn weakening(old: &StreamStatus, new: &StreamStatus) -> Option<String> {
-    // A status has no promise while the stream has no leader.
+    // A status has no promise while the stream has no leader. The replicas' settings say nothing of an in-memory stream.
     let of_replicas = old.replicas.iter().filter_map(|replica| replica.effective.as_ref()).map(durability_of);
     let weakest = of_replicas.reduce(|one, other| if floor::is_weaker(other, one) { other } else { one });
-    let before = old.promise.as_ref().map(durability_of).or(weakest)?;
+    let before = old.promise.as_ref().map(durability_of).or(weakest.filter(|_| !shows_in_memory(new)))?;
     let now = durability_of(new.promise.as_ref()?);
     floor::is_weaker(now, before).then(|| format!("a fault can now lose more: durability went from {before} to {now}"))
 }

@@ -41,15 +41,8 @@ pub const IN_TEMPLATE: &[&str] = &[
     "websocket",
 ];
 /// The fields whose change restarts no pod.
-pub const NOT_IN_TEMPLATE: &[&str] = &[
-    "allowedNamespaces",
-    "awaitRestore",
-    "external",
-    "networkPolicy",
-    "rollout",
-    "service",
-    "topology",
-];
+pub const NOT_IN_TEMPLATE: &[&str] =
+    &["allowedNamespaces", "awaitRestore", "external", "networkPolicy", "rollout", "service", "topology"];
 /// Empty, these render as if they were absent.
 const EMPTY_IS_ABSENT: [&str; 7] = [
     "/config/limits",

@@ -30,7 +30,7 @@ pub fn cluster_floor_warning<'a>(
     let mut check = |account: &str, name: &str, strength| {
         for shortfall in floor.shortfalls(strength) {
             names.insert(qualified_name(account, name));
-            limits.insert(floor::reason(shortfall), floor::limit(shortfall));
+            limits.insert(matches!(shortfall, Shortfall::Replicas { .. }), shortfall);
         }
     };
     for stream in listed.into_iter().flatten() {
@@ -45,9 +45,10 @@ pub fn cluster_floor_warning<'a>(
             check(&group.account, &group.stream, Strength { durability, in_memory, replicas });
         }
     }
-    let reason = *limits.last_key_value()?.0;
+    let reason = floor::reason(*limits.values().next()?);
     let streams = if names.len() == 1 { "1 stream is".to_owned() } else { format!("{} streams are", names.len()) };
-    let limits: Vec<String> = limits.values().rev().map(|(field, value)| format!("{field} {value}")).collect();
+    let limits: Vec<String> =
+        limits.into_values().map(floor::limit).map(|(field, value)| format!("{field} {value}")).collect();
     let first: Vec<&str> = names.iter().take(NAMES_MAX).map(String::as_str).collect();
     let more = if names.len() > NAMES_MAX { " and others" } else { "" };
     let message = format!("{streams} weaker than {}: {}{more}", limits.join(" or "), first.join(", "));

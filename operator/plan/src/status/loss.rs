@@ -21,7 +21,8 @@ const SINCE: &str = "; since then: ";
 const BAD_ANNOTATION: &str = "; the object's acknowledgement is ignored, because it is not an RFC 3339 time";
 /// Precedes the annotation, with which a message ends.
 const ADVICE: &str = "; to acknowledge this, annotate the object with ";
-const NOT_ACCEPTED: &str = "; the nodes have not taken the object's acknowledgement, as those of 0.2.0 and earlier cannot";
+const NOT_ACCEPTED: &str =
+    "; the nodes have not taken the object's acknowledgement yet, and the operator's log says why";
 
 /// What happened, without advice.
 struct Finding {
@@ -69,7 +70,7 @@ impl Report<'_> {
         let newest = self.observed.replicas.iter().flat_map(unsynced).max()?.1;
         Some(match self.is_acknowledged(newest) {
             _ if !may_accept(self.desired, self.server?) => {
-                "; only the object that manages the stream can acknowledge this".to_owned()
+                "; only an object that manages the stream and is not paused can acknowledge this".to_owned()
             }
             true => NOT_ACCEPTED.to_owned(),
             false => format!("{}{ADVICE}{ACKNOWLEDGE_LOSS_ANNOTATION}={newest}", self.bad_annotation()),
@@ -147,7 +148,7 @@ pub fn acknowledged_losses(desired: &Desired, observed: &Observed) -> Vec<(Strin
 
 /// An acceptance hides the loss from every user of the stream.
 fn may_accept(desired: &Desired, server: &ServerStream) -> bool {
-    desired.manages(server) && desired.update != UpdatePolicy::ObserveOnly
+    desired.manages(server) && desired.update != UpdatePolicy::ObserveOnly && !desired.paused
 }
 
 /// When the replica noticed each of its unsynced losses, parsed and as it was reported.

@@ -5,7 +5,7 @@ use headwater_crds::{ConditionType, DeletionPolicy, StreamCluster, StreamStatus}
 use headwater_plan::events::object_events;
 use headwater_plan::wire::Durability;
 use headwater_plan::wire::streams::ListedStream;
-use headwater_plan::{Desired, Plan, Step, plan, status};
+use headwater_plan::{Desired, Observed, Plan, Step, StreamView, plan, status};
 
 use crate::world::{Script, World, desired_state};
 
@@ -176,6 +176,9 @@ fn a_stream_is_neither_created_with_too_few_replicas_nor_shrunk_to_them() {
     let large = World::with(&desired_state("replicas: 3"), 3);
     let shrunk = outcome(&large, &under("replicas: 2, maxAge: 1h"));
     assert!(shrunk.starts_with("- False/BelowMinReplicas True/BelowMinReplicas"), "{shrunk}");
+    let unknown = Observed { stream: StreamView::Unknown { why: "no answer".to_owned() }, ..large.observe() };
+    let status = status::report(&under(""), &unknown, &plan(&under(""), &unknown, large.now()), None, large.now());
+    assert!(status.conditions.iter().all(|it| it.reason != "BelowMinReplicas"), "it may have adopted a larger one");
     let small = World::with(&desired_state("replicas: 1"), 3);
     assert_eq!(outcome(&small, &under("replicas: 1")), "- True/Available True/BelowMinReplicas True/InSync");
     assert!(outcome(&small, &under("replicas: 2")).starts_with("UpdateStream"));

@@ -4,7 +4,11 @@ use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, StreamStatus, SyncMode};
 use headwater_plan::events::Reason;
 use headwater_plan::events::object_events::between;
+use headwater_plan::preview::cluster::emptied_by_restart;
 use headwater_plan::preview::stream::{forecast, from_status, set_node_count};
+use headwater_plan::wire::replay::{Replay, ReplayDetails};
+use headwater_plan::wire::streams::ListedStream;
+use headwater_plan::wire::{DetailedReport, FullReport, NodeDetails};
 use headwater_plan::{Desired, Observed, Step, StreamView, plan, status};
 
 use crate::world::{World, desired_state, manifest};
@@ -133,4 +137,26 @@ fn a_forecast_shows_that_another_sync_mode_changes_nothing() {
         assert_eq!(predicted.before.unwrap().to_string(), "R3 memory");
         assert_eq!(predicted.after, predicted.before);
     }
+}
+
+#[test]
+fn an_election_does_not_weaken_its_promise() {
+    let status = report(&world("true"), None);
+    assert_eq!(between(&StreamStatus { promise: None, ..status.clone() }, &status), []);
+}
+
+#[test]
+fn a_restart_empties_a_single_replica_but_not_the_only_voter_of_a_larger_stream() {
+    let mut report = world("true").answers().remove(0).report.unwrap();
+    report.groups[0].voters.truncate(1);
+    let group = report.groups[0].clone();
+    let replay = ReplayDetails { replay: Some(Replay { in_memory: true, ..Replay::default() }), ..Default::default() };
+    let detailed = DetailedReport { report, details: NodeDetails::new(), resources: None };
+    let node = FullReport { detailed, replays: [(group.group, replay)].into(), paused_streams: None };
+    let lines = [1, 3].map(|replicas| {
+        let (account, name, durability) = (group.account.clone(), group.stream.clone(), group.desired);
+        let listed = ListedStream { account, name, owner: None, replicas, in_memory: true, durability };
+        emptied_by_restart(&node, Some(&[listed])).len()
+    });
+    assert_eq!(lines, [1, 0]);
 }

@@ -147,7 +147,10 @@ fn the_nodes_accept_the_unsynced_losses_that_their_streams_owner_acknowledges() 
     object.annotation = Some("2999-01-01T00:00:00Z");
     assert_eq!(object.acceptances(), [format!("n1 {SECOND}")]);
     assert!(object.loss().unwrap().contains("the nodes have not taken"));
+    let mut paused = object.desired();
+    paused.paused = true;
+    assert!(status::acknowledged_losses(&paused, &object.world.observe()).is_empty());
     object.world.set_owner(None);
     assert!(object.acceptances().is_empty());
-    assert!(object.loss().unwrap().contains("only the object that manages the stream"));
+    assert!(object.loss().unwrap().contains("only an object that manages the stream"));
 }

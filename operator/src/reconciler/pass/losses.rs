@@ -14,7 +14,12 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     }
 
     /// Returns whether a node has accepted a loss. After a failure the status says that the loss is still reported.
-    pub(super) async fn accept_losses(&self, target: &T, observation: &Observation, observed: &mut T::Observed) -> bool {
+    pub(super) async fn accept_losses(
+        &self,
+        target: &T,
+        observation: &Observation,
+        observed: &mut T::Observed,
+    ) -> bool {
         let stream = target.object();
         let losses = T::stream(observed).map(|seen| acknowledged_losses(stream, seen)).unwrap_or_default();
         let (names, mut has_accepted) = ((stream.account.as_str(), stream.name.as_str()), false);

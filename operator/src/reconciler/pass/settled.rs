@@ -33,7 +33,9 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         observation.check()?;
         let fingerprint = observer.fingerprint(&observation, &address).await;
         let mut observed = self.observe(&target, &cluster, &observation, Freshness::Cached).await;
-        if Self::has_unknown_pause(&target, &observation, &mut observed) || Self::has_acknowledged_loss(&target, &mut observed) {
+        if Self::has_unknown_pause(&target, &observation, &mut observed)
+            || Self::has_acknowledged_loss(&target, &mut observed)
+        {
             return Ok(None);
         }
         let planned = self.plan(&target, &observed);

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
-use headwater_admin::wire::Durability;
+use headwater_admin::floor::Strength;
 use headwater_admin::wire::streams::{ListedStream, StreamList};
 use headwater_core::catalog::StreamEntry;
 use serde::Deserialize;
@@ -46,6 +46,6 @@ fn describe(entry: &StreamEntry) -> ListedStream {
         owner: entry.owner.as_ref().map(owner::report),
         replicas: entry.wanted_replicas(),
         in_memory: entry.is_in_memory(),
-        durability: Durability::from_config(&entry.config),
+        durability: Strength::of(&entry.config).durability,
     }
 }

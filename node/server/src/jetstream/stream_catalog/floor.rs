@@ -22,14 +22,18 @@ pub(super) fn check(floor: Floor, current: Option<&StreamConfig>, next: &StreamC
 pub(crate) fn explain(shortfall: Shortfall) -> String {
     match shortfall {
         Shortfall::SyncMode { has, floor } => {
-            format!("sync mode {has} is below the server's min-sync-mode {floor}: set metadata {SYNC_MODE_KEY} to {floor}")
+            format!(
+                "sync mode {has} is below the server's min-sync-mode {floor}: set metadata {SYNC_MODE_KEY} to {floor}"
+            )
         }
         Shortfall::InMemory { floor } => format!(
             "an in-memory stream is below the server's min-sync-mode {floor}: use file storage, or set metadata {} to false",
             in_memory::KEY
         ),
         Shortfall::Replicas { has, floor } => {
-            format!("replica count {has} is below the server's min-replicas {floor}: set num_replicas to {floor} or more")
+            format!(
+                "replica count {has} is below the server's min-replicas {floor}: set num_replicas to {floor} or more"
+            )
         }
     }
 }

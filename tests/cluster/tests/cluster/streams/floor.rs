@@ -30,9 +30,14 @@ async fn rejection(cluster: &mut Cluster, verb: &str, config: &Value) -> anyhow:
 async fn backup_failure(cluster: &Cluster, storage: &tempfile::TempDir, args: &str) -> anyhow::Result<Option<String>> {
     let Server::Headwater(binary) = Server::find()? else { bail!("only Headwater has this command") };
     let mut command = std::process::Command::new(binary);
-    command.arg("backup").args(args.split(' ')).args(["--url", &cluster.nodes()[0].http(), "--storage"]).arg(storage.path());
+    command
+        .arg("backup")
+        .args(args.split(' '))
+        .args(["--url", &cluster.nodes()[0].http(), "--storage"])
+        .arg(storage.path());
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    Ok((!output.status.success()).then(|| String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
+    Ok((!output.status.success())
+        .then(|| String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()))
 }
 
 #[test]
@@ -64,7 +69,8 @@ fn nothing_is_created_weakened_or_restored_below_the_floor_and_older_streams_kee
             ("UPDATE", stream("OLD", 1, "noWait"), Some("sync mode noWait")),
         ] {
             let found = rejection(cluster, verb, &config).await?;
-            let is_right = found.as_ref().zip(expected).map_or(found.as_deref() == expected, |(found, it)| found.starts_with(it));
+            let is_right =
+                found.as_ref().zip(expected).map_or(found.as_deref() == expected, |(found, it)| found.starts_with(it));
             ensure!(is_right, "{verb} {config}: {found:?}");
         }
 
@@ -73,10 +79,13 @@ fn nothing_is_created_weakened_or_restored_below_the_floor_and_older_streams_kee
             backup_failure(cluster, &storage, "create").await?.map_or(Ok(()), |why| Err(anyhow::anyhow!(why)))
         };
         cluster.until(TIMEOUT, "a backup succeeds", create).await?;
-        for (more, expected) in [("OLD", Some("min-replicas")), ("WEAK", Some("min-sync-mode")), ("OLD --replicas 3", None)] {
+        for (more, expected) in
+            [("OLD", Some("min-replicas")), ("WEAK", Some("min-sync-mode")), ("OLD --replicas 3", None)]
+        {
             let args = format!("restore --as COPY --subject COPY --stream {more}");
             let found = backup_failure(cluster, &storage, &args).await?;
-            let is_right = found.as_ref().zip(expected).map_or(found.as_deref() == expected, |(found, it)| found.contains(it));
+            let is_right =
+                found.as_ref().zip(expected).map_or(found.as_deref() == expected, |(found, it)| found.contains(it));
             ensure!(is_right, "{args}: {found:?}");
         }
         Ok(())

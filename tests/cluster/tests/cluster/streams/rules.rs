@@ -215,3 +215,15 @@ fn a_source_with_an_earlier_start_copies_what_it_had_left_out() {
         shows(&client, "STREAM.INFO.Q", "/state/messages", 5).await.map(drop)
     });
 }
+
+#[test]
+fn a_stream_that_is_created_from_a_restored_ones_configuration_does_not_look_restored() {
+    run_on(one_node(), async |cluster| {
+        let client = cluster.any_client().await?;
+        let metadata = json!({"_nats.headwater.restore": "r", "_nats.headwater.restored_from": "b 2026", "team": "a"});
+        stream(&client, "CREATE", json!({"name": "S", "metadata": metadata})).await?;
+        let stored = must(&client, "STREAM.INFO.S", json!({})).await?["config"]["metadata"].take();
+        ensure!(stored["team"] == "a" && !stored.to_string().contains("restore"), "{stored}");
+        Ok(())
+    });
+}

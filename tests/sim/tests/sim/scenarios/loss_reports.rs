@@ -1,6 +1,7 @@
 //! A loss report belongs to its stream, and not to the replicas that saw the loss.
 
 use anyhow::{Context as _, ensure};
+use headwater_protocol::rfc3339::{self, ApiTime};
 use headwater_storage::disk::Fault;
 use headwater_storage::loss_file;
 use serde_json::Value;
@@ -103,9 +104,9 @@ fn unsynced_losses_are_accepted_up_to_a_time_and_a_later_one_is_reported() {
             answer.and_then(|answer| answer.body["accepted"].as_u64()).context("no answer")
         };
         let losses = stream.replica(0).context("no replica")?.report().losses;
-        let newest = losses.iter().map(|loss| loss.since).max().context("no loss")?.get();
-        let oldest = losses.iter().map(|loss| loss.since).min().context("no loss")?.get();
-        let at = headwater_protocol::rfc3339::format;
+        let times: Vec<u64> = losses.iter().filter_map(|loss| loss.since.parse::<ApiTime>().ok()?.ns()).collect();
+        let (&oldest, &newest) = times.iter().min().zip(times.iter().max()).context("no loss")?;
+        let at = rfc3339::format;
         ensure!(accept(&at(oldest - 1)).await? == 0 && reports_loss(&stream, 0), "an earlier time has covered it");
         ensure!(accept(&at(newest)).await? > 0, "nothing was accepted");
         let is_cleared = || world.hosts().all(|host| !reports_loss(&stream, host));

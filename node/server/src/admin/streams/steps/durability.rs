@@ -36,6 +36,7 @@ pub(crate) async fn post(
     let account = &check_account(&account, &name)?;
     let body: DurabilityStep = call.parse()?;
     if let (DurabilityStepKind::Propose, Some(durability)) = (body.kind, body.desired)
+        && config.floor.sync_mode.is_some()
         && let Ok(Some(stream)) = meta.config_named(account, &name)
     {
         // A proposal changes the replicas without passing through the catalog.
