@@ -57,6 +57,7 @@ impl Routes {
         let purpose = if done.is_some() { Use::PacedBacklog } else { Use::Backlog };
         backlog.messages.push_back(Queued {
             parts: [to, queues, msg.subject, msg.headers, msg.payload].map(Box::from),
+            shared: None,
             reply: msg.reply.map(Box::from),
             source,
             serial_end: interest.index.inserted,
@@ -118,8 +119,8 @@ impl Routes {
             budget -= RESUME_UNITS;
             let [to, queues, subject, headers, payload] = &queued.parts;
             // With the shared bytes as its payload, a delivery neither copies nor compares them.
-            let shared = is_urgent.then(|| self.payloads.share(payload, &self.node.memory, &self.output)).flatten();
-            let speedup = if shared.is_some() { payload.len().div_ceil(SHARED_COST_BYTES) } else { 1 };
+            let shared = queued.shared.take().or_else(|| self.payloads.share(payload, &self.node.memory, &self.output));
+            let speedup = if is_urgent && shared.is_some() { payload.len().div_ceil(SHARED_COST_BYTES) } else { 1 };
             let payload = shared.as_ref().map_or(&**payload, |it| it.bytes());
             let msg = &Inbound { subject, reply: queued.reply.as_deref(), headers, payload };
             let envelope = Envelope { to, msg, source: queued.source, queues };
@@ -129,7 +130,7 @@ impl Routes {
             let fanout = Fanout::new(self, &interest.peers, envelope, queued.serial_end, &mut budget, outcome);
             match fanout.run(&hits, &queued.cursor) {
                 Some(cursor) => {
-                    queued.cursor = cursor;
+                    (queued.cursor, queued.shared) = (cursor, shared);
                     interest.backlog.messages.push_front(queued);
                 }
                 None => interest.backlog.finish(&queued),

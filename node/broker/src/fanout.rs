@@ -52,6 +52,13 @@ pub(crate) enum Lagging {
 }
 
 impl Lagging {
+    /// A peer comes before a client, because Raft and other clients wait behind what is queued for it.
+    pub(crate) fn keep_if_worst(self, worst: &mut Option<Lagging>) {
+        if matches!(self, Lagging::Peer(_)) || !matches!(worst, Some(Lagging::Peer(_))) {
+            *worst = Some(self);
+        }
+    }
+
     /// Waits until it has caught up. After `timeout` the publisher continues, and the receiver may reach its limit.
     pub(crate) async fn wait(self, node: &Node, timeout: Duration) {
         match self {
@@ -346,7 +353,7 @@ impl<'a> Fanout<'a> {
         reach.pending_bytes = reach.pending_bytes.max(waiting);
         if is_crowded {
             reach.crowded = true;
-            lagging.get_or_insert_with(receiver);
+            receiver().keep_if_worst(lagging);
         }
     }
 

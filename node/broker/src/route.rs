@@ -216,8 +216,8 @@ impl Router {
             self.send_no_responders(from, msg);
         }
         *deferred = after.deferred;
-        if after.outcome.lagging.is_some() {
-            *lagging = after.outcome.lagging;
+        if let Some(receiver) = after.outcome.lagging {
+            receiver.keep_if_worst(lagging);
         }
         if let Some(receiver) = after.outcome.behind {
             receiver.keep_if_worst(behind);

@@ -19,12 +19,16 @@ use super::domain;
 use super::login::{Challenge, Presented};
 use super::writer::{self, Output};
 use crate::broker::Greeting;
+use crate::fanout::Lagging;
 use crate::route::Publisher;
 use crate::state::conn::CloseReason;
 use crate::{Bottleneck, Broker, ConnHandle, Inbound};
 
 /// A publisher pauses at most this long per read for a subscriber that lags.
 const CROWD_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// For a crowded link it pauses longer, by the time that its last turn's input takes at this rate. Otherwise large
+/// messages would fill the link, and everything else on it would wait behind them.
+const CROWDED_LINK_BYTES_PER_SECOND: u32 = 16 << 20;
 /// A full queue that all streams share pauses a session for at most `SHARED_PAUSE_MIN` plus the time that its last turn's
 /// input takes at this rate. So a client that sends little does not wait behind all those that keep the queue full.
 const SHARED_BYTES_PER_SECOND: u32 = 12 << 10;
@@ -230,7 +234,9 @@ impl Session {
             receiver.wait().await;
         }
         if let Some(lagging) = self.publisher.lagging.take() {
-            lagging.wait(&self.broker.inner, CROWD_PAUSE_MAX).await;
+            let bytes = if matches!(lagging, Lagging::Peer(_)) { bytes as u64 } else { 0 };
+            let pause = CROWD_PAUSE_MAX + Duration::from_secs(bytes) / CROWDED_LINK_BYTES_PER_SECOND;
+            lagging.wait(&self.broker.inner, pause).await;
         }
         if buffer.is_filled() || self.work >= TURN_UNITS {
             self.work = 0;

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::memory::Held;
 use crate::message::Source;
+use crate::payloads::Payload;
 use crate::state::subscription::Subscription;
 
 /// Units of fan-out work in one turn: about 2 ms, or 8 MiB of output.
@@ -39,6 +40,8 @@ impl Default for Backlog {
 pub(crate) struct Queued {
     /// Destination, queue groups, subject, headers and payload.
     pub(crate) parts: [Box<[u8]>; 5],
+    /// The payload as its receivers share it, once it has been looked up.
+    pub(crate) shared: Option<Arc<Payload>>,
     pub(crate) reply: Option<Box<[u8]>>,
     pub(crate) source: Source,
     pub(crate) serial_end: u64,
