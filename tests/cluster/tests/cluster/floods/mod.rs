@@ -101,12 +101,14 @@ async fn survive(
     cluster.wait_all_recovered(STEP_TIMEOUT).await?;
     let last_seq = cluster.stream_info(bystander::STREAM).await?.state.last_sequence;
     ensure!(last_seq >= seen.last_seq, "the bystander's stream ends at {last_seq}, before {}", seen.last_seq);
-    if until_writes_resume_within(cluster, Duration::ZERO).await.is_err()
-        && plan.multipliers.iter().any(|it| it.stores())
-    {
-        delete_what_is_stored(cluster).await?;
+    // Mirrors still fill after the restart, so one stored publish says nothing of the next.
+    if until_writes_resume_within(cluster, Duration::ZERO).await.is_err() {
+        if plan.multipliers.iter().any(|it| it.stores()) {
+            report.push("its streams fill the nodes, and are deleted".to_owned());
+            delete_what_is_stored(cluster).await?;
+        }
+        until_writes_resume(cluster).await.context("after the restart")?;
     }
-    until_writes_resume(cluster).await.context("after the restart")?;
     report.push(format!("peak {:?} MiB in the restart", peaks()));
     cluster.check_alive()
 }
