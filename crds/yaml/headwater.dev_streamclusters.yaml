@@ -672,9 +672,22 @@ spec:
                 type: object
               streamPolicy:
                 description: |-
-                  What the cluster's Streams, KeyValues and ObjectStores may ask for. It does not bind NATS clients. A change
-                  restarts no pod.
+                  What the cluster's Streams, KeyValues and ObjectStores may ask for. Without `enforce`, it does not bind NATS
+                  clients, and a change restarts no pod.
                 properties:
+                  enforce:
+                    description: |-
+                      Makes the nodes reject a create, update or restore below the floor, whoever sends it. Every change of an
+                      enforced floor restarts the pods. Not allowed with `external`. Default: false.
+                    type: boolean
+                  minReplicas:
+                    description: |-
+                      Fewest `replicas` allowed. An object below it is Stalled, and its stream is not created, adopted or shrunk.
+                      Default: no limit.
+                    format: int32
+                    maximum: 5.0
+                    minimum: 1.0
+                    type: integer
                   minSyncMode:
                     description: |-
                       Weakest `syncMode` allowed; `always` is the strongest and `noWait` the weakest. An object below it is Stalled,
@@ -874,6 +887,15 @@ spec:
             - fieldPath: .websocket
               message: websocket.noAuthUser needs auth or users.enabled; without them, every client may do everything
               rule: '!has(self.websocket) || (has(self.websocket.enabled) && !self.websocket.enabled) || !has(self.websocket.noAuthUser) || has(self.auth) || (has(self.users) && self.users.enabled)'
+            - fieldPath: .streamPolicy
+              message: 'streamPolicy.enforce cannot configure external nodes: start them with --min-sync-mode or --min-replicas'
+              rule: '!has(self.streamPolicy) || !has(self.streamPolicy.enforce) || !self.streamPolicy.enforce || !has(self.external)'
+            - fieldPath: .streamPolicy
+              message: streamPolicy.enforce needs minSyncMode or minReplicas
+              rule: '!has(self.streamPolicy) || !has(self.streamPolicy.enforce) || !self.streamPolicy.enforce || has(self.streamPolicy.minSyncMode) || has(self.streamPolicy.minReplicas)'
+            - fieldPath: .streamPolicy
+              message: streamPolicy.minReplicas exceeds replicas, so no stream could be created
+              rule: 'has(self.external) || !has(self.streamPolicy) || !has(self.streamPolicy.minReplicas) || self.streamPolicy.minReplicas <= (has(self.replicas) ? self.replicas : 3)'
             - fieldPath: .external
               message: 'external can neither be added nor removed: data does not move between clusters; create another StreamCluster'
               rule: has(self.external) == has(oldSelf.external)
