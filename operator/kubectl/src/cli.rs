@@ -48,6 +48,8 @@ pub(crate) enum Command {
     Recovery(RecoveryArgs),
     /// Explain why objects are unhealthy or blocked
     WhyBlocked(ListArgs),
+    /// List the streams that no object owns: those of clients, and those whose object is gone
+    Unowned(crate::unowned::UnownedArgs),
     /// Preview, pause or resume a rolling restart
     Roll(RollArgs),
     /// Follow changes as they roll out

@@ -17,6 +17,7 @@ mod roll;
 mod rollout;
 mod show;
 mod transfer;
+mod unowned;
 
 use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
@@ -129,6 +130,7 @@ async fn ask(cli: &Cli) -> anyhow::Result<ExitCode> {
         Command::Rollout(RolloutCommand::Status(args)) => Box::pin(rollout::run(&kubernetes, args)).await?,
         Command::Plan(args) => return Box::pin(plan::run(&kubernetes, &cli.place, args)).await,
         Command::Console(args) => Box::pin(console::run(kubernetes, args)).await?,
+        Command::Unowned(args) => print(&Box::pin(unowned::run(&kubernetes, args)).await?)?,
         Command::DiscardLost(args) => print(&Box::pin(discard_lost::run(&kubernetes, args)).await?)?,
         Command::TransferLeader(args) => print(&Box::pin(transfer::run(&kubernetes, args)).await?)?,
         Command::Completions { shell } => print(&completions(*shell))?,

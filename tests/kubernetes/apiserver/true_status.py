@@ -184,6 +184,25 @@ def an_enforced_floor_binds_clients(world: World) -> None:
         expect('"did_create":true' in (answer := create("always")), answer)
 
 
+@typed_case
+def the_plugin_lists_the_streams_that_no_object_owns(world: World) -> None:
+    """unowned lists a client's stream and one whose object is gone, and no stream or bucket that has its object"""
+    kept = [manifest(kind, "u-owned", deletionPolicy="Delete") for kind in ("Stream", "KeyValue")]
+    apply_all(*kept, manifest("Stream", "u-left"))
+    for kind, name in (("Stream", "u-owned"), ("KeyValue", "u-owned"), ("Stream", "u-left")):
+        converged(kind, name)
+    kubectl("delete", STREAMS, "u-left")
+    js(world, "STREAM.CREATE.u-client", {"name": "u-client", "persist_mode": "async"})
+    items = json.loads(kubectl("headwater", "unowned", "--json")[0])["items"]
+    found = [(each["stream"], each["syncMode"], each["formerOwner"]) for each in items if "u-" in each["stream"]]
+    expect(found == [("u-client", "noWait", None), ("u-left", "always", "default/u-left")], items)
+    table = kubectl("headwater", "unowned")[0]
+    expect(["u-left", "1", "always", "default/u-left"] in [line.split() for line in table.splitlines()], table)
+    kubectl("delete", f"{STREAMS},keyvalues.headwater.dev", "u-owned")
+    for name in ("u-client", "u-left"):
+        js(world, f"STREAM.DELETE.{name}")
+
+
 def reject_statuses(unless: str) -> None:
     rule = {"apiGroups": ["headwater.dev"], "apiVersions": ["*"], "operations": ["UPDATE"]}
     match = {"resourceRules": [rule | {"resources": ["streams/status"], "resourceNames": ["rejected"]}]}

@@ -25,6 +25,7 @@ LITERALS = {
     "kubectl-headwater rollout status": f"{PLUGIN}/rollout/progress.rs",
     "kubectl-headwater status|why-blocked|recovery": f"{PLUGIN}/show/json.rs",
     "kubectl-headwater transfer-leader": f"{PLUGIN}/transfer.rs",
+    "kubectl-headwater unowned": f"{PLUGIN}/unowned.rs",
 }
 # The parts that have a serde type.
 TYPED = {
