@@ -28,7 +28,7 @@ pub(crate) fn is_ours(object: &ObjectMeta, cluster: &str) -> bool {
 }
 
 /// Whether writing `wanted` would give the object an owner that is gone or being deleted. Kubernetes would then delete
-/// what `kubectl delete --cascade=orphan` has just kept. The owner is read anew, because a reconcile can outlast it.
+/// what `kubectl delete --cascade=orphan` has just kept. The owner is read again, because a reconcile can outlast it.
 ///
 /// # Errors
 /// The API server's.

@@ -4,9 +4,11 @@ mod secret_content;
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::events::v1::Event;
-use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions};
+use kube_client::api::{
+    DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions,
+};
 use kube_client::{Api, Client, ResourceExt as _};
-use serde_json::json;
+use serde_json::{Value, json};
 use tracing::info;
 
 use headwater_crds::{ClusterReason, StreamClusterSpec};
@@ -52,6 +54,7 @@ async fn apply_once(client: &Client, namespace: &str, manifest: &Manifest) -> ku
             if gains_deleted_owner(client, &found.metadata, &wanted).await? {
                 return Ok(Ok(()));
             }
+            keep_owner_reference(&mut object, &found.metadata);
             object["metadata"]["uid"] = json!(found.metadata.uid);
             object["metadata"]["resourceVersion"] = json!(found.metadata.resource_version);
         }
@@ -76,6 +79,16 @@ async fn apply_once(client: &Client, namespace: &str, manifest: &Manifest) -> ku
             Ok(Err(Problem::new(ClusterReason::Refused, why)))
         }
         Err(error) => Err(error),
+    }
+}
+
+/// Leaves the reference to the same owner as it is. Earlier releases set `blockOwnerDeletion`, and after a rollback they
+/// may lack the right to set it again.
+fn keep_owner_reference(object: &mut Value, found: &ObjectMeta) {
+    if let Some(wanted) = object.pointer_mut("/metadata/ownerReferences/0")
+        && let Some(existing) = found.owner_references.iter().flatten().find(|owner| wanted["uid"] == owner.uid)
+    {
+        *wanted = json!(existing);
     }
 }
 
@@ -213,7 +226,6 @@ mod tests {
     use kube_client::api::ApiResource;
     use kube_client::client::Body;
     use kube_client::core::Status;
-    use serde_json::Value;
 
     use super::*;
 
@@ -269,6 +281,19 @@ mod tests {
                 let is_owned = is_owned_after_apply(clusters.clone(), orphaned_at).await;
                 assert_eq!(is_owned, is_adopted, "{clusters}, orphaned before request {orphaned_at}");
             }
+        }
+    }
+
+    #[test]
+    fn an_earlier_releases_reference_to_the_same_owner_is_not_changed() {
+        let owner = |uid: &str| json!({"apiVersion": "v1", "kind": "K", "name": "hw", "uid": uid});
+        let mut blocking = owner("1");
+        blocking["blockOwnerDeletion"] = json!(true);
+        let found = serde_json::from_value(json!({"ownerReferences": [blocking]})).unwrap();
+        for (wanted, expected) in [(owner("1"), blocking), (owner("2"), owner("2"))] {
+            let mut object = json!({"metadata": {"ownerReferences": [wanted]}});
+            keep_owner_reference(&mut object, &found);
+            assert_eq!(object["metadata"]["ownerReferences"], json!([expected]));
         }
     }
 
