@@ -281,7 +281,7 @@ fn the_number_of_rules_is_the_number_tested() {
         }
     }
     assert_eq!(count(&schema(&crd::stream())), 47);
-    assert_eq!(count(&schema(&crd::cluster())), 38);
+    assert_eq!(count(&schema(&crd::cluster())), 41);
 }
 
 fn object(spec: &str) -> Value {

@@ -170,7 +170,8 @@ def an_enforced_floor_binds_clients(world: World) -> None:
     """with streamPolicy.enforce, a node that has the pod's settings rejects a client's weaker stream"""
     space = "floored"
     with single_pod(world, space, streamPolicy={"enforce": True, "minSyncMode": "always"}) as node:
-        declare("User", "app", space=space)
+        everything = {"allow": [">"]}
+        declare("User", "app", space=space, permissions={"publish": everything, "subscribe": everything})
         wait_until(TIMEOUT, "the User is ready", lambda: is_at("User", "app", "Available", space=space))
         login = secret("app-nats", space)
         client = ["nats", f"--server=127.0.0.1:{node.listen}", f"--user={login['user']}"]
@@ -180,7 +181,7 @@ def an_enforced_floor_binds_clients(world: World) -> None:
             config = json.dumps({"name": "S", "metadata": {"headwater.sync_mode": mode}})
             return subprocess.run([*client, config], capture_output=True, text=True, check=True).stdout
 
-        expect("below the server's min-sync-mode always" in (answer := create("interval")), answer)
+        expect("below the server's min-sync-mode always" in (answer := create("noWait")), answer)
         expect('"did_create":true' in (answer := create("always")), answer)
 
 

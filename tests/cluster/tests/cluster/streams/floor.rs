@@ -11,7 +11,11 @@ use crate::run;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn stream(name: &str, replicas: usize, mode: &str) -> Value {
-    json!({"name": name, "num_replicas": replicas, "metadata": {"headwater.sync_mode": mode}})
+    let mut config = json!({"name": name, "num_replicas": replicas, "metadata": {"headwater.sync_mode": mode}});
+    if mode == "interval" {
+        config["metadata"]["headwater.sync_interval"] = json!("1s");
+    }
+    config
 }
 
 /// Repeats a create or an update until the catalog decides it, and returns the reason if it is rejected as invalid.
