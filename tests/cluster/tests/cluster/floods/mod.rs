@@ -20,7 +20,7 @@ use headwater_cluster_tests::{Cgroup, CgroupParent, Cluster, api};
 use serde_json::json;
 
 use self::bystander::Bystander;
-use self::plan::Plan;
+use self::plan::{Multiplier, Plan};
 
 const ONLY: &str = "HEADWATER_FLOOD_ONLY";
 const LIMIT: u64 = 256 << 20;
@@ -101,14 +101,13 @@ async fn survive(
     cluster.wait_all_recovered(STEP_TIMEOUT).await?;
     let last_seq = cluster.stream_info(bystander::STREAM).await?.state.last_sequence;
     ensure!(last_seq >= seen.last_seq, "the bystander's stream ends at {last_seq}, before {}", seen.last_seq);
-    // Mirrors still fill after the restart, so one stored publish says nothing of the next.
-    if until_writes_resume_within(cluster, Duration::ZERO).await.is_err() {
-        if plan.multipliers.iter().any(|it| it.stores()) {
-            report.push("its streams fill the nodes, and are deleted".to_owned());
-            delete_what_is_stored(cluster).await?;
-        }
-        until_writes_resume(cluster).await.context("after the restart")?;
+    let is_full = until_writes_resume_within(cluster, Duration::ZERO).await.is_err();
+    // Mirrors still fill after the restart, so beside them one stored publish says nothing of the next.
+    if plan.multipliers.iter().any(|it| *it == Multiplier::Mirrors || (is_full && it.stores())) {
+        report.push(format!("its streams {} the nodes, and are deleted", if is_full { "fill" } else { "may fill" }));
+        delete_what_is_stored(cluster).await?;
     }
+    until_writes_resume(cluster).await.context("after the restart")?;
     report.push(format!("peak {:?} MiB in the restart", peaks()));
     cluster.check_alive()
 }
