@@ -118,7 +118,7 @@ WITNESSES: dict[str, list[str]] = {
     "crashes::a_file_that_a_restart_has_read": [
         "replica::files::claim::claim:sync_dir",
         "server::meta::replica::open:sync_dir",
-        "storage::blocks::open::open:sync_dir",
+        "storage::blocks::open::open_within:sync_dir",
     ],
     "restores::a_power_cut_at_any_directory_fsync": [
         "storage::blocks::bulk::syncer::start:sync_data",

@@ -46,6 +46,7 @@ pub(crate) mod index;
 mod indexer;
 mod intact;
 mod job;
+mod later_frames;
 mod layout;
 mod loads;
 mod open;
@@ -72,6 +73,8 @@ pub use index::{block_identity, index_received};
 #[doc(hidden)]
 pub use intact::intact_frames;
 pub use job::{FlushDone, FlushError, FlushJob, FlushStage, FlushWant, LogBarrier, OpenBlock, passes};
+#[doc(hidden)]
+pub use later_frames::LaterFrames;
 pub use loads::PendingRead;
 pub(crate) use open::frame_at;
 pub use open::{BlockScan, ReplayFrame, TornBlock};
@@ -266,6 +269,8 @@ pub struct StreamStore {
     options: StoreOptions,
     /// Opening skips corrupt messages that the checkpoint covers, because no peer has them.
     accepts_holes: bool,
+    /// The most bytes of frames to replay that opening holds in memory.
+    replay_bytes_max: u64,
     blocks: VecDeque<Block>,
     /// Another checkpoint would free space or merge files.
     sparse: bool,
@@ -346,6 +351,7 @@ impl StreamStore {
             stream,
             closed: ClosedBlocks::new(&reader, stream, &options),
             accepts_holes: options.log == StoreLog::Own,
+            replay_bytes_max: u64::MAX,
             options,
             blocks: VecDeque::new(),
             sparse: false,

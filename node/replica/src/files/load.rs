@@ -23,6 +23,9 @@ use crate::ReplicaSpec;
 use crate::meter::Replayed;
 use crate::ports::Env;
 
+/// An opening R1 stream holds frames to replay up to this part of the memory limit. Several streams open at once.
+const REPLAY_PART: u64 = 64;
+const REPLAY_BYTES_MAX: u64 = 64 << 20;
 /// Bytes of written frames that a stream keeps in memory for consumers at its tail.
 const CACHE_BYTES: usize = 8 << 20;
 /// The block size of an in-memory stream. Memory is freed a block at a time.
@@ -61,6 +64,8 @@ pub(crate) struct LoadOptions {
     pub(crate) accepts_holes: bool,
     /// The WAL, if it may have written to these blocks.
     pub(crate) wal: Option<Wal>,
+    /// An R1 stream with more to replay than this reads it twice, instead of holding it in memory.
+    pub(crate) replay_bytes_max: u64,
 }
 
 /// Notes when the store has passed on the last of what its checkpoint covers. It reads the frames to replay after that.
@@ -121,6 +126,7 @@ fn options(env: &Env, spec: &ReplicaSpec, unsynced_lost: bool) -> LoadOptions {
         allows_cold: env.host.allows_cold_messages(),
         accepts_holes: false,
         wal: None,
+        replay_bytes_max: (env.budget.limit() / REPLAY_PART).min(REPLAY_BYTES_MAX),
     }
 }
 
@@ -200,7 +206,7 @@ fn fresh(spec: &ReplicaSpec, created: Timestamp) -> StreamState {
 
 pub(crate) fn load(
     disk: &Arc<dyn Disk>,
-    LoadOptions { store: options, allows_cold, accepts_holes, wal }: LoadOptions,
+    LoadOptions { store: options, allows_cold, accepts_holes, wal, replay_bytes_max }: LoadOptions,
     spec: &ReplicaSpec,
     dir: &Path,
     created: Timestamp,
@@ -217,8 +223,9 @@ pub(crate) fn load(
         recall_beyond(wal, dir, checkpoint)?;
     }
     let mut rebuild = TimedRebuild { state: &mut state, allows_cold, accepts_holes, ended: Instant::now() };
-    let (mut store, scan) =
-        StreamStore::open(Arc::clone(disk), dir, spec.stream, options, checkpoint.as_ref(), &mut rebuild)?;
+    let (disk_of_store, covered) = (Arc::clone(disk), checkpoint.as_ref());
+    let (mut store, scan, later) =
+        StreamStore::open_within(disk_of_store, dir, spec.stream, options, covered, &mut rebuild, replay_bytes_max)?;
     let read_time = rebuild.ended.elapsed();
     if allows_cold {
         state.set_history(store.history());
@@ -240,18 +247,20 @@ pub(crate) fn load(
         tracing::warn!(stream = spec.name, path = %torn.path.display(), offset = torn.offset, bytes = torn.bytes, "truncated a torn write at the end of a block");
     }
     let began = Instant::now();
-    for replay in &scan.replay {
-        let at = LogPosition { term: replay.frame.header().term, index: replay.index };
-        let applied = state.apply(at, &replay.frame, &store).map_err(|d| OpenError::Replay {
-            stream: name(),
-            index: replay.index,
-            seq: d.seq,
-        })?;
-        if let Some(seq) = applied.erased() {
-            store.erase(replay.index, seq);
+    let (mut bytes, mut outcome) = (0, Ok(()));
+    let mut replay = |index, frame: &Frame| {
+        if outcome.is_err() {
+            return;
         }
-    }
-    let bytes: u64 = scan.replay.iter().map(|replay| replay.frame.bytes().len() as u64).sum();
+        bytes += frame.bytes().len() as u64;
+        match state.apply(LogPosition { term: frame.header().term, index }, frame, &store) {
+            Ok(applied) => applied.erased().into_iter().for_each(|seq| store.erase(index, seq)),
+            Err(damaged) => outcome = Err(OpenError::Replay { stream: name(), index, seq: damaged.seq }),
+        }
+    };
+    scan.replay.into_iter().for_each(|held| replay(held.index, &held.frame));
+    later.read(&mut replay)?;
+    outcome?;
     let replayed = if bytes == 0 { Replayed::default() } else { Replayed { bytes, time: read_time + began.elapsed() } };
     let head = match &checkpoint {
         Some(c) => {

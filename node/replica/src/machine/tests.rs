@@ -51,7 +51,13 @@ impl Rig {
         disk.create_dir_all(dir).unwrap();
         let loaded = load(
             &disk,
-            LoadOptions { store: StoreOptions::new(log), allows_cold: true, accepts_holes: false, wal: None },
+            LoadOptions {
+                store: StoreOptions::new(log),
+                allows_cold: true,
+                accepts_holes: false,
+                wal: None,
+                replay_bytes_max: 0,
+            },
             &spec,
             dir,
             NOW,

@@ -15,6 +15,7 @@
 //! crash interrupts can be repeated.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -30,18 +31,22 @@ use super::format::{
 };
 use super::intact::{Piece, pieces, read_pieces};
 use super::job::SyncMark;
+use super::later_frames::LaterFrames;
 use super::roll::Recovery;
-use super::scrub::{read_frames, scrub_block};
+use super::scrub::{read_frames, read_frames_from, scrub_block};
 use super::summaries::Group;
 use super::{FramePlace, StoreLog, StoreOptions, StreamStore};
 use crate::checkpoint::{BlockExtent, BlockNumber, Checkpoint};
-use crate::disk::{Disk, DiskEntry, read_exact_at, read_file};
+use crate::disk::{Disk, DiskEntry, DiskFile, read_exact_at, read_file};
 use crate::envelope::FileError;
 use crate::wal::LastStop;
 use crate::wal::record::{u32_at, u64_at};
 
 /// The greatest valid length of a block: the largest frame gets a block of its own.
 pub(super) const BLOCK_LEN_MAX: u64 = HEADER_PAGE + FRAME_LEN_MAX as u64;
+
+/// Unsynced frames that are not in memory are written again in pieces of this size.
+const REWRITE_BYTES: usize = 1 << 20;
 
 /// A frame beyond the checkpoint of an R1 stream. It is already in the store, so apply it but do not push it.
 #[derive(Debug, Clone)]
@@ -96,7 +101,27 @@ impl StreamStore {
         checkpoint: Option<&Checkpoint>,
         rebuild: &mut dyn Rebuild,
     ) -> Result<(Self, BlockScan), FileError> {
+        Self::open_within(disk, dir, stream, options, checkpoint, rebuild, u64::MAX)
+            .map(|(store, scan, _)| (store, scan))
+    }
+
+    /// As [`open`](Self::open), but [`BlockScan::replay`] has at most `replay_bytes_max` bytes. The caller replays the
+    /// later frames after those.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    #[doc(hidden)]
+    pub fn open_within(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        stream: StreamId,
+        options: StoreOptions,
+        checkpoint: Option<&Checkpoint>,
+        rebuild: &mut dyn Rebuild,
+        replay_bytes_max: u64,
+    ) -> Result<(Self, BlockScan, LaterFrames), FileError> {
         let mut store = Self::empty(disk, dir, stream, options);
+        store.replay_bytes_max = replay_bytes_max;
         store.accepts_holes |= rebuild.accepts_holes();
         let blocks_dir = store.blocks_dir.clone();
         store.disk.create_dir_all(&blocks_dir).map_err(|error| FileError::io("create", &blocks_dir, error))?;
@@ -139,10 +164,12 @@ impl StreamStore {
             })
             .collect();
         let mut changes = Changes { remove: unlisted, temporary, cut: None };
+        let (mut reached, mut later) = (applied, Vec::new());
         match store.options.log {
             StoreLog::Wal => store.cut_to_checkpoint(listed, &beyond, tail, &mut changes, &mut scan)?,
             StoreLog::Own => {
-                store.find_replay(listed, &beyond, tail, applied, &mut changes, &mut scan)?;
+                let parts = store.parts_beyond(listed, &beyond, tail, &mut changes)?;
+                later = store.find_replay(parts, &beyond, &mut reached, &mut changes, &mut scan)?;
                 store.report_dropped(&changes.temporary, &mut scan)?;
             }
         }
@@ -153,7 +180,6 @@ impl StreamStore {
         }
         store.apply_changes(&changes, &entries)?;
         last.into_iter().for_each(|newest| super::roll::trim(&*store.disk, &blocks_dir, newest));
-        let reached = scan.replay.last().map(|frame| frame.index).or(applied);
         store.accepted = reached;
         store.stored = reached;
         store.synced = reached;
@@ -163,7 +189,9 @@ impl StreamStore {
             // so there the number of a block that never held a frame is reused.
             store.next_block = files.last().map_or(store.next_block, |last| last.next().max(store.next_block));
         }
-        Ok((store, scan))
+        let first = scan.replay.last().map(|frame| frame.index).or(applied).map_or(LogIndex::new(1), LogIndex::next);
+        let later = LaterFrames { disk: Arc::clone(&store.disk), blocks_dir, stream, first, parts: later };
+        Ok((store, scan, later))
     }
 
     /// Loads a closed block from its index. Without an index, reads the block and writes one.
@@ -316,7 +344,8 @@ impl StreamStore {
         read.ok()?;
         let mut page = vec![0; HEADER_PAGE as usize];
         read_exact_at(&*file, 0, &mut page).ok()?;
-        let replayed = if self.options.log == StoreLog::Own { len - valid_bytes } else { 0 };
+        let is_held = self.options.log == StoreLog::Own && len - valid_bytes <= self.replay_bytes_max;
+        let replayed = if is_held { len - valid_bytes } else { 0 };
         let mut bytes = vec![0; usize::try_from(replayed).ok()?];
         read_exact_at(&*file, valid_bytes, &mut bytes).ok()?;
         let (synced_bytes, ticket) = marked(&page, block);
@@ -361,23 +390,24 @@ impl StreamStore {
         changes.remove.extend_from_slice(beyond);
         if let Some(tail) = tail.filter(|tail| tail.len > tail.valid_bytes) {
             scan.cut_bytes += tail.len - tail.valid_bytes;
-            changes.cut =
-                Some(Cut { path: tail.path, len: tail.valid_bytes, unsynced: (tail.valid_bytes, Bytes::new()) });
+            changes.cut = Some(Cut {
+                path: tail.path,
+                len: tail.valid_bytes,
+                unsynced: (tail.valid_bytes, Bytes::new()),
+                unread: 0..0,
+            });
         }
         Ok(())
     }
 
-    /// For an R1 stream: collects the frames beyond the checkpoint for replay, and plans to truncate a torn tail.
-    fn find_replay(
+    /// For an R1 stream: what its blocks hold beyond the checkpoint, in order.
+    fn parts_beyond(
         &mut self,
         listed: &[BlockExtent],
         beyond: &[BlockNumber],
         tail: Option<Beyond>,
-        applied: Option<LogIndex>,
         changes: &mut Changes,
-        scan: &mut BlockScan,
-    ) -> Result<(), FileError> {
-        let mut next = applied.map_or(LogIndex::new(1), LogIndex::next);
+    ) -> Result<Vec<Beyond>, FileError> {
         let mut previous = listed.last().map(|extent| extent.block);
         let mut parts = Vec::from_iter(tail);
         for (nth, block) in beyond.iter().enumerate() {
@@ -389,12 +419,17 @@ impl StreamStore {
                 return Err(FileError::damaged(&missing, 0, "a block", "no file"));
             }
             previous = Some(*block);
-            let bytes = read_file(self.disk.as_ref(), &path).map_err(|error| FileError::io("read", &path, error))?;
-            let bytes = Bytes::from(bytes);
+            let read = || {
+                let file = self.disk.open_read(&path)?;
+                let len = file.len()?;
+                let is_held = len.saturating_sub(HEADER_PAGE) <= self.replay_bytes_max;
+                io::Result::Ok((len, read_range(&*file, 0..if is_held { len } else { HEADER_PAGE })?))
+            };
+            let (len, bytes) = read().map_err(|error| FileError::io("read", &path, error))?;
             match check_header(&bytes, self.stream, *block) {
                 Ok(()) => {}
                 // A crash interrupted the block's creation, so it holds no acknowledged frame.
-                Err(_) if newest && bytes.len() as u64 <= HEADER_PAGE => {
+                Err(_) if newest && len <= HEADER_PAGE => {
                     changes.remove.push(*block);
                     continue;
                 }
@@ -405,24 +440,58 @@ impl StreamStore {
             self.add_block(*block, HEADER_PAGE, HEADER_PAGE);
             let (synced_bytes, ticket) = marked(&bytes, *block);
             self.mark = Some(SyncMark { block: *block, synced_bytes: HEADER_PAGE, ticket: ticket + 1 });
-            let (len, bytes) = (bytes.len() as u64, bytes.slice(HEADER_PAGE as usize..));
+            let bytes = bytes.slice(HEADER_PAGE as usize..);
             parts.push(Beyond { block: *block, path, valid_bytes: HEADER_PAGE, len, bytes, synced_bytes });
         }
-        let count = parts.len();
-        for (nth, part) in parts.into_iter().enumerate() {
-            let newest = nth + 1 == count;
-            let mut found = Vec::new();
-            let walked =
-                self.walk(part.block, &part.bytes, part.valid_bytes, &mut |_, frame| found.push(frame.clone()));
-            for frame in found {
-                scan.replay.push(ReplayFrame { index: next, frame });
-                next = next.next();
-            }
+        Ok(parts)
+    }
+
+    /// Indexes the valid frames of a part that is too large to hold, piece by piece, and returns their number. The part
+    /// then has the bytes that follow them.
+    fn skip_valid(&mut self, part: &mut Beyond) -> Result<u64, FileError> {
+        let Beyond { block, path, valid_bytes: at, len, bytes, .. } = part;
+        if *at + bytes.len() as u64 == *len {
+            return Ok(0);
+        }
+        let failed = |error| FileError::io("read", path, error);
+        let (file, mut count) = (self.disk.open_read(path).map_err(failed)?, 0);
+        let extent = BlockExtent { block: *block, valid_bytes: *len };
+        // The caller's walk meets the same frame, and reports it.
+        let _invalid = read_frames_from(&*file, path, self.stream, extent, *at, &mut |offset, frame| {
+            self.index(FramePlace { block: *block, offset: offset as u32 }, frame);
+            (*at, count) = (offset + frame.bytes().len() as u64, count + 1);
+        });
+        *bytes = read_range(&*file, *at..*len).map_err(failed)?;
+        Ok(count)
+    }
+
+    /// For an R1 stream: collects the frames of `parts` for replay, and plans to truncate a torn tail. Moves `reached` to
+    /// the last frame. Returns where those are that it does not hold.
+    fn find_replay(
+        &mut self,
+        parts: Vec<Beyond>,
+        beyond: &[BlockNumber],
+        reached: &mut Option<LogIndex>,
+        changes: &mut Changes,
+        scan: &mut BlockScan,
+    ) -> Result<Vec<(BlockNumber, Range<u64>)>, FileError> {
+        let (count, mut bytes_so_far, mut later) = (parts.len(), 0, Vec::new());
+        for (nth, mut part) in parts.into_iter().enumerate() {
+            let (newest, start) = (nth + 1 == count, part.valid_bytes);
+            bytes_so_far += part.len.saturating_sub(start);
+            let is_held = bytes_so_far <= self.replay_bytes_max;
+            let mut last = reached.map_or(0, LogIndex::get) + self.skip_valid(&mut part)?;
+            let walked = self.walk(part.block, &part.bytes, part.valid_bytes, &mut |_, frame| {
+                last += 1;
+                scan.replay.extend(is_held.then(|| ReplayFrame { index: LogIndex::new(last), frame: frame.clone() }));
+            });
+            *reached = (last > 0).then_some(LogIndex::new(last)).or(*reached);
             let mut end = part.len;
             if let Err(bad) = walked {
                 end = bad.offset;
                 scan.torn = Some(self.classify_bad_frame(&part, bad, newest)?);
             }
+            later.extend((!is_held && start < end).then_some((part.block, start..end)));
             if newest {
                 // These frames may be in the page cache only, and must be durable before new ones follow. If the
                 // previous process exited because a sync failed, the kernel treats the unwritten pages as clean, and no
@@ -434,7 +503,8 @@ impl StreamStore {
                     let from = part.synced_bytes.clamp(part.valid_bytes, end);
                     (from, part.bytes.slice((from - part.valid_bytes) as usize..(end - part.valid_bytes) as usize))
                 };
-                changes.cut = Some(Cut { path: part.path.clone(), len: end, unsynced });
+                let unread = part.synced_bytes.clamp(start, part.valid_bytes)..part.valid_bytes;
+                changes.cut = Some(Cut { path: part.path.clone(), len: end, unsynced, unread });
             }
             if let Some(block) = self.block_mut(part.block) {
                 block.len = end;
@@ -444,7 +514,7 @@ impl StreamStore {
                 mark.synced_bytes = end;
             }
         }
-        Ok(())
+        Ok(later)
     }
 
     /// Adds the frames in these blocks with temporary names to the torn tail.
@@ -509,11 +579,14 @@ impl StreamStore {
                 super::index::remove(&*self.disk, &path).map_err(|error| FileError::io("remove", &path, error))?;
             }
         }
-        if let Some(Cut { path, len, unsynced: (at, bytes) }) = cut {
+        if let Some(Cut { path, len, unsynced: (at, bytes), unread }) = cut {
             let file = self.disk.open(path).map_err(|error| FileError::io("open", path, error))?;
             let cut = || {
                 if file.len()? != *len {
                     file.set_len(*len)?;
+                }
+                for start in unread.clone().step_by(REWRITE_BYTES) {
+                    file.write_at(start, &read_range(&*file, start..unread.end.min(start + REWRITE_BYTES as u64))?)?;
                 }
                 if !bytes.is_empty() {
                     file.write_at(*at, bytes)?;
@@ -550,7 +623,7 @@ struct Beyond {
     valid_bytes: u64,
     /// The file's length.
     len: u64,
-    /// The bytes from `valid_bytes` on. A replicated stream does not need them.
+    /// The bytes from `valid_bytes` on. Empty if they are too many to hold, or if the stream is replicated.
     bytes: Bytes,
     /// The length that the *sync mark* in the block's header states to be synced; 0 without a mark.
     synced_bytes: u64,
@@ -567,6 +640,8 @@ struct Cut {
     len: u64,
     /// The offset and the bytes that may not be synced, which are written again.
     unsynced: (u64, Bytes),
+    /// More of those, which are not in memory.
+    unread: Range<u64>,
 }
 
 /// What has to change on disk.
@@ -575,6 +650,11 @@ struct Changes {
     /// The blocks that still have a temporary name, which are removed too.
     temporary: Vec<BlockNumber>,
     cut: Option<Cut>,
+}
+
+fn read_range(file: &dyn DiskFile, range: Range<u64>) -> io::Result<Bytes> {
+    let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
+    read_exact_at(file, range.start, &mut bytes).map(|()| bytes.into())
 }
 
 /// The blocks that these files belong to, ascending.

@@ -78,7 +78,19 @@ pub(super) fn read_frames(
     extent: BlockExtent,
     each: &mut dyn FnMut(u64, &Frame),
 ) -> Result<(), FileError> {
-    match read_file(file, path, stream, extent, &mut |_| true, each) {
+    read_frames_from(file, path, stream, extent, HEADER_PAGE, each)
+}
+
+/// As [`read_frames`], from the frame at offset `start` on.
+pub(super) fn read_frames_from(
+    file: &dyn DiskFile,
+    path: &Path,
+    stream: StreamId,
+    extent: BlockExtent,
+    start: u64,
+    each: &mut dyn FnMut(u64, &Frame),
+) -> Result<(), FileError> {
+    match read_file(file, path, stream, extent, start, &mut |_| true, each) {
         Err(ScrubError::Bad(error)) => Err(error),
         Ok(()) | Err(ScrubError::Stopped) => Ok(()),
     }
@@ -99,7 +111,7 @@ fn read_back(
     let BlockExtent { block, valid_bytes } = extent;
     let path = path(&dir.join("blocks"), block);
     match disk.open_read(&path) {
-        Ok(file) => read_file(file.as_ref(), &path, stream, extent, pace, &mut |_, _| {}),
+        Ok(file) => read_file(file.as_ref(), &path, stream, extent, HEADER_PAGE, pace, &mut |_, _| {}),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let expected = format!("a block of {valid_bytes} bytes");
             Err(ScrubError::Bad(FileError::damaged(&path, 0, expected, "no file")))
@@ -113,6 +125,7 @@ fn read_file(
     path: &Path,
     stream: StreamId,
     extent: BlockExtent,
+    start: u64,
     pace: &mut Pace<'_>,
     each: &mut dyn FnMut(u64, &Frame),
 ) -> Result<(), ScrubError> {
@@ -133,7 +146,7 @@ fn read_file(
     };
     let mut bytes = read(0, HEADER_PAGE, Bytes::new())?;
     check_header(&bytes, stream, block).map_err(|(at, expected, found)| damaged(at, expected, found))?;
-    let mut at = HEADER_PAGE;
+    let mut at = start;
     while at < valid_bytes {
         let left = valid_bytes - at;
         bytes = read(at, left.min(READ_AHEAD_BYTES as u64), bytes)?;

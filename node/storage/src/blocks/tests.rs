@@ -40,6 +40,8 @@ mod threads;
 mod write_only;
 
 const STREAM: StreamId = StreamId::new(7);
+/// So low that many tests replay both from memory and from the files.
+const REPLAY_BYTES_MAX: u64 = 1 << 10;
 
 fn dir() -> PathBuf {
     PathBuf::from("/store/streams/7")
@@ -132,7 +134,11 @@ fn open(disk: &SimDisk, options: StoreOptions) -> Result<(StreamStore, BlockScan
     let checkpoint = Checkpoint::load(disk, &dir())?;
     let mut covered = Covered::default();
     let shared = Arc::new(disk.clone());
-    let (store, scan) = StreamStore::open(shared, &dir(), STREAM, options, checkpoint.as_ref(), &mut covered)?;
+    let (store, mut scan, later) =
+        StreamStore::open_within(shared, &dir(), STREAM, options, checkpoint.as_ref(), &mut covered, REPLAY_BYTES_MAX)?;
+    let held: usize = scan.replay.iter().map(|replay| replay.frame.bytes().len()).sum();
+    assert!(held as u64 <= REPLAY_BYTES_MAX, "opening holds {held} bytes to replay");
+    later.read(&mut |index, frame| scan.replay.push(ReplayFrame { index, frame: frame.clone() }))?;
     Ok((store, scan, covered.frames))
 }
 

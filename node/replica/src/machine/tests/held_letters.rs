@@ -231,7 +231,7 @@ fn only_a_sole_voter_gives_up_a_corrupt_message_to_write_its_checkpoint() {
     rig.run(purge());
     assert!(rig.checkpoint());
     let store = StoreOptions::new(StoreLog::Wal);
-    let options = LoadOptions { store, allows_cold: true, accepts_holes: false, wal: None };
+    let options = LoadOptions { store, allows_cold: true, accepts_holes: false, wal: None, replay_bytes_max: 0 };
     let loaded = load(&rig.disk, options, &rig.machine.spec, dir, NOW).unwrap();
     (rig.machine.state, rig.machine.store) = (loaded.state, loaded.store);
     let block = Checkpoint::load(&*rig.disk, dir).unwrap().unwrap().blocks[0];
