@@ -119,6 +119,7 @@ impl Blueprint<'_> {
                     "name": self.name,
                     "uid": self.uid,
                     "controller": true,
+                    "blockOwnerDeletion": true,
                 }],
             },
         });

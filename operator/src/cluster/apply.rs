@@ -4,9 +4,7 @@ mod secret_content;
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::events::v1::Event;
-use kube_client::api::{
-    DeleteParams, DynamicObject, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions,
-};
+use kube_client::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube_client::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 use tracing::info;
@@ -54,7 +52,6 @@ async fn apply_once(client: &Client, namespace: &str, manifest: &Manifest) -> ku
             if gains_deleted_owner(client, &found.metadata, &wanted).await? {
                 return Ok(Ok(()));
             }
-            keep_owner_reference(&mut object, &found.metadata);
             object["metadata"]["uid"] = json!(found.metadata.uid);
             object["metadata"]["resourceVersion"] = json!(found.metadata.resource_version);
         }
@@ -72,23 +69,22 @@ async fn apply_once(client: &Client, namespace: &str, manifest: &Manifest) -> ku
     }
     // Validate strictly: an unknown field is a mistake in the spec's raw overrides, and must not be dropped silently.
     let params = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
-    match api.patch(&manifest.name, &params, &Patch::Apply(&object)).await {
+    let mut applied = api.patch(&manifest.name, &params, &Patch::Apply(&object)).await;
+    // An admission plugin looks up the owner's kind for this field, and does not know it for some seconds after the CRD
+    // is installed. A later reconcile adds the field.
+    if applied.as_ref().is_err_and(|error| error_message(error).contains("cannot set blockOwnerDeletion"))
+        && let Some(Value::Object(owner)) = object.pointer_mut("/metadata/ownerReferences/0")
+    {
+        owner.remove("blockOwnerDeletion");
+        applied = api.patch(&manifest.name, &params, &Patch::Apply(&object)).await;
+    }
+    match applied {
         Ok(_) => Ok(Ok(())),
         Err(error) if is_refusal(&error) => {
             let why = format!("{} {}: {}", manifest.resource.kind, manifest.name, error_message(&error));
             Ok(Err(Problem::new(ClusterReason::Refused, why)))
         }
         Err(error) => Err(error),
-    }
-}
-
-/// Leaves the reference to the same owner as it is. Earlier releases set `blockOwnerDeletion`, and after a rollback they
-/// may lack the right to set it again.
-fn keep_owner_reference(object: &mut Value, found: &ObjectMeta) {
-    if let Some(wanted) = object.pointer_mut("/metadata/ownerReferences/0")
-        && let Some(existing) = found.owner_references.iter().flatten().find(|owner| wanted["uid"] == owner.uid)
-    {
-        *wanted = json!(existing);
     }
 }
 
@@ -284,16 +280,35 @@ mod tests {
         }
     }
 
-    #[test]
-    fn an_earlier_releases_reference_to_the_same_owner_is_not_changed() {
-        let owner = |uid: &str| json!({"apiVersion": "v1", "kind": "K", "name": "hw", "uid": uid});
-        let mut blocking = owner("1");
-        blocking["blockOwnerDeletion"] = json!(true);
-        let found = serde_json::from_value(json!({"ownerReferences": [blocking]})).unwrap();
-        for (wanted, expected) in [(owner("1"), blocking), (owner("2"), owner("2"))] {
-            let mut object = json!({"metadata": {"ownerReferences": [wanted]}});
-            keep_owner_reference(&mut object, &found);
-            assert_eq!(object["metadata"]["ownerReferences"], json!([expected]));
+    #[tokio::test]
+    async fn an_object_blocks_its_owners_deletion_unless_the_api_server_forbids_that() {
+        for is_forbidden in [false, true] {
+            let stored = Arc::new(Mutex::new(Value::Null));
+            let shared = Arc::clone(&stored);
+            let server = tower::service_fn(move |request: Request<Body>| {
+                let stored = Arc::clone(&shared);
+                async move {
+                    let sent = request.into_body().collect_bytes().await.unwrap();
+                    let (status, answer) = match serde_json::from_slice::<Value>(&sent) {
+                        Err(_) => (200, json!({"metadata": {}, "items": []})),
+                        Ok(sent) if is_forbidden && sent.to_string().contains("blockOwnerDeletion") => {
+                            let message = "cannot set blockOwnerDeletion in this case because cannot find RESTMapping";
+                            (403, json!({"status": "Failure", "code": 403, "reason": "Forbidden", "message": message}))
+                        }
+                        Ok(sent) => {
+                            stored.lock().unwrap().clone_from(&sent);
+                            (200, sent)
+                        }
+                    };
+                    Response::builder().status(status).body(Body::from(answer.to_string().into_bytes()))
+                }
+            });
+            let owner = json!({"apiVersion": "v1", "kind": "K", "name": "hw", "uid": "1", "blockOwnerDeletion": true});
+            let object = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"ownerReferences": [owner]}});
+            let manifest = Manifest { resource: ApiResource::erase::<Service>(&()), name: "hw".to_owned(), object };
+            apply(&Client::new(server, "shop"), "shop", &manifest).await.unwrap().unwrap();
+            let owner = stored.lock().unwrap()["metadata"]["ownerReferences"][0].take();
+            assert_eq!((owner["uid"].as_str(), owner["blockOwnerDeletion"].is_null()), (Some("1"), is_forbidden));
         }
     }
 
