@@ -446,7 +446,12 @@ fn replica_view(
     now: Now,
 ) -> ReplicaView {
     let Some(node) = nodes.iter().find(|node| node.name == name) else {
-        return ReplicaView::unknown(name, "no node of the cluster is known by that name", now);
+        // A report gives the Raft id of a member whose node the catalog does not name.
+        let why = match name.parse::<u64>() {
+            Ok(_) => "that is the id of a member on a former node, such as one whose volume was replaced",
+            Err(_) => "no node of the cluster is known by that name",
+        };
+        return ReplicaView::unknown(name, why, now);
     };
     let mut view = ReplicaView {
         pod: node.pod.clone(),

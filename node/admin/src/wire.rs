@@ -10,6 +10,8 @@ mod memory;
 #[doc(hidden)]
 pub mod pause;
 #[doc(hidden)]
+pub mod removal;
+#[doc(hidden)]
 pub mod replay;
 #[doc(hidden)]
 pub mod streams;

@@ -9,6 +9,7 @@ mod chunk;
 mod cold;
 #[cfg(test)]
 mod cost_tests;
+mod excess;
 mod listing;
 mod matcher;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use self::cold::Cold;
 pub(crate) use self::cold::{HotCopy, Survey};
 #[cfg(test)]
 pub(crate) use self::cost_tests::steps;
+pub(crate) use self::excess::Excess;
 pub use self::listing::SubjectListing;
 pub(crate) use self::matcher::Matcher;
 pub use self::selection::{PerSubject, Selection};

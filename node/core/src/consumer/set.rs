@@ -119,6 +119,19 @@ impl ConsumerSet {
             || self.letters.refers_to(seq)
     }
 
+    /// As [`needs`](Self::needs), for only the consumers that `counts` accepts.
+    pub(crate) fn needs_among(
+        &self,
+        seq: StreamSeq,
+        subject: &[u8],
+        counts: impl Fn(ConsumerId, &ConsumerState) -> bool,
+    ) -> bool {
+        let matching = self.lookup.matching(subject);
+        let mut concerned = self.lookup.holding(seq, seq).chain(&self.lookup.unfiltered).chain(&matching);
+        concerned.any(|id| self.get(*id).is_some_and(|state| state.needs(seq, subject) && counts(*id, state)))
+            || self.letters.refers_to(seq)
+    }
+
     /// The dead letters that wait for their targets.
     #[doc(hidden)]
     pub fn letters(&self) -> &HeldLetters {

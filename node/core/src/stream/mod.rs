@@ -41,6 +41,7 @@ mod memory_use;
 mod origin;
 mod queries;
 mod refusal;
+mod removal_count;
 mod remove;
 mod republish;
 mod schedule;
@@ -79,6 +80,8 @@ pub use queries::StreamCounts;
 pub use queries::scan::{Scan, Scanned};
 pub use queries::search::Search;
 pub use refusal::{FeatureError, PubRefusal};
+#[doc(hidden)]
+pub use removal_count::{ConsumerEdits, RemovalCount, Removed};
 pub use republish::{RepublishRule, Republished};
 pub use state::StreamState;
 pub use ttl::Ttl;

@@ -31,7 +31,7 @@ use super::node::recovery::Reporter;
 use super::node::{config, control, history, maintenance, memory, recovery, restart_check};
 use super::streams::consumer_api::AdminConsumers;
 use super::streams::steps::Steps;
-use super::streams::{backup, catalog, consumer_api, list, losses, pause, steps};
+use super::streams::{backup, catalog, consumer_api, list, losses, pause, removals, steps};
 use crate::cluster::balance::holds::Holds;
 use crate::cluster::regroup::ForcedRecovery;
 use crate::config::NodeConfig;
@@ -155,6 +155,7 @@ pub(crate) fn build(handlers: Handlers) -> Router {
         .route("/v1/streams", large(get(list::get)))
         .route(stream, get(catalog::get).put(catalog::put).delete(catalog::delete))
         .route(&format!("{stream}/pause"), put(pause::put))
+        .route(&format!("{stream}/removals"), get(removals::get))
         .route(&format!("{stream}/losses"), delete(losses::delete))
         .route(&format!("{stream}/losses/unsynced"), delete(losses::delete_unsynced))
         .route(&format!("{stream}/durability/step"), post(steps::durability::post))

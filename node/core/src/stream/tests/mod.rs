@@ -11,6 +11,7 @@ mod growth;
 mod invariants;
 mod large;
 mod model;
+mod removal_count;
 mod retention;
 mod rewind;
 mod slices;

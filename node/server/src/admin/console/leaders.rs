@@ -29,11 +29,11 @@ const MESSAGE_READS_MAX: usize = 2;
 
 /// A request with its parsed query.
 pub(crate) struct Asked<Q> {
-    pub(super) query: Q,
-    pub(super) origin: Origin,
+    pub(crate) query: Q,
+    pub(crate) origin: Origin,
 }
 
-pub(super) struct Origin {
+pub(crate) struct Origin {
     uri: Uri,
     pub(super) headers: HeaderMap,
     pub(super) remote: Option<SocketAddr>,
@@ -71,6 +71,7 @@ pub(crate) struct Leaders {
     streams: Arc<LocalStreams>,
     relay: Arc<AdminRelay>,
     pub(super) message_reads: Arc<Semaphore>,
+    pub(crate) removal_counts: Arc<Semaphore>,
 }
 
 impl Leaders {
@@ -80,11 +81,12 @@ impl Leaders {
             streams: Arc::clone(streams),
             relay: Arc::clone(relay),
             message_reads: Arc::new(Semaphore::new(MESSAGE_READS_MAX)),
+            removal_counts: Arc::new(Semaphore::new(MESSAGE_READS_MAX)),
         })
     }
 
     /// Runs `read` on the stream's thread if this node leads the stream. Otherwise repeats the request at the leader.
-    pub(super) async fn ask<T, F>(
+    pub(crate) async fn ask<T, F>(
         &self,
         origin: &Origin,
         qualified: &str,

@@ -33,7 +33,7 @@ use axum::{Extension, Json};
 use headwater_core::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::leaders::Leaders;
+pub(crate) use self::leaders::{Asked, Leaders};
 pub(crate) use self::sampler::Sampler;
 use self::selection::Selection;
 pub(crate) use self::view::Console;

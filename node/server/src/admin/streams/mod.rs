@@ -9,4 +9,5 @@ pub(super) mod losses;
 mod owner;
 pub(super) mod pause;
 pub(crate) mod planner;
+pub(super) mod removals;
 pub(crate) mod steps;
