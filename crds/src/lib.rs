@@ -62,5 +62,9 @@ pub const ROLL_PAUSED_BY_ANNOTATION: &str = "headwater.dev/roll-paused-by";
 /// time, and covers the losses up to then.
 #[doc(hidden)]
 pub const ACKNOWLEDGE_LOSS_ANNOTATION: &str = "headwater.dev/acknowledge-loss";
+
+/// Annotation of a stream, bucket or consumer that confirms an edit which removes messages. Its value names the edit.
+#[doc(hidden)]
+pub const CONFIRM_REMOVAL_ANNOTATION: &str = "headwater.dev/confirm-removal";
 /// Annotation that removes the finalizer even if the cluster cannot be reached.
 pub const FORCE_FINALIZE_ANNOTATION: &str = "headwater.dev/force-finalize";

@@ -675,6 +675,11 @@ spec:
                   What the cluster's Streams, KeyValues and ObjectStores may ask for. Without `enforce`, it does not bind NATS
                   clients, and a change restarts no pod.
                 properties:
+                  confirmRemovals:
+                    description: |-
+                      Withholds an edit of a Stream, bucket or Consumer that would remove messages, until the annotation
+                      `headwater.dev/confirm-removal` confirms it. Default: false.
+                    type: boolean
                   enforce:
                     description: |-
                       Makes the nodes reject a create, update or restore below the floor, whoever sends it. Every change of an

@@ -128,7 +128,11 @@ async fn lead(
         // Running reconciles end with the process. The nodes reject any late request by its stale fencing token.
         Some(lost) => Err(anyhow!(lost).context("leadership lost")),
         None => {
-            if timeout(FENCE_RELEASE_LIMIT, context.observer.release_fences()).await.is_err() {
+            let (released, _) = tokio::join!(
+                timeout(FENCE_RELEASE_LIMIT, context.observer.release_fences()),
+                timeout(FENCE_RELEASE_LIMIT, reconciler::failure_condition::withdraw(&context)),
+            );
+            if released.is_err() {
                 warn!("fences not released in time; they will expire");
             }
             held.release().await;

@@ -27,6 +27,11 @@ pub struct StreamPolicy {
     /// enforced floor restarts the pods. Not allowed with `external`. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enforce: Option<bool>,
+
+    /// Withholds an edit of a Stream, bucket or Consumer that would remove messages, until the annotation
+    /// `headwater.dev/confirm-removal` confirms it. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirm_removals: Option<bool>,
 }
 
 impl StreamPolicy {

@@ -2,6 +2,7 @@
 
 mod consumers;
 mod recoveries;
+mod removals;
 
 use std::time::Duration;
 

@@ -1,14 +1,16 @@
-//! `plan`: says what applying manifests would do, and writes nothing.
+//! `plan`: says what applying or deleting manifests would do, and writes nothing.
 //!
 //! The API server's dry run gives the objects that would be stored. [`headwater_plan::preview`] gives what the operator
 //! would do about them.
 
+mod access;
 mod affected;
 mod clusters;
 mod dry_run;
 mod fields;
 mod input;
 mod predict;
+mod removals;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -44,9 +46,12 @@ pub(crate) struct PlanArgs {
     output: Output,
 }
 
-/// How the manifests will be applied. The flags are those of `kubectl apply`.
+/// How the manifests will be applied. But for `--delete`, the flags are those of `kubectl apply`.
 #[derive(Args, Debug)]
 struct Mode {
+    /// Plan for `kubectl delete` of the objects
+    #[arg(long, conflicts_with = "server_side")]
+    delete: bool,
     /// Plan for a server-side apply, as Helm 4 does it
     #[arg(long)]
     server_side: bool,
@@ -77,9 +82,10 @@ pub(crate) async fn run(kubernetes: &Kubernetes, place: &Place, args: &PlanArgs)
         Box::pin(dry_run::run(&kubernetes.client, manifest, &args.mode, is_namespace_new))
     });
     let edits: Vec<_> = stream::iter(runs).buffered(CONCURRENCY).try_collect().await?;
-    let predictor = Box::pin(Predictor::new(kubernetes, &edits)).await?;
+    let predictor = Box::pin(Predictor::new(kubernetes, &edits, &args.mode)).await?;
     let entries = stream::iter(&edits).map(|edit| Box::pin(predictor.entry(edit)));
     let mut entries: Vec<_> = entries.buffered(CONCURRENCY).collect().await;
+    Box::pin(predictor.add_joint_removals(&mut entries)).await;
     Box::pin(predictor.add_side_effects(&mut entries)).await;
     let (text, json) = (report::text(&entries, &input.others), report::json(&entries, &input.others));
     print(&args.output.choose(text, &json))?;

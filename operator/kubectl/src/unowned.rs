@@ -8,6 +8,7 @@ use kube_client::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use headwater_admin::table::Table;
+use headwater_admin_client::ClientError;
 use headwater_crds::{Bucket as _, KeyValue, ObjectStore, Stream, StreamCluster};
 use headwater_plan::qualified_name;
 use headwater_plan::wire::Owner;
@@ -50,7 +51,10 @@ async fn streams(kubernetes: &Kubernetes, cluster: &StreamCluster) -> anyhow::Re
     let lists = futures::future::join_all(ask).await;
     let newest = lists.into_iter().max_by_key(|list| list.as_ref().ok().map(|list| list.index));
     let list = newest.context("the cluster has no pods")?;
-    Ok(list.context("no node lists its streams, which needs release 0.3.0")?.streams.unwrap_or_default())
+    let is_too_old =
+        |error: &anyhow::Error| matches!(error.downcast_ref(), Some(ClientError::Refused { status: 404, .. }));
+    let advice = if list.as_ref().is_err_and(is_too_old) { ", which needs release 0.3.0" } else { "" };
+    Ok(list.with_context(|| format!("no node lists its streams{advice}"))?.streams.unwrap_or_default())
 }
 
 /// The names under which the namespace's objects own streams.

@@ -36,7 +36,11 @@ pub fn plan(desired: &DesiredConsumer, observed: &ObservedConsumer, now: Now) ->
         StreamView::Unknown { why } => wait(WaitingOn::StreamUnknown { why: why.clone() }),
         StreamView::Absent if object.update == UpdatePolicy::ObserveOnly => wait(WaitingOn::StreamMissing),
         StreamView::Absent => Plan::step(Step::CreateStream { config: desired.new_config() }),
-        StreamView::Present(server) => existing(desired, observed, server, now),
+        StreamView::Present(server) => {
+            let planned = existing(desired, observed, server, now);
+            let unconfirmed = planned.step.as_ref().and_then(|step| rollout::unconfirmed(object, step));
+            unconfirmed.map_or(planned, |why| wait(WaitingOn::Refused { why }))
+        }
     }
 }
 

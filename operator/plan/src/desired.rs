@@ -7,8 +7,8 @@ mod origins;
 use std::fmt;
 
 use headwater_crds::{
-    ACKNOWLEDGE_LOSS_ANNOTATION, AdoptionPolicy, DeletionPolicy, GoDuration, PAUSED_ANNOTATION, Storage, Stream,
-    StreamCluster, StreamSpec, SyncMode, UpdatePolicy, jetstream,
+    ACKNOWLEDGE_LOSS_ANNOTATION, AdoptionPolicy, CONFIRM_REMOVAL_ANNOTATION, DeletionPolicy, GoDuration,
+    PAUSED_ANNOTATION, Storage, Stream, StreamCluster, StreamSpec, SyncMode, UpdatePolicy, jetstream,
 };
 use headwater_protocol::api::stream_rules::SUBJECTS_WORK_MAX;
 use headwater_protocol::api::{in_memory, replay_limit};
@@ -82,6 +82,19 @@ pub struct Desired {
     has_in_memory_streams: bool,
     /// The value of the annotation that acknowledges losses.
     acknowledged_loss: Option<String>,
+    /// The nodes that its cluster's spec asks for.
+    cluster_size: Option<usize>,
+    removals: Removals,
+}
+
+/// What decides whether an edit may remove messages.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Removals {
+    need_confirmation: bool,
+    /// The value of the annotation.
+    confirmed: Option<String>,
+    /// Why the present edit is not applied.
+    withheld: Option<String>,
 }
 
 /// Where the desired configuration comes from.
@@ -140,6 +153,8 @@ impl Desired {
             floor: None,
             has_in_memory_streams: false,
             acknowledged_loss: annotation(ACKNOWLEDGE_LOSS_ANNOTATION).cloned(),
+            cluster_size: None,
+            removals: Removals { confirmed: annotation(CONFIRM_REMOVAL_ANNOTATION).cloned(), ..Removals::default() },
         })
     }
 
@@ -161,6 +176,8 @@ impl Desired {
             floor: None,
             has_in_memory_streams: false,
             acknowledged_loss: None,
+            cluster_size: None,
+            removals: Removals::default(),
         }
     }
 
@@ -174,6 +191,27 @@ impl Desired {
         };
         self.floor = floor::of(cluster).map(|floor| ClusterFloor { cluster: name, floor });
         self.has_in_memory_streams = crate::cluster::template::has_in_memory_streams(cluster);
+        self.cluster_size = crate::cluster::template::size(&cluster.spec);
+        let policy = cluster.spec.stream_policy.as_ref();
+        self.removals.need_confirmation = policy.and_then(|policy| policy.confirm_removals) == Some(true);
+    }
+
+    /// Keeps the planner from updating or adopting the stream, because that would remove messages.
+    #[doc(hidden)]
+    pub fn withhold(&mut self, why: String) {
+        self.removals.withheld = Some(why);
+    }
+
+    pub(crate) fn withheld(&self) -> Option<&str> {
+        self.removals.withheld.as_deref()
+    }
+
+    pub(crate) fn lacks_confirmation(&self, value: &str) -> bool {
+        self.removals.need_confirmation && self.removals.confirmed.as_deref() != Some(value)
+    }
+
+    pub(crate) fn cluster_size(&self) -> Option<usize> {
+        self.cluster_size
     }
 
     /// Whether the stream would live in memory if it were created now, as far as the cluster's spec shows.

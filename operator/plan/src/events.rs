@@ -54,6 +54,7 @@ pub enum Reason {
     PromiseWeakened,
     /// `DriftCorrected` as a warning: a client had weakened the stream.
     WeakeningCorrected,
+    MessagesRemoved,
 }
 
 impl Reason {
@@ -64,6 +65,7 @@ impl Reason {
             Self::ConfigApplied => "ConfigApplied",
             Self::DriftCorrected | Self::WeakeningCorrected => "DriftCorrected",
             Self::PromiseWeakened => "PromiseWeakened",
+            Self::MessagesRemoved => "MessagesRemoved",
             Self::Adopted => "Adopted",
             Self::AdoptionRefused => "AdoptionRefused",
             Self::FlushDraining => "FlushDraining",
@@ -128,6 +130,7 @@ impl Reason {
             | Self::RunFailed
             | Self::PromiseWeakened
             | Self::WeakeningCorrected
+            | Self::MessagesRemoved
             | Self::ReplicaFailed => true,
             Self::StreamCreated
             | Self::ConfigApplied

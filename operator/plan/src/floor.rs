@@ -13,6 +13,8 @@ use headwater_crds::{StreamCluster, SyncMode, UpdatePolicy};
 use crate::wire::Durability;
 use crate::{Desired, Step, StreamView, policy};
 
+pub(crate) const BELOW_MIN_REPLICAS: &str = "BelowMinReplicas";
+
 /// The floor of one StreamCluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterFloor {
@@ -21,7 +23,7 @@ pub(crate) struct ClusterFloor {
     pub(crate) floor: Floor,
 }
 
-/// Why an object is below its cluster's floor, and what to do.
+/// Why a cluster's spec stalls an object, and what to do.
 pub(crate) struct Violation {
     pub(crate) reason: &'static str,
     pub(crate) why: String,
@@ -42,7 +44,7 @@ pub fn is_set(cluster: &StreamCluster) -> bool {
 pub(crate) fn reason(shortfall: Shortfall) -> &'static str {
     match shortfall {
         Shortfall::SyncMode { .. } | Shortfall::InMemory { .. } => "BelowMinSyncMode",
-        Shortfall::Replicas { .. } => "BelowMinReplicas",
+        Shortfall::Replicas { .. } => BELOW_MIN_REPLICAS,
     }
 }
 
@@ -69,21 +71,25 @@ pub(crate) fn asked(desired: &Desired, stream: &StreamView) -> Option<Strength> 
             (Strength::of(&config), is_in_memory(&server.config))
         }
         StreamView::Absent => (Strength::of(desired.new_config()?), desired.is_created_in_memory()),
-        StreamView::Unknown { .. } => {
-            let written = Strength::of(desired.new_config()?);
-            // One replica is the default, in whose place an adopted stream may have more.
-            (Strength { replicas: if written.replicas == 1 { usize::MAX } else { written.replicas }, ..written }, false)
-        }
+        StreamView::Unknown { .. } => (Strength::of(desired.new_config()?), false),
     };
     Some(Strength { in_memory, ..strength })
 }
 
-/// An object that only observes asks for nothing.
 pub(crate) fn violation(desired: &Desired, stream: &StreamView) -> Option<Violation> {
+    violation_with(desired, stream, false)
+}
+
+/// An object that only observes asks for nothing. `was_too_small` says that the same spec had too few replicas when its
+/// stream was last seen.
+pub(crate) fn violation_with(desired: &Desired, stream: &StreamView, was_too_small: bool) -> Option<Violation> {
     let ClusterFloor { cluster, floor } = desired.floor()?;
     if desired.deleting || desired.update == UpdatePolicy::ObserveOnly {
         return None;
     }
+    // One replica is the default, in whose place an adopted stream may have more.
+    let knows_replicas = was_too_small || desired.replicas() > 1 || !matches!(stream, StreamView::Unknown { .. });
+    let floor = Floor { replicas: floor.replicas.filter(|_| knows_replicas), ..*floor };
     let shortfalls: Vec<Shortfall> = floor.shortfalls(asked(desired, stream)?).collect();
     let reason = reason(*shortfalls.first()?);
     let texts: Vec<String> = shortfalls.into_iter().map(|shortfall| explain(desired, cluster, shortfall)).collect();

@@ -33,6 +33,8 @@ mod policy;
 pub mod preview;
 #[doc(hidden)]
 pub mod refusal;
+#[doc(hidden)]
+pub mod removal;
 pub mod replace;
 pub mod request;
 pub mod roll;

@@ -3,10 +3,12 @@
 //! The steps come from the planners themselves. Each is applied to a copy of the observed state, and the planner is
 //! asked again, until it has nothing left to do.
 
+pub mod access;
 pub mod cluster;
 pub mod consumer;
 pub mod loss;
 pub mod restart;
+pub mod runs;
 pub mod stream;
 
 /// One step that the operator will take.

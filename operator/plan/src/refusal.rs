@@ -8,7 +8,7 @@ use crate::wording::{self, CHECK_NODES, Kind, SETTING_KEYS};
 use crate::{Now, Plan, Step, WaitingOn};
 
 const PLACEMENT: &str = "PlacementUnsatisfiable";
-const TOO_FEW_NODES: &str = "TooFewNodes";
+pub(crate) const TOO_FEW_NODES: &str = "TooFewNodes";
 const FENCE_HELD: &str = "FenceHeld";
 const NO_MEMORY: &str = "InsufficientMemory";
 const NO_JETSTREAM: &str = "JetStreamDisabled";

@@ -37,15 +37,21 @@ pub fn plan(desired: &Desired, observed: &Observed, now: Now) -> Plan {
         StreamView::Absent => creation(desired, observed),
         StreamView::Present(server) => existing(desired, observed, server, now),
     };
-    match planned.step.as_ref().and_then(|step| floor::forbids(desired, &observed.stream, step)) {
-        Some(why) => below_floor(desired, observed, why, now),
-        None => planned,
-    }
+    let why = planned
+        .step
+        .as_ref()
+        .and_then(|step| floor::forbids(desired, &observed.stream, step).or_else(|| unconfirmed(desired, step)));
+    why.map_or(planned, |why| withheld(desired, observed, why, now))
 }
 
-/// The plan in place of a step that the floor forbids. A change that the nodes accepted earlier is completed first, so
-/// that the replicas do not stay in different modes.
-fn below_floor(desired: &Desired, observed: &Observed, why: String, now: Now) -> Plan {
+/// Why the step waits for a confirmation, if it does.
+pub(crate) fn unconfirmed(desired: &Desired, step: &Step) -> Option<String> {
+    desired.withheld().filter(|_| matches!(step, Step::UpdateStream { .. } | Step::Adopt { .. })).map(str::to_owned)
+}
+
+/// The plan in place of a step that the cluster's policy forbids. A change that the nodes accepted earlier is completed
+/// first, so that the replicas do not stay in different modes.
+fn withheld(desired: &Desired, observed: &Observed, why: String, now: Now) -> Plan {
     let earlier = match &observed.stream {
         StreamView::Present(server) if desired.manages(server) => durability(observed, server, now),
         _ => Plan::default(),

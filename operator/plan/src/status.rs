@@ -9,6 +9,7 @@ mod details;
 mod floor;
 mod loss;
 mod overrides;
+mod stalls;
 mod warnings;
 mod write;
 
@@ -51,6 +52,8 @@ pub use warnings::sharing_warning;
 pub use warnings::{copy_warning, resource_warnings, subject_warning};
 pub use write::{INDEX_WRITE_BUSY_MS, INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, write_due};
 
+/// The message of the conditions that replace a status which cannot be written.
+pub(crate) const REJECTED: &str = "the API server rejects this object's status; see the condition ReconcileFailed";
 /// What a status says of an in-memory stream, in place of its durability settings.
 pub(crate) const IN_MEMORY: &str = "the stream lives in memory, so syncMode and allowAsyncFlush have no effect";
 /// The promise of an in-memory stream. Like the weakest sync mode, it acknowledges what a quorum has in memory.
@@ -133,7 +136,7 @@ impl Report<'_> {
         .collect();
         conditions.extend(self.data_lost());
         self.keep_ready_during_edit(&mut conditions);
-        self.report_floor(&mut conditions);
+        self.report_cluster_stalls(&mut conditions);
         conditions.extend(self.floor_warning());
         self.report_lost_volume(&mut conditions);
         let ready_replicas = self.observed.voters().filter(|voter| voter.is_sound()).count();

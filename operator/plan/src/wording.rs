@@ -12,7 +12,7 @@ mod waits;
 pub use cluster::{cluster_message, roll_waits, scale_refusal, scale_step};
 #[doc(hidden)]
 pub use fields::Kind;
-pub(crate) use fields::SETTING_KEYS;
+pub(crate) use fields::{SETTING_KEYS, value};
 pub(crate) use steps::durability;
 #[doc(hidden)]
 pub use steps::step;

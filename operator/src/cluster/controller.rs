@@ -211,7 +211,8 @@ async fn publish(context: &Context, cluster: &StreamCluster, computed: StreamClu
     if published == computed || (!node_status::differs(&published, &computed) && recently) {
         return Ok(());
     }
-    write_status(&context.client, cluster, &computed).await?;
+    let written = write_status(&context.client, cluster, &computed).await;
+    Box::pin(super::fallback::after(written, context, cluster, &computed)).await?;
     context.metrics.status_written(Kind::StreamCluster);
     context.note(&uid, |note| note.status_written = Some(Instant::now()));
     for node in &computed.nodes {

@@ -4,6 +4,7 @@ mod apply;
 pub(crate) mod controller;
 pub(crate) mod detect;
 mod eviction;
+mod fallback;
 mod pass;
 mod replace;
 mod topology;

@@ -6,6 +6,7 @@ use headwater_admin_client::ClientError;
 use headwater_crds::{Condition, Consumer, ConsumerStatus, StreamCluster, StreamStatus};
 use headwater_plan::consumer::{self, DesiredConsumer, ObservedConsumer, status, text};
 use headwater_plan::events::{Reason, object_events};
+use headwater_plan::removal::Question;
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Step, StreamView, wording};
 
@@ -25,6 +26,10 @@ impl Target for DesiredConsumer {
 
     fn object(&self) -> &Desired {
         &self.object
+    }
+
+    fn object_mut(&mut self) -> &mut Desired {
+        &mut self.object
     }
 
     fn address(&self) -> Address {
@@ -73,6 +78,10 @@ impl Target for DesiredConsumer {
         fence: u64,
     ) -> Result<(), ClientError> {
         context.observer.change_consumer(observation, step, self, observed, fence).await
+    }
+
+    fn removal_question(&self, step: &Step) -> Option<Question> {
+        Question::of_consumer(self, step)
     }
 
     fn step_name(step: &Step) -> &'static str {

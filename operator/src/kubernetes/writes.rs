@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use k8s_openapi::NamespaceResourceScope;
-use kube_client::api::{Patch, PatchParams};
+use kube_client::api::{ApiResource, DynamicObject, Patch, PatchParams};
 use kube_client::core::Resource;
 use kube_client::{Api, Client, ResourceExt as _};
 use serde::Serialize;
@@ -63,24 +63,38 @@ where
     Ok(())
 }
 
+/// One object of any of our kinds.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct DynamicRef {
+    resource: ApiResource,
+    namespace: String,
+    name: String,
+    uid: Option<String>,
+}
+
+impl DynamicRef {
+    pub(crate) fn of<K: Resource<DynamicType = ()>>(object: &K) -> Self {
+        let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+        Self { resource: ApiResource::erase::<K>(&()), namespace, name, uid: object.uid() }
+    }
+}
+
 /// Sets or removes the condition `ReconcileFailed`, and leaves the rest of the status as it is.
 ///
 /// # Errors
 /// The API server's.
-pub(crate) async fn write_failure<K>(
+pub(crate) async fn write_failure(
     client: &Client,
-    object: &K,
+    object: &DynamicRef,
     failure: Option<&Condition>,
-) -> kube_client::Result<()>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + DeserializeOwned + Clone + Debug,
-{
-    let api: Api<K> = Api::namespaced(client.clone(), &object.namespace().unwrap_or_default());
-    let mut patch = json!({"apiVersion": K::api_version(&()), "kind": K::kind(&()), "metadata": {"uid": object.uid()}});
+) -> kube_client::Result<()> {
+    let DynamicRef { resource, namespace, name, uid } = object;
+    let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), namespace, resource);
+    let mut patch = json!({"apiVersion": resource.api_version, "kind": resource.kind, "metadata": {"uid": uid}});
     if let Some(condition) = failure {
         patch["status"] = json!({"conditions": [condition]});
     }
-    api.patch_status(&object.name_any(), &PatchParams::apply(FAILURE_MANAGER).force(), &Patch::Apply(&patch)).await?;
+    api.patch_status(name, &PatchParams::apply(FAILURE_MANAGER).force(), &Patch::Apply(&patch)).await?;
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use tracing::debug;
 
 use headwater_admin_client::{ClientError, FailureClass};
+use headwater_crds::conditions::Warning;
 use headwater_crds::{Condition, StreamCluster};
 use headwater_plan::wire::streams::StreamList;
 use headwater_plan::{Request, StreamView, floor, status};
@@ -36,27 +37,40 @@ impl Observer {
 
     /// The list of streams from the node whose copy of the catalog was the most recent in this poll, or from the next
     /// if that one has stopped since.
-    pub(crate) async fn stream_list(&self, observation: &Observation, unless_index: Option<u64>) -> Option<StreamList> {
+    ///
+    /// # Errors
+    /// That of the last node that was asked.
+    pub(crate) async fn stream_list(
+        &self,
+        observation: &Observation,
+        unless_index: Option<u64>,
+    ) -> Result<StreamList, ClientError> {
+        let mut result = Err(ClientError::nobody(observation.answers.len()));
         for answer in observation.by_catalog_recency() {
-            match observation.nodes.streams(&answer.url, unless_index).await {
-                Ok(list) => return Some(list),
-                Err(error) => {
-                    debug!(node = %answer.name, %error, "the streams cannot be listed");
-                    if error.class() != FailureClass::Transient {
-                        break;
-                    }
-                }
+            result = observation.nodes.streams(&answer.url, unless_index).await;
+            let Err(error) = &result else { break };
+            debug!(node = %answer.name, %error, "the streams cannot be listed");
+            if error.class() != FailureClass::Transient {
+                break;
             }
         }
-        None
+        result
     }
 
-    /// The cluster's condition for streams below its floor.
+    /// The cluster's condition for streams below its floor. It stays as it is while the nodes cannot say.
     pub(crate) async fn floor_warning(&self, observation: &Observation, cluster: &StreamCluster) -> Option<Condition> {
         if !floor::is_set(cluster) {
             return None;
         }
-        let listed = self.stream_list(observation, None).await.and_then(|list| list.streams);
+        let listed = match self.stream_list(observation, None).await {
+            Ok(list) => list.streams,
+            // Nodes before 0.3.0.
+            Err(ClientError::Refused { status: 404, .. }) => None,
+            Err(_) => {
+                let previous = &cluster.status.as_ref()?.conditions;
+                return previous.iter().find(|it| it.r#type == Warning::BelowFloor.as_str()).cloned();
+            }
+        };
         status::cluster_floor_warning(cluster, listed.as_deref(), observation.replicas(), now())
     }
 

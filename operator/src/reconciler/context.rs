@@ -20,9 +20,10 @@ use crate::kubernetes::watches::Guarded;
 use crate::observer::Observer;
 use crate::reconciler::applied::Applied;
 use crate::reconciler::claim::Claims;
-use crate::reconciler::failure_condition::RecentWrites;
+use crate::reconciler::failure_condition::FailureWrites;
 use crate::reconciler::inputs::Inputs;
 use crate::reconciler::pacer::Pacer;
+use crate::reconciler::pass::RemovalTurns;
 use crate::reconciler::sweep::Idle;
 use crate::reconciler::waves::Waves;
 use crate::telemetry::events::Events;
@@ -58,7 +59,8 @@ pub(crate) struct Context {
     namespace: Option<String>,
     /// The poll interval of an idle object.
     pub(crate) resync: Duration,
-    pub(super) failure_writes: RecentWrites,
+    pub(super) failure_writes: FailureWrites,
+    pub(super) removal_turns: RemovalTurns,
     /// Replaces the deadline of every reconcile.
     deadline: Option<Duration>,
     notes: Notes,
@@ -94,7 +96,8 @@ impl Context {
             consumer_writes: Pacer::default(),
             namespace,
             resync,
-            failure_writes: RecentWrites::default(),
+            failure_writes: FailureWrites::default(),
+            removal_turns: RemovalTurns::default(),
             deadline: None,
             notes: Notes::default(),
         }

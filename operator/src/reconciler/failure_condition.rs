@@ -4,11 +4,12 @@
 //! reconcile's own status write neither needs nor removes it. A reconcile works on its object [`without`] it.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use k8s_openapi::NamespaceResourceScope;
 use kube_client::{Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
@@ -22,7 +23,7 @@ use headwater_plan::failure::{Failure, RECONCILE_FAILED};
 use headwater_plan::wording::wording;
 
 use crate::clock::now;
-use crate::kubernetes::writes::{code, write_failure};
+use crate::kubernetes::writes::{DynamicRef, code, write_failure};
 use crate::reconciler::claim::Claim;
 use crate::reconciler::context::Context;
 use crate::telemetry::metrics::Kind;
@@ -31,6 +32,7 @@ use crate::telemetry::metrics::Kind;
 const REWRITE_PAUSE: Duration = Duration::from_secs(10);
 /// How long a write counts for more than the object from the watch cache, which may predate it.
 const CACHE_LAG_MAX: Duration = Duration::from_secs(120);
+const WITHDRAWALS_AT_ONCE: usize = 32;
 
 /// A kind that can have the condition.
 pub(crate) trait Reported:
@@ -81,20 +83,40 @@ pub(crate) fn without<K: Reported>(object: &K) -> Cow<'_, K> {
     object
 }
 
-/// What this process has lately written, by UID. `None` stands for the removal of the condition.
+/// The writes of this process.
 #[derive(Default)]
-pub(crate) struct RecentWrites(Mutex<HashMap<String, (Option<Condition>, Instant)>>);
+pub(crate) struct FailureWrites(Mutex<Writes>);
 
-impl RecentWrites {
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, (Option<Condition>, Instant)>> {
+#[derive(Default)]
+struct Writes {
+    /// By UID. `None` stands for the removal of the condition.
+    recent: HashMap<String, (Option<Condition>, Instant)>,
+    /// The objects that may still have the condition.
+    failing: HashSet<DynamicRef>,
+}
+
+impl FailureWrites {
+    fn lock(&self) -> MutexGuard<'_, Writes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Removes the conditions that this process has set, before it stops. A successor that fails too sets them again, but
+/// after a rollback it may not know the condition, which would then stay for ever.
+pub(crate) async fn withdraw(context: &Context) {
+    let failing = std::mem::take(&mut context.failure_writes.lock().failing);
+    let remove = |object: DynamicRef| async move {
+        if let Err(error) = Box::pin(write_failure(&context.quick, &object, None)).await {
+            debug!(?object, %error, "{RECONCILE_FAILED} not removed");
+        }
+    };
+    futures::stream::iter(failing).for_each_concurrent(WITHDRAWALS_AT_ONCE, remove).await;
 }
 
 /// Makes the condition say `failure`, or removes it. Returns false if that must be tried again.
 pub(crate) async fn publish<K: Reported>(context: &Context, object: &K, failure: Option<&Failure>) -> bool {
     let uid = object.uid().unwrap_or_default();
-    let recent = context.failure_writes.lock().get(&uid).filter(|(_, at)| at.elapsed() < CACHE_LAG_MAX).cloned();
+    let recent = context.failure_writes.lock().recent.get(&uid).filter(|(_, at)| at.elapsed() < CACHE_LAG_MAX).cloned();
     let shown = recent.as_ref().map_or(object.failure(), |(written, _)| written.as_ref());
     let wanted = failure.map(|failure| failure.condition(object.meta().generation.unwrap_or(0), shown, now()));
     let age = recent.as_ref().map(|(_, at)| at.elapsed());
@@ -102,15 +124,24 @@ pub(crate) async fn publish<K: Reported>(context: &Context, object: &K, failure:
         return true;
     }
     // A write whose answer is lost may still take effect.
-    context.failure_writes.lock().remove(&uid);
-    if let Err(error) = Box::pin(write_failure(&context.quick, object, wanted.as_ref())).await {
+    let target = DynamicRef::of(object);
+    context.failure_writes.lock().recent.remove(&uid);
+    context.failure_writes.lock().failing.insert(target.clone());
+    if let Err(error) = Box::pin(write_failure(&context.quick, &target, wanted.as_ref())).await {
         debug!(kind = ?K::LABEL, name = object.name_any(), %error, "{RECONCILE_FAILED} not written");
-        return code(&error) == Some(404);
+        let is_gone = code(&error) == Some(404);
+        if is_gone {
+            context.failure_writes.lock().failing.remove(&target);
+        }
+        return is_gone;
     }
     context.metrics.status_written(K::LABEL);
     let mut writes = context.failure_writes.lock();
-    writes.retain(|_, (_, at)| at.elapsed() < CACHE_LAG_MAX);
-    writes.insert(uid, (wanted, Instant::now()));
+    if wanted.is_none() {
+        writes.failing.remove(&target);
+    }
+    writes.recent.retain(|_, (_, at)| at.elapsed() < CACHE_LAG_MAX);
+    writes.recent.insert(uid, (wanted, Instant::now()));
     true
 }
 

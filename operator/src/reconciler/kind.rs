@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use headwater_admin_client::ClientError;
 use headwater_crds::{Condition, DeletionPolicy, StreamCluster, StreamStatus};
 use headwater_plan::events::Reason;
+use headwater_plan::removal::Question;
 use headwater_plan::tenancy::Member;
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Plan, Problems, Step, StreamView, wording};
@@ -54,9 +55,8 @@ pub(crate) trait Target: Send + Sync + 'static {
 
     /// Its name, owner and policies.
     fn object(&self) -> &Desired;
+    fn object_mut(&mut self) -> &mut Desired;
     fn address(&self) -> Address;
-    /// Subjects it to what its cluster allows. Call it with the cluster that the next plan is made for.
-    fn follow_policy(&mut self, _cluster: &StreamCluster) {}
     /// Makes it wait like a paused object, if the plan continues a change that the stream's owner has paused. Returns
     /// whether it must be planned again.
     fn follow_pause(&mut self, _observation: &Observation, _planned: &Plan) -> bool {
@@ -92,6 +92,8 @@ pub(crate) trait Target: Send + Sync + 'static {
         step: &Step,
         fence: u64,
     ) -> impl Future<Output = Result<(), ClientError>> + Send;
+    /// What to ask the nodes before a step that may remove messages.
+    fn removal_question(&self, step: &Step) -> Option<Question>;
     fn step_name(step: &Step) -> &'static str;
     fn step_event(&self, step: &Step, published: Option<&Self::Status>) -> (Reason, String);
     /// Replaces the note of [`Self::step_event`] after a successful step, if the observation allows a better one.

@@ -8,10 +8,12 @@ mod losses;
 mod pause;
 mod publish;
 mod recoveries;
+mod removals;
 mod settled;
 mod tenancy;
 
 use std::borrow::Cow;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use kube_client::{Api, ResourceExt as _};
@@ -22,6 +24,7 @@ use headwater_plan::backup::restore_wait;
 use headwater_plan::events::object_events;
 use headwater_plan::{Plan, Step, StreamView, WaitingOn, refusal, status, wording};
 
+pub(crate) use self::removals::RemovalTurns;
 use crate::clock::now;
 use crate::observer::{ClusterKey, Freshness, Observation};
 use crate::reconciler::claim::Claim;
@@ -111,7 +114,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             return Ok(Next::new(Outcome::Blocked, WITHOUT_CLUSTER));
         };
 
-        target.follow_policy(&cluster);
+        target.object_mut().follow_policy(&cluster);
         let mut observation = self.context.observer.poll_for(&cluster, target.object(), Freshness::Current).await;
         observation.check()?;
         let mut observed = self.observe(&target, &cluster, &observation, Freshness::Current).await;
@@ -139,7 +142,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
                 return Ok(Next::new(Outcome::Settled, self.context.resync));
             }
             if live.metadata.resource_version != cluster.metadata.resource_version {
-                target.follow_policy(&live);
+                target.object_mut().follow_policy(&live);
                 observation = self.context.observer.poll_for(&live, target.object(), Freshness::Current).await;
                 observation.check()?;
                 observed = self.observe(&target, &live, &observation, Freshness::Current).await;
@@ -156,9 +159,14 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         if target.object().deleting && planned.is_done() {
             return self.finish_deletion(&target, T::entry(&mut observed)).await;
         }
+        let counted = match Box::pin(self.check_removal(&mut target, &observation, &observed, &mut planned)).await? {
+            ControlFlow::Continue(counted) => counted,
+            ControlFlow::Break(next) => return Ok(next),
+        };
+        let removal = counted.as_ref().and_then(|counted| counted.warning.as_deref());
         let computed = self.report(&target, &observation, &observed, &planned);
         match &planned.step {
-            Some(step) => self.take(step, &target, &observed, &observation, computed).await,
+            Some(step) => self.take(step, &target, &observed, &observation, computed, removal).await,
             None => self.publish_without_step(&planned, computed).await,
         }
     }

@@ -77,7 +77,7 @@ async fn check(context: &Context, queues: &Queues, poll: Arc<Observation>, mut w
     let key = poll.key.clone();
     if let Some(cluster) = context.cached_cluster(&key.namespace, &key.name)
         && context.claims.of(&cluster).await == Claim::Ours
-        && let Some(list) = context.observer.stream_list(&poll, watch.index).await
+        && let Ok(list) = context.observer.stream_list(&poll, watch.index).await
         && let Some(streams) = list.streams
         && let Ok(objects) = context.access.of(&key)
     {

@@ -9,6 +9,7 @@ use headwater_crds::{
     Bucket as _, ClusterOperationType, Condition, KeyValue, ObjectStore, Stream, StreamCluster, StreamStatus,
 };
 use headwater_plan::events::{Reason, object_events};
+use headwater_plan::removal::Question;
 use headwater_plan::wire::Owner;
 use headwater_plan::{
     Desired, Observed, Plan, Step, StreamView, WaitingOn, assemble, lint, plan, render, request, status, wording,
@@ -32,12 +33,12 @@ impl Target for Desired {
         self
     }
 
-    fn address(&self) -> Address {
-        Address { account: self.account.clone(), stream: self.name.clone(), consumer: None }
+    fn object_mut(&mut self) -> &mut Desired {
+        self
     }
 
-    fn follow_policy(&mut self, cluster: &StreamCluster) {
-        Desired::follow_policy(self, cluster);
+    fn address(&self) -> Address {
+        Address { account: self.account.clone(), stream: self.name.clone(), consumer: None }
     }
 
     fn follow_pause(&mut self, observation: &Observation, planned: &Plan) -> bool {
@@ -115,6 +116,10 @@ impl Target for Desired {
     ) -> Result<(), ClientError> {
         let call = request(step, self, observed, fence);
         context.observer.send(observation, observed.leader(), (self.account.as_str(), self.name.as_str()), &call).await
+    }
+
+    fn removal_question(&self, step: &Step) -> Option<Question> {
+        Question::of_stream(self, step)
     }
 
     fn step_name(step: &Step) -> &'static str {

@@ -46,9 +46,9 @@ def a_plan_says_what_then_happens(world: World) -> None:
         bucket = manifest("KeyValue", "planned-kv", replicas=3, deletionPolicy="Delete")
         reader = manifest("Consumer", "reader", streamName="planned", maxDeliver=3)
         first = [stream("planned", **INTERVAL, maxAge="1h"), bucket, reader]
-        others = [{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "note"}}, manifest("User", "ann")]
+        others = [{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "note"}}]
         text, _ = space.plugin("plan", "-f", "-", stdin=documents(first + others))
-        for wanted in ("create the consumer", "at most the last 1s", "not planned: ConfigMap", "not planned: User"):
+        for wanted in ("create the consumer", "at most the last 1s", "not planned: ConfigMap"):
             expect(wanted in text and "waits" not in text, text)
         expect(not get(STREAMS, "planned", space.name), "plan has created a Stream")
         space.apply(first)
@@ -275,6 +275,7 @@ def a_pause_takes_no_field_from_helm(world: World) -> None:
             values.append(written)
             edit = [manifest("StreamCluster", "headwater", **spec)]
             item = space.plan(edit, "--server-side", "--field-manager=helm")["headwater"]
+            expect(not any("meta.helm.sh" in change["field"] for change in item["changes"]), item)
             helm(*values)
             expect(item["restartsPods"] == (current()["revision"] != revision) == (field == "image"), item)
         expect(f"paused by {user}" in item["waits"][0], item)

@@ -1,5 +1,6 @@
 """The status stays true through a pause, a client's edit, a loss and a rejected write."""
 
+import itertools
 import json
 import subprocess
 import time
@@ -206,7 +207,8 @@ def the_plugin_lists_the_streams_that_no_object_owns(world: World) -> None:
 
 def reject_statuses(unless: str) -> None:
     rule = {"apiGroups": ["headwater.dev"], "apiVersions": ["*"], "operations": ["UPDATE"]}
-    match = {"resourceRules": [rule | {"resources": ["streams/status"], "resourceNames": ["rejected"]}]}
+    resources = ["streams/status", "streamclusters/status"]
+    match = {"resourceRules": [rule | {"resources": resources, "resourceNames": ["rejected"]}]}
     # Another field manager writes ReconcileFailed, and leaves the rest as it is.
     is_failure = "request.options.fieldManager == 'headwater-operator-failures'"
     policy = {"matchConstraints": match, "validations": [{"expression": f"{is_failure} || {unless}"}]}
@@ -243,3 +245,28 @@ def a_rejected_status_is_followed_by_a_smaller_one(world: World) -> None:
     edit_until("the status is whole again", lambda found: bool(found["status"].get("replicas")))
     converged("Stream", "rejected")
     kubectl("delete", STREAMS, "rejected")
+
+
+@typed_case
+def a_rejected_status_of_a_cluster_is_followed_by_a_smaller_one(world: World) -> None:
+    """a cluster's rejected status gives way to one without its nodes, and ReconcileFailed ends with the operator"""
+    urls = {"clientURL": "nats://127.0.0.1:1", "adminURLs": [world.nodes[0].url()]}
+    apply_all(manifest("StreamCluster", "rejected", external=urls))
+    wait_until(TIMEOUT, "it has its node", lambda: get(CLUSTERS, "rejected").get("status", {}).get("nodes"))
+    ports = itertools.count(2)
+
+    def is_brief() -> bool:
+        patch("StreamCluster", "rejected", external=urls | {"clientURL": f"nats://127.0.0.1:{next(ports)}"})
+        return not get(CLUSTERS, "rejected")["status"].get("nodes")
+
+    try:
+        reject_statuses(unless="!has(object.status.nodes)")
+        wait_until(TIMEOUT, "the nodes are gone", is_brief, interval=1)
+        reaches("StreamCluster", "rejected", "ReconcileFailed", "True", "APIError", "ValidatingAdmissionPolicy")
+        assert world.operator
+        world.operator.stop()
+        expect(condition(get(CLUSTERS, "rejected"), "ReconcileFailed")[0] is None, "it outlasts the operator")
+    finally:
+        kubectl("delete", "validatingadmissionpolicybinding,validatingadmissionpolicy", "statuses")
+        kubectl("delete", CLUSTERS, "rejected")
+        restart_operator(world)

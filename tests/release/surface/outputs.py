@@ -18,7 +18,7 @@ LITERALS = {
     "headwater migrate": f"{NODE}/migrate/report.rs",
     "headwater recover": f"{NODE}/recover.rs",
     "kubectl-headwater discard-lost": f"{PLUGIN}/discard_lost.rs",
-    "kubectl-headwater plan": f"{PLUGIN}/plan/report.rs",
+    "kubectl-headwater plan": f"{PLUGIN}/plan/report.rs {PLUGIN}/plan/removals.rs",
     "kubectl-headwater replace": f"{PLUGIN}/replace.rs",
     "kubectl-headwater roll --dry-run": f"{PLUGIN}/roll.rs",
     "kubectl-headwater roll --pause": f"{PLUGIN}/main.rs",

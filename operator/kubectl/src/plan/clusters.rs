@@ -4,14 +4,16 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube_client::api::ListParams;
 use kube_client::{Api, Error};
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 
-use headwater_crds::StreamCluster;
+use headwater_crds::{DEFAULT_CLUSTER, StreamCluster};
 use headwater_plan::cluster::Problem;
 use headwater_plan::cluster::volumes::wal_conflict;
-use headwater_plan::preview::cluster::emptied_by_restart;
+use headwater_plan::tenancy::Member;
 use headwater_plan::{NodeAnswer, Now};
 
+use super::input::{Id, Kind};
 use crate::objects::{ClusterKey, Kubernetes};
 use crate::reports::Connection;
 use crate::roll::now;
@@ -22,25 +24,25 @@ pub(super) struct Nodes {
     pub(super) answers: Vec<NodeAnswer>,
 }
 
-impl Nodes {
-    /// A line for each stream that a restart of every node empties, and for each node that does not say.
-    pub(super) async fn emptied_by_restarts(&self) -> Vec<String> {
-        let (client, mut lines, mut streams) = (&self.connection.client, Vec::new(), None);
-        for answer in &self.answers {
-            let report = match &answer.report {
-                Ok(_) => client.full_recovery(&answer.url).await.map_err(|why| why.to_string()),
-                Err(why) => Err(why.clone()),
-            };
-            if report.is_ok() && streams.is_none() {
-                streams = client.streams(&answer.url, None).await.ok().and_then(|list| list.streams);
-            }
-            match report {
-                Ok(report) => lines.extend(emptied_by_restart(&report, streams.as_deref())),
-                Err(why) => lines.push(format!("the in-memory streams of {} are unknown: {why}", answer.name)),
-            }
-        }
-        lines
-    }
+/// The cluster that an object is, or refers to.
+pub(super) fn cluster_of(id: &Id, object: &Value) -> ClusterKey {
+    let reference = &object["spec"]["clusterRef"];
+    let name = match id.kind {
+        Kind::StreamCluster => &id.name,
+        _ => reference["name"].as_str().unwrap_or(DEFAULT_CLUSTER),
+    };
+    let namespace = reference["namespace"].as_str().unwrap_or(&id.namespace);
+    ClusterKey { namespace: namespace.to_owned(), name: name.to_owned() }
+}
+
+/// The object in the account that its cluster binds it to, or why the operator will not act on it.
+pub(super) fn admitted<K: Member + DeserializeOwned>(object: &Value, cluster: &Cluster) -> Result<K, String> {
+    let read = |object: Value| serde_json::from_value::<K>(object).map_err(|why| why.to_string());
+    let typed = read(object.clone())?;
+    let Some(tenant) = typed.tenant().filter(|_| cluster.is_known) else { return Ok(typed) };
+    let mut bound = object.clone();
+    bound["status"]["account"] = json!(tenant.admit(cluster.applied.as_ref()).map_err(|obstacle| obstacle.why)?);
+    read(bound)
 }
 
 /// Why a new cluster cannot use what a predecessor has left behind. What the user may not read counts as absent.
@@ -92,8 +94,7 @@ impl Cluster {
 
     /// How many nodes it will have. One that is not known is assumed to have enough.
     pub(super) fn size(&self) -> Option<usize> {
-        let spec = &self.applied.as_ref()?.spec;
-        spec.external.as_ref().map(|external| external.admin_urls.len()).or(usize::try_from(spec.replicas()).ok())
+        headwater_plan::cluster::template::size(&self.applied.as_ref()?.spec)
     }
 }
 

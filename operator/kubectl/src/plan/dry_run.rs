@@ -1,7 +1,7 @@
 //! Asks the API server what it would store for a manifest. Every request that could write is a dry run.
 
 use anyhow::Context as _;
-use kube_client::api::{GetParams, Patch, PatchParams, PostParams};
+use kube_client::api::{DeleteParams, GetParams, Patch, PatchParams, PostParams};
 use kube_client::core::{Request, Status};
 use kube_client::{Client, Error};
 use serde_json::Value;
@@ -35,14 +35,25 @@ pub(super) async fn run<'a>(
         (&manifest.id, Edit { manifest, stored: None, result: Err(String::new()), is_validated: true });
     let requests = Request::new(id.kind.path(Some(&id.namespace)));
     let result = match client.request::<Value>(requests.get(&id.name, &GetParams::default())?).await {
+        Ok(stored) if mode.delete => {
+            let request = requests.delete(&id.name, &DeleteParams::default().dry_run())?;
+            let mut deleting = edit.stored.insert(stored).clone();
+            deleting["metadata"]["deletionTimestamp"] = crate::roll::now().to_string().into();
+            client.request::<Value>(request).await.map(|_| deleting)
+        }
         Ok(stored) => Box::pin(apply(client, &requests, manifest, Some(&*edit.stored.insert(stored)), mode)).await?,
-        Err(Error::Api(status)) if status.code == 404 => {
+        Err(Error::Api(status)) if status.code == 404 && !mode.delete => {
             Box::pin(apply(client, &requests, manifest, None, mode)).await?
         }
         Err(error) => Err(error),
     };
     edit.result = match result {
-        Ok(object) => Ok(object),
+        Ok(mut object) => {
+            if let Some(stored) = edit.stored.as_ref().filter(|_| mode.field_manager == "helm") {
+                keep_helms_marks(stored, &mut object);
+            }
+            Ok(object)
+        }
         Err(Error::Api(status)) if is_namespace_new && lacks_namespace(&status) => {
             edit.is_validated = false;
             Ok(manifest.object.clone())
@@ -55,6 +66,19 @@ pub(super) async fn run<'a>(
         Err(error) => return Err(error).with_context(|| format!("{} {} cannot be planned", id.kind.name(), id.name)),
     };
     Ok(edit)
+}
+
+/// Helm adds these to every object that it applies, but not to the output of `helm template`.
+fn keep_helms_marks(stored: &Value, result: &mut Value) {
+    for (part, key) in [
+        ("annotations", "meta.helm.sh/release-name"),
+        ("annotations", "meta.helm.sh/release-namespace"),
+        ("labels", "app.kubernetes.io/managed-by"),
+    ] {
+        if let Some(value) = stored["metadata"][part].get(key) {
+            result["metadata"][part][key] = value.clone();
+        }
+    }
 }
 
 fn lacks_namespace(status: &Status) -> bool {

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use kube_client::Resource as _;
+use kube_client::api::ListParams;
+use kube_client::core::Request;
+use kube_client::{Client, Resource as _};
 use serde_json::Value;
 
-use headwater_crds::{Consumer, GROUP, KeyValue, ObjectStore, Stream, StreamCluster, User, VERSION};
+use headwater_crds::{
+    Account, Backup, Consumer, GROUP, KeyValue, ObjectStore, Restore, Stream, StreamCluster, User, VERSION,
+};
 use headwater_manifest::{File, Object, schema};
 
 /// A kind that a plan reports on.
@@ -16,13 +20,24 @@ pub(super) enum Kind {
     KeyValue,
     ObjectStore,
     Consumer,
-    /// Only ever affected by an edit of its cluster.
+    Account,
     User,
+    Backup,
+    Restore,
 }
 
 impl Kind {
-    /// The kinds whose manifests are planned.
-    const PLANNED: [Self; 5] = [Self::StreamCluster, Self::Stream, Self::KeyValue, Self::ObjectStore, Self::Consumer];
+    const ALL: [Self; 9] = [
+        Self::StreamCluster,
+        Self::Stream,
+        Self::KeyValue,
+        Self::ObjectStore,
+        Self::Consumer,
+        Self::Account,
+        Self::User,
+        Self::Backup,
+        Self::Restore,
+    ];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -31,7 +46,10 @@ impl Kind {
             Self::KeyValue => "KeyValue",
             Self::ObjectStore => "ObjectStore",
             Self::Consumer => "Consumer",
+            Self::Account => "Account",
             Self::User => "User",
+            Self::Backup => "Backup",
+            Self::Restore => "Restore",
         }
     }
 
@@ -43,8 +61,23 @@ impl Kind {
             Self::KeyValue => KeyValue::url_path(&(), namespace),
             Self::ObjectStore => ObjectStore::url_path(&(), namespace),
             Self::Consumer => Consumer::url_path(&(), namespace),
+            Self::Account => Account::url_path(&(), namespace),
             Self::User => User::url_path(&(), namespace),
+            Self::Backup => Backup::url_path(&(), namespace),
+            Self::Restore => Restore::url_path(&(), namespace),
         }
+    }
+
+    pub(super) async fn list(self, client: &Client, namespace: &str) -> anyhow::Result<Vec<(Id, Value)>> {
+        let request = Request::new(self.path(Some(namespace))).list(&ListParams::default())?;
+        let Value::Array(items) = client.request::<Value>(request).await?["items"].take() else {
+            return Ok(Vec::new());
+        };
+        let named = |object: Value| {
+            let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+            (Id { kind: self, namespace: namespace.to_owned(), name }, object)
+        };
+        Ok(items.into_iter().map(named).collect())
     }
 }
 
@@ -105,7 +138,7 @@ pub(super) fn read(files: &[File], namespace: &str, is_explicit: bool) -> Result
                 continue;
             }
         };
-        let Some(kind) = Kind::PLANNED.into_iter().find(|kind| kind.name() == object.kind && object.group() == GROUP)
+        let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == object.kind && object.group() == GROUP)
         else {
             let name = object.metadata("name").unwrap_or_default().to_owned();
             let written = object.metadata("namespace").filter(|written| !written.is_empty());

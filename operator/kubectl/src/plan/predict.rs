@@ -4,30 +4,33 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt as _;
 use kube_client::Error;
-use kube_client::api::{GetParams, ListParams};
+use kube_client::api::GetParams;
 use kube_client::core::Request;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use headwater_crds::conditions::find;
 use headwater_crds::{
-    Bucket as _, ConditionStatus, ConditionType, Consumer, DEFAULT_CLUSTER, KeyValue, ObjectStore, Reason, Storage,
-    Stream, StreamStatus, UpdatePolicy,
+    Bucket as _, ConditionStatus, ConditionType, Consumer, KeyValue, ObjectStore, Reason, Storage, Stream,
+    StreamStatus, UpdatePolicy,
 };
 use headwater_plan::consumer::{DesiredConsumer, ObservedConsumer};
+use headwater_plan::preview::access::Change;
+use headwater_plan::preview::cluster::Stop;
 use headwater_plan::preview::restart::{self, Running};
 use headwater_plan::preview::{self, Forecast};
-use headwater_plan::tenancy::{Member, hides_owner, missing_cluster};
+use headwater_plan::removal::Question;
+use headwater_plan::tenancy::{hides_owner, missing_cluster};
 use headwater_plan::wire::Owner;
 use headwater_plan::{Desired, Observed, StreamView, assemble, qualified_name, scale};
 
-use super::CONCURRENCY;
+use super::access::Access;
 use super::affected::{self, CLIENT_KINDS};
-use super::clusters::{Cluster, Nodes, leftover_conflict};
+use super::clusters::{Cluster, Nodes, admitted, cluster_of, leftover_conflict};
 use super::dry_run::Edit;
-use super::fields;
 use super::input::{Id, Kind};
 use super::report::{Action, Entry};
+use super::{CONCURRENCY, Mode, fields, removals};
 use crate::objects::{ClusterKey, Kubernetes};
 use crate::roll;
 
@@ -37,30 +40,11 @@ const STREAM_KINDS: [Kind; 3] = [Kind::Stream, Kind::KeyValue, Kind::ObjectStore
 pub(super) struct Predictor<'a> {
     kubernetes: &'a Kubernetes,
     edits: &'a [Edit<'a>],
+    is_deletion: bool,
     clusters: BTreeMap<ClusterKey, Cluster>,
+    access: BTreeMap<ClusterKey, Access>,
     /// The first object of the manifests that would manage each stream, by cluster, account and name.
     declared: BTreeMap<(ClusterKey, String, String), Desired>,
-}
-
-/// The cluster that an object is, or refers to.
-fn cluster_of(id: &Id, object: &Value) -> ClusterKey {
-    let reference = &object["spec"]["clusterRef"];
-    let name = match id.kind {
-        Kind::StreamCluster => &id.name,
-        _ => reference["name"].as_str().unwrap_or(DEFAULT_CLUSTER),
-    };
-    let namespace = reference["namespace"].as_str().unwrap_or(&id.namespace);
-    ClusterKey { namespace: namespace.to_owned(), name: name.to_owned() }
-}
-
-/// The object in the account that its cluster binds it to, or why the operator will not act on it.
-fn admitted<K: Member + DeserializeOwned>(object: &Value, cluster: &Cluster) -> Result<K, String> {
-    let read = |object: Value| serde_json::from_value::<K>(object).map_err(|why| why.to_string());
-    let typed = read(object.clone())?;
-    let Some(tenant) = typed.tenant().filter(|_| cluster.is_known) else { return Ok(typed) };
-    let mut bound = object.clone();
-    bound["status"]["account"] = json!(tenant.admit(cluster.applied.as_ref()).map_err(|obstacle| obstacle.why)?);
-    read(bound)
 }
 
 fn desired_stream(kind: Kind, object: &Value, cluster: &Cluster) -> Result<Desired, String> {
@@ -77,7 +61,12 @@ fn desired_stream(kind: Kind, object: &Value, cluster: &Cluster) -> Result<Desir
 }
 
 fn desired_consumer(object: &Value, cluster: &Cluster) -> Result<DesiredConsumer, String> {
-    DesiredConsumer::new(&admitted::<Consumer>(object, cluster)?).map_err(|problems| problems.to_string())
+    let desired = DesiredConsumer::new(&admitted::<Consumer>(object, cluster)?);
+    let mut desired = desired.map_err(|problems| problems.to_string())?;
+    if let Some(applied) = &cluster.applied {
+        desired.object.follow_policy(applied);
+    }
+    Ok(desired)
 }
 
 /// What a stored stream or bucket implies of the state on the nodes.
@@ -101,6 +90,21 @@ fn stream_forecast(
     preview::stream::forecast(desired, observed, cluster.at)
 }
 
+async fn deleted_cluster(cluster: &Cluster, entry: &mut Entry) -> Forecast {
+    let forecast = cluster.stored.as_ref().map(preview::cluster::deletion).unwrap_or_default();
+    if !forecast.steps.is_empty() {
+        emptied(Stop::Together, cluster, entry).await;
+    }
+    forecast
+}
+
+async fn emptied(stop: Stop, cluster: &Cluster, entry: &mut Entry) {
+    match &cluster.nodes {
+        Ok(nodes) => Box::pin(removals::of_stop(stop, nodes, entry)).await,
+        Err(_) => entry.notes.push("planned without the nodes, so the in-memory streams are unknown".to_owned()),
+    }
+}
+
 fn without_nodes(why: &str) -> String {
     format!("planned without the nodes ({why}), so drift, adoption and other owners are not seen")
 }
@@ -108,7 +112,7 @@ fn without_nodes(why: &str) -> String {
 impl<'a> Predictor<'a> {
     /// # Errors
     /// If the API server does not answer.
-    pub(super) async fn new(kubernetes: &'a Kubernetes, edits: &'a [Edit<'a>]) -> anyhow::Result<Self> {
+    pub(super) async fn new(kubernetes: &'a Kubernetes, edits: &'a [Edit<'a>], mode: &Mode) -> anyhow::Result<Self> {
         let accepted = || edits.iter().filter_map(|edit| Some((&edit.manifest.id, edit.result.as_ref().ok()?)));
         let mut edited: BTreeMap<ClusterKey, Option<&Value>> = BTreeMap::new();
         for (id, object) in accepted() {
@@ -117,9 +121,12 @@ impl<'a> Predictor<'a> {
                 *own = Some(object);
             }
         }
-        let mut clusters = BTreeMap::new();
+        let (mut clusters, mut access) = (BTreeMap::new(), BTreeMap::new());
         for (key, object) in edited {
             let cluster = Box::pin(Cluster::load(kubernetes, &key, object)).await?;
+            if !mode.delete {
+                access.insert(key.clone(), Box::pin(Access::load(kubernetes, &key, &cluster, edits)).await);
+            }
             clusters.insert(key, cluster);
         }
         let mut declared = BTreeMap::new();
@@ -131,7 +138,7 @@ impl<'a> Predictor<'a> {
                 declared.entry((key, desired.account.clone(), desired.name.clone())).or_insert(desired);
             }
         }
-        Ok(Self { kubernetes, edits, clusters, declared })
+        Ok(Self { kubernetes, edits, is_deletion: mode.delete, clusters, access, declared })
     }
 
     pub(super) async fn entry(&self, edit: &Edit<'_>) -> Entry {
@@ -143,8 +150,11 @@ impl<'a> Predictor<'a> {
             Err(why) => return Entry { refused: Some(why.clone()), ..entry },
         };
         entry.changes = stored.map(|stored| fields::changes(stored, object)).unwrap_or_default();
-        entry.kept = fields::kept(&manifest.object, object);
+        if !self.is_deletion {
+            entry.kept = fields::kept(&manifest.object, object);
+        }
         entry.action = match stored {
+            _ if self.is_deletion => Action::Delete,
             None => Action::Create,
             Some(_) if entry.changes.is_empty() => Action::Unchanged,
             Some(_) => Action::Update,
@@ -154,18 +164,54 @@ impl<'a> Predictor<'a> {
         }
         let key = cluster_of(&manifest.id, object);
         let cluster = &self.clusters[&key];
+        let (access, applied) = (self.access.get(&key), cluster.applied.as_ref());
+        let obstacle = access.and_then(|access| access.obstacles.get(&manifest.id));
         let forecast = match manifest.id.kind {
+            Kind::StreamCluster if self.is_deletion => Ok(Box::pin(deleted_cluster(cluster, &mut entry)).await),
             Kind::StreamCluster => Ok(Box::pin(self.cluster(&key, cluster, &mut entry)).await),
             Kind::Consumer => Box::pin(self.consumer(object, stored, &key, &mut entry)).await,
-            _ => Box::pin(self.stream(object, stored, &key, &mut entry)).await,
+            Kind::Stream | Kind::KeyValue | Kind::ObjectStore => {
+                Box::pin(self.stream(object, stored, &key, &mut entry)).await
+            }
+            Kind::Account => self.typed(object, stored, |change| preview::access::account(change, obstacle)),
+            Kind::User => self.typed(object, stored, |change| preview::access::user(change, obstacle)),
+            Kind::Backup => self.typed(object, stored, |change| preview::runs::backup(change, applied)),
+            Kind::Restore => self.typed(object, stored, |change| preview::runs::restore(change, applied)),
         };
         entry.forecast = forecast.unwrap_or_else(Forecast::stalled);
+        if self.is_deletion {
+            // The API server alone can refuse a deletion.
+            entry.notes.extend(entry.forecast.stalled.take());
+            if entry.forecast.steps.is_empty() && entry.forecast.waits.is_empty() {
+                entry.notes.push("only the object is deleted; nothing changes on the nodes".to_owned());
+            }
+            return entry;
+        }
+        if matches!(manifest.id.kind, Kind::Account | Kind::User) {
+            entry.notes.extend(access.iter().flat_map(|access| access.notes.clone()));
+        }
         if !cluster.is_known {
             entry.notes.push("the cluster's spec.streamPolicy and spec.allowedNamespaces are not checked".to_owned());
         } else if cluster.applied.is_none() && entry.forecast.stalled.is_none() {
             entry.forecast.waits.insert(0, missing_cluster(&key.name, &key.namespace));
         }
         entry
+    }
+
+    /// The forecast for a kind whose steps follow from its objects alone.
+    fn typed<K: DeserializeOwned>(
+        &self,
+        object: &Value,
+        stored: Option<&Value>,
+        forecast: impl FnOnce(Change<'_, K>) -> Forecast,
+    ) -> Result<Forecast, String> {
+        let read = |object: &Value| K::deserialize(object).map_err(|why| why.to_string());
+        let (new, old) = (read(object)?, stored.map(read).transpose()?);
+        Ok(forecast(match &old {
+            _ if self.is_deletion => Change::Delete(&new),
+            Some(old) => Change::Update { old, new: &new },
+            None => Change::Create(&new),
+        }))
     }
 
     async fn stream(
@@ -176,8 +222,8 @@ impl<'a> Predictor<'a> {
         entry: &mut Entry,
     ) -> Result<Forecast, String> {
         let cluster = &self.clusters[key];
-        let desired = desired_stream(entry.id.kind, object, cluster)?;
-        let (account, name) = (&desired.account, &desired.name);
+        let mut desired = desired_stream(entry.id.kind, object, cluster)?;
+        let (account, name) = (&desired.account.clone(), &desired.name.clone());
         let live = match &cluster.nodes {
             Ok(nodes) => match nodes.connection.entry(&nodes.answers, account, name).await {
                 StreamView::Unknown { why } => Err(why),
@@ -197,7 +243,11 @@ impl<'a> Predictor<'a> {
         self.resolve_owner(&desired, &mut observed.stream, Kind::Stream, key).await;
         // Only a cluster that is known says whether two namespaces share an account.
         let first = self.declared.get(&(key.clone(), account.clone(), name.clone())).filter(|_| cluster.is_known);
-        Ok(stream_forecast(&desired, first.filter(|first| !first.owner.same(&desired.owner)), observed, cluster))
+        let first = first.filter(|first| !first.owner.same(&desired.owner));
+        let step = headwater_plan::plan(&desired, &observed, cluster.at).step;
+        let question = step.and_then(|step| Question::of_stream(&desired, &step));
+        Box::pin(removals::of_step(question, &mut desired, cluster, entry)).await;
+        Ok(stream_forecast(&desired, first, observed, cluster))
     }
 
     async fn consumer(
@@ -208,7 +258,7 @@ impl<'a> Predictor<'a> {
         entry: &mut Entry,
     ) -> Result<Forecast, String> {
         let cluster = &self.clusters[key];
-        let desired = desired_consumer(object, cluster)?;
+        let mut desired = desired_consumer(object, cluster)?;
         let mut wait = None;
         let live = match &cluster.nodes {
             Ok(nodes) => match desired.locate(&nodes.answers, cluster.at) {
@@ -227,6 +277,9 @@ impl<'a> Predictor<'a> {
             preview::consumer::from_status(stored.and_then(|stored| desired_consumer(stored, cluster).ok()).as_ref())
         });
         self.resolve_owner(&desired.object, &mut observed.entry, Kind::Consumer, key).await;
+        let step = headwater_plan::consumer::plan(&desired, &observed, cluster.at).step;
+        let question = step.and_then(|step| Question::of_consumer(&desired, &step));
+        Box::pin(removals::of_step(question, &mut desired.object, cluster, entry)).await;
         let mut forecast = preview::consumer::forecast(&desired, &observed, cluster.at);
         forecast.waits.extend(wait);
         Ok(forecast)
@@ -266,10 +319,10 @@ impl<'a> Predictor<'a> {
         entry.restarts = restart::causes(&old.spec, &new.spec, &running);
         let mut view = None;
         if !entry.restarts.is_empty() {
-            if let Ok(nodes) = &cluster.nodes {
+            if cluster.nodes.is_ok() {
                 view = Box::pin(roll::observe(kubernetes, old)).await.ok().map(|(view, ..)| view);
-                entry.notes.extend(Box::pin(nodes.emptied_by_restarts()).await);
             }
+            emptied(Stop::OneAtATime, cluster, entry).await;
             let conditions = old.status.as_ref().map_or(&[][..], |status| &status.conditions);
             if find(conditions, ConditionType::RolloutComplete).is_some_and(|it| it.status == ConditionStatus::False) {
                 entry.notes.push("a roll is unfinished; pods that already match the new spec do not restart".into());
@@ -286,6 +339,11 @@ impl<'a> Predictor<'a> {
             if let Ok(nodes) = &cluster.nodes {
                 let streams = Box::pin(self.larger_streams(key, nodes, size)).await;
                 preview::cluster::block_scale_in(&mut forecast, size, &streams);
+                if forecast.stalled.is_none() {
+                    entry
+                        .notes
+                        .push("the scale-in removes no messages: a node leaves once its replicas have moved".into());
+                }
             } else {
                 entry
                     .notes
@@ -311,6 +369,16 @@ impl<'a> Predictor<'a> {
         futures::stream::iter(counts).buffered(CONCURRENCY).collect().await
     }
 
+    /// Adds what the edits remove only together. `entries` are those of the edits, in their order.
+    pub(super) async fn add_joint_removals(&self, entries: &mut [Entry]) {
+        for (key, cluster) in &self.clusters {
+            let is_of_cluster =
+                |edit: &Edit<'_>| edit.result.as_ref().is_ok_and(|it| cluster_of(&edit.manifest.id, it) == *key);
+            let own = entries.iter_mut().zip(self.edits).filter(|(_, edit)| is_of_cluster(edit));
+            removals::of_steps_together(own.map(|(entry, _)| entry).collect(), cluster).await;
+        }
+    }
+
     /// Adds the objects outside the manifests that an edit of their cluster stalls. What cannot be listed becomes a
     /// note on the cluster's entry.
     pub(super) async fn add_side_effects(&self, entries: &mut Vec<Entry>) {
@@ -329,8 +397,10 @@ impl<'a> Predictor<'a> {
                     if CLIENT_KINDS.contains(&kind) && !affected::loses_account(namespace, old, new) {
                         continue;
                     }
-                    match self.list(kind, namespace).await {
-                        Ok(objects) => entries.extend(objects.iter().filter_map(|it| self.side_effect(kind, it, key))),
+                    match kind.list(&self.kubernetes.client, namespace).await {
+                        Ok(objects) => {
+                            entries.extend(objects.into_iter().filter_map(|(id, it)| self.side_effect(id, &it, key)))
+                        }
                         Err(why) => failures.push((namespace.clone(), crate::error_text(&why))),
                     }
                 }
@@ -343,9 +413,8 @@ impl<'a> Predictor<'a> {
         }
     }
 
-    fn side_effect(&self, kind: Kind, object: &Value, key: &ClusterKey) -> Option<Entry> {
-        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-        let id = Id { kind, namespace: text("namespace"), name: text("name") };
+    fn side_effect(&self, id: Id, object: &Value, key: &ClusterKey) -> Option<Entry> {
+        let kind = id.kind;
         if cluster_of(&id, object) != *key || self.edits.iter().any(|edit| edit.manifest.id == id) {
             return None;
         }
@@ -359,14 +428,5 @@ impl<'a> Predictor<'a> {
         };
         (!affected::is_stalled(object))
             .then(|| Entry { forecast: Forecast::stalled(why), ..Entry::new(id, Action::Affected) })
-    }
-
-    async fn list(&self, kind: Kind, namespace: &str) -> anyhow::Result<Vec<Value>> {
-        let request = Request::new(kind.path(Some(namespace))).list(&ListParams::default())?;
-        let mut list = self.kubernetes.client.request::<Value>(request).await?;
-        Ok(match list["items"].take() {
-            Value::Array(items) => items,
-            _ => Vec::new(),
-        })
     }
 }

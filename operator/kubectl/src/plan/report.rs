@@ -7,9 +7,11 @@ use serde_json::{Value, json};
 use headwater_admin::table::Table;
 use headwater_plan::preview::Forecast;
 use headwater_plan::preview::loss::{FAULTS, Guarantee};
+use headwater_plan::removal::Question;
 
 use super::fields::Change;
 use super::input::{Id, Kind, Other};
+use super::removals::Removed;
 use super::values::{change_lines, shown};
 use crate::show::some_of;
 
@@ -18,6 +20,7 @@ use crate::show::some_of;
 pub(super) enum Action {
     Create,
     Update,
+    Delete,
     Unchanged,
     Refused,
     /// It is not in the manifests, but its cluster is.
@@ -29,6 +32,7 @@ impl Action {
         match self {
             Self::Create => "create",
             Self::Update => "update",
+            Self::Delete => "delete",
             Self::Unchanged => "unchanged",
             Self::Refused => "refused",
             Self::Affected => "affected",
@@ -49,13 +53,27 @@ pub(super) struct Entry {
     pub(super) forecast: Forecast,
     /// The fields whose change restarts the pods.
     pub(super) restarts: Vec<String>,
+    pub(super) removals: Vec<Removed>,
+    /// What the nodes were asked about its step.
+    pub(super) question: Option<Question>,
     pub(super) notes: Vec<String>,
 }
 
 impl Entry {
     pub(super) fn new(id: Id, action: Action) -> Self {
-        let (changes, kept, restarts, notes) = Default::default();
-        Self { id, action, changes, kept, refused: None, forecast: Forecast::default(), restarts, notes }
+        let (changes, kept, restarts, removals, question, notes) = Default::default();
+        Self {
+            id,
+            action,
+            changes,
+            kept,
+            refused: None,
+            forecast: Forecast::default(),
+            restarts,
+            removals,
+            question,
+            notes,
+        }
     }
 
     pub(super) fn fails(&self) -> bool {
@@ -82,6 +100,7 @@ impl Entry {
         }));
         lines.extend(self.refused.iter().cloned());
         lines.extend(steps.iter().zip(1..).map(|(step, number): (_, usize)| format!("{number}. {}", step.description)));
+        lines.extend(self.removals.iter().map(|removed| format!("warning: {}", removed.text)));
         lines.extend(waits.iter().map(|wait| format!("waits: {wait}")));
         lines.extend(stalled.iter().map(|why| format!("stalled: {why}")));
         if !self.restarts.is_empty() {
@@ -127,6 +146,7 @@ impl Entry {
             "restartsPods": !self.restarts.is_empty(), "restartCauses": self.restarts,
             "before": guarantee(before), "after": guarantee(after),
             "losses": self.losses().into_iter().map(loss).collect::<Value>(), "notes": self.notes,
+            "removals": self.removals.iter().map(Removed::json).collect::<Value>(),
         })
     }
 }
@@ -151,7 +171,9 @@ pub(super) fn text(entries: &[Entry], others: &[Other]) -> String {
     text.push_str(&not_planned(entries, others));
     let stalled = entries.iter().filter(|entry| entry.forecast.stalled.is_some()).count();
     let counts = counts.iter().map(|(action, count)| (action.as_str(), *count));
-    let counts = counts.chain([("stalled", stalled), ("not planned", others.len())]).filter(|(_, count)| *count > 0);
+    let removing = entries.iter().filter(|entry| !entry.removals.is_empty()).count();
+    let more = [("removing messages", removing), ("stalled", stalled), ("not planned", others.len())];
+    let counts = counts.chain(more).filter(|(_, count)| *count > 0);
     let counts: Vec<String> = counts.map(|(what, count)| format!("{count} {what}")).collect();
     format!("{text}plan: {}; nothing was applied\n", counts.join(", "))
 }

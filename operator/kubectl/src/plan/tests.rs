@@ -168,7 +168,7 @@ fn a_long_value_is_cut_around_its_first_difference_except_in_json() {
 #[test]
 fn objects_that_are_not_planned_have_their_namespaces_where_those_differ() {
     let text = |namespace: &str| {
-        let user = "apiVersion: headwater.dev/v1alpha1\nkind: User\nmetadata:\n  name: app\n";
+        let user = "apiVersion: headwater.dev/v1alpha1\nkind: Widget\nmetadata:\n  name: app\n";
         let unscoped = "apiVersion: v1\nkind: Namespace\nmetadata: {name: bank}";
         let input = read(&format!("{user}---\n{user}  namespace: {namespace}\n---\n{unscoped}")).unwrap();
         report::text(&[], &input.others)

@@ -81,6 +81,45 @@ pub fn differs(old: &StreamClusterStatus, new: &StreamClusterStatus) -> bool {
     without_messages(old) != without_messages(new)
 }
 
+/// What to write, in this order, after the API server has rejected `computed`: its conditions and counts without the
+/// pods and nodes, and then conditions that claim nothing. What the operator resumes from stays as it was `published`.
+#[doc(hidden)]
+pub fn fallbacks(
+    computed: &StreamClusterStatus,
+    published: &StreamClusterStatus,
+    now: Now,
+) -> [StreamClusterStatus; 2] {
+    let brief = StreamClusterStatus {
+        operation: published.operation.clone(),
+        rollout: published.rollout.clone(),
+        security: published.security.clone(),
+        pods: Vec::new(),
+        nodes: Vec::new(),
+        ..computed.clone()
+    };
+    let (generation, now) = (computed.observed_generation.unwrap_or(0), now.to_string());
+    let conditions =
+        [(ConditionType::Ready, ConditionStatus::Unknown), (ConditionType::Reconciling, ConditionStatus::True)].map(
+            |(kind, status)| {
+                let reason = Reason::Unknown.as_str();
+                Condition::new(kind, status, reason, crate::status::REJECTED, generation, &published.conditions, &now)
+            },
+        );
+    let unknown = StreamClusterStatus {
+        observed_generation: computed.observed_generation,
+        nodes_ready: None,
+        ready_replicas: None,
+        recovered_replicas: None,
+        updated_replicas: None,
+        quorum: None,
+        pods: Vec::new(),
+        nodes: Vec::new(),
+        conditions: conditions.into(),
+        ..published.clone()
+    };
+    [brief, unknown]
+}
+
 fn judge(answers: &[NodeAnswer], token: Result<(), &TokenProblem>) -> Verdict {
     let stalled = |reason: ClusterReason, text: String| Verdict {
         ready: (ConditionStatus::False, reason.as_str(), text.clone()),

@@ -21,3 +21,8 @@ pub(crate) fn has_in_memory_streams(cluster: &headwater_crds::StreamCluster) -> 
         .and_then(|node| named(&node["env"], "HEADWATER_MEMORY_STREAMS"))
         .is_some_and(|variable| variable["value"] == "memory")
 }
+
+/// How many nodes the spec asks for.
+pub fn size(spec: &headwater_crds::StreamClusterSpec) -> Option<usize> {
+    spec.external.as_ref().map(|external| external.admin_urls.len()).or(usize::try_from(spec.replicas()).ok())
+}

@@ -7,7 +7,7 @@ use headwater_crds::{Condition, ConditionStatus, ConditionType, ConsumerStatus, 
 use super::{DesiredConsumer, ObservedConsumer, lag, text};
 use crate::status::{INDEX_WRITE_LAG_MS, INDEX_WRITE_STEADY_MS, raised};
 use crate::wording::{Kind, wording};
-use crate::{Now, Plan, Step, StreamView, WaitingOn};
+use crate::{Now, Plan, Step, StreamView, WaitingOn, removal};
 
 /// The conditions that every Consumer has.
 pub const CONDITIONS: [ConditionType; 4] =
@@ -55,11 +55,12 @@ pub fn report(
     ];
     let conditions = CONDITIONS.into_iter().zip(answers).map(|(kind, (status, cause, normal))| {
         let (reason, message) = cause.cloned().unwrap_or((normal, String::new()));
+        let reason = if object.withheld() == Some(&message) { removal::NOT_CONFIRMED } else { reason.as_str() };
         // Ready stays true during an update, but `kubectl wait` must not take that for the new generation.
         let kept = old.iter().find(|old| kind == ConditionType::Ready && old.r#type == kind.as_str());
         match kept {
             Some(kept) if status == True && !is_idle => kept.clone(),
-            _ => Condition::new(kind, status, reason.as_str(), message, object.generation, old, &time),
+            _ => Condition::new(kind, status, reason, message, object.generation, old, &time),
         }
     });
     let held = observed.dead_letter_error.as_ref().map(|error| {

@@ -78,24 +78,52 @@ pub fn block_scale_in(forecast: &mut Forecast, nodes: usize, streams: &[(String,
     forecast.stalled = Some(format!("spec.replicas: {why}; lower their replicas first"));
 }
 
-/// A line for each stream that a restart of this node empties: it lives in memory, and has no other replica.
-pub fn emptied_by_restart(node: &FullReport, streams: Option<&[ListedStream]>) -> Vec<String> {
+/// The forecast for the deletion of a cluster.
+pub fn deletion(stored: &StreamCluster) -> Forecast {
+    let mut forecast = Forecast::default();
+    if stored.spec.external.is_none() {
+        forecast.push("Delete", "stop all pods, and delete the Services; the PVCs and their streams stay".to_owned());
+    }
+    forecast
+}
+
+/// How all the nodes of a cluster stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stop {
+    OneAtATime,
+    Together,
+}
+
+impl Stop {
+    /// A line for a stream that it empties.
+    pub fn describe(self, stream: &str, messages: Option<u64>) -> String {
+        let count = messages.map(|messages| format!(" (now {messages})")).unwrap_or_default();
+        match self {
+            Self::OneAtATime => {
+                format!(
+                    "the restart removes all messages of {stream}{count}, which lives in memory and has one replica"
+                )
+            }
+            Self::Together => format!("the stop removes all messages of {stream}{count}, which lives in memory"),
+        }
+    }
+}
+
+/// This node's in-memory streams that the stop empties, each with its messages if the node knows their number.
+pub fn emptied_by(stop: Stop, node: &FullReport, streams: Option<&[ListedStream]>) -> Vec<(String, Option<u64>)> {
     let DetailedReport { report, details, .. } = &node.detailed;
     // A larger stream has one voter while it is refilled, and a roll waits for that.
     let larger = streams.into_iter().flatten().filter(|stream| stream.replicas > 1);
     let larger: BTreeSet<(&str, &str)> = larger.map(|stream| (&*stream.account, &*stream.name)).collect();
-    let is_only_copy = |group: &&GroupReport| {
-        group.voters.len() <= 1
-            && lives_in_memory(&node.replays, group)
-            && !larger.contains(&(&*group.account, &*group.stream))
+    let is_emptied = |group: &&GroupReport| {
+        let is_only_copy = group.voters.len() <= 1 && !larger.contains(&(&*group.account, &*group.stream));
+        lives_in_memory(&node.replays, group) && (is_only_copy || stop == Stop::Together)
     };
-    let line = |group: &GroupReport| {
-        let name = qualified_name(&group.account, &group.stream);
+    let counted = |group: &GroupReport| {
         let contents = details.get(&group.group).and_then(|details| details.contents.as_ref());
-        let count = contents.map(|contents| format!(" (now {})", contents.messages)).unwrap_or_default();
-        format!("the restart removes all messages of {name}{count}, which lives in memory and has one replica")
+        (qualified_name(&group.account, &group.stream), contents.map(|contents| contents.messages))
     };
-    report.groups.iter().filter(is_only_copy).map(line).collect()
+    report.groups.iter().filter(is_emptied).map(counted).collect()
 }
 
 fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, now: Now) {

@@ -47,13 +47,17 @@ pub fn forecast(desired: &Desired, mut observed: Observed, now: Now) -> Forecast
             }
         }
         if planned.is_done() || std::mem::replace(&mut has_waited, true) {
-            // Only the floor makes the planner itself refuse, and its own message follows.
+            // Only the cluster's policy makes the planner itself refuse, and its own message follows.
             let stalled = planned.stalled().filter(|waiting| !matches!(waiting, WaitingOn::Refused { .. }));
-            forecast.stalled = stalled.map(|waiting| wording::wait(kind, waiting));
+            // The forecast has all the nodes that the cluster's spec asks for.
+            let lacks_nodes = planned.waiting.iter().find(|waiting| matches!(waiting, WaitingOn::TooFewNodes { .. }));
+            forecast.stalled = stalled.or(lacks_nodes).map(|waiting| wording::wait(kind, waiting));
+            forecast.waits.retain(|wait| Some(wait) != forecast.stalled.as_ref());
             break;
         }
         recover(&mut observed, before, now);
     }
+    forecast.stalled = forecast.stalled.or_else(|| desired.withheld().map(str::to_owned));
     forecast.stalled = forecast.stalled.or_else(|| Some(floor::violation(desired, &observed.stream)?.why));
     forecast.after = guarantee(&observed, weakest(&observed));
     forecast

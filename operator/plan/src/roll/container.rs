@@ -9,6 +9,10 @@ use crate::time::Now;
 
 const NAME: &str = "node";
 const OOM_KILLED: &str = "OOMKilled";
+/// The kubelet restarts a container within 20 s after each of its first exits, and then waits longer.
+const KILLS_MAX: i32 = 3;
+/// After a run of this length, it restarts a container at once again (ms).
+const BACK_OFF_RESET_MS: i64 = 600_000;
 
 /// The node's container.
 pub fn spec(pod: &Pod) -> Option<&Container> {
@@ -58,6 +62,18 @@ pub fn has_crashed(pod: &Pod) -> bool {
     let Some(container) = status(pod) else { return false };
     let exits = container.restart_count + i32::from(started(container).is_none());
     termination(container).is_some_and(|ended| exits >= 2 || ended.reason.as_deref() == Some(OOM_KILLED))
+}
+
+/// Whether the node is down after a SIGKILL that was not for memory, and has exited too seldom for a crash loop.
+pub(crate) fn was_killed(pod: &Pod) -> bool {
+    let down = status(pod).filter(|container| started(container).is_none());
+    let Some((container, ended)) = down.and_then(|it| Some((it, termination(it)?))) else { return false };
+    let run = ended.started_at.as_ref().zip(ended.finished_at.as_ref());
+    let ran_long =
+        run.is_some_and(|(start, end)| end.0.as_millisecond() - start.0.as_millisecond() >= BACK_OFF_RESET_MS);
+    ended.exit_code == 137
+        && ended.reason.as_deref() != Some(OOM_KILLED)
+        && (ran_long || container.restart_count < KILLS_MAX)
 }
 
 /// Why the node last exited or, if another container is the one that is down, why that did.

@@ -103,8 +103,7 @@ pub fn refused(status: &mut StreamStatus, generation: i64, why: &str, now: Now) 
 /// and then conditions that claim nothing.
 pub fn fallbacks(computed: &StreamStatus, previous: &StreamStatus, now: Now) -> [StreamStatus; 2] {
     let generation = computed.observed_generation.unwrap_or(0);
-    let text = "the API server rejects this object's status; see the condition ReconcileFailed";
-    let ready = (ConditionStatus::Unknown, Reason::Unknown.as_str(), text);
+    let ready = (ConditionStatus::Unknown, Reason::Unknown.as_str(), super::REJECTED);
     let unknown = blocked(generation, ready, None, Some(previous), now);
     let brief = StreamStatus {
         leader: computed.leader.clone(),

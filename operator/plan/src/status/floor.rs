@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use headwater_crds::conditions::Warning;
-use headwater_crds::{Condition, ConditionType, Reason, StreamCluster};
+use headwater_crds::{Condition, ConditionType, StreamCluster};
 
-use super::{NO, Report, YES, raised};
-use crate::floor::{self, ClusterFloor, Shortfall, Strength, Violation};
-use crate::step::WaitingOn;
+use super::{Report, raised};
+use crate::conditions::holding;
+use crate::floor::{self, ClusterFloor, Floor, Shortfall, Strength, Violation};
+use crate::wire::GroupReport;
 use crate::wire::streams::ListedStream;
-use crate::wire::{Durability, GroupReport};
 use crate::{Now, qualified_name};
 
 /// The most streams that a cluster's warning names.
@@ -17,8 +17,8 @@ const NAMES_MAX: usize = 5;
 
 /// The warning for a cluster with streams below its floor, whether or not objects own them.
 ///
-/// `listed` is the catalog, which also has the streams of nodes that are down. Each replica's report, which comes with
-/// whether it lives in memory, adds a promise that is still weaker than its configuration.
+/// `listed` is the catalog, which also has the streams of nodes that are down. Nodes before 0.3.0 do not list it. Each
+/// replica's report, which comes with whether it lives in memory, adds a promise that is weaker than its configuration.
 pub fn cluster_floor_warning<'a>(
     cluster: &StreamCluster,
     listed: Option<&[ListedStream]>,
@@ -27,22 +27,22 @@ pub fn cluster_floor_warning<'a>(
 ) -> Option<Condition> {
     let floor = floor::of(cluster)?;
     let (mut names, mut limits) = (BTreeSet::new(), BTreeMap::new());
-    let mut check = |account: &str, name: &str, strength| {
+    let mut check = |floor: Floor, account: &str, name: &str, strength| {
         for shortfall in floor.shortfalls(strength) {
             names.insert(qualified_name(account, name));
             limits.insert(matches!(shortfall, Shortfall::Replicas { .. }), shortfall);
         }
     };
     for stream in listed.into_iter().flatten() {
-        check(&stream.account, &stream.name, stream.into());
+        check(floor, &stream.account, &stream.name, stream.into());
     }
     for (group, in_memory) in replicas.filter(|(group, _)| !group.stream.is_empty()) {
         // A replica that is still opening reports the weakest promise, in place of one that it does not know.
         let promise = Some(group.promise).filter(|_| group.knows_promise());
-        // Voters come and go during a repair, so they count only for nodes that have no list.
-        let replicas = if listed.is_some() || group.voters.is_empty() { usize::MAX } else { group.voters.len() };
+        // Voters come and go during a repair, so only the catalog says how many replicas a stream has.
+        let (floor, replicas) = (Floor { replicas: None, ..floor }, group.voters.len());
         for durability in [group.desired].into_iter().chain(promise) {
-            check(&group.account, &group.stream, Strength { durability, in_memory, replicas });
+            check(floor, &group.account, &group.stream, Strength { durability, in_memory, replicas });
         }
     }
     let reason = floor::reason(*limits.values().next()?);
@@ -61,7 +61,7 @@ impl Report<'_> {
     pub(super) fn floor_warning(&self) -> Option<Condition> {
         let ClusterFloor { cluster, floor } = self.desired.floor()?;
         let shortfall = floor.shortfalls(Strength::of(&self.server?.config)).next()?;
-        if floor::violation(self.desired, &self.observed.stream).is_some() {
+        if self.floor_violation().is_some() {
             return None;
         }
         let has = match shortfall {
@@ -75,35 +75,12 @@ impl Report<'_> {
         Some(raised(Warning::BelowFloor, floor::reason(shortfall), message, generation, self.old(), now))
     }
 
-    /// Such an object is `Stalled` even if its stream matches the spec. It is unready only if a change is withheld.
-    pub(super) fn report_floor(&self, conditions: &mut [Condition]) {
-        let Some(Violation { reason, why }) = floor::violation(self.desired, &self.observed.stream) else { return };
-        let is_floor = |waiting: &WaitingOn| matches!(waiting, WaitingOn::Refused { why: said } if *said == why);
-        if self.plan.stalled().is_some_and(|waiting| !is_floor(waiting)) {
-            return;
-        }
-        let is_withheld = self.plan.stalled().is_some();
-        let asked = floor::asked(self.desired, &self.observed.stream).map(|asked| asked.durability);
-        let differs = self.server.is_some_and(|server| asked != Some(Durability::from_config(&server.config)));
-        for condition in conditions {
-            let is = |kind: ConditionType| condition.r#type == kind.as_str();
-            let is_unapplied =
-                [Reason::Refused, Reason::ConfigNotApplied].map(Reason::as_str).contains(&&*condition.reason);
-            let (kind, status) = if is(ConditionType::Stalled) {
-                (ConditionType::Stalled, YES)
-            } else if is(ConditionType::Reconciling) {
-                (ConditionType::Reconciling, NO)
-            } else if is(ConditionType::ConfigSynced) && is_withheld {
-                (ConditionType::ConfigSynced, NO)
-            } else if is(ConditionType::Ready) && is_withheld && (is_unapplied || condition.status == YES) {
-                (ConditionType::Ready, NO)
-            } else if is(ConditionType::DurabilityInSync) && differs && condition.status == YES {
-                (ConditionType::DurabilityInSync, NO)
-            } else {
-                continue;
-            };
-            let generation = self.desired.generation;
-            *condition = Condition::new(kind, status, reason, why.as_str(), generation, self.old(), &self.now);
-        }
+    /// While no node answers, an object stays below the floor that it was found to be below.
+    pub(super) fn floor_violation(&self) -> Option<Violation> {
+        let stalled = holding(self.old(), ConditionType::Stalled);
+        let was_too_small = stalled.is_some_and(|stalled| {
+            stalled.reason == floor::BELOW_MIN_REPLICAS && stalled.observed_generation == Some(self.desired.generation)
+        });
+        floor::violation_with(self.desired, &self.observed.stream, was_too_small)
     }
 }

@@ -198,7 +198,7 @@ impl Kind {
 }
 
 /// The value of `key` as a manifest spells it.
-pub(super) fn value(key: &str, stored: &Value) -> Value {
+pub(crate) fn value(key: &str, stored: &Value) -> Value {
     match stored {
         Value::Number(number) if DURATIONS.contains(&key) => {
             number.as_i64().map_or_else(|| stored.clone(), |ns| GoDuration::from_nanos(ns).to_string().into())

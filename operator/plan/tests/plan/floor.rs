@@ -196,3 +196,57 @@ fn a_stream_below_the_floor_is_flagged_while_its_node_is_down() {
     assert_eq!(warning.reason, "BelowMinReplicas");
     assert_eq!(warning.message, "1 stream is weaker than spec.streamPolicy.minReplicas 3: SINGLE");
 }
+
+#[test]
+fn an_object_stays_below_the_floor_while_no_node_answers() {
+    let (world, mut desired) = (World::with(&desired_state("replicas: 1"), 3), desired_state("replicas: 1"));
+    desired.follow_policy(&with_min_replicas());
+    let report = |observed: &Observed, previous| {
+        status::report(&desired, observed, &plan(&desired, observed, world.now()), previous, world.now())
+    };
+    let seen = report(&world.observe(), None);
+    let unknown = Observed { stream: StreamView::Unknown { why: "no answer".to_owned() }, ..world.observe() };
+    assert_eq!(
+        find(&report(&unknown, Some(&seen)).conditions, ConditionType::Stalled).unwrap().reason,
+        "BelowMinReplicas"
+    );
+}
+
+#[test]
+fn a_stream_with_missing_voters_is_not_below_the_floor() {
+    let world = World::with(&desired_state("replicas: 3"), 3);
+    let mut group = world.answers().remove(0).report.unwrap().groups.remove(0);
+    group.voters.truncate(1);
+    assert_eq!(
+        status::cluster_floor_warning(&with_min_replicas(), None, [(&group, false)].into_iter(), world.now()),
+        None
+    );
+}
+
+#[test]
+fn an_adopted_stream_with_the_async_persist_mode_is_in_sync_below_the_floor() {
+    let mut world = World::with(&desired_state(""), 3);
+    let server = world.stream.as_mut().unwrap();
+    server.owner.as_mut().unwrap().adopted = true;
+    server.config["persist_mode"] = "async".into();
+    server.config["metadata"].as_object_mut().unwrap().remove("headwater.sync_mode");
+    assert!(outcome(&world, &under("always", "")).ends_with("True/BelowMinSyncMode True/InSync"));
+}
+
+#[test]
+fn more_replicas_than_the_cluster_asks_for_nodes_stall_an_object_after_a_moment() {
+    for (nodes, later) in [(3, "True/TooFewNodes"), (5, "False/NotStalled")] {
+        let (mut world, mut desired) = (World::empty(3), desired_state("replicas: 5"));
+        let cluster = format!("metadata: {{name: hw}}\nspec: {{replicas: {nodes}}}");
+        desired.follow_policy(&serde_yaml::from_str::<StreamCluster>(&cluster).unwrap());
+        let mut previous = None;
+        for expected in ["False/NotStalled", later] {
+            let planned = plan(&desired, &world.observe(), world.now());
+            let status = status::report(&desired, &world.observe(), &planned, previous.as_ref(), world.now());
+            let stalled = find(&status.conditions, ConditionType::Stalled).unwrap();
+            assert_eq!(format!("{}/{}", stalled.status.as_str(), stalled.reason), expected, "{nodes} nodes");
+            previous = Some(status);
+            world.now_ms += 10_000;
+        }
+    }
+}

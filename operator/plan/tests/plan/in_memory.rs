@@ -4,7 +4,7 @@ use headwater_crds::conditions::find;
 use headwater_crds::{ConditionType, StreamStatus, SyncMode};
 use headwater_plan::events::Reason;
 use headwater_plan::events::object_events::between;
-use headwater_plan::preview::cluster::emptied_by_restart;
+use headwater_plan::preview::cluster::{Stop, emptied_by};
 use headwater_plan::preview::stream::{forecast, from_status, set_node_count};
 use headwater_plan::wire::replay::{Replay, ReplayDetails};
 use headwater_plan::wire::streams::ListedStream;
@@ -156,7 +156,8 @@ fn a_restart_empties_a_single_replica_but_not_the_only_voter_of_a_larger_stream(
     let lines = [1, 3].map(|replicas| {
         let (account, name, durability) = (group.account.clone(), group.stream.clone(), group.desired);
         let listed = ListedStream { account, name, owner: None, replicas, in_memory: true, durability };
-        emptied_by_restart(&node, Some(&[listed])).len()
+        [Stop::OneAtATime, Stop::Together]
+            .map(|stop| emptied_by(stop, &node, Some(std::slice::from_ref(&listed))).len())
     });
-    assert_eq!(lines, [1, 0]);
+    assert_eq!(lines, [[1, 1], [0, 1]]);
 }

@@ -12,6 +12,7 @@ mod origins;
 mod preview;
 mod properties;
 mod records;
+mod removals;
 mod replace;
 mod room;
 mod scaling;

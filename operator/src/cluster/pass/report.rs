@@ -58,7 +58,8 @@ impl Pass<'_> {
         if !due && (published == computed || (!differs && recently)) {
             return Ok(());
         }
-        write_status_at(&self.context.client, self.cluster, &computed).await?;
+        let written = write_status_at(&self.context.client, self.cluster, &computed).await;
+        Box::pin(crate::cluster::fallback::after(written, self.context, self.cluster, &computed)).await?;
         self.context.metrics.status_written(Kind::StreamCluster);
         self.context.note(&self.uid, |note| note.status_written = Some(Instant::now()));
         for events in cluster_events::between(&published, &computed) {

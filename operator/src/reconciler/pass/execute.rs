@@ -8,6 +8,7 @@ use tracing::{info, warn};
 use headwater_admin_client::{ClientError, FailureClass};
 use headwater_plan::cluster::TokenProblem;
 use headwater_plan::cluster::node_status::full;
+use headwater_plan::events::Reason;
 use headwater_plan::events::object_events::{hold_deletion, is_notable};
 use headwater_plan::refusal::{Class, Failure, Refusal};
 use headwater_plan::{Now, Step, status};
@@ -28,6 +29,7 @@ const STALLED_PAUSE_MAX: Duration = Duration::from_secs(30);
 impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     /// Records the step in the status, then takes it. A retry is recorded only once it succeeds, and an update
     /// beside a wave not at all: the next reconcile follows at once, and the API server is what limits a wave.
+    /// `removal` is the note of its Warning, if it removes messages.
     pub(super) async fn take(
         &self,
         step: &Step,
@@ -35,6 +37,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         observed: &T::Observed,
         observation: &Observation,
         computed: T::Status,
+        removal: Option<&str>,
     ) -> kube_client::Result<Next> {
         if !self.context.tenure.holds() {
             // Another process may lead by now; the lease task is about to end this one.
@@ -61,6 +64,13 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             self.publish(computed.clone()).await?;
         }
         if let Err(error) = target.send(self.context, observation, observed, step, fence).await {
+            // A step whose answer is lost may have taken effect, and then no later reconcile has it.
+            let is_in_doubt =
+                error.class() == FailureClass::Transient && ["", "timeout", "no_leader"].contains(&error.code());
+            if let Some(note) = removal.filter(|_| is_in_doubt) {
+                let note = format!("this request got no answer, and may have taken effect: {note}");
+                self.context.events.publish(&self.object.object_ref(&()), Reason::MessagesRemoved, note).await;
+            }
             return self.not_taken(step, target, observed, observation, &error).await;
         }
         let name = T::step_name(step);
@@ -71,6 +81,9 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
             let (reason, note) = target.step_event(step, self.published());
             let note = T::step_result(step, observed).unwrap_or(note);
             self.context.events.publish(&self.object.object_ref(&()), reason, note).await;
+        }
+        if let Some(note) = removal {
+            self.context.events.publish(&self.object.object_ref(&()), Reason::MessagesRemoved, note).await;
         }
         if is_retry {
             self.publish(computed).await?;
@@ -89,7 +102,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
     }
 
     /// Reports why a step was not taken, and whether a retry can help.
-    async fn not_taken(
+    pub(super) async fn not_taken(
         &self,
         step: &Step,
         target: &T,

@@ -27,7 +27,7 @@ impl<T: Target, K: Object<Target = T>> Pass<'_, K> {
         }
         let Some(cluster) = self.cached_cluster().await.filter(|it| self.is_admitted(it)) else { return Ok(None) };
         let Ok(mut target) = self.object.validate() else { return Ok(None) };
-        target.follow_policy(&cluster);
+        target.object_mut().follow_policy(&cluster);
         let (observer, address) = (&self.context.observer, target.address());
         let observation = observer.poll_for(&cluster, target.object(), Freshness::Cached).await;
         observation.check()?;

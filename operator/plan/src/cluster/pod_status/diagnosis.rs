@@ -60,10 +60,14 @@ pub(super) fn lost_node(pod: &PodView, object: &Pod) -> Option<String> {
 }
 
 fn wait(pod: &PodView, object: &Pod, details: &Details, now: Now) -> Option<Problem> {
+    let killed = || Some(Problem::new(ClusterReason::Starting, "it was killed, and the kubelet restarts it"));
+    let is_restarting = |why: &str| why.starts_with("CrashLoopBackOff");
     let why = match &pod.state {
         PodState::Terminating if is_disrupted_by(object, "EvictionByEvictionAPI") => {
             return Some(Problem::new(ClusterReason::Draining, "it was evicted"));
         }
+        PodState::Broken { why } if is_restarting(why) && container::was_killed(object) => return killed(),
+        PodState::Unready { .. } if container::has_crashed(object) && container::was_killed(object) => return killed(),
         PodState::Broken { why } => why,
         PodState::Ready | PodState::Unready { .. } | PodState::Terminating => return None,
     };

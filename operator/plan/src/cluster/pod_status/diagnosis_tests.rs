@@ -62,11 +62,15 @@ fn stalled(status: &StreamClusterStatus) -> Option<&str> {
 }
 
 fn crashed(reason: &str, code: i32, log: &str) -> StreamClusterStatus {
+    exited(reason, code, log, 1)
+}
+
+fn exited(reason: &str, code: i32, log: &str, restarts: i32) -> StreamClusterStatus {
     let ended = json!({"terminated": {"reason": reason, "exitCode": code, "message": log}});
     let state = json!({"containerStatuses": [
         {"name": "istio-proxy", "state": {"running": {"startedAt": CREATED}},
             "lastState": {"terminated": {"exitCode": 1, "message": "envoy"}}},
-        {"name": "node", "restartCount": 1, "state": ended},
+        {"name": "node", "restartCount": restarts, "state": ended},
     ]});
     status(&state, false, &Details::default(), MINUTE)
 }
@@ -79,7 +83,12 @@ fn an_oom_kill_names_the_limit_of_our_container_and_no_log_line() {
         Some("hw-2: OOMKilled at its memory limit of 64Mi; raise spec.resources.limits.memory")
     );
     assert_eq!(found.version.as_deref(), Some("2"));
-    assert_eq!(stalled(&crashed("Error", 137, "INFO")), Some("hw-2: container node exited with code 137 (Error)"));
+}
+
+#[test]
+fn a_node_that_is_killed_stalls_its_cluster_only_in_a_loop() {
+    assert_eq!(stalled(&exited("Error", 137, "INFO", 1)), None);
+    assert_eq!(stalled(&exited("Error", 137, "INFO", 3)), Some("hw-2: container node exited with code 137 (Error)"));
 }
 
 #[test]
