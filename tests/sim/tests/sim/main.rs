@@ -35,13 +35,15 @@ fn run(
     settings: impl FnOnce() -> Settings + Send,
     test: impl AsyncFnOnce(&Arc<World>) -> Result<()> + Send,
 ) -> Result<Report> {
-    // Each new hash map changes the order of the thread's later ones, so the filter is built on another thread.
+    // Each new hash map changes the order of the thread's later ones, so the filter and the schemas are built on
+    // another thread.
     let logs = std::env::var("HEADWATER_SIM_LOG").ok().map(|filter| {
         let parsed = EnvFilter::try_new(&filter);
         let filter = parsed.unwrap_or_else(|error| panic!("HEADWATER_SIM_LOG={filter} is not a filter: {error}"));
         let logs = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_test_writer();
         logs.with_timer(LogPrefix).finish()
     });
+    status::load_schemas();
     headwater_sim::simulate(seed, async |net| {
         let _logs = logs.map(tracing::subscriber::set_default);
         let world = World::new(net, settings());

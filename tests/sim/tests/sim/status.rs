@@ -3,6 +3,7 @@
 mod losses;
 mod promise;
 mod recoveries;
+mod schema;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::future::try_join_all;
-use headwater_admin::wire::{DetailedReport, StreamReport};
+use headwater_admin::wire::{DetailedReport, FullReport, StreamReport};
 use headwater_core::ids::StreamId;
 use headwater_protocol::api::error::STORAGE_RESOURCES_EXCEEDED;
 use headwater_protocol::api::stream_config::StreamConfig;
@@ -21,6 +22,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::promise::Moment;
+pub(crate) use self::schema::load_schemas;
 pub(crate) use self::witness::Witness;
 use crate::client::{Refused, http};
 use crate::stream::{ALWAYS, Stream, config};
@@ -40,6 +42,7 @@ pub(crate) const EFFECTS: &[&str] = &[
     "quarantined",
     "crashed-after-tightening",
     "stream-route-checked",
+    "status-fits-its-crd",
 ];
 
 pub(crate) struct Status {
@@ -51,11 +54,14 @@ struct Poller {
     world: Arc<World>,
     /// The highest generation that the stream route has shown for each stream.
     generations: Mutex<BTreeMap<StreamId, u64>>,
+    /// Each host's answers to `GET /v1/recovery`, in the order of their arrival.
+    answers: Mutex<Vec<(usize, Option<FullReport>)>>,
 }
 
 impl Status {
     pub(crate) fn start(world: &Arc<World>) -> Self {
-        let poller = Arc::new(Poller { world: Arc::clone(world), generations: Mutex::default() });
+        let poller =
+            Arc::new(Poller { world: Arc::clone(world), generations: Mutex::default(), answers: Mutex::default() });
         let polling = CancellationToken::new();
         tokio::spawn(polling.clone().run_until_cancelled_owned(Arc::clone(&poller).run()));
         Self { poller, _polling: polling.drop_guard() }
@@ -76,6 +82,8 @@ impl Status {
         for host in world.hosts() {
             poller.check_stream_route(host).await?;
         }
+        let answers = std::mem::take(&mut *poller.answers.lock());
+        world.journal.count("status-fits-its-crd", schema::check(world, answers)?);
         Ok(())
     }
 }
@@ -99,9 +107,12 @@ impl Poller {
         let streams = Vec::from_iter(world.streams().into_iter().map(|stream| (Moment::of(&stream), stream)));
         let answer = http::get(host, "/v1/recovery").await;
         let Some(answer) = answer.filter(|answer| answer.status == 200 && !node.process.is_killed()) else {
+            self.answers.lock().push((host, None));
             return Ok(None);
         };
-        let detailed: DetailedReport = serde_json::from_value(answer.body).context("/v1/recovery")?;
+        let full: FullReport = serde_json::from_value(answer.body).context("/v1/recovery")?;
+        let detailed = full.detailed.clone();
+        self.answers.lock().push((host, Some(full)));
         for group in &detailed.report.groups {
             let record = detailed.details.get(&group.group).and_then(|details| details.last_recovery);
             let describe = || format!("n{host} reports {group:?} and {record:?}");
