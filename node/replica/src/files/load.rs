@@ -259,8 +259,9 @@ pub(crate) fn load(
         }
     };
     scan.replay.into_iter().for_each(|held| replay(held.index, &held.frame));
-    later.read(&mut replay)?;
+    let read = later.read(&mut replay);
     outcome?;
+    read?;
     let replayed = if bytes == 0 { Replayed::default() } else { Replayed { bytes, time: read_time + began.elapsed() } };
     let head = match &checkpoint {
         Some(c) => {

@@ -41,7 +41,7 @@ impl LaterFrames {
         for (block, bytes) in self.parts {
             let (path, extent) = (path(&self.blocks_dir, block), BlockExtent { block, valid_bytes: bytes.end });
             let file = self.disk.open_read(&path).map_err(|error| FileError::io("open", &path, error))?;
-            read_frames_from(&*file, &path, self.stream, extent, bytes.start, &mut |_, frame| {
+            read_frames_from(&*file, &path, self.stream, extent, Some(bytes.start), &mut |_, frame| {
                 each(next, frame);
                 next = next.next();
             })?;

@@ -45,9 +45,6 @@ use crate::wal::record::{u32_at, u64_at};
 /// The greatest valid length of a block: the largest frame gets a block of its own.
 pub(super) const BLOCK_LEN_MAX: u64 = HEADER_PAGE + FRAME_LEN_MAX as u64;
 
-/// Unsynced frames that are not in memory are written again in pieces of this size.
-const REWRITE_BYTES: usize = 1 << 20;
-
 /// A frame beyond the checkpoint of an R1 stream. It is already in the store, so apply it but do not push it.
 #[derive(Debug, Clone)]
 pub struct ReplayFrame {
@@ -390,12 +387,8 @@ impl StreamStore {
         changes.remove.extend_from_slice(beyond);
         if let Some(tail) = tail.filter(|tail| tail.len > tail.valid_bytes) {
             scan.cut_bytes += tail.len - tail.valid_bytes;
-            changes.cut = Some(Cut {
-                path: tail.path,
-                len: tail.valid_bytes,
-                unsynced: (tail.valid_bytes, Bytes::new()),
-                unread: 0..0,
-            });
+            changes.cut =
+                Some(Cut { path: tail.path, len: tail.valid_bytes, unsynced: (tail.valid_bytes, Bytes::new()) });
         }
         Ok(())
     }
@@ -409,6 +402,7 @@ impl StreamStore {
         changes: &mut Changes,
     ) -> Result<Vec<Beyond>, FileError> {
         let mut previous = listed.last().map(|extent| extent.block);
+        let mut bytes_so_far = tail.as_ref().map_or(0, |tail| tail.len.saturating_sub(tail.valid_bytes));
         let mut parts = Vec::from_iter(tail);
         for (nth, block) in beyond.iter().enumerate() {
             let path = path(&self.blocks_dir, *block);
@@ -419,11 +413,12 @@ impl StreamStore {
                 return Err(FileError::damaged(&missing, 0, "a block", "no file"));
             }
             previous = Some(*block);
-            let read = || {
+            let mut read = || {
                 let file = self.disk.open_read(&path)?;
                 let len = file.len()?;
-                let is_held = len.saturating_sub(HEADER_PAGE) <= self.replay_bytes_max;
-                io::Result::Ok((len, read_range(&*file, 0..if is_held { len } else { HEADER_PAGE })?))
+                bytes_so_far += len.saturating_sub(HEADER_PAGE);
+                let is_held = bytes_so_far <= self.replay_bytes_max;
+                io::Result::Ok((len, read_range(&*file, 0..if is_held { len } else { len.min(HEADER_PAGE) })?))
             };
             let (len, bytes) = read().map_err(|error| FileError::io("read", &path, error))?;
             match check_header(&bytes, self.stream, *block) {
@@ -446,18 +441,18 @@ impl StreamStore {
         Ok(parts)
     }
 
-    /// Indexes the valid frames of a part that is too large to hold, piece by piece, and returns their number. The part
-    /// then has the bytes that follow them.
-    fn skip_valid(&mut self, part: &mut Beyond) -> Result<u64, FileError> {
+    /// Indexes the valid frames below offset `end` of a part that is not held, piece by piece, and returns their number.
+    /// The part then has the bytes that follow them.
+    fn skip_valid(&mut self, part: &mut Beyond, end: u64) -> Result<u64, FileError> {
         let Beyond { block, path, valid_bytes: at, len, bytes, .. } = part;
         if *at + bytes.len() as u64 == *len {
             return Ok(0);
         }
         let failed = |error| FileError::io("read", path, error);
         let (file, mut count) = (self.disk.open_read(path).map_err(failed)?, 0);
-        let extent = BlockExtent { block: *block, valid_bytes: *len };
+        let extent = BlockExtent { block: *block, valid_bytes: end.min(*len) };
         // The caller's walk meets the same frame, and reports it.
-        let _invalid = read_frames_from(&*file, path, self.stream, extent, *at, &mut |offset, frame| {
+        let _invalid = read_frames_from(&*file, path, self.stream, extent, Some(*at), &mut |offset, frame| {
             self.index(FramePlace { block: *block, offset: offset as u32 }, frame);
             (*at, count) = (offset + frame.bytes().len() as u64, count + 1);
         });
@@ -480,7 +475,9 @@ impl StreamStore {
             let (newest, start) = (nth + 1 == count, part.valid_bytes);
             bytes_so_far += part.len.saturating_sub(start);
             let is_held = bytes_so_far <= self.replay_bytes_max;
-            let mut last = reached.map_or(0, LogIndex::get) + self.skip_valid(&mut part)?;
+            // What may not be synced is written again below, which needs a copy that was verified.
+            let skipped_end = if newest { part.synced_bytes } else { part.len };
+            let mut last = reached.map_or(0, LogIndex::get) + self.skip_valid(&mut part, skipped_end)?;
             let walked = self.walk(part.block, &part.bytes, part.valid_bytes, &mut |_, frame| {
                 last += 1;
                 scan.replay.extend(is_held.then(|| ReplayFrame { index: LogIndex::new(last), frame: frame.clone() }));
@@ -503,8 +500,7 @@ impl StreamStore {
                     let from = part.synced_bytes.clamp(part.valid_bytes, end);
                     (from, part.bytes.slice((from - part.valid_bytes) as usize..(end - part.valid_bytes) as usize))
                 };
-                let unread = part.synced_bytes.clamp(start, part.valid_bytes)..part.valid_bytes;
-                changes.cut = Some(Cut { path: part.path.clone(), len: end, unsynced, unread });
+                changes.cut = Some(Cut { path: part.path.clone(), len: end, unsynced });
             }
             if let Some(block) = self.block_mut(part.block) {
                 block.len = end;
@@ -579,14 +575,11 @@ impl StreamStore {
                 super::index::remove(&*self.disk, &path).map_err(|error| FileError::io("remove", &path, error))?;
             }
         }
-        if let Some(Cut { path, len, unsynced: (at, bytes), unread }) = cut {
+        if let Some(Cut { path, len, unsynced: (at, bytes) }) = cut {
             let file = self.disk.open(path).map_err(|error| FileError::io("open", path, error))?;
             let cut = || {
                 if file.len()? != *len {
                     file.set_len(*len)?;
-                }
-                for start in unread.clone().step_by(REWRITE_BYTES) {
-                    file.write_at(start, &read_range(&*file, start..unread.end.min(start + REWRITE_BYTES as u64))?)?;
                 }
                 if !bytes.is_empty() {
                     file.write_at(*at, bytes)?;
@@ -640,8 +633,6 @@ struct Cut {
     len: u64,
     /// The offset and the bytes that may not be synced, which are written again.
     unsynced: (u64, Bytes),
-    /// More of those, which are not in memory.
-    unread: Range<u64>,
 }
 
 /// What has to change on disk.

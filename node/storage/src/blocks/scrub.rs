@@ -78,16 +78,16 @@ pub(super) fn read_frames(
     extent: BlockExtent,
     each: &mut dyn FnMut(u64, &Frame),
 ) -> Result<(), FileError> {
-    read_frames_from(file, path, stream, extent, HEADER_PAGE, each)
+    read_frames_from(file, path, stream, extent, None, each)
 }
 
-/// As [`read_frames`], from the frame at offset `start` on.
+/// As [`read_frames`]. With `start`, it begins at the frame with that offset, and does not check the header.
 pub(super) fn read_frames_from(
     file: &dyn DiskFile,
     path: &Path,
     stream: StreamId,
     extent: BlockExtent,
-    start: u64,
+    start: Option<u64>,
     each: &mut dyn FnMut(u64, &Frame),
 ) -> Result<(), FileError> {
     match read_file(file, path, stream, extent, start, &mut |_| true, each) {
@@ -111,7 +111,7 @@ fn read_back(
     let BlockExtent { block, valid_bytes } = extent;
     let path = path(&dir.join("blocks"), block);
     match disk.open_read(&path) {
-        Ok(file) => read_file(file.as_ref(), &path, stream, extent, HEADER_PAGE, pace, &mut |_, _| {}),
+        Ok(file) => read_file(file.as_ref(), &path, stream, extent, None, pace, &mut |_, _| {}),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let expected = format!("a block of {valid_bytes} bytes");
             Err(ScrubError::Bad(FileError::damaged(&path, 0, expected, "no file")))
@@ -125,7 +125,7 @@ fn read_file(
     path: &Path,
     stream: StreamId,
     extent: BlockExtent,
-    start: u64,
+    start: Option<u64>,
     pace: &mut Pace<'_>,
     each: &mut dyn FnMut(u64, &Frame),
 ) -> Result<(), ScrubError> {
@@ -144,9 +144,12 @@ fn read_file(
             .then_some(bytes)
             .ok_or_else(|| damaged(at + got, format!("{valid_bytes} bytes"), format!("{} bytes", at + got)))
     };
-    let mut bytes = read(0, HEADER_PAGE, Bytes::new())?;
-    check_header(&bytes, stream, block).map_err(|(at, expected, found)| damaged(at, expected, found))?;
-    let mut at = start;
+    let mut bytes = Bytes::new();
+    if start.is_none() {
+        bytes = read(0, HEADER_PAGE, bytes)?;
+        check_header(&bytes, stream, block).map_err(|(at, expected, found)| damaged(at, expected, found))?;
+    }
+    let mut at = start.unwrap_or(HEADER_PAGE);
     while at < valid_bytes {
         let left = valid_bytes - at;
         bytes = read(at, left.min(READ_AHEAD_BYTES as u64), bytes)?;

@@ -26,6 +26,7 @@ mod during_sync;
 mod erasure;
 mod in_memory;
 mod indexes;
+mod long_replay;
 mod long_subjects;
 mod model;
 mod overlap;
