@@ -1,5 +1,6 @@
 //! Computes the status of an external StreamCluster from its nodes' reports. Some helpers also serve managed clusters.
 
+use headwater_crds::conditions::Warning;
 use headwater_crds::{
     ClusterReason, Condition, ConditionStatus, ConditionType, NodeStatus, Reason, ReplicaPhase, ReplicaRole,
     StreamClusterStatus,
@@ -65,14 +66,14 @@ pub fn format_level(answers: &[NodeAnswer]) -> Option<i32> {
 }
 
 /// Whether a new status differs in more than its messages. A reworded `Stalled` message does count, because it tells an
-/// administrator what to do.
+/// administrator what to do. So does any change to the `BelowFloor` message, which counts and names streams.
 pub fn differs(old: &StreamClusterStatus, new: &StreamClusterStatus) -> bool {
     let without_messages = |status: &StreamClusterStatus| {
         let mut status = status.clone();
         for node in &mut status.nodes {
             node.message = None;
         }
-        for condition in &mut status.conditions {
+        for condition in status.conditions.iter_mut().filter(|it| it.r#type != Warning::BelowFloor.as_str()) {
             let is_urgent = condition.r#type == ConditionType::Stalled.as_str();
             condition.message = if is_urgent { wording(&condition.message) } else { String::new() };
         }
@@ -354,6 +355,18 @@ mod tests {
         };
         assert!(!differs(&status(0, 9 << 20), &status(0, 12 << 20)));
         assert!(differs(&status(0, 9 << 20), &status(1, 9 << 20)));
+    }
+
+    #[test]
+    fn another_stream_below_the_floor_changes_the_status() {
+        let status = |message: &str| {
+            let mut status = report(1, &[answer(1, Ok("c"))], Ok(()), None, Now::from_unix_ms(0));
+            let (r#type, message) = (Warning::BelowFloor.as_str().to_owned(), message.to_owned());
+            status.conditions.push(Condition { r#type, message, ..status.conditions[0].clone() });
+            status
+        };
+        assert!(differs(&status("2 streams are weaker: a, b"), &status("2 streams are weaker: a, c")));
+        assert!(differs(&status("6 streams are weaker: a and others"), &status("7 streams are weaker: a and others")));
     }
 
     #[test]
