@@ -1,7 +1,9 @@
 //! A cluster of node processes.
 
-use std::collections::BTreeSet;
-use std::fs;
+mod faults;
+mod members;
+mod streams;
+
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -9,28 +11,22 @@ use std::pin::pin;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
-use async_nats::jetstream::stream::{Config, Info};
-use async_nats::{Client, ConnectOptions, jetstream};
-use bytes::Bytes;
+use anyhow::ensure;
+use async_nats::{Client, jetstream};
 use futures::future::{Either, select};
-use headwater_audit::{Ledger, Report, Verifier, Way};
-use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 
-use crate::admin::{Member, Recovery, change, transfer};
 use crate::cgroup::Cgroup;
+use crate::client::{api, connect};
 use crate::networks::Networks;
 use crate::node::{Build, Node};
 use crate::ports::free_port;
 use crate::power_disk::{COMMITS, PowerDisk, SYNCS_ONLY};
-use crate::sampler::Sampler;
 use crate::server::{Ports, Server};
 use crate::small_disk::SmallDisk;
 
-/// The read methods that are fast enough for audits of many messages.
-pub const DIRECT_VIEWS: [Way; 2] = [Way::DirectBatch, Way::Consumer];
+pub use self::streams::DIRECT_VIEWS;
 
 /// Measures elapsed time and checks it against a limit.
 pub struct Stopwatch(Instant);
@@ -173,43 +169,6 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Makes the host names of exactly these nodes resolve, to their current addresses.
-    ///
-    /// # Errors
-    /// If the cluster wasn't started on networks.
-    pub fn set_dns(&self, nodes: &[usize]) -> anyhow::Result<()> {
-        self.networks.as_ref().context("nodes without networks")?.set_dns(nodes)
-    }
-
-    /// Gives node `i`, which must not run, a new address.
-    ///
-    /// # Errors
-    /// If it runs, or the cluster wasn't started on networks.
-    pub fn move_away(&mut self, i: usize) -> anyhow::Result<()> {
-        ensure!(self.nodes[i].pid().is_none(), "{} runs", self.nodes[i].name());
-        let address = self.networks.as_mut().context("nodes without networks")?.move_away(i)?;
-        for node in &mut self.nodes {
-            node.ports[i].host = address;
-        }
-        Ok(())
-    }
-
-    /// Drops all packets from node `from` to node `to`. Clients still reach both.
-    ///
-    /// # Errors
-    /// If the cluster wasn't started on networks.
-    pub fn cut(&mut self, from: usize, to: usize) -> anyhow::Result<()> {
-        self.networks.as_mut().context("nodes without networks")?.cut(from, to)
-    }
-
-    /// Ends all partitions.
-    ///
-    /// # Errors
-    /// As [`Cluster::cut`].
-    pub fn heal(&mut self) -> anyhow::Result<()> {
-        self.networks.as_mut().context("nodes without networks")?.heal()
-    }
-
     /// Three nodes, each with its store on a file system of `bytes`. Needs root.
     ///
     /// # Errors
@@ -274,30 +233,6 @@ impl Cluster {
         self.power = self.nodes.iter().map(mount).collect::<Result<_, _>>()?;
         self.start_all().await?;
         Ok(self)
-    }
-
-    /// Cuts the power of these nodes at the same time: they are killed, and their disks keep only what was synced. The
-    /// nodes are not restarted.
-    ///
-    /// # Errors
-    /// If one doesn't run, or a disk can't be copied and mounted.
-    pub fn cut_power(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
-        for i in nodes {
-            self.pause(*i)?;
-        }
-        for i in nodes {
-            self.power[*i].cut()?;
-        }
-        for i in nodes {
-            self.kill9(*i)?;
-            self.power[*i].power_on()?;
-        }
-        Ok(())
-    }
-
-    /// The file system of node `i`'s store, if the cluster was started on small ones.
-    pub fn disk(&self, i: usize) -> &SmallDisk {
-        &self.disks[i]
     }
 
     /// Waits until node `i` has exited by itself, and returns the end of its log.
@@ -371,28 +306,6 @@ impl Cluster {
         .await
     }
 
-    /// Injects disk faults into node `i`, from its next operation on. `rules` has one rule per line: see
-    /// `node/storage/src/disk/faulty.rs`. Only debug builds of the server apply them.
-    ///
-    /// # Errors
-    /// If they can't be written.
-    pub fn set_faults(&self, i: usize, rules: &str) -> anyhow::Result<()> {
-        let file = self.nodes[i].faults();
-        // Replaces the file atomically, so that the node never reads half a rule.
-        let next = file.with_extension("next");
-        fs::File::create(&next)?.write_all(rules.as_bytes())?;
-        #[expect(clippy::disallowed_methods, reason = "no file of a store")]
-        Ok(fs::rename(next, file)?)
-    }
-
-    /// Removes the rules of [`Cluster::set_faults`].
-    ///
-    /// # Errors
-    /// If there are no rules.
-    pub fn no_faults(&self, i: usize) -> anyhow::Result<()> {
-        Ok(fs::remove_file(self.nodes[i].faults())?)
-    }
-
     /// Sets an environment variable of all nodes' next processes.
     pub fn set_env(&mut self, name: &'static str, value: &str) {
         for node in &mut self.nodes {
@@ -421,22 +334,6 @@ impl Cluster {
         }
     }
 
-    /// `kill -9` of node `i`; returns when the process is gone.
-    ///
-    /// # Errors
-    /// If it doesn't run, or had already exited.
-    pub fn kill9(&mut self, i: usize) -> anyhow::Result<()> {
-        self.nodes[i].kill9()
-    }
-
-    /// `kill -9` of every node that runs, as nearly at once as can be.
-    ///
-    /// # Errors
-    /// If one had already exited.
-    pub fn kill_all(&mut self) -> anyhow::Result<()> {
-        self.nodes.iter_mut().filter(|node| node.pid().is_some()).try_for_each(Node::kill9)
-    }
-
     /// A clean stop (SIGTERM) of node `i`.
     ///
     /// # Errors
@@ -451,31 +348,6 @@ impl Cluster {
     /// If it runs already or can't be spawned.
     pub fn restart(&mut self, i: usize) -> anyhow::Result<()> {
         self.nodes[i].start(&self.server)
-    }
-
-    /// Stops the process (SIGSTOP): alive, but silent.
-    ///
-    /// # Errors
-    /// If it doesn't run.
-    pub fn pause(&mut self, i: usize) -> anyhow::Result<()> {
-        self.nodes[i].pause()
-    }
-
-    /// Resumes a paused process (SIGCONT).
-    ///
-    /// # Errors
-    /// If it doesn't run.
-    pub fn cont(&mut self, i: usize) -> anyhow::Result<()> {
-        self.nodes[i].resume()
-    }
-
-    /// Removes the whole store of node `i`, which must not run.
-    ///
-    /// # Errors
-    /// If it runs, or the directory can't be removed.
-    pub fn wipe(&mut self, i: usize) -> anyhow::Result<()> {
-        ensure!(self.nodes[i].pid().is_none(), "{} runs", self.nodes[i].name());
-        Ok(fs::remove_dir_all(self.nodes[i].store())?)
     }
 
     /// Checks that no node has exited by itself.
@@ -515,239 +387,6 @@ impl Cluster {
         Ok(jetstream::new(self.any_client().await?))
     }
 
-    /// Creates a stream, trying again while the cluster has no leader or hasn't heard of all peers.
-    ///
-    /// # Errors
-    /// If it can't be created within 20 s.
-    pub async fn create_stream(&mut self, config: Config) -> anyhow::Result<()> {
-        let context = self.jetstream().await?;
-        self.until(Duration::from_secs(20), "the stream is created", async |_: &mut Cluster| {
-            context.create_stream(config.clone()).await?;
-            Ok(())
-        })
-        .await
-    }
-
-    /// A file stream with direct gets, subjects `<name>.>`.
-    pub fn stream_config(name: &str, replicas: usize) -> Config {
-        Config {
-            name: name.to_owned(),
-            subjects: vec![format!("{name}.>")],
-            num_replicas: replicas,
-            allow_direct: true,
-            ..Config::default()
-        }
-    }
-
-    /// The stream's information, from its leader.
-    ///
-    /// # Errors
-    /// If none answers within 15 s.
-    pub async fn stream_info(&mut self, stream: &str) -> anyhow::Result<Info> {
-        let context = self.jetstream().await?;
-        self.until(Duration::from_secs(15), "stream info is answered", async |_: &mut Cluster| {
-            Ok(context.get_stream(stream).await?.get_info().await?)
-        })
-        .await
-    }
-
-    /// The node that leads the stream.
-    ///
-    /// # Errors
-    /// If there's none within 15 s.
-    pub async fn leader_of(&mut self, stream: &str) -> anyhow::Result<usize> {
-        let context = self.jetstream().await?;
-        self.until(Duration::from_secs(15), "the stream has a leader", async |cluster: &mut Cluster| {
-            let info = context.get_stream(stream).await?.get_info().await?;
-            let leader = info.cluster.and_then(|cluster| cluster.leader).context("no leader")?;
-            let found = cluster.nodes.iter().position(|node| node.name() == leader && node.is_up());
-            found.with_context(|| format!("the leader {leader:?} is no node that runs"))
-        })
-        .await
-    }
-
-    /// Node `i`'s recovery report.
-    ///
-    /// # Errors
-    /// If it doesn't answer.
-    pub async fn recovery(&self, i: usize) -> anyhow::Result<Recovery> {
-        Recovery::get(&self.http, &self.nodes[i].http()).await
-    }
-
-    /// The cluster's nodes, as node `i` knows them.
-    ///
-    /// # Errors
-    /// If it doesn't answer.
-    pub async fn known_nodes(&self, i: usize) -> anyhow::Result<Vec<Member>> {
-        Member::all(&self.http, &self.nodes[i].http()).await
-    }
-
-    /// The cluster's format level, as node `i` knows it.
-    ///
-    /// # Errors
-    /// If it doesn't answer.
-    pub async fn format_level(&self, i: usize) -> anyhow::Result<u16> {
-        let answer = self.http.get(format!("{}/v1/nodes", self.nodes[i].http())).timeout(Duration::from_secs(2));
-        let report: Value = answer.send().await?.error_for_status()?.json().await?;
-        // A build that predates format levels reports none.
-        Ok(u16::try_from(report["format_level"].as_u64().unwrap_or(1))?)
-    }
-
-    /// Asks node `i` to `leave`, or to `stay` after all, through node `via`.
-    ///
-    /// # Errors
-    /// If the request is rejected. The error includes the answer.
-    pub async fn change_membership(&self, via: usize, i: usize, what: &str) -> anyhow::Result<()> {
-        let path = format!("/v1/nodes/{}/{what}", self.nodes[i].name());
-        change(&self.http, &self.nodes[via].http(), Method::POST, &path, json!({})).await?;
-        Ok(())
-    }
-
-    /// Makes the cluster forget node `i`, through node `via`.
-    ///
-    /// # Errors
-    /// If the request is rejected. The error includes the answer.
-    pub async fn forget(&self, via: usize, i: usize) -> anyhow::Result<()> {
-        let path = format!("/v1/nodes/{}", self.nodes[i].name());
-        change(&self.http, &self.nodes[via].http(), Method::DELETE, &path, json!({})).await?;
-        Ok(())
-    }
-
-    /// Moves the stream's leadership to node `to`, and waits until it's there.
-    ///
-    /// # Errors
-    /// If it isn't within 15 s.
-    pub async fn lead(&mut self, stream: &str, to: usize) -> anyhow::Result<()> {
-        let (client, name) = (self.any_client().await?, self.nodes[to].name().to_owned());
-        self.until(Duration::from_secs(15), &format!("{name} leads {stream}"), async |cluster: &mut Cluster| {
-            let from = cluster.leader_of(stream).await?;
-            if from == to {
-                return Ok(());
-            }
-            if cluster.is_headwater() {
-                let (http, from) = (cluster.nodes[from].http(), cluster.nodes[from].name().to_owned());
-                transfer(&cluster.http, &http, stream, &from, &name).await?;
-            } else {
-                api(&client, &format!("STREAM.LEADER.STEPDOWN.{stream}"), &json!({"placement": {"preferred": name}}))
-                    .await?;
-                tokio::time::sleep(Duration::from_millis(300)).await;
-            }
-            ensure!(cluster.leader_of(stream).await? == to, "leadership did not move");
-            Ok(())
-        })
-        .await
-    }
-
-    /// Waits until node `i` reports that it has recovered, and returns how long that took.
-    ///
-    /// # Errors
-    /// If it doesn't within `limit`, or a node exits.
-    pub async fn wait_recovered(&mut self, i: usize, limit: Duration) -> anyhow::Result<Duration> {
-        let watch = Stopwatch::start();
-        self.until(limit, &format!("n{} is recovered", i + 1), async |cluster: &mut Cluster| {
-            cluster.check_alive()?;
-            if cluster.is_headwater() {
-                let recovery = cluster.recovery(i).await?;
-                let phases: Vec<_> =
-                    recovery.groups.iter().map(|group| (group.stream.clone(), group.phase.clone())).collect();
-                ensure!(recovery.is_recovered(), "phases are {phases:?}");
-            } else {
-                let url = format!("{}/healthz", cluster.nodes[i].http());
-                cluster.http.get(url).timeout(Duration::from_secs(2)).send().await?.error_for_status()?;
-            }
-            Ok(())
-        })
-        .await?;
-        watch.within(limit, "recovery")
-    }
-
-    /// Waits until every node is recovered.
-    ///
-    /// # Errors
-    /// If one isn't within `limit`.
-    pub async fn wait_all_recovered(&mut self, limit: Duration) -> anyhow::Result<()> {
-        let deadline = Instant::now() + limit;
-        for i in 0..self.nodes.len() {
-            self.wait_recovered(i, deadline.saturating_duration_since(Instant::now())).await?;
-        }
-        Ok(())
-    }
-
-    /// Waits until every replica of the stream has caught up with the leader and applied its entries.
-    ///
-    /// # Errors
-    /// If one hasn't within 15 s.
-    pub async fn wait_replicas(&mut self, stream: &str) -> anyhow::Result<()> {
-        self.wait_lag(stream, 0).await
-    }
-
-    /// As [`Cluster::wait_replicas`], but allows the small lag that followers always have under load.
-    ///
-    /// # Errors
-    /// As [`Cluster::wait_replicas`].
-    pub async fn wait_replicas_under_load(&mut self, stream: &str) -> anyhow::Result<()> {
-        self.wait_lag(stream, 100).await
-    }
-
-    async fn wait_lag(&mut self, stream: &str, lag_max: u64) -> anyhow::Result<()> {
-        let context = self.jetstream().await?;
-        self.until(Duration::from_secs(15), "all replicas are current", async |cluster: &mut Cluster| {
-            let info = context.get_stream(stream).await?.get_info().await?;
-            let replicas = info.cluster.map(|cluster| cluster.replicas).unwrap_or_default();
-            ensure!(replicas.len() + 1 == info.config.num_replicas, "{} followers known", replicas.len());
-            ensure!(
-                replicas.iter().all(|replica| replica.current && replica.lag.unwrap_or(0) <= lag_max),
-                "{replicas:?}"
-            );
-            if lag_max == 0 && cluster.is_headwater() {
-                // A follower applies an entry only after it learns that the entry is committed.
-                let mut applied = BTreeSet::new();
-                for i in (0..cluster.nodes.len()).filter(|&i| cluster.nodes[i].is_up()) {
-                    applied.extend(cluster.recovery(i).await?.stream(stream).map(|group| group.watermarks.applied));
-                }
-                ensure!(applied.len() == 1, "applied up to {applied:?}");
-            }
-            Ok(())
-        })
-        .await
-    }
-
-    /// Reads everything back from every node and compares it with the ledger.
-    ///
-    /// # Errors
-    /// If the audit is not clean, or nothing was acknowledged. The error includes the report of an unclean audit.
-    pub async fn audit(&self, stream: &str, ledger: &Ledger) -> anyhow::Result<Report> {
-        self.audit_with(Verifier::new(), stream, ledger).await
-    }
-
-    /// As [`Cluster::audit`], with the verifier's options.
-    ///
-    /// # Errors
-    /// As [`Cluster::audit`].
-    pub async fn audit_with(&self, verifier: Verifier, stream: &str, ledger: &Ledger) -> anyhow::Result<Report> {
-        let report = self.report(verifier, stream, ledger).await?;
-        ensure!(report.confirmed > 0, "the ledger is empty: nothing was tested");
-        ensure!(report.is_clean(), "the audit of {stream} found:\n{report}");
-        Ok(report)
-    }
-
-    /// The audit's report, clean or not.
-    ///
-    /// # Errors
-    /// If a node can't be reached.
-    pub async fn report(&self, verifier: Verifier, stream: &str, ledger: &Ledger) -> anyhow::Result<Report> {
-        let mut clients = Vec::new();
-        for (i, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.is_up()) {
-            clients.push((node.name().to_owned(), self.client(i).await?));
-        }
-        Ok(verifier.verify(&clients, stream, ledger).await?)
-    }
-
-    /// Starts sampling the watermarks of every node.
-    pub fn sample(&self) -> Sampler {
-        Sampler::start(self.nodes.iter().map(|node| (node.name().to_owned(), node.http())).collect())
-    }
-
     /// Tries `attempt` every 100 ms until it succeeds.
     ///
     /// # Errors
@@ -782,34 +421,4 @@ impl Drop for Cluster {
             let _ = writeln!(io::stderr(), "kept: logs and stores in {}", kept.display());
         }
     }
-}
-
-/// A client of any of `servers`, tried for 10 s.
-pub(crate) async fn connect(servers: Vec<String>) -> anyhow::Result<Client> {
-    let only_one = servers.len() == 1;
-    let mut options = ConnectOptions::new()
-        .connection_timeout(Duration::from_secs(2))
-        .ping_interval(Duration::from_secs(2))
-        .request_timeout(Some(Duration::from_secs(3)))
-        .reconnect_delay_callback(|attempts| Duration::from_millis(if attempts < 2 { 10 } else { 100 }));
-    if only_one {
-        options = options.ignore_discovered_servers();
-    }
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
-        match options.clone().connect(servers.clone()).await {
-            Ok(client) => return Ok(client),
-            Err(error) if Instant::now() >= deadline => bail!("connecting to {servers:?}: {error}"),
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-        }
-    }
-}
-
-/// One JetStream API request, its answer as JSON.
-///
-/// # Errors
-/// If there's no answer within 3 s, or it isn't JSON.
-pub async fn api(client: &Client, subject: &str, body: &Value) -> anyhow::Result<Value> {
-    let answer = client.request(format!("$JS.API.{subject}"), Bytes::from(body.to_string())).await?;
-    Ok(serde_json::from_slice(&answer.payload)?)
 }

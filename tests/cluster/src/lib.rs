@@ -10,6 +10,7 @@
 
 mod admin;
 mod cgroup;
+mod client;
 mod cluster;
 mod judge;
 mod load;
@@ -26,7 +27,8 @@ mod views;
 
 pub use admin::{Durability, Group, Recovery, Snapshot, Watermarks};
 pub use cgroup::{Cgroup, CgroupParent};
-pub use cluster::{Cluster, DIRECT_VIEWS, Stopwatch, api};
+pub use client::api;
+pub use cluster::{Cluster, DIRECT_VIEWS, Stopwatch};
 pub use judge::Moment;
 pub use load::{Load, LoadOptions, longest_gap};
 pub use node::{Build, Node};

@@ -11,7 +11,8 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::cluster::{Cluster, connect};
+use crate::client::connect;
+use crate::cluster::Cluster;
 
 /// The shape of a [`Load`].
 #[derive(Debug, Clone)]
