@@ -72,7 +72,7 @@ impl Question {
             Step::DeleteStream { .. } => return Some(deletion),
             _ => return None,
         };
-        let confirmation = Some(confirmation(deletion.kind, changes.iter().filter(|change| tightens(change)))?);
+        let confirmation = Some(confirmation(deletion.kind, changes.iter().filter(|change| tightens_stream(change)))?);
         let settings = SETTINGS.map(|(key, absent)| (key, text(&config[key]).unwrap_or_else(|| absent.to_owned())));
         Some(Self { settings: settings.into(), confirmation, ..deletion })
     }
@@ -83,12 +83,12 @@ impl Question {
         let mut filters = Value::Null;
         match step {
             Step::UpdateStream { changes, .. } | Step::Adopt { changes, .. } => {
-                let changes: Vec<&FieldChange> = changes.iter().filter(|change| tightens(change)).collect();
+                let changes: Vec<&FieldChange> = changes.iter().filter(|change| tightens_consumer(change)).collect();
                 question.confirmation = Some(confirmation(Kind::Consumer, changes.iter().copied())?);
                 // The nodes delete a consumer that is inactive for that long.
                 question.is_worst_case = changes.iter().any(|change| change.field == "inactive_threshold");
                 if !question.is_worst_case {
-                    filters = changes.first()?.to.clone();
+                    filters = changes.iter().find(|change| change.field == "filter_subjects")?.to.clone();
                 }
             }
             Step::DeleteStream { .. } => {}
@@ -189,22 +189,33 @@ pub fn describe(Removal { messages, removed, accuracy }: Removal) -> String {
     }
 }
 
-fn tightens(FieldChange { field, from, to }: &FieldChange) -> bool {
-    let limit = |value: &Value| value.as_i64().filter(|limit| *limit > 0).unwrap_or(i64::MAX);
+fn tightens_stream(FieldChange { field, from, to }: &FieldChange) -> bool {
     match field.as_str() {
         "retention" => to == "interest",
         // A stream that rejects new messages may be above limits that were lowered earlier.
         "discard" => from == "new",
         "discard_new_per_subject" => from == true,
-        "max_msgs" | "max_bytes" | "max_age" | "max_msgs_per_subject" | "inactive_threshold" => limit(to) < limit(from),
+        "max_msgs" | "max_bytes" | "max_age" | "max_msgs_per_subject" => limit(to) < limit(from),
+        _ => false,
+    }
+}
+
+fn tightens_consumer(FieldChange { field, from, to }: &FieldChange) -> bool {
+    match field.as_str() {
+        "inactive_threshold" => limit(to) < limit(from),
         // Without filters, a consumer matches every message.
         "filter_subjects" => text(to).is_some(),
         _ => false,
     }
 }
 
+/// A limit that is absent, zero or negative is unlimited.
+fn limit(value: &Value) -> i64 {
+    value.as_i64().filter(|limit| *limit > 0).unwrap_or(i64::MAX)
+}
+
 /// The new values in the manifest's terms, such as `maxAge=1h,maxMsgs=100`. So an annotation that stays in a manifest
-/// confirms no other edit.
+/// confirms only edits to those values.
 fn confirmation<'a>(kind: Kind, changes: impl Iterator<Item = &'a FieldChange>) -> Option<String> {
     let setting = |FieldChange { field, to, .. }: &FieldChange| {
         let name = kind.field(field).replace("its stream's ", "");

@@ -2,9 +2,14 @@
 
 use headwater_crds::conditions::find;
 use headwater_crds::{CONFIRM_REMOVAL_ANNOTATION, ConditionType, DeletionPolicy, StreamCluster};
+use headwater_plan::consumer::wire::ConsumerReport;
+use headwater_plan::consumer::{self, DesiredConsumer, ObservedConsumer};
 use headwater_plan::removal::{Answer, Question, Verdict};
 use headwater_plan::wire::removal::{Accuracy, Removal};
-use headwater_plan::{Desired, lint, plan, status};
+use headwater_plan::{Desired, Now, lint, plan, status};
+use headwater_protocol::api::consumer_rules::validate_consumer_config;
+use headwater_protocol::api::stream_config::StreamConfig;
+use serde_json::json;
 
 use crate::world::{Script, World, desired_state, manifest};
 
@@ -43,6 +48,42 @@ fn only_an_edit_that_keeps_less_is_counted() {
         ("maxMsgs: 5", "maxMsgs: 5, discard: new, maxMsgSize: 10", false),
     ] {
         assert_eq!(question(from, &desired_state(to)).is_some(), is_counted, "from {from} to {to}");
+    }
+}
+
+/// What the stream's leader is asked about an edit of the consumer `c`.
+fn consumer_query(from: &str, to: &str) -> Option<String> {
+    let desired = |spec: &str| {
+        let manifest = format!("metadata: {{name: c, namespace: n}}\nspec: {{streamName: S, {spec}}}");
+        DesiredConsumer::new(&serde_yaml::from_str(&manifest).unwrap()).unwrap()
+    };
+    let (from, to) = (desired(from), desired(to));
+    let config = serde_json::from_value(from.new_config()).unwrap();
+    let stream = StreamConfig { num_replicas: 3, ..StreamConfig::default() };
+    let config = json!(validate_consumer_config(config, &stream, true).unwrap());
+    let report = ConsumerReport { config, owner: Some(from.object.owner), ..ConsumerReport::default() };
+    let planned = consumer::plan(&to, &ObservedConsumer::present("", report), Now::from_unix_ms(0));
+    let step = planned.step.as_ref().unwrap_or_else(|| panic!("{planned:?}"));
+    Some(Question::of_consumer(&to, step)?.query().pop()?.1)
+}
+
+#[test]
+fn only_a_consumers_filters_and_inactive_threshold_are_counted() {
+    let (filtered, deleted) = (Some(r#"{"c":["a"]}"#), Some(r#"{"c":null}"#));
+    for (from, to, asked) in [
+        ("", "filterSubject: a", filtered),
+        ("filterSubjects: [a, b]", "filterSubjects: [a], description: d, maxRequestMaxBytes: 9", filtered),
+        ("filterSubject: a", "", None),
+        ("", "inactiveThreshold: 1m, filterSubject: a", deleted),
+        ("inactiveThreshold: 1m", "inactiveThreshold: 1h", None),
+        ("", "maxRequestMaxBytes: 9", None),
+        ("", "maxRequestBatch: 9, maxRequestExpires: 1s, maxAckPending: 9, maxDeliver: 9, ackWait: 1s", None),
+        ("", "backoff: [1s], sampleFreq: '1', headersOnly: true, pauseUntil: '2030-01-02T15:04:05Z'", None),
+        ("", "metadata: {max_bytes: '1'}, orderKey: {}, deadLetterStream: DEAD", None),
+        ("", "priorityPolicy: pinned_client, priorityGroups: [g], pinnedTtl: 1s", None),
+        ("deliverSubject: a", "deliverSubject: b, deliverGroup: g, rateLimitBps: 9", None),
+    ] {
+        assert_eq!(consumer_query(from, to).as_deref(), asked, "from {from} to {to}");
     }
 }
 
