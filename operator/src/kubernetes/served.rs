@@ -22,6 +22,8 @@ use crate::kubernetes::writes::{code, error_message};
 pub(crate) const POLL: Duration = Duration::from_secs(10);
 /// The same while the operator is not ready.
 const UNREADY_POLL: Duration = Duration::from_secs(2);
+/// How often the controllers check whether they may start.
+const STARTUP_POLL: Duration = Duration::from_millis(50);
 /// Pause between two log lines about the same missing CRDs.
 const REMINDER: Duration = Duration::from_secs(300);
 
@@ -116,7 +118,7 @@ async fn discover(client: &Client) -> kube_client::Result<Vec<String>> {
 pub(crate) async fn until_clusters_are_served() {
     let is_served = |missing: &Vec<String>| !missing.contains(&crd_name::<StreamCluster>());
     while !kinds().missing.as_ref().is_some_and(is_served) {
-        sleep(Duration::from_millis(50)).await;
+        sleep(STARTUP_POLL).await;
     }
 }
 

@@ -25,6 +25,7 @@ const REQUEST_BYTES: usize = 4 << 20;
 
 /// After this long the transfer continues without the step: a leader with a stalled disk or peer must still step down.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Delivery resumes when this is dropped, if the replica still leads.
@@ -68,7 +69,7 @@ impl Replica {
             if began.elapsed() >= STEP_TIMEOUT {
                 return false;
             }
-            sleep((began.elapsed() / 4).clamp(Duration::from_millis(1), POLL_MAX)).await;
+            sleep((began.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
         }
         true
     }

@@ -41,6 +41,7 @@ use crate::store::limits::Need;
 
 /// How long to wait for the nodes of a new cluster to register in the catalog.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3);
+const REGISTRATION_POLL: Duration = Duration::from_millis(20);
 
 /// Runs at the catalog's leader.
 pub(crate) struct StreamCatalog {
@@ -465,7 +466,7 @@ impl StreamCatalog {
         let wanted = usize::try_from(wanted).unwrap_or(0).min(self.nodes.seed_count());
         let deadline = tokio::time::Instant::now() + REGISTRATION_TIMEOUT;
         while self.meta.read(|c| c.active_nodes().count()) < wanted && tokio::time::Instant::now() < deadline {
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            tokio::time::sleep(REGISTRATION_POLL).await;
         }
     }
 

@@ -47,6 +47,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 const QUIESCE_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The same on a node that is unfit to lead, where those steps may be waiting for the faulty disk or link.
 const UNFIT_QUIESCE_TIMEOUT: Duration = Duration::from_millis(100);
+const POLL_MIN: Duration = Duration::from_millis(1);
 const POLL_MAX: Duration = Duration::from_millis(20);
 
 /// Announces and transfers the leadership of groups.
@@ -343,7 +344,7 @@ async fn until(is_done: impl Fn() -> bool) -> bool {
         if began.elapsed() >= STEP_TIMEOUT {
             return false;
         }
-        tokio::time::sleep((began.elapsed() / 4).clamp(Duration::from_millis(1), POLL_MAX)).await;
+        tokio::time::sleep((began.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
     }
     true
 }

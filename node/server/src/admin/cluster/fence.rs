@@ -24,6 +24,7 @@ use crate::meta::{Meta, MetaError};
 const TTL_MS_MAX: u64 = 300_000;
 /// How long a request waits for the catalog to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
+const LEADER_POLL: Duration = Duration::from_millis(10);
 /// Longest name of a holder (bytes).
 const HOLDER_BYTES_MAX: usize = 253;
 /// The prefix of the holder names that the built-in planner uses.
@@ -61,7 +62,7 @@ pub(crate) async fn post(
         if Instant::now() >= deadline {
             return Err(MetaError::NoLeader.into());
         }
-        sleep(Duration::from_millis(10)).await;
+        sleep(LEADER_POLL).await;
     }
     let number = if request.ttl_ms == 0 {
         fences.release(holder).await?

@@ -26,6 +26,10 @@ use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::shard::catch_up::CatchUp;
 
+/// How long a request waits for the catalog's leader to renew its lease.
+const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
+const LEASE_POLL: Duration = Duration::from_millis(10);
+
 type Name = Path<(String, String)>;
 
 pub(crate) fn check_account(account: &str, name: &str) -> Result<Account, Refusal> {
@@ -47,11 +51,11 @@ async fn require_lease(meta: &Meta) -> Result<(), Refusal> {
             if !meta.leads() {
                 return Err(Refusal::no_leader("the catalog's leadership is moving"));
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::sleep(LEASE_POLL).await;
         }
         Ok(())
     };
-    let waited = tokio::time::timeout(Duration::from_millis(500), leased).await;
+    let waited = tokio::time::timeout(LEASE_TIMEOUT, leased).await;
     waited.map_err(|_| Refusal::no_leader("the catalog's leader cannot reach a quorum"))?
 }
 
