@@ -85,7 +85,7 @@ impl Resources {
         let stays =
             |reader: Arc<Reader>| self.budget.charged(Pool::ReadCache) < floor || reader.keep_if_used(idle_before);
         self.caching.lock().retain(|reader| reader.upgrade().is_some_and(stays));
-        self.trim_caches();
+        self.trim_caches(None);
     }
 
     /// A permit to keep a file open for a snapshot transfer. Half of the permits are reserved for writers.
@@ -138,20 +138,43 @@ impl Resources {
         self.budget.charged(Pool::ReadCache) > self.budget.capacity(Pool::ReadCache) / 8 * 3
     }
 
-    /// While the caches exceed their capacity, cuts one store after the other down to an equal share.
-    pub(crate) fn trim_caches(&self) {
+    /// The part of the pool that the stores' equal shares leave free. The store that has just read may use it, or else
+    /// it would have to read a frame again for each of its messages.
+    fn spare_cache_bytes(&self) -> usize {
+        self.budget.capacity(Pool::ReadCache) / 8
+    }
+
+    /// How many bytes of frames a store can read at once and still have afterwards.
+    pub(crate) fn cacheable_bytes(&self) -> usize {
+        let free = self.budget.capacity(Pool::ReadCache).saturating_sub(self.budget.charged(Pool::ReadCache));
+        free.max(self.spare_cache_bytes() / 2)
+    }
+
+    /// While the caches exceed their capacity, cuts one store after the other down to an equal share. `reading` has
+    /// just read what it caches.
+    pub(crate) fn trim_caches(&self, reading: Option<&Reader>) {
         if !self.budget.is_full(Pool::ReadCache) {
             return;
         }
-        let mut caching = self.caching.lock();
-        // The shares leave an eighth free, so that a round of all stores is rare.
-        let share = self.budget.capacity(Pool::ReadCache) / 8 * 7 / caching.len().max(1);
-        for _ in 0..caching.len() {
-            let next = caching.pop_front();
-            caching.extend(next.filter(|reader| reader.upgrade().is_some_and(|reader| reader.trim(share))));
+        let (mut caching, spare) = (self.caching.lock(), self.spare_cache_bytes());
+        let trim = |reader: &Weak<Reader>, share: usize| {
+            let is_reading = reading.is_some_and(|it| std::ptr::eq(it, reader.as_ptr()));
+            reader.upgrade().map_or(0, |reader| reader.trim(if is_reading { share.max(spare) } else { share }))
+        };
+        // With the spare part free, a round of all stores is rare.
+        let (shared, stores, mut kept) = (7 * spare, caching.len(), 0);
+        for _ in 0..stores {
+            let Some(next) = caching.pop_front() else { break };
+            let left = trim(&next, shared / stores);
+            caching.extend((left > 0).then_some(next));
+            kept += left;
             if !self.budget.is_full(Pool::ReadCache) {
-                break;
+                return;
             }
         }
+        // The rest of the pool holds indexes, which cannot be evicted here.
+        let indexes = self.budget.charged(Pool::ReadCache).saturating_sub(kept);
+        let share = shared.saturating_sub(indexes) / caching.len().max(1);
+        caching.retain(|reader| trim(reader, share) > 0);
     }
 }

@@ -175,11 +175,13 @@ impl StreamStore {
     /// The read for a cache miss, with read-ahead if it continues a scan.
     fn plan(&self, address: &Address) -> Read {
         let (first, mut scans) = (address.frame, self.scans.borrow_mut());
-        if !scans.note(first.block, first.approximate_span(address.nth)) || !self.is_cacheable(first.len) {
+        let cacheable = self.reader.resources.cacheable_bytes();
+        let stays_cached = self.is_cacheable(first.len) && first.len as usize + FrameCache::ENTRY_BYTES <= cacheable;
+        if !scans.note(first.block, first.approximate_span(address.nth)) || !stays_cached {
             return self.plan_single(address);
         }
         let written = self.block(address.place.block).map_or(0, |block| block.written);
-        let window = READ_AHEAD_BYTES.min(self.options.cache_bytes_max / 4) as u64;
+        let window = READ_AHEAD_BYTES.min(self.options.cache_bytes_max / 4).min(cacheable / 2) as u64;
         let limit = written.min(u64::from(first.offset) + window).max(u64::from(first.end()));
         let is_within = |frame: &IndexedFrame| frame.block == first.block && u64::from(frame.end()) <= limit;
         let frames: Vec<IndexedFrame> = match &address.cold {

@@ -91,7 +91,8 @@ impl Reader {
         if len < COPY_BELOW_BYTES {
             frame = Frame::parse_trusted(Bytes::copy_from_slice(frame.bytes())).unwrap_or(frame);
         }
-        self.cache(|caches| caches.frames.insert(place, frame, len));
+        self.insert(|caches| caches.frames.insert(place, frame, len));
+        self.resources.trim_caches(None);
     }
 
     /// Forgets these blocks, given in ascending order.
@@ -101,17 +102,18 @@ impl Reader {
         self.resources.files.close(self.id, is_gone);
     }
 
-    /// Evicts down to `bytes`. Returns whether anything is left; if not, the caller unregisters the cache.
-    pub(crate) fn trim(&self, bytes: usize) -> bool {
+    /// Evicts down to `bytes`. Returns the bytes left; if there are none, the caller unregisters the cache.
+    pub(crate) fn trim(&self, bytes: usize) -> usize {
         let mut caches = self.caches.lock();
-        caches.is_registered = caches.trim(bytes) > 0;
-        caches.is_registered
+        let left = caches.trim(bytes);
+        caches.is_registered = left > 0;
+        left
     }
 
-    /// Evicts everything if the last use was before the tick `since`. Returns as [`trim`](Self::trim).
+    /// Evicts everything if the last use was before the tick `since`. Returns whether anything is left.
     pub(crate) fn keep_if_used(&self, since: u64) -> bool {
         let is_used = self.caches.lock().used_at >= since;
-        is_used || self.trim(0)
+        is_used || self.trim(0) > 0
     }
 
     /// Reads only what the page cache has, from a file that is open.
@@ -181,7 +183,13 @@ impl Reader {
         });
     }
 
+    /// Keeps what was just read.
     fn cache(self: &Arc<Self>, insert: impl FnOnce(&mut Caches)) {
+        self.insert(insert);
+        self.resources.trim_caches(Some(self));
+    }
+
+    fn insert(self: &Arc<Self>, insert: impl FnOnce(&mut Caches)) {
         let mut caches = self.caches.lock();
         insert(&mut caches);
         caches.update_charge();
@@ -191,7 +199,6 @@ impl Reader {
         if !was_registered {
             self.resources.register_cache(self);
         }
-        self.resources.trim_caches();
     }
 
     fn read_scope(self: &Arc<Self>, read: &Read, wait: Wait) -> Option<Loaded> {

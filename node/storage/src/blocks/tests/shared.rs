@@ -76,6 +76,37 @@ fn a_reader_advances_although_the_cache_keeps_nothing() {
 }
 
 #[test]
+fn a_scan_reads_each_byte_about_once_although_indexes_fill_the_cache() {
+    for per_frame in [4, 20, 1000] {
+        let node = Node::new(4 << 20, 64);
+        let disk = SimDisk::new();
+        let (mut store, ..) = open(&disk, StoreOptions::new(StoreLog::Own)).unwrap();
+        store.attach(&node.resources);
+        for n in 0..2000 / per_frame {
+            store.push(index(n + 1), messages(n, n * per_frame + 1, per_frame, 1000));
+        }
+        assert!(run(&mut store, &disk, FlushWant::Sync, None));
+        let mut indexes = node.resources.budget.charge(Pool::ReadCache);
+        indexes.set(4 << 20);
+        node.idle();
+        let (before, cached) = (disk.bytes_read(), node.cached());
+        (1..=2000).for_each(|raw| assert_eq!(node.read(&disk, &store, raw), Some(payload(raw, 1000))));
+        let read = disk.bytes_read() - before;
+        assert!(read < 2500 * 1000, "{read} bytes read from frames of {per_frame} messages");
+        assert!(node.cached() <= cached + (512 << 10), "{}", node.cached());
+    }
+}
+
+#[test]
+fn caches_leave_space_for_the_indexes_that_share_their_pool() {
+    let node = Node::new(4 << 20, 64);
+    let mut indexes = node.resources.budget.charge(Pool::ReadCache);
+    indexes.set(2 << 20);
+    let _stores: Vec<_> = (0..40).map(|_| node.store(FlushWant::Sync)).collect();
+    assert!((3 << 20..4 << 20).contains(&node.cached()), "{}", node.cached());
+}
+
+#[test]
 fn corruption_found_by_the_pool_is_reported_to_the_reader() {
     let node = Node::new(4 << 20, 8);
     let (disk, store) = node.store(FlushWant::Sync);
