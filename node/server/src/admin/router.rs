@@ -103,8 +103,8 @@ extractable! {
 
 pub(crate) fn build(handlers: Handlers) -> Router {
     let stream = "/v1/streams/{account}/{name}";
-    let budget = Arc::clone(&handlers.config.budget);
-    let large = |page: MethodRouter<Shared>| page.layer(from_fn_with_state(PageTurns::new(&budget), in_turn));
+    let turns = PageTurns::new(&handlers.config.budget);
+    let large = |page: MethodRouter<Shared>| page.layer(from_fn_with_state(turns.for_another_route(), in_turn));
     Router::new()
         .route("/", get(monitor::index))
         .route("/livez", get(health::livez))
