@@ -1,9 +1,11 @@
 //! The counters that the parts of a node share.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
 
+use super::permit::AccountPermits;
 use super::{Growth, Limit, Limits, Pressure, Purpose};
 
 /// Beyond this size the page cache serves reads as well, and the kernel can reclaim it.
@@ -75,7 +77,7 @@ impl Pool {
     }
 }
 
-/// A node's memory limit, count limits and current use. No method takes a lock.
+/// A node's memory limit, count limits and current use. No public method takes a lock.
 #[derive(Debug)]
 pub struct MemoryBudget {
     limits: Limits,
@@ -86,6 +88,7 @@ pub struct MemoryBudget {
     peer_pressure: AtomicU8,
     pools: [AtomicUsize; Pool::ALL.len()],
     pub(super) permits: [AtomicUsize; Purpose::ALL.len()],
+    pub(super) accounts: Mutex<BTreeMap<String, Arc<AccountPermits>>>,
     pub(super) waiters: AtomicUsize,
     rejections: [AtomicU64; Growth::ALL.len()],
     limit_rejections: [AtomicU64; Limit::ALL.len()],
@@ -103,6 +106,7 @@ impl MemoryBudget {
             peer_pressure: AtomicU8::default(),
             pools: Default::default(),
             permits: Default::default(),
+            accounts: Mutex::default(),
             waiters: AtomicUsize::default(),
             rejections: Default::default(),
             limit_rejections: Default::default(),

@@ -4,20 +4,39 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Growth, MemoryBudget, Pressure};
+use super::permit::AccountPermits;
+use super::{Growth, MemoryBudget, Permit, Pressure, Purpose};
 
 /// A node's budget, combined with the pressure on the other nodes of one stream. Followers must apply whatever the
 /// leader admits, so the fullest node decides. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct GroupBudget {
     node: Arc<MemoryBudget>,
+    account: Option<Arc<AccountPermits>>,
     peers: Arc<AtomicU8>,
 }
 
 impl GroupBudget {
     /// The budget of a stream whose other nodes report no pressure.
     pub fn new(node: Arc<MemoryBudget>) -> Self {
-        Self { node, peers: Arc::default() }
+        Self { node, account: None, peers: Arc::default() }
+    }
+
+    /// As [`new`](Self::new), but its permits count for `account`.
+    #[doc(hidden)]
+    pub fn of_account(node: Arc<MemoryBudget>, account: &str) -> Self {
+        Self { account: Some(node.permits_of(account)), ..Self::new(node) }
+    }
+
+    /// A permit for no bytes, which counts for the stream's account.
+    #[doc(hidden)]
+    pub fn permit(&self, purpose: Purpose) -> Permit {
+        Permit::of_account(&self.node, purpose, self.account.clone())
+    }
+
+    /// Whether such a permit could grow now.
+    pub(crate) fn grants(&self, purpose: Purpose) -> bool {
+        self.node.grants(purpose, self.account.as_deref())
     }
 
     /// This node's budget.

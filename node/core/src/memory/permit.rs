@@ -1,10 +1,13 @@
 //! Memory that is reserved before it is allocated.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
 
-use super::MemoryBudget;
+use super::{MemoryBudget, Pool};
+
+/// An account gets no more once it has this many times the rest of a share. Alone, it can take four fifths.
+const ACCOUNT_TO_FREE_MAX: usize = 4;
 
 /// What a [`Permit`] is for. Each purpose has its own share of the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +33,13 @@ pub enum Purpose {
     Acks,
     /// The dead letters that unacknowledged messages can become.
     PendingLetters,
+    /// Direct gets that wait for the disk or for their client.
+    Gets,
 }
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::LookAhead,
         Self::Replies,
         Self::ShortReplies,
@@ -45,6 +50,7 @@ impl Purpose {
         Self::Pulls,
         Self::Acks,
         Self::PendingLetters,
+        Self::Gets,
     ];
 
     /// The name in metrics.
@@ -60,13 +66,14 @@ impl Purpose {
             Self::Pulls => "pulls",
             Self::Acks => "acks",
             Self::PendingLetters => "pending_letters",
+            Self::Gets => "gets",
         }
     }
 
     /// Deliveries only reserve space in a pool. Pending letters fit between the use at which writes are rejected and
     /// the limit. The other shares and the pools, whose caches shrink under pressure, add up to about that use.
-    fn share(self, limit: u64) -> usize {
-        let share = usize::try_from(limit / 16).unwrap_or(usize::MAX);
+    fn share(self, budget: &MemoryBudget) -> usize {
+        let share = usize::try_from(budget.limit() / 16).unwrap_or(usize::MAX);
         match self {
             Self::LookAhead | Self::Pages | Self::Pulls | Self::Acks => share,
             Self::LogReads => share.min(256 << 20),
@@ -74,7 +81,30 @@ impl Purpose {
             Self::Replies => share.min(64 << 20),
             Self::ShortReplies => share.min(64 << 20) / 4,
             Self::Deliveries | Self::RemoteDeliveries | Self::PendingLetters => share.saturating_mul(2),
+            Self::Gets => budget.capacity(Pool::Requests),
         }
+    }
+}
+
+/// The bytes of one account's permits, by purpose.
+#[derive(Debug, Default)]
+pub(super) struct AccountPermits([AtomicUsize; Purpose::ALL.len()]);
+
+impl MemoryBudget {
+    pub(super) fn permits_of(&self, account: &str) -> Arc<AccountPermits> {
+        let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(accounts.entry(account.to_owned()).or_default())
+    }
+
+    /// Whether `account` would get a permit now.
+    pub(super) fn grants(&self, purpose: Purpose, account: Option<&AccountPermits>) -> bool {
+        self.reserved(purpose) < self.granted_below(purpose, account)
+    }
+
+    /// The total of all permits at which `account` gets no more. So what it has must leave memory for the others.
+    fn granted_below(&self, purpose: Purpose, account: Option<&AccountPermits>) -> usize {
+        let own = account.map_or(0, |permits| permits.0[purpose as usize].load(Relaxed));
+        purpose.share(self).saturating_sub(own / ACCOUNT_TO_FREE_MAX)
     }
 }
 
@@ -103,6 +133,7 @@ impl Destination {
 pub struct Permit {
     budget: Arc<MemoryBudget>,
     purpose: Purpose,
+    account: Option<Arc<AccountPermits>>,
     destination: Option<Arc<Destination>>,
     bytes: usize,
 }
@@ -110,12 +141,26 @@ pub struct Permit {
 impl Permit {
     /// A permit for no bytes.
     pub fn new(budget: &Arc<MemoryBudget>, purpose: Purpose) -> Self {
-        Self { budget: Arc::clone(budget), purpose, destination: None, bytes: 0 }
+        Self::of_account(budget, purpose, None)
+    }
+
+    pub(super) fn of_account(
+        budget: &Arc<MemoryBudget>,
+        purpose: Purpose,
+        account: Option<Arc<AccountPermits>>,
+    ) -> Self {
+        Self { budget: Arc::clone(budget), purpose, account, destination: None, bytes: 0 }
     }
 
     /// A permit for no bytes that also counts for `destination`.
     pub fn towards(budget: &Arc<MemoryBudget>, purpose: Purpose, destination: &Arc<Destination>) -> Self {
-        Self { budget: Arc::clone(budget), purpose, destination: Some(Arc::clone(destination)), bytes: 0 }
+        Self {
+            budget: Arc::clone(budget),
+            purpose,
+            account: None,
+            destination: Some(Arc::clone(destination)),
+            bytes: 0,
+        }
     }
 
     /// The bytes that it covers.
@@ -127,11 +172,14 @@ impl Permit {
     /// small requests cannot starve a large one.
     pub fn try_grow_to(&mut self, bytes: usize) -> bool {
         let Some(more @ 1..) = bytes.checked_sub(self.bytes) else { return true };
-        let share = self.purpose.share(self.budget.limit());
-        let grow = |reserved: usize| reserved.checked_add(more).filter(|_| reserved < share);
+        let bound = self.budget.granted_below(self.purpose, self.account.as_deref());
+        let grow = |reserved: usize| reserved.checked_add(more).filter(|_| reserved < bound);
         let is_granted = self.budget.permits[self.purpose as usize].fetch_update(Relaxed, Relaxed, grow).is_ok();
         if is_granted {
             self.bytes = bytes;
+            if let Some(account) = &self.account {
+                account.0[self.purpose as usize].fetch_add(more, Relaxed);
+            }
             if let Some(destination) = &self.destination {
                 destination.reserved.fetch_add(more, Relaxed);
                 destination.total.fetch_add(more, Relaxed);
@@ -153,6 +201,9 @@ impl Permit {
     fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.budget.permits[self.purpose as usize].fetch_sub(bytes, Relaxed);
+        if let Some(account) = &self.account {
+            account.0[self.purpose as usize].fetch_sub(bytes, Relaxed);
+        }
         if let Some(destination) = &self.destination {
             destination.reserved.fetch_sub(bytes, Relaxed);
         }
@@ -168,7 +219,7 @@ impl Drop for Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::Limits;
+    use crate::memory::{GroupBudget, Limits};
 
     #[test]
     fn only_the_last_permit_exceeds_its_share() {
@@ -181,6 +232,22 @@ mod tests {
         assert_eq!(budget.reserved(Purpose::Replies), 510);
         drop(second);
         assert!(first.try_grow_to(500));
+    }
+
+    #[test]
+    fn every_account_leaves_a_part_of_each_share_to_the_next() {
+        let budget = MemoryBudget::new(16_000, Limits::default());
+        for purpose in [Purpose::LookAhead, Purpose::Pulls, Purpose::Acks, Purpose::Gets] {
+            let take_all = |account| {
+                let mut permit = GroupBudget::of_account(Arc::clone(&budget), account).permit(purpose);
+                while permit.try_grow_to(permit.bytes() + 1) {}
+                permit
+            };
+            let taken = ["a", "a", "b", "c"].map(take_all);
+            assert_eq!(taken.each_ref().map(Permit::bytes), [800, 0, 160, 32]);
+            drop(taken);
+            assert_eq!(take_all("b").bytes(), 800);
+        }
     }
 
     #[test]

@@ -88,6 +88,12 @@ impl Machine {
         if consumers.is_paused_by_letters(&self.budget) {
             return Some(CONSUMERS_PAUSED.to_owned());
         }
+        if let Some(name) = consumers.short_of_letter_permits(&self.budget) {
+            return Some(format!(
+                "consumer {name} is limited below its max_ack_pending: \
+                 more pending messages on its leader's node would not fit in memory as dead letters"
+            ));
+        }
         let (name, max) = consumers.limited_by_letters(&self.budget)?;
         Some(format!(
             "consumer {name} is limited to {max} pending messages, below its max_ack_pending: \

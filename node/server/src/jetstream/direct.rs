@@ -8,7 +8,7 @@ use bytes::Bytes;
 use headwater_broker::{Inbound, Router};
 use headwater_core::budget::Budget;
 use headwater_core::ids::StreamSeq;
-use headwater_core::memory::{Capacity, Permit, Waiter};
+use headwater_core::memory::{Capacity, Growth, Permit, Purpose, Waiter};
 use headwater_core::stream::{Damaged, Records, StorageKind};
 use headwater_protocol::api::level;
 use headwater_protocol::api::route::ApiRoute;
@@ -54,21 +54,24 @@ pub(crate) fn serve(router: &Router, replica: &Replica, turns: &Arc<Mutex<()>>, 
     let (held, permits, is_full) = (out.held.take(), std::mem::take(&mut out.permits), out.is_full);
     let (turns, mut is_long) = (Arc::clone(turns), out.has_sent);
     let held_bytes: usize = held.iter().flatten().map(|(headers, payload)| headers.len() + payload.len()).sum();
-    let Some(charge) = replica.charge_request(WAITING_BYTES + msg.subject.len() + msg.payload.len() + held_bytes)
-    else {
+    let unreserved_bytes = held_bytes.saturating_sub(permits.iter().map(Permit::bytes).sum());
+    let budget = replica.read(|view| view.budget().clone());
+    let mut permit = budget.permit(Purpose::Gets);
+    if !permit.try_grow_to(WAITING_BYTES + msg.subject.len() + msg.payload.len() + unreserved_bytes) {
+        budget.node().count_rejection(Growth::Request);
         return out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));
-    };
+    }
     let (router, replica, reply) = (router.clone(), replica.clone(), Bytes::copy_from_slice(reply));
     spawn(async move {
         let (mut out, mut is_complete) =
             (Outbox { held, permits, is_full, ..Outbox::new(&router, &replica, &reply) }, is_complete);
-        let mut last_capacity = Instant::now();
+        let (mut last_capacity, _permit) = (Instant::now(), permit);
         while out.release().await && !is_complete {
             is_long |= out.is_full || out.has_sent;
             if !std::mem::take(&mut out.is_full) || std::mem::take(&mut out.has_sent) {
                 last_capacity = Instant::now();
             } else if last_capacity.elapsed() < TURN_TIMEOUT {
-                let waiter = Waiter::new(charge.budget());
+                let waiter = Waiter::new(budget.node());
                 tokio::time::sleep(waiter.pause()).await;
             } else {
                 out.conclude(Err(Stop::Status(TOO_MANY_REQUESTS)));

@@ -17,9 +17,9 @@ pub(super) struct LookAhead(Option<Permit>);
 impl LookAhead {
     /// Whether there is memory for one more message beside those that are `waiting`.
     pub(super) fn reserve_next(&mut self, waiting: usize, budget: Option<&GroupBudget>) -> bool {
-        let Some(budget) = budget.map(GroupBudget::node).filter(|_| waiting >= WAITING_HIGH) else { return true };
-        budget.pressure() < Pressure::High
-            && self.0.get_or_insert_with(|| Permit::new(budget, Purpose::LookAhead)).try_grow_to(bytes_for(waiting))
+        let Some(budget) = budget.filter(|_| waiting >= WAITING_HIGH) else { return true };
+        budget.node().pressure() < Pressure::High
+            && self.0.get_or_insert_with(|| budget.permit(Purpose::LookAhead)).try_grow_to(bytes_for(waiting))
     }
 
     /// Returns the memory of the messages that no longer wait.

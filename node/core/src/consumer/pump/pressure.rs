@@ -49,6 +49,20 @@ impl ConsumerSet {
         Some((limited.config().name.as_str(), max))
     }
 
+    /// The name of a consumer that may have no more pending messages, because those of all the node's consumers fill
+    /// the share for their letters.
+    #[doc(hidden)]
+    pub fn short_of_letter_permits(&self, budget: &GroupBudget) -> Option<&str> {
+        if budget.grants(Purpose::PendingLetters) {
+            return None;
+        }
+        let limited = self.with_letters().find(|state| {
+            let configured = state.config().max_ack_pending.map_or(u64::MAX, u64::from);
+            (ACK_PENDING_CRITICAL..configured).contains(&(state.pending_count() as u64))
+        })?;
+        Some(limited.config().name.as_str())
+    }
+
     /// Whether any consumer gets no new messages because of the held letters. Letters can outlive all consumers.
     #[doc(hidden)]
     pub fn is_paused_by_letters(&self, budget: &GroupBudget) -> bool {
@@ -77,7 +91,7 @@ impl ConsumerPump {
     /// Reserves memory for the letters that `pending` messages can become, across all streams of the node.
     pub(super) fn reserve_for_letters(&mut self, pending: u64) -> bool {
         let Some(budget) = &self.budget else { return true };
-        let permit = self.letters_permit.get_or_insert_with(|| Permit::new(budget.node(), Purpose::PendingLetters));
+        let permit = self.letters_permit.get_or_insert_with(|| budget.permit(Purpose::PendingLetters));
         permit.try_grow_to(reserved_letter_bytes(pending))
     }
 
@@ -94,11 +108,11 @@ impl ConsumerPump {
         let reason = if let AckVerb::Term { reason: Some(reason) } = &ack.verb { reason.len() } else { 0 };
         let bytes = *held + size_of::<Ack>() + ack.reply.as_ref().map_or(0, |reply| reply.len()) + reason;
         if bytes > ACKS_RESERVED_BYTES
-            && let Some(node) = self.budget.as_ref().map(GroupBudget::node)
+            && let Some(budget) = &self.budget
         {
-            let permit = permit.get_or_insert_with(|| Permit::new(node, Purpose::Acks));
+            let permit = permit.get_or_insert_with(|| budget.permit(Purpose::Acks));
             if !permit.try_grow_to(bytes.next_multiple_of(ACKS_RESERVED_BYTES)) {
-                node.count_rejection(Growth::Request);
+                budget.node().count_rejection(Growth::Request);
                 return false;
             }
         }
@@ -115,13 +129,13 @@ impl ConsumerPump {
     ) -> bool {
         let text_bytes = request.reply.len() + group.map_or(0, |it| it.group.len() + it.pin.len());
         let is_reserved = self.requests.len() < PULLS_RESERVED && text_bytes <= RESERVED_TEXT_BYTES_MAX;
-        let Some(node) = self.budget.as_ref().map(GroupBudget::node).filter(|_| !is_reserved) else { return true };
-        if !node.admit(Growth::Pull) {
+        let Some(budget) = self.budget.as_ref().filter(|_| !is_reserved) else { return true };
+        if !budget.node().admit(Growth::Pull) {
             return false;
         }
-        let is_granted = permit.insert(Permit::new(node, Purpose::Pulls)).try_grow_to(PULL_BYTES + text_bytes);
+        let is_granted = permit.insert(budget.permit(Purpose::Pulls)).try_grow_to(PULL_BYTES + text_bytes);
         if !is_granted {
-            node.count_rejection(Growth::Pull);
+            budget.node().count_rejection(Growth::Pull);
         }
         is_granted
     }

@@ -67,6 +67,23 @@ fn the_streams_of_a_node_share_the_memory_for_future_letters() {
 }
 
 #[test]
+fn an_account_whose_consumers_fill_a_share_leaves_some_to_another() {
+    let node = MemoryBudget::new(8 << 20, Limits::default());
+    let mut leaders = [(); 4].map(|()| source(2000, 0).0);
+    let mut accounts = ["greedy", "greedy", "greedy", "other"].into_iter();
+    let used = leaders.each_mut().map(|leader| {
+        leader.pumps.set_budget(GroupBudget::of_account(node.clone(), accounts.next().unwrap()));
+        let id = leader.create(with_target());
+        leader.pull(id, "a", 2000);
+        let idle = leader.create(json!({"deliver_policy": "new"}));
+        (0..400).for_each(|_| leader.pull(idle, &"i".repeat(768), 1));
+        (leader.run(0).len(), leader.info(idle).num_waiting)
+    });
+    assert_eq!(used[2], (16, 0));
+    assert!(used[3].0 > 500 && used[3].1 > 50, "{used:?}");
+}
+
+#[test]
 fn waiting_pulls_have_a_share_and_every_consumer_keeps_a_few() {
     let (mut leader, budget) = source(0, 1 << 20);
     let (greedy, other) = (leader.create(json!({"max_waiting": 10_000})), leader.create(json!({})));

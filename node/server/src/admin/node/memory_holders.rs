@@ -25,7 +25,8 @@ pub(crate) async fn holders(
     for pool in Pool::ALL.into_iter().filter(|pool| *pool != Pool::Reserved) {
         add(pool.label(), budget.charged(pool));
     }
-    for purpose in [Purpose::LookAhead, Purpose::Pages, Purpose::Pulls, Purpose::Acks, Purpose::LogReads] {
+    for purpose in [Purpose::LookAhead, Purpose::Pages, Purpose::Pulls, Purpose::Acks, Purpose::Gets, Purpose::LogReads]
+    {
         add(purpose.label(), budget.reserved(purpose));
     }
     add("subscriptions", broker.subscription_bytes());

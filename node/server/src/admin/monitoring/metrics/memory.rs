@@ -26,7 +26,7 @@ pub(super) fn register(budget: &MemoryBudget, holders: BTreeMap<&'static str, u6
     for purpose in Purpose::ALL {
         pools.get_or_create(&[("pool", purpose.label())]).set(whole(budget.reserved(purpose)));
     }
-    registry.register("memory_pool_bytes", "Bytes in each kind of cache or queue", pools);
+    registry.register("memory_pool_bytes", "Bytes that each kind of cache or queue holds or has reserved", pools);
 
     let by_holder = Labeled::<Gauge>::default();
     for (holder, bytes) in holders {
