@@ -91,7 +91,6 @@ async fn survive(
     }
     let seen = bystander.stop()?;
     report.push(format!("peak {:?} MiB; the bystander's {seen}", peaks()));
-    ensure!(seen.slowest() <= ANSWER_TIME_MAX, "the bystander waited {:.2?}", seen.slowest());
     if !plan.multipliers.iter().any(|it| it.stores()) {
         until_writes_resume(cluster).await.context("after the flood")?;
     }
@@ -109,7 +108,10 @@ async fn survive(
     }
     until_writes_resume(cluster).await.context("after the restart")?;
     report.push(format!("peak {:?} MiB in the restart", peaks()));
-    cluster.check_alive()
+    cluster.check_alive()?;
+    // Last, so that a slow answer hides no other failure.
+    ensure!(seen.slowest() <= ANSWER_TIME_MAX, "the bystander waited {:.2?}", seen.slowest());
+    Ok(())
 }
 
 /// Never returns.
