@@ -26,7 +26,8 @@ pub use capacity::{Capacity, Waiter};
 #[doc(hidden)]
 pub use copies::Headroom;
 pub(crate) use copies::{
-    CATALOG_COPIES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES, ORDINARY_STREAM_BYTES, STREAM_COPIES,
+    CATALOG_COPIES, FIRST_USE_BYTES, ORDERED_FIRST_USE_BYTES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES,
+    ORDINARY_STREAM_BYTES, STREAM_COPIES,
 };
 pub use creation::NO_MEMORY_FOR_STREAM;
 pub use group::GroupBudget;

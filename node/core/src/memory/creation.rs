@@ -5,8 +5,8 @@ use std::sync::Arc;
 use headwater_protocol::api::error::{self, ApiError};
 
 use super::{
-    CATALOG_COPIES, GroupBudget, Growth, Headroom, Limit, MemoryBudget, ORDINARY_CONSUMER_BYTES, ORDINARY_STREAM_BYTES,
-    Pressure, Reading, STREAM_COPIES,
+    CATALOG_COPIES, GroupBudget, Growth, Headroom, Limit, MemoryBudget, ORDERED_FIRST_USE_BYTES,
+    ORDINARY_CONSUMER_BYTES, ORDINARY_STREAM_BYTES, Pressure, Reading, STREAM_COPIES,
 };
 
 /// The answer when no node has memory for a stream or a replica.
@@ -143,7 +143,9 @@ impl GroupBudget {
         }
         let is_reserved = !is_durable && count < READERS_RESERVED && config_bytes <= SMALL_CONFIG_BYTES;
         let growth = if is_durable { Growth::Consumer } else { Growth::Reader };
-        let headroom = (count as u64).saturating_mul(CONSUMER_HEADROOM_BYTES);
+        // The node's headroom includes the first use of this stream's consumers, which takes at most this much.
+        let first_use = (count as u64).saturating_mul(ORDERED_FIRST_USE_BYTES).min(self.node().copy_bytes());
+        let headroom = (count as u64).saturating_mul(CONSUMER_HEADROOM_BYTES).saturating_add(first_use);
         let headroom = headroom.saturating_add(self.headroom_for_config(0, config_bytes));
         if is_reserved || (self.admit(growth) && self.node().admit_headroom(growth, headroom)) {
             Ok(())

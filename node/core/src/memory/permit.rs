@@ -35,11 +35,13 @@ pub enum Purpose {
     PendingLetters,
     /// Direct gets that wait for the disk or for their client.
     Gets,
+    /// The first few messages of each consumer that wait for their order keys.
+    FirstLookAhead,
 }
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::LookAhead,
         Self::Replies,
         Self::ShortReplies,
@@ -51,6 +53,7 @@ impl Purpose {
         Self::Acks,
         Self::PendingLetters,
         Self::Gets,
+        Self::FirstLookAhead,
     ];
 
     /// The name in metrics.
@@ -67,6 +70,7 @@ impl Purpose {
             Self::Acks => "acks",
             Self::PendingLetters => "pending_letters",
             Self::Gets => "gets",
+            Self::FirstLookAhead => "first_look_ahead",
         }
     }
 
@@ -76,6 +80,7 @@ impl Purpose {
         let share = usize::try_from(budget.limit() / 16).unwrap_or(usize::MAX);
         match self {
             Self::LookAhead | Self::Pages | Self::Pulls | Self::Acks => share,
+            Self::FirstLookAhead => share / 2,
             Self::LogReads => share.min(256 << 20),
             // Building more at once would only take more threads.
             Self::Replies => share.min(64 << 20),

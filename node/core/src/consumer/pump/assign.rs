@@ -121,6 +121,7 @@ impl ConsumerPump {
                 return;
             }
             self.take_message(seq, source, true);
+            self.first_use = None;
             self.pin_front(now);
             if let Some((_, waiting)) = self.requests.front() {
                 self.permits.spend(waiting, content_len + FRAMING_BYTES);

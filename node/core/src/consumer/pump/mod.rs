@@ -60,7 +60,7 @@ use super::state::{ConsumerState, SequencePair};
 use super::view::MessageView;
 use crate::budget::Budget;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::memory::{GroupBudget, Permit, Waiter};
+use crate::memory::{GroupBudget, Headroom, Permit, Waiter};
 
 /// A delivery that is assigned to a request and not yet sent.
 #[derive(Clone, Copy, Debug)]
@@ -206,6 +206,8 @@ pub struct ConsumerPump {
     /// Of the oldest undelivered and the oldest unacknowledged message.
     known_times: [lag::KnownTime; 2],
     budget: Option<GroupBudget>,
+    /// For the queues and tables that its first pull and delivery allocate. `None` after that delivery.
+    first_use: Option<Headroom>,
 }
 
 impl ConsumerPump {
@@ -250,6 +252,7 @@ impl ConsumerPump {
             last_ack_at: None,
             known_times: Default::default(),
             budget: None,
+            first_use: None,
         }
     }
 

@@ -5,7 +5,9 @@
 use super::super::config::ConsumerConfig;
 use super::super::set::ConsumerSet;
 use super::{Ack, AckVerb, ConsumerPump, GroupRequest, PullRequest};
-use crate::memory::{GroupBudget, Growth, Permit, Pressure, Purpose};
+use crate::memory::{
+    FIRST_USE_BYTES, GroupBudget, Growth, Headroom, ORDERED_FIRST_USE_BYTES, Permit, Pressure, Purpose,
+};
 use crate::stream::StreamState;
 
 /// The default of `max_ack_pending`, so most consumers notice nothing.
@@ -17,6 +19,8 @@ const PULLS_RESERVED: usize = 4;
 const RESERVED_TEXT_BYTES_MAX: usize = 256;
 /// The memory of a waiting pull, besides that text.
 const PULL_BYTES: usize = 256;
+/// The part of a consumer's first use that its first pull allocates.
+const FIRST_PULL_BYTES: u64 = 2 << 10;
 /// The acks that may always wait. That is enough for the default of `max_ack_pending`.
 const ACKS_RESERVED_BYTES: usize = 256 << 10;
 /// The memory of a held letter.
@@ -71,6 +75,24 @@ impl ConsumerSet {
 }
 
 impl ConsumerPump {
+    /// A consumer's first pulls and deliveries are never refused, so their memory is kept free from the start.
+    pub(super) fn set_budget(&mut self, budget: Option<GroupBudget>) {
+        self.first_use = budget.as_ref().map(|budget| Headroom::new(budget.node(), self.first_use_bytes()));
+        self.budget = budget;
+    }
+
+    /// The measured use now includes the queues for pulls.
+    pub(super) fn release_first_pull(&mut self) {
+        let left = self.first_use_bytes() - FIRST_PULL_BYTES;
+        if let Some(headroom) = &mut self.first_use {
+            headroom.set(left);
+        }
+    }
+
+    fn first_use_bytes(&self) -> u64 {
+        if self.order.is_some() { ORDERED_FIRST_USE_BYTES } else { FIRST_USE_BYTES }
+    }
+
     pub(super) fn ack_pending_max(&self, config: &ConsumerConfig) -> u64 {
         let configured = config.max_ack_pending.map_or(u64::MAX, u64::from);
         match self.budget.as_ref().map(GroupBudget::pressure) {

@@ -67,7 +67,7 @@ impl PumpSet {
 
     /// Adds or replaces a pump. `last_seq` is the stream's.
     pub fn insert(&mut self, mut pump: ConsumerPump, last_seq: StreamSeq) {
-        pump.budget.clone_from(&self.budget);
+        pump.set_budget(self.budget.clone());
         let id = pump.id();
         self.remove(id);
         self.slots.insert(id, Box::new(Slot { pump, deadline: None, last_match: last_seq, had_pending: false }));

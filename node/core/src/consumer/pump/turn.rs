@@ -269,6 +269,7 @@ impl ConsumerPump {
         let awaits_count = self.is_counting && !self.cursor.cannot_count;
         let is_ready = |arrival: &mut Arrival| !(arrival.request.no_wait && awaits_count);
         while let Some(Arrival { request, group, ticket }) = self.arrivals.pop_front_if(is_ready) {
+            self.release_first_pull();
             if group.as_ref().is_some_and(|group| !self.admit_to_group(&request, group, now, out)) {
                 continue;
             }

@@ -200,6 +200,34 @@ fn consumers_share_the_memory_for_look_ahead_and_continue_when_one_returns_it() 
 }
 
 #[test]
+fn the_first_waiting_messages_of_all_consumers_have_a_share() {
+    // A thirty-second of the limit holds the first step of four consumers.
+    let (mut leader, _budget) = behind_a_stuck_key(100, 2 << 20);
+    let ids = [(); 20].map(|()| pull_in_order(&mut leader));
+    assert_eq!(leader.run(0).len(), 20 + 4, "only those get as far as the other key");
+    leader.pumps.remove(ids[0]);
+    assert_eq!(leader.run(SECOND).len(), 1);
+}
+
+#[test]
+fn memory_is_kept_free_for_consumers_until_they_deliver() {
+    let (mut leader, budget) = source(0, 8 << 20);
+    let mut ids = Vec::new();
+    while budget.admit_consumer(ids.len(), true, 500).is_ok() {
+        ids.push(leader.create(json!({})));
+    }
+    assert!((1000..1100).contains(&ids.len()), "{}", ids.len());
+    assert!(budget.node().observe(0) < Pressure::High, "they alone stop no publisher");
+    assert_eq!(budget.node().observe(2 << 20), Pressure::High);
+    ids.iter().for_each(|id| leader.pull(*id, "a", 1));
+    leader.run(0);
+    assert_eq!(budget.node().copy_bytes(), 2048 * ids.len() as u64);
+    leader.publish("s", 1);
+    assert_eq!(leader.run(0).len(), ids.len());
+    assert_eq!(budget.node().observe(2 << 20), Pressure::Normal);
+}
+
+#[test]
 fn look_ahead_pauses_at_high_pressure() {
     let (mut leader, budget) = behind_a_stuck_key(100, 1 << 30);
     budget.node().observe(3 << 28);

@@ -29,6 +29,7 @@ pub(crate) async fn holders(
     {
         add(purpose.label(), budget.reserved(purpose));
     }
+    add(Purpose::LookAhead.label(), budget.reserved(Purpose::FirstLookAhead));
     add("subscriptions", broker.subscription_bytes());
     add("connections", broker.client_count() * CONNECTION_BYTES);
     let mut sums = [0; 6];

@@ -36,7 +36,7 @@ pub(super) fn register(budget: &MemoryBudget, holders: BTreeMap<&'static str, u6
     gauge(
         registry,
         "memory_headroom_bytes",
-        "Memory kept free for copies of large ids and configurations",
+        "Memory kept free for copies of large state, and for consumers that have yet to deliver",
         budget.copy_bytes(),
     );
     gauge(
