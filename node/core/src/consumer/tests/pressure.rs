@@ -1,5 +1,7 @@
 //! Delivery near the memory limit.
 
+use std::sync::Arc;
+
 use serde_json::json;
 
 use super::leader::Leader;
@@ -72,7 +74,7 @@ fn an_account_whose_consumers_fill_a_share_leaves_some_to_another() {
     let mut leaders = [(); 4].map(|()| source(2000, 0).0);
     let mut accounts = ["greedy", "greedy", "greedy", "other"].into_iter();
     let used = leaders.each_mut().map(|leader| {
-        leader.pumps.set_budget(GroupBudget::of_account(node.clone(), accounts.next().unwrap()));
+        leader.pumps.set_budget(GroupBudget::of_account(Arc::clone(&node), accounts.next().unwrap()));
         let id = leader.create(with_target());
         leader.pull(id, "a", 2000);
         let idle = leader.create(json!({"deliver_policy": "new"}));
