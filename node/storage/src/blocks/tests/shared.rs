@@ -89,6 +89,7 @@ fn a_scan_reads_each_byte_about_once_although_indexes_fill_the_cache() {
         let mut indexes = node.resources.budget.charge(Pool::ReadCache);
         indexes.set(4 << 20);
         node.idle();
+        let _others: Vec<_> = (0..40).map(|_| node.store(FlushWant::Sync)).collect();
         let (before, cached) = (disk.bytes_read(), node.cached());
         (1..=2000).for_each(|raw| assert_eq!(node.read(&disk, &store, raw), Some(payload(raw, 1000))));
         let read = disk.bytes_read() - before;
