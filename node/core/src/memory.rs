@@ -9,6 +9,7 @@ mod capacity;
 mod copies;
 mod creation;
 pub mod details;
+mod first_use;
 mod group;
 mod limits;
 mod log_pins;
@@ -26,10 +27,10 @@ pub use capacity::{Capacity, Waiter};
 #[doc(hidden)]
 pub use copies::Headroom;
 pub(crate) use copies::{
-    CATALOG_COPIES, FIRST_USE_BYTES, ORDERED_FIRST_USE_BYTES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES,
-    ORDINARY_STREAM_BYTES, STREAM_COPIES,
+    CATALOG_COPIES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES, ORDINARY_STREAM_BYTES, STREAM_COPIES,
 };
 pub use creation::NO_MEMORY_FOR_STREAM;
+pub(crate) use first_use::{FirstUse, Standing};
 pub use group::GroupBudget;
 pub use limits::{Limit, Limits};
 #[doc(hidden)]

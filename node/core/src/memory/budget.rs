@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
+use super::first_use::FirstUses;
 use super::permit::AccountPermits;
 use super::{Growth, Limit, Limits, Pressure, Purpose};
 
@@ -84,6 +85,7 @@ pub struct MemoryBudget {
     limit: AtomicU64,
     used: AtomicU64,
     pub(super) copies: AtomicU64,
+    pub(super) first_uses: FirstUses,
     pressure: AtomicU8,
     peer_pressure: AtomicU8,
     pools: [AtomicUsize; Pool::ALL.len()],
@@ -102,6 +104,7 @@ impl MemoryBudget {
             limit: limit.into(),
             used: AtomicU64::default(),
             copies: AtomicU64::default(),
+            first_uses: FirstUses::default(),
             pressure: AtomicU8::default(),
             peer_pressure: AtomicU8::default(),
             pools: Default::default(),
@@ -139,6 +142,9 @@ impl MemoryBudget {
         let level = |used| self.pressure().next(used, self.limit());
         // The headroom for copies stops growth, also at the leaders that this node follows. It never stops readers.
         let pressure = level(used).max(level(used.saturating_add(self.copy_bytes())).min(Pressure::High));
+        if pressure < Pressure::Critical {
+            self.first_uses.at_critical.store(0, Relaxed);
+        }
         self.used.store(used, Relaxed);
         self.pressure.store(pressure.code(), Relaxed);
         pressure

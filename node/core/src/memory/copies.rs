@@ -2,8 +2,7 @@
 //!
 //! A checkpoint, a snapshot install and a restart each hold the state again for a moment. The memory above
 //! [`High`](super::Pressure::High) covers that for ordinary ids and configurations, but not for large ones. So every
-//! replica and the catalog declare what their copies would take beyond that, and growth ends that much earlier. A
-//! leader does the same for each consumer that has yet to deliver.
+//! replica and the catalog declare what their copies would take beyond that, and growth ends that much earlier.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,12 +20,6 @@ pub(crate) const ORDINARY_ID_BYTES: usize = 64;
 pub(crate) const ORDINARY_CONSUMER_BYTES: usize = 1536;
 /// A stream's configuration up to this size needs no headroom, because the stream itself takes far more.
 pub(crate) const ORDINARY_STREAM_BYTES: usize = 4096;
-
-/// What a consumer grows by on its leader, once it has a waiting pull and a pending message. It is rounded down, or a
-/// restart could raise the pressure.
-pub(crate) const FIRST_USE_BYTES: u64 = 4 << 10;
-/// The same with an order key, and a few messages that wait for their keys.
-pub(crate) const ORDERED_FIRST_USE_BYTES: u64 = 6 << 10;
 
 /// The memory that one owner keeps free for copies of its state. Dropping it returns the bytes.
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use headwater_protocol::api::error::{self, ApiError};
 
 use super::{
-    CATALOG_COPIES, GroupBudget, Growth, Headroom, Limit, MemoryBudget, ORDERED_FIRST_USE_BYTES,
-    ORDINARY_CONSUMER_BYTES, ORDINARY_STREAM_BYTES, Pressure, Reading, STREAM_COPIES,
+    CATALOG_COPIES, GroupBudget, Growth, Headroom, Limit, MemoryBudget, ORDINARY_CONSUMER_BYTES, ORDINARY_STREAM_BYTES,
+    Pressure, Reading, STREAM_COPIES,
 };
 
 /// The answer when no node has memory for a stream or a replica.
@@ -16,7 +16,7 @@ const NO_MEMORY_FOR_CONSUMER: ApiError =
     ApiError::new(503, 10023, "insufficient resources: a node of this stream is near its memory limit");
 
 /// A stream with fewer consumers takes an ephemeral one at any pressure, so that it can always be read.
-const READERS_RESERVED: usize = 8;
+pub(super) const READERS_RESERVED: usize = 8;
 /// An election, a checkpoint and a snapshot transfer each handle all of a stream's consumers at once. Together they
 /// briefly take about this much for each.
 const CONSUMER_HEADROOM_BYTES: u64 = 1536;
@@ -142,10 +142,9 @@ impl GroupBudget {
             return Err(error::MAXIMUM_CONSUMERS_LIMIT);
         }
         let is_reserved = !is_durable && count < READERS_RESERVED && config_bytes <= SMALL_CONFIG_BYTES;
-        let growth = if is_durable { Growth::Consumer } else { Growth::Reader };
-        // The node's headroom includes the first use of this stream's consumers, which takes at most this much.
-        let first_use = (count as u64).saturating_mul(ORDERED_FIRST_USE_BYTES).min(self.node().copy_bytes());
-        let headroom = (count as u64).saturating_mul(CONSUMER_HEADROOM_BYTES).saturating_add(first_use);
+        let (growth, first_uses) =
+            if is_durable { (Growth::Consumer, self.node().first_use_bytes()) } else { (Growth::Reader, 0) };
+        let headroom = (count as u64).saturating_mul(CONSUMER_HEADROOM_BYTES).saturating_add(first_uses);
         let headroom = headroom.saturating_add(self.headroom_for_config(0, config_bytes));
         if is_reserved || (self.admit(growth) && self.node().admit_headroom(growth, headroom)) {
             Ok(())

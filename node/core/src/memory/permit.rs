@@ -75,7 +75,8 @@ impl Purpose {
     }
 
     /// Deliveries only reserve space in a pool. Pending letters fit between the use at which writes are rejected and
-    /// the limit. The other shares and the pools, whose caches shrink under pressure, add up to about that use.
+    /// the limit. The other shares add up to 31/64 of the limit, and the pools to about 3/8 once their caches have
+    /// shrunk. If all were full at once the node would be `critical`, where the queues shrink too.
     fn share(self, budget: &MemoryBudget) -> usize {
         let share = usize::try_from(budget.limit() / 16).unwrap_or(usize::MAX);
         match self {

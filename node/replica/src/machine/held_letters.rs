@@ -84,11 +84,11 @@ impl Machine {
 
     /// Why this replica gives some consumers no new messages, if it leads and the memory for letters is the cause.
     pub(crate) fn why_letters_pause(&self) -> Option<String> {
-        let consumers = self.leader.as_ref().map(|_| self.state.consumers())?;
+        let (pumps, consumers) = (&self.leader.as_ref()?.pumps.set, self.state.consumers());
         if consumers.is_paused_by_letters(&self.budget) {
             return Some(CONSUMERS_PAUSED.to_owned());
         }
-        if let Some(name) = consumers.short_of_letter_permits(&self.budget) {
+        if let Some(name) = pumps.short_of_letter_permits(consumers, &self.budget) {
             return Some(format!(
                 "consumer {name} is limited below its max_ack_pending: \
                  more pending messages on its leader's node would not fit in memory as dead letters"

@@ -59,6 +59,10 @@ impl ConsumerPump {
             }
             let ack_pending = self.ack_pending(state, new_in_turn).saturating_sub(acked);
             let Some((seq, source)) = self.next_message(state, view, ack_pending, now, decided) else { return };
+            if !self.admit_first_delivery(view) {
+                (self.paced_until, self.is_at_undeliverable) = (Some(now.plus_ns(MEMORY_PAUSE_NS)), true);
+                return;
+            }
             if !self.choose_request(state, view, ack_pending) {
                 return;
             }
@@ -121,7 +125,6 @@ impl ConsumerPump {
                 return;
             }
             self.take_message(seq, source, true);
-            self.first_use = None;
             self.pin_front(now);
             if let Some((_, waiting)) = self.requests.front() {
                 self.permits.spend(waiting, content_len + FRAMING_BYTES);
@@ -184,7 +187,7 @@ impl ConsumerPump {
 
     /// Ends this turn's deliveries at a message that cannot be read for now. A later turn tries it again.
     pub(super) fn wait_at_unreadable(&mut self, now: Timestamp) {
-        self.is_at_unreadable = true;
+        self.is_at_undeliverable = true;
         self.pause(now.plus_ns(UNREADABLE_PAUSE_NS));
     }
 
@@ -226,7 +229,10 @@ impl ConsumerPump {
             if stream.is_full_of_letters() || ack_pending >= self.pending_letters_max(stream) {
                 return None;
             }
-            if self.is_paused_by_letters(stream) || !self.reserve_for_letters(ack_pending + 1) {
+            let is_paused = self.is_paused_by_letters(stream);
+            let is_refused = !is_paused && !self.reserve_for_letters(ack_pending + 1);
+            self.lacks_letters_permit = is_refused && self.cursor.pending(state, view) + self.waiting_count() > 0;
+            if is_paused || is_refused {
                 self.paced_until = Some(now.plus_ns(MEMORY_PAUSE_NS));
                 return None;
             }

@@ -60,7 +60,7 @@ use super::state::{ConsumerState, SequencePair};
 use super::view::MessageView;
 use crate::budget::Budget;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::memory::{GroupBudget, Headroom, Permit, Waiter};
+use crate::memory::{FirstUse, GroupBudget, Permit, Waiter};
 
 /// A delivery that is assigned to a request and not yet sent.
 #[derive(Clone, Copy, Debug)]
@@ -179,8 +179,8 @@ pub struct ConsumerPump {
     work: u64,
     /// The next message is being loaded from disk.
     awaits_read: bool,
-    /// This turn has stopped at a message that cannot be read for now.
-    is_at_unreadable: bool,
+    /// This turn has stopped at a message that cannot be read for now, or that there is no memory to deliver.
+    is_at_undeliverable: bool,
     options: Options,
     pacing: pacing::Pacing,
     paced_until: Option<Timestamp>,
@@ -190,6 +190,8 @@ pub struct ConsumerPump {
     ack_memory: (usize, Option<Permit>),
     /// For the dead letters that its pending messages can become.
     letters_permit: Option<Permit>,
+    /// That permit could not grow when there last was a new message to deliver.
+    lacks_letters_permit: bool,
     /// There is a message to deliver, and a request has no capacity for it.
     waiter: Option<Waiter>,
     pin: Option<Pin>,
@@ -206,8 +208,8 @@ pub struct ConsumerPump {
     /// Of the oldest undelivered and the oldest unacknowledged message.
     known_times: [lag::KnownTime; 2],
     budget: Option<GroupBudget>,
-    /// For the queues and tables that its first pull and delivery allocate. `None` after that delivery.
-    first_use: Option<Headroom>,
+    /// `None` once it has delivered.
+    first_use: Option<FirstUse>,
 }
 
 impl ConsumerPump {
@@ -234,13 +236,14 @@ impl ConsumerPump {
             is_counting: false,
             work: 0,
             awaits_read: false,
-            is_at_unreadable: false,
+            is_at_undeliverable: false,
             options: Options::of(state),
             pacing: pacing::Pacing::default(),
             paced_until: None,
             permits: permits::TurnPermits::default(),
             ack_memory: (0, None),
             letters_permit: None,
+            lacks_letters_permit: false,
             waiter: None,
             pin: None,
             suspended_until: None,

@@ -4,8 +4,8 @@
 //! searches, and for the acks and naks that came before it. It also waits for capacity at its own client. A client
 //! takes its status for "the consumer is empty".
 //!
-//! A read error can last for minutes, so the request waits for only one more attempt. It then ends with 408, because
-//! 404 would deny that there is a message.
+//! A read error or a lack of memory can last for minutes, so the request waits for only one more attempt. It then ends
+//! with 408, because 404 would deny that there is a message.
 
 use super::super::state::ConsumerState;
 use super::super::status::Status;
@@ -62,8 +62,8 @@ impl ConsumerPump {
 
     /// Ends the `no_wait` requests after a turn has assigned what it could, unless more is about to be available.
     pub(super) fn end_no_wait(&mut self, decided: &Decided, now: Timestamp, out: &mut Vec<PumpAction>) {
-        if self.is_at_unreadable {
-            let waits = |waiting: &mut Waiting| !std::mem::replace(&mut waiting.has_met_unreadable, true);
+        if self.is_at_undeliverable {
+            let waits = |waiting: &mut Waiting| !std::mem::replace(&mut waiting.has_met_undeliverable, true);
             return self.requests.end_no_wait(Ending::Timeout, Ending::Timeout, waits, out);
         }
         if !self.requests.has_no_wait() || self.is_behind() {

@@ -3,11 +3,12 @@
 //! A termination is never rejected, so the leader bounds the memory of held dead letters by what it delivers (ADR 77).
 
 use super::super::config::ConsumerConfig;
+use super::super::op::ConsumerId;
 use super::super::set::ConsumerSet;
-use super::{Ack, AckVerb, ConsumerPump, GroupRequest, PullRequest};
-use crate::memory::{
-    FIRST_USE_BYTES, GroupBudget, Growth, Headroom, ORDERED_FIRST_USE_BYTES, Permit, Pressure, Purpose,
-};
+use super::super::state::ConsumerState;
+use super::super::view::MessageView;
+use super::{Ack, AckVerb, ConsumerPump, GroupRequest, PullRequest, PumpSet};
+use crate::memory::{FirstUse, GroupBudget, Growth, Permit, Pressure, Purpose, Standing};
 use crate::stream::StreamState;
 
 /// The default of `max_ack_pending`, so most consumers notice nothing.
@@ -19,8 +20,6 @@ const PULLS_RESERVED: usize = 4;
 const RESERVED_TEXT_BYTES_MAX: usize = 256;
 /// The memory of a waiting pull, besides that text.
 const PULL_BYTES: usize = 256;
-/// The part of a consumer's first use that its first pull allocates.
-const FIRST_PULL_BYTES: u64 = 2 << 10;
 /// The acks that may always wait. That is enough for the default of `max_ack_pending`.
 const ACKS_RESERVED_BYTES: usize = 256 << 10;
 /// The memory of a held letter.
@@ -53,20 +52,6 @@ impl ConsumerSet {
         Some((limited.config().name.as_str(), max))
     }
 
-    /// The name of a consumer that may have no more pending messages, because those of all the node's consumers fill
-    /// the share for their letters.
-    #[doc(hidden)]
-    pub fn short_of_letter_permits(&self, budget: &GroupBudget) -> Option<&str> {
-        if budget.grants(Purpose::PendingLetters) {
-            return None;
-        }
-        let limited = self.with_letters().find(|state| {
-            let configured = state.config().max_ack_pending.map_or(u64::MAX, u64::from);
-            (ACK_PENDING_CRITICAL..configured).contains(&(state.pending_count() as u64))
-        })?;
-        Some(limited.config().name.as_str())
-    }
-
     /// Whether any consumer gets no new messages because of the held letters. Letters can outlive all consumers.
     #[doc(hidden)]
     pub fn is_paused_by_letters(&self, budget: &GroupBudget) -> bool {
@@ -74,23 +59,49 @@ impl ConsumerSet {
     }
 }
 
+impl PumpSet {
+    /// The name of a consumer that has messages to deliver and may not, because the pending messages of all the node's
+    /// consumers fill the share for their letters.
+    #[doc(hidden)]
+    pub fn short_of_letter_permits<'a>(&self, consumers: &'a ConsumerSet, budget: &GroupBudget) -> Option<&'a str> {
+        if budget.grants(Purpose::PendingLetters) {
+            return None;
+        }
+        let is_refused = |id: &&ConsumerId| self.get(**id).is_some_and(|pump| pump.lacks_letters_permit);
+        let mut refused = consumers.lookup.with_letters.iter().filter(is_refused).filter_map(|id| consumers.get(*id));
+        let limited = refused.find(|state| {
+            let configured = state.config().max_ack_pending.map_or(u64::MAX, u64::from);
+            (ACK_PENDING_CRITICAL..configured).contains(&(state.pending_count() as u64))
+        })?;
+        Some(limited.config().name.as_str())
+    }
+}
+
 impl ConsumerPump {
-    /// A consumer's first pulls and deliveries are never refused, so their memory is kept free from the start.
     pub(super) fn set_budget(&mut self, budget: Option<GroupBudget>) {
-        self.first_use = budget.as_ref().map(|budget| Headroom::new(budget.node(), self.first_use_bytes()));
+        self.first_use = budget.as_ref().map(|budget| FirstUse::new(budget.node(), self.order.is_some()));
         self.budget = budget;
     }
 
-    /// The measured use now includes the queues for pulls.
-    pub(super) fn release_first_pull(&mut self) {
-        let left = self.first_use_bytes() - FIRST_PULL_BYTES;
-        if let Some(headroom) = &mut self.first_use {
-            headroom.set(left);
+    /// Whether there is memory for the queues of pulls. Counts a rejection if not.
+    pub(super) fn admit_first_pull(&mut self, state: &ConsumerState, view: &dyn MessageView) -> bool {
+        let (Some(first_use), Some(budget)) = (&mut self.first_use, &self.budget) else { return true };
+        let has_message = state.pending_count() > 0 || (!self.is_counting && self.cursor.pending(state, view) > 0);
+        let is_admitted = first_use.admit_pull(standing(has_message, view));
+        if !is_admitted {
+            budget.node().count_rejection(Growth::Pull);
+            // This queue is a part of what was refused.
+            if self.arrivals.is_empty() {
+                self.arrivals.shrink_to_fit();
+            }
         }
+        is_admitted
     }
 
-    fn first_use_bytes(&self) -> u64 {
-        if self.order.is_some() { ORDERED_FIRST_USE_BYTES } else { FIRST_USE_BYTES }
+    /// Whether there is memory for the tables of deliveries.
+    pub(super) fn admit_first_delivery(&mut self, view: &dyn MessageView) -> bool {
+        self.first_use.take_if(|first_use| first_use.admit_delivery(standing(true, view)));
+        self.first_use.is_none()
     }
 
     pub(super) fn ack_pending_max(&self, config: &ConsumerConfig) -> u64 {
@@ -161,6 +172,10 @@ impl ConsumerPump {
         }
         is_granted
     }
+}
+
+fn standing(has_message: bool, view: &dyn MessageView) -> Standing {
+    Standing { has_message, consumers_of_stream: view.stream().map_or(1, |stream| stream.consumers().len()) }
 }
 
 /// Every consumer may have a few pending messages without a permit, so that no other can stop it.

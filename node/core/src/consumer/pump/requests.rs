@@ -25,8 +25,8 @@ pub(super) struct Waiting {
     pub(super) bytes_left: Option<u64>,
     pub(super) no_wait: bool,
     pub(super) proposal_wait: ProposalWait,
-    /// It is a `no_wait` request, and a read has failed while it waited.
-    pub(super) has_met_unreadable: bool,
+    /// It is a `no_wait` request, and a message could not be delivered while it waited.
+    pub(super) has_met_undeliverable: bool,
     pub(super) expires: Option<Timestamp>,
     pub(super) heartbeat_ns: Option<u64>,
     pub(super) last_sent: Timestamp,
@@ -66,7 +66,7 @@ impl Waiting {
             bytes_left: request.max_bytes.filter(|bytes| *bytes > 0),
             no_wait: request.no_wait,
             proposal_wait: ProposalWait::default(),
-            has_met_unreadable: false,
+            has_met_undeliverable: false,
             expires: request.expires_ns.filter(|ns| *ns > 0).map(|ns| now.plus_ns(ns)),
             heartbeat_ns: request.heartbeat_ns.filter(|ns| *ns > 0),
             last_sent: now,

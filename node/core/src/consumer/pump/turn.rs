@@ -115,7 +115,7 @@ impl ConsumerPump {
         let current = local.as_ref().unwrap_or(state);
         self.backlog = false;
         self.awaits_read = false;
-        self.is_at_unreadable = false;
+        self.is_at_undeliverable = false;
         if std::mem::take(&mut self.in_flight.refused) {
             self.hold_until = Some(now.plus_ns(REFUSED_PAUSE_NS));
         }
@@ -269,7 +269,6 @@ impl ConsumerPump {
         let awaits_count = self.is_counting && !self.cursor.cannot_count;
         let is_ready = |arrival: &mut Arrival| !(arrival.request.no_wait && awaits_count);
         while let Some(Arrival { request, group, ticket }) = self.arrivals.pop_front_if(is_ready) {
-            self.release_first_pull();
             if group.as_ref().is_some_and(|group| !self.admit_to_group(&request, group, now, out)) {
                 continue;
             }
@@ -281,7 +280,9 @@ impl ConsumerPump {
             let refusal = match self.requests.refusal(&request, state.config()) {
                 Some(refusal) => Some(refusal),
                 // As at `max_waiting`, a client that expects heartbeats gets no status and asks again.
-                None if !self.reserve_for_pull(&request, group.as_ref(), &mut permit) => {
+                None if !(self.admit_first_pull(state, view)
+                    && self.reserve_for_pull(&request, group.as_ref(), &mut permit)) =>
+                {
                     Some((request.heartbeat_ns.unwrap_or(0) == 0).then_some(Status::ExceededMaxWaiting))
                 }
                 None => self.no_wait_refusal(&request, state, view, decided, now).map(Some),

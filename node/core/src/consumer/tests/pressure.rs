@@ -69,6 +69,25 @@ fn the_streams_of_a_node_share_the_memory_for_future_letters() {
 }
 
 #[test]
+fn only_a_consumer_with_more_to_deliver_is_named_as_short_of_letter_permits() {
+    let is_named = |messages, max_ack_pending: i64, other_account| {
+        let (mut leader, budget) = source(messages, 8 << 20);
+        let own = GroupBudget::of_account(Arc::clone(budget.node()), "A");
+        leader.pumps.set_budget(own.clone());
+        let mut permit = GroupBudget::of_account(Arc::clone(own.node()), other_account).permit(Purpose::PendingLetters);
+        while permit.try_grow_to(permit.bytes() + 1000) {}
+        let mut config = with_target();
+        config["max_ack_pending"] = max_ack_pending.into();
+        let id = leader.create(config);
+        leader.pull(id, "a", 100);
+        leader.run(0);
+        leader.pumps.short_of_letter_permits(leader.state.consumers(), &own).is_some()
+    };
+    assert!(is_named(17, -1, "A"));
+    assert_eq!([is_named(16, -1, "A"), is_named(17, 16, "A"), is_named(17, -1, "B")], [false; 3]);
+}
+
+#[test]
 fn an_account_whose_consumers_fill_a_share_leaves_some_to_another() {
     let node = MemoryBudget::new(8 << 20, Limits::default());
     let mut leaders = [(); 4].map(|()| source(2000, 0).0);
@@ -212,21 +231,74 @@ fn the_first_waiting_messages_of_all_consumers_have_a_share() {
 }
 
 #[test]
-fn memory_is_kept_free_for_consumers_until_they_deliver() {
+fn a_node_admits_only_as_many_consumers_as_can_deliver() {
     let (mut leader, budget) = source(0, 8 << 20);
     let mut ids = Vec::new();
     while budget.admit_consumer(ids.len(), true, 500).is_ok() {
         ids.push(leader.create(json!({})));
     }
     assert!((1000..1100).contains(&ids.len()), "{}", ids.len());
-    assert!(budget.node().observe(0) < Pressure::High, "they alone stop no publisher");
-    assert_eq!(budget.node().observe(2 << 20), Pressure::High);
+    budget.node().observe(2 << 20);
+    assert!(budget.admit_consumer(0, true, 500).is_err(), "those of other streams count");
+    ids.iter().for_each(|id| drop(leader.pumps.remove(*id)));
+    assert!(budget.admit_consumer(0, true, 500).is_ok());
+}
+
+#[test]
+fn idle_consumers_that_a_new_leader_inherits_stop_no_publisher() {
+    let (mut leader, budget) = source(0, 8 << 20);
+    let ids = [(); 1000].map(|()| leader.create(json!({})));
+    ids.iter().for_each(|id| leader.start_pump(*id));
+    assert!(budget.node().observe(5 << 20).admits(Growth::Message));
+}
+
+#[test]
+fn consumers_that_start_together_stop_at_the_limit_and_continue_when_there_is_memory() {
+    let (mut leader, budget) = source(1, 8 << 20);
+    let ids = [(); 1000].map(|()| leader.create(json!({})));
+    let mut start_all = |used| {
+        budget.node().observe(used);
+        ids.iter().for_each(|id| leader.pull(*id, "a", 1));
+        leader.run(0).len()
+    };
+    // There is memory for 100 before `critical`, and a thirty-second of the limit for 64 more.
+    let critical = Pressure::Critical.threshold(8 << 20);
+    assert_eq!(start_all(critical - 100 * 4096), 100 + 64);
+    assert_eq!(budget.node().rejections(Growth::Pull), 836);
+    assert_eq!(start_all(critical), 0);
+    budget.node().observe(0);
+    assert_eq!(start_all(critical), 64, "the next time, the allowance is whole again");
+    assert_eq!(start_all(0), 1000 - 164 - 64);
+}
+
+#[test]
+fn at_critical_idle_consumers_leave_memory_to_busy_ones_and_those_to_other_streams() {
+    let (mut crowded, budget) = source(1, 8 << 20);
+    let mut other = source(1, 0).0;
+    other.pumps.set_budget(budget.clone());
+    budget.node().observe(7 << 20);
+    let start = |leader: &mut Leader, count, config: serde_json::Value| {
+        let ids: Vec<_> = (0..count).map(|_| leader.create(config.clone())).collect();
+        ids.iter().for_each(|id| leader.pull(*id, "a", 1));
+        leader.run(0).len()
+    };
+    start(&mut crowded, 200, json!({"deliver_policy": "new"}));
+    assert_eq!(budget.node().rejections(Growth::Pull), 200 - 64);
+    assert_eq!(start(&mut crowded, 200, json!({})), 32);
+    assert_eq!(start(&mut other, 8, json!({})), 8);
+}
+
+#[test]
+fn a_first_delivery_waits_for_memory() {
+    let (mut leader, budget) = source(0, 8 << 20);
+    let ids = [(); 200].map(|()| leader.create(json!({})));
     ids.iter().for_each(|id| leader.pull(*id, "a", 1));
     leader.run(0);
-    assert_eq!(budget.node().copy_bytes(), 2048 * ids.len() as u64);
+    budget.node().observe(7 << 20);
     leader.publish("s", 1);
-    assert_eq!(leader.run(0).len(), ids.len());
-    assert_eq!(budget.node().observe(2 << 20), Pressure::Normal);
+    assert_eq!(leader.run(SECOND).len(), 128);
+    budget.node().observe(0);
+    assert_eq!(leader.run(SECOND).len(), 72);
 }
 
 #[test]

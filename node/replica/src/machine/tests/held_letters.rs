@@ -4,7 +4,6 @@ use headwater_core::consumer::{
     AckPolicy, ConsumerConfig, ConsumerOp, CreateConsumer, DeliveredRun, SeqRun, StartAt, encode_ops,
 };
 use headwater_core::ids::ConsumerSeq;
-use headwater_core::memory::{GroupBudget, Purpose};
 use headwater_protocol::headers::HeaderBlock;
 use headwater_storage::FileError;
 use headwater_storage::checkpoint::Checkpoint;
@@ -128,22 +127,6 @@ fn the_status_names_a_consumer_that_memory_keeps_below_its_max_ack_pending() {
         );
     }
     assert_eq!([status(1023, None, 1), status(1024, Some(2048), 1), status(1024, None, 6)], [None, None, None]);
-}
-
-#[test]
-fn the_status_names_a_consumer_that_others_leave_no_memory_for_letters() {
-    let status = |pending, max_ack_pending, other_account: Option<&str>| {
-        let mut rig = Rig::in_group(0);
-        rig.deliver(pending, 1, max_ack_pending);
-        let node = rig.machine.budget.node();
-        node.set_limit(8 * MIB);
-        let others = GroupBudget::of_account(Arc::clone(node), other_account.unwrap_or(&rig.machine.spec.account));
-        let mut permit = others.permit(Purpose::PendingLetters);
-        while permit.try_grow_to(permit.bytes() + 1000) {}
-        rig.machine.why_letters_pause()
-    };
-    assert!(status(16, None, None).unwrap().starts_with("consumer c is limited below its max_ack_pending"));
-    assert_eq!([status(15, None, None), status(16, Some(16), None), status(16, None, Some("B"))], [None, None, None]);
 }
 
 #[test]

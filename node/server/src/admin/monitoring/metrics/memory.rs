@@ -37,7 +37,7 @@ pub(super) fn register(budget: &MemoryBudget, holders: BTreeMap<&'static str, u6
         registry,
         "memory_headroom_bytes",
         "Memory kept free for copies of large state, and for consumers that have yet to deliver",
-        budget.copy_bytes(),
+        budget.copy_bytes() + budget.first_use_bytes(),
     );
     gauge(
         registry,
