@@ -37,7 +37,7 @@ struct Shard {
     runtime: tokio::runtime::Handle,
     tls: Option<TlsThread>,
     compressor: Option<Compressor>,
-    pool: BufferPool,
+    shared: session::Shared,
 }
 
 /// Serves clients on `listener` until `shutdown`, then lets every connection write its pending output, and returns.
@@ -65,7 +65,12 @@ pub async fn run_on(
     let shard = |index| {
         let tls = needs_thread.then(TlsThread::start).transpose()?;
         let compressor = tls.as_ref().map(|thread| Compressor::new(thread.runtime()));
-        Ok(Shard { runtime: threads.runtime(index).clone(), tls, compressor, pool: pool.clone() })
+        Ok(Shard {
+            runtime: threads.runtime(index).clone(),
+            tls,
+            compressor,
+            shared: session::Shared::new(pool.clone()),
+        })
     };
     let shards = match (0..threads.count()).map(shard).collect::<io::Result<Vec<_>>>() {
         Ok(shards) => shards,
@@ -155,12 +160,12 @@ impl Clients {
         &mut self,
         stream: TcpStream,
         conn: ConnHandle,
-        Shard { runtime, tls, pool, .. }: &Shard,
+        Shard { runtime, tls, shared, .. }: &Shard,
     ) -> io::Result<()> {
-        let (broker, pool, shutdown) = (self.broker.clone(), pool.clone(), self.shutdown.clone());
+        let (broker, shared, shutdown) = (self.broker.clone(), shared.clone(), self.shutdown.clone());
         let Some((thread, tls)) = tls.as_ref().zip(self.broker.tls()) else {
             let (read, write) = move_to(runtime, stream)?.into_split();
-            let session = session::run(read, Plain(write), conn, Presented::default(), broker, pool, shutdown);
+            let session = session::run(read, Plain(write), conn, Presented::default(), broker, shared, shutdown);
             self.sessions.spawn_on(session, runtime);
             return Ok(());
         };
@@ -169,7 +174,7 @@ impl Clients {
         let (read, write) = tokio::io::split(plain);
         let session = async move {
             let presented = Presented { certificate: tunnel.certificate(), ..Presented::default() };
-            session::run(read, Plain(write), conn, presented, broker, pool, shutdown).await;
+            session::run(read, Plain(write), conn, presented, broker, shared, shutdown).await;
             tunnel.close().await;
         };
         self.sessions.spawn_on(session, runtime);
@@ -181,7 +186,7 @@ impl Clients {
         stream: TcpStream,
         conn: Option<ConnHandle>,
         settings: &Arc<WebSocketSettings>,
-        Shard { runtime, tls: thread, compressor, pool }: &Shard,
+        Shard { runtime, tls: thread, compressor, shared }: &Shard,
     ) -> io::Result<()> {
         let mut client = websocket::Client {
             conn,
@@ -189,7 +194,7 @@ impl Clients {
             broker: self.broker.clone(),
             settings: Arc::clone(settings),
             compressor: compressor.clone(),
-            pool: pool.clone(),
+            shared: shared.clone(),
             shutdown: self.shutdown.clone(),
         };
         let Some((thread, tls)) = thread.as_ref().zip(settings.tls.as_ref()) else {

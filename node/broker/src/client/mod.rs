@@ -8,6 +8,7 @@ mod reload;
 mod session;
 #[cfg(test)]
 pub mod tests;
+mod turns;
 #[doc(hidden)]
 pub mod websocket;
 mod writer;

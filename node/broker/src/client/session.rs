@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::buffer::{BufferPool, ReadBuffer};
 use super::domain;
 use super::login::{Challenge, Presented};
+use super::turns::{PIPELINED_MESSAGES, TurnQueue};
 use super::writer::{self, Output};
 use crate::broker::Greeting;
 use crate::fanout::Lagging;
@@ -42,6 +43,19 @@ const API_UNITS: usize = 15;
 /// Further input from a rejected client is read and discarded for this long.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 
+/// What the sessions of one thread share.
+#[derive(Clone, Debug)]
+pub(super) struct Shared {
+    pool: BufferPool,
+    turns: Arc<TurnQueue>,
+}
+
+impl Shared {
+    pub(super) fn new(pool: BufferPool) -> Self {
+        Self { pool, turns: Arc::default() }
+    }
+}
+
 struct Session {
     conn: ConnHandle,
     broker: Broker,
@@ -57,6 +71,9 @@ struct Session {
     publisher: Publisher,
     /// Units of work since the session last yielded.
     work: usize,
+    turns: Arc<TurnQueue>,
+    /// The last turn had many messages.
+    is_pipelining: bool,
     /// Bytes of input in the last turn.
     turn_bytes: usize,
     /// The client has changed so many subscriptions that the session must wait for the peers to apply them.
@@ -84,7 +101,7 @@ pub(super) async fn run<O: Output>(
     conn: ConnHandle,
     presented: Presented,
     broker: Broker,
-    pool: BufferPool,
+    Shared { pool, turns }: Shared,
     shutdown: CancellationToken,
 ) {
     let limits = conn.0.port().limits;
@@ -104,6 +121,8 @@ pub(super) async fn run<O: Output>(
         violations: 0,
         publisher: Publisher::default(),
         work: 0,
+        turns,
+        is_pipelining: false,
         turn_bytes: 0,
         must_pace: false,
         pings_unanswered: 0,
@@ -238,6 +257,9 @@ impl Session {
             let pause = CROWD_PAUSE_MAX + Duration::from_secs(bytes) / CROWDED_LINK_BYTES_PER_SECOND;
             lagging.wait(&self.broker.inner, pause).await;
         }
+        if std::mem::take(&mut self.is_pipelining) {
+            self.turns.wait().await;
+        }
         if buffer.is_filled() || self.work >= TURN_UNITS {
             self.work = 0;
             tokio::task::yield_now().await;
@@ -268,6 +290,7 @@ impl Session {
         if std::mem::take(&mut self.subscriptions_changed) || self.in_messages > 0 {
             self.conn.note_activity();
         }
+        self.is_pipelining = self.in_messages >= PIPELINED_MESSAGES;
         self.conn.count_in(std::mem::take(&mut self.in_messages), std::mem::take(&mut self.in_bytes));
         if let Some(js) = self.broker.jetstream() {
             js.turn_end();

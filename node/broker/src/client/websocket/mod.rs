@@ -28,7 +28,6 @@ use self::reader::Reader;
 use self::upgrade::{Rejection, Upgrade};
 pub use self::upgrade::{is_origin, is_response_header};
 use self::writer::Writer;
-use super::buffer::BufferPool;
 use super::login::Presented;
 use super::session::{self, LINGER};
 use super::writer::Output as _;
@@ -68,7 +67,7 @@ pub(super) struct Client {
     pub(super) broker: Broker,
     pub(super) settings: Arc<WebSocketSettings>,
     pub(super) compressor: Option<Compressor>,
-    pub(super) pool: BufferPool,
+    pub(super) shared: session::Shared,
     pub(super) shutdown: CancellationToken,
 }
 
@@ -80,7 +79,7 @@ impl Client {
         mut write: impl AsyncWrite + Send + Unpin + 'static,
     ) {
         let upgraded = self.shutdown.run_until_cancelled(Box::pin(self.upgrade(&mut read, &mut write))).await;
-        let Self { conn, certificate, broker, settings, compressor, pool, shutdown } = self;
+        let Self { conn, certificate, broker, settings, compressor, shared, shutdown } = self;
         let Some((Upgrade { is_compressed, cookies, .. }, early)) = upgraded.flatten() else {
             conn.inspect(|conn| broker.disconnect(conn));
             return;
@@ -101,7 +100,7 @@ impl Client {
         drop(early);
         let reader = Reader::new(read, decoder, conn.clone(), control, &broker);
         let certificate = if settings.maps_certificates { certificate } else { PeerCertificate::default() };
-        session::run(reader, writer, conn, Presented { certificate, cookies }, broker, pool, shutdown).await;
+        session::run(reader, writer, conn, Presented { certificate, cookies }, broker, shared, shutdown).await;
     }
 
     /// Answers the HTTP request. Also returns the bytes that followed it.

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{BINARY, FIN, RSV1, frame, settings};
 use crate::client::buffer::BufferPool;
+use crate::client::session::Shared;
 use crate::client::websocket::Client;
 use crate::client::websocket::compressor::{Compressor, FLUSH_END, QUEUED_BYTES_MAX};
 use crate::client::websocket::writer::{COMPRESSED_BYTES_MIN, FRAME_BYTES_MAX};
@@ -50,7 +51,7 @@ impl Node {
             broker: self.broker.clone(),
             settings: settings.into(),
             compressor: Some(self.compressor.clone()),
-            pool: self.pool.clone(),
+            shared: Shared::new(self.pool.clone()),
             shutdown: CancellationToken::new(),
         };
         tokio::spawn(client.run(read, write));
