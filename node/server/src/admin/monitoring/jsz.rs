@@ -19,10 +19,11 @@ use headwater_protocol::info::API_LEVEL;
 use headwater_protocol::rfc3339::ApiTime;
 use headwater_raft::GroupState;
 use headwater_replica::Replica;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-use super::monitor::{now, respond, server_id};
+use super::monitor::{now, server_id};
 use crate::admin::http::error::Refusal;
 use crate::admin::http::query;
 use crate::admin::streams::consumers;
@@ -31,7 +32,7 @@ use crate::jetstream::client_api::ApiStats;
 use crate::meta::Meta;
 use crate::meta::accounts::Accounts;
 use crate::meta::nodes::Nodes;
-use crate::runtime::TimeSlice;
+use crate::runtime::{TimeSlice, blocking};
 use crate::shard::LocalStreams;
 use crate::store::space::Space;
 
@@ -81,7 +82,7 @@ struct Options {
 }
 
 impl Options {
-    /// About the memory that a stream's part of the page takes: collected, as a JSON value, and as text.
+    /// A generous bound for the memory that a stream's part of the page takes, because other uses grow while it is built.
     fn page_bytes(self, state: &StreamState) -> usize {
         let config = if self.config { 2 * state.config_json().len() } else { 0 };
         2 * (config + if self.consumers { state.memory_use(false).consumers } else { 0 })
@@ -107,6 +108,39 @@ impl Options {
             stream_leader_only: query::flag("stream-leader-only", &q.stream_leader_only)?,
         })
     }
+}
+
+#[derive(Serialize)]
+struct Page {
+    #[serde(flatten)]
+    fields: Value,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    account_details: Vec<AccountDetail>,
+}
+
+#[derive(Serialize)]
+struct AccountDetail {
+    #[serde(flatten)]
+    fields: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stream_detail: Option<Vec<StreamDetail>>,
+}
+
+#[derive(Default, Serialize)]
+struct StreamDetail {
+    #[serde(flatten)]
+    fields: Value,
+    /// As text, which takes a tenth of the memory of a [`Value`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    consumer_detail: Vec<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    consumer_raft_groups: Vec<ConsumerGroup>,
+}
+
+#[derive(Serialize)]
+struct ConsumerGroup {
+    name: String,
+    raft_group: Value,
 }
 
 /// Totals over this node's replicas.
@@ -144,8 +178,7 @@ pub(crate) async fn get(
         None if options.accounts => all.skip(paging.offset).take(paging.limit).collect(),
         None => Vec::new(),
     };
-    let mut out = jsz.summary(&listed, options, &broker).await;
-    let mut by_account = vec![Vec::new(); listed.len()];
+    let mut page = jsz.summary(&listed, options, &broker).await;
     if options.streams {
         let (mut slice, mut page_bytes) = (TimeSlice::start(), 0);
         for replica in streams.replicas().all() {
@@ -158,19 +191,12 @@ pub(crate) async fn get(
                 let why = "the page does not fit in this node's free memory: ask for one account, or for fewer details";
                 return Err(Refusal::unavailable("memory_limit", why.to_owned()));
             }
-            let found = if options.consumers { consumers::list(&nodes, &streams, &replica).await } else { Vec::new() };
-            by_account[account].push((jsz.stream_detail(&replica, options), found));
+            let detail = jsz.stream_with_consumers(&replica, options).await;
+            page.account_details[account].stream_detail.get_or_insert_default().push(detail);
             slice.yield_if_spent().await;
         }
     }
-    let page = respond(move || {
-        for (account, streams) in by_account.into_iter().enumerate().filter(|_| options.streams) {
-            let details = streams.into_iter().map(|(stream, found)| with_consumers(&nodes, stream, found, options));
-            out["account_details"][account]["stream_detail"] = details.collect();
-        }
-        out
-    });
-    Ok(page.await)
+    Ok(blocking(move || Json(page).into_response()).await)
 }
 
 impl Jsz {
@@ -291,12 +317,9 @@ impl Jsz {
         })
     }
 
-    async fn summary(&self, accounts: &[String], options: Options, broker: &Broker) -> Value {
+    async fn summary(&self, accounts: &[String], options: Options, broker: &Broker) -> Page {
         let usage = self.usage().await;
         let mut out = self.stats(&usage);
-        if !accounts.is_empty() {
-            out["account_details"] = accounts.iter().map(|name| self.account_detail(name, &usage)).collect();
-        }
         out["server_id"] = server_id(&self.nodes).into();
         out["now"] = now();
         out["config"] = self.config(&usage, broker);
@@ -311,7 +334,26 @@ impl Jsz {
             out["streams_leader"] = usage.streams_led.into();
             out["consumers_leader"] = usage.consumers_led.into();
         }
-        out
+        let detail = |name: &String| AccountDetail {
+            fields: self.account_detail(name, &usage),
+            stream_detail: options.streams.then(Vec::new),
+        };
+        Page { fields: out, account_details: accounts.iter().map(detail).collect() }
+    }
+
+    /// Consumers live in their stream's Raft group, so they share its `cluster`.
+    async fn stream_with_consumers(&self, replica: &Replica, options: Options) -> StreamDetail {
+        let mut stream = StreamDetail { fields: self.stream_detail(replica, options), ..StreamDetail::default() };
+        if options.consumers {
+            let cluster = self.nodes.is_clustered().then(|| stream.fields["cluster"].clone());
+            let keep = move |info: ConsumerInfo| (info.name.clone(), consumer_detail(info, cluster.as_ref(), options));
+            let group = stream.fields.get("stream_raft_group");
+            for (name, detail) in consumers::list(&self.nodes, &self.streams, replica, keep).await {
+                stream.consumer_raft_groups.extend(group.map(|it| ConsumerGroup { name, raft_group: it.clone() }));
+                stream.consumer_detail.push(detail);
+            }
+        }
+        stream
     }
 
     fn stream_detail(&self, replica: &Replica, options: Options) -> Value {
@@ -388,30 +430,18 @@ impl Jsz {
     }
 }
 
-/// Consumers live in their stream's Raft group, so they share its `cluster`.
-fn with_consumers(nodes: &Nodes, mut stream: Value, consumers: Vec<ConsumerInfo>, options: Options) -> Value {
-    if consumers.is_empty() {
-        return stream;
-    }
-    if let Some(group) = stream.get("stream_raft_group") {
-        stream["consumer_raft_groups"] =
-            consumers.iter().map(|c| json!({"name": c.name, "raft_group": group})).collect();
-    }
-    let details = consumers.into_iter().map(|info| {
-        let mut detail = json!(info);
-        if nodes.is_clustered() {
-            detail["cluster"] = stream["cluster"].clone();
-            if info.cluster.is_some_and(|cluster| cluster.replicas.is_empty()) {
-                remove(&mut detail["cluster"], "replicas");
-            }
+fn consumer_detail(info: ConsumerInfo, cluster: Option<&Value>, options: Options) -> Box<RawValue> {
+    let mut detail = json!(info);
+    if let Some(cluster) = cluster {
+        detail["cluster"] = cluster.clone();
+        if info.cluster.is_some_and(|cluster| cluster.replicas.is_empty()) {
+            remove(&mut detail["cluster"], "replicas");
         }
-        if !options.config {
-            remove(&mut detail, "config");
-        }
-        detail
-    });
-    stream["consumer_detail"] = details.collect();
-    stream
+    }
+    if !options.config {
+        remove(&mut detail, "config");
+    }
+    to_raw_value(&detail).expect("plain data")
 }
 
 fn remove(object: &mut Value, key: &str) {

@@ -3,6 +3,7 @@
 //! Each scrape builds a new registry from the state and counters that the components already keep.
 
 mod ages;
+mod consumer;
 mod dead_letters;
 mod lag;
 mod last_recovery;

@@ -17,13 +17,19 @@ use crate::meta::nodes::Nodes;
 use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
 
-/// Every consumer whose state this replica has, by name.
-pub(crate) async fn list(nodes: &Arc<Nodes>, streams: &LocalStreams, replica: &Replica) -> Vec<ConsumerInfo> {
+/// What `keep` takes from each consumer whose state this replica has, in the order of their names. The whole reports
+/// of all of them would take about as much memory as the consumers do.
+pub(crate) async fn list<T: Send + 'static>(
+    nodes: &Arc<Nodes>,
+    streams: &LocalStreams,
+    replica: &Replica,
+    keep: impl Fn(ConsumerInfo) -> T + Send + 'static,
+) -> Vec<T> {
     if replica.read(|view| view.state.consumers().is_empty()) {
         return Vec::new();
     }
     let nodes = Arc::clone(nodes);
-    streams.at_home(replica, |replica| async move { list_here(&nodes, &replica).await }).await
+    streams.at_home(replica, |replica| async move { list_here(&nodes, &replica, keep).await }).await
 }
 
 /// One consumer of a replica that leads.
@@ -71,16 +77,17 @@ pub(crate) async fn oldest_messages_here(
     found
 }
 
-async fn list_here(nodes: &Nodes, replica: &Replica) -> Vec<ConsumerInfo> {
+async fn list_here<T>(nodes: &Nodes, replica: &Replica, keep: impl Fn(ConsumerInfo) -> T) -> Vec<T> {
     let mut slice = TimeSlice::start();
     let names: Vec<String> =
         replica.read(|view| view.state.consumers().iter_by_name().map(|(name, _)| name.to_owned()).collect());
     let mut found = Vec::with_capacity(names.len());
     for name in names {
-        found.extend(match describe(nodes, replica, &name).await {
+        let info = match describe(nodes, replica, &name).await {
             Some(info) => Some(info),
             None => at_follower(replica, &name).await,
-        });
+        };
+        found.extend(info.map(&keep));
         slice.yield_if_spent().await;
     }
     found

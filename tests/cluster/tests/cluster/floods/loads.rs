@@ -49,6 +49,8 @@ pub(super) struct Scene {
     client: Client,
     /// The chunks of a snapshot of a stream that is deleted.
     archive: Vec<Bytes>,
+    /// How many consumers were created before the nodes had no memory for more.
+    idle_consumers: usize,
     last_number: Cell<usize>,
 }
 
@@ -81,6 +83,7 @@ pub(super) async fn prepare(cluster: &mut Cluster, plan: &Plan) -> anyhow::Resul
         messages: (DATA_BYTES / plan.size).min(DATA_MESSAGES_MAX),
         client: cluster.client(plan.node.unwrap_or(0)).await?,
         archive: Vec::new(),
+        idle_consumers: 0,
         last_number: Cell::new(0),
         plan: plan.clone(),
     };
@@ -93,6 +96,9 @@ pub(super) async fn prepare(cluster: &mut Cluster, plan: &Plan) -> anyhow::Resul
         scene.create(cluster, "OLD", json!({"storage": "file"})).await?;
         scene.fill("OLD").await?;
         scene.archive = scene.snapshot_and_delete("OLD").await?;
+    }
+    if plan.multipliers.contains(&Multiplier::IdleConsumers) {
+        scene.idle_consumers = scene.fill_with_consumers().await?;
     }
     Ok(scene)
 }
@@ -150,6 +156,26 @@ impl Scene {
         let window = ((4 << 20) / self.plan.size).clamp(1, 1000);
         let acks: Vec<_> = futures::stream::iter(0..self.messages).map(publish).buffered(window).collect().await;
         acks.into_iter().collect()
+    }
+
+    /// Creates consumers of `DATA` until one is rejected, and returns their number. Some seeds give them an order key.
+    async fn fill_with_consumers(&self) -> anyhow::Result<usize> {
+        let metadata = if self.plan.seed.is_multiple_of(3) { json!({"headwater.order_key": "2"}) } else { json!({}) };
+        let create = async |number: usize| {
+            let config = json!({"durable_name": format!("I{number}"), "ack_policy": "explicit", "metadata": metadata});
+            let request = json!({"stream_name": "DATA", "config": config});
+            (number, api(&self.client, &format!("CONSUMER.CREATE.DATA.I{number}"), &request).await)
+        };
+        let mut answers = futures::stream::iter(0..).map(create).buffered(128);
+        loop {
+            match answers.next().await.expect("there are more numbers") {
+                (_, Ok(answer)) if answer.get("error").is_none() => {}
+                (number, answer) => {
+                    ensure!(number > 5000 && format!("{answer:?}").contains("memory limit"), "I{number}: {answer:?}");
+                    return Ok(number);
+                }
+            }
+        }
     }
 
     async fn snapshot_and_delete(&self, stream: &str) -> anyhow::Result<Vec<Bytes>> {
@@ -327,6 +353,13 @@ impl Scene {
                     &json!({"stream_name": "DATA", "config": config}),
                 );
             }),
+            M::IdleConsumers => {
+                for number in (index..self.idle_consumers).step_by(self.plan.connections) {
+                    let pull = json!({"batch": 1000, "expires": 30 * SECOND_NS});
+                    script.api(&format!("CONSUMER.MSG.NEXT.DATA.I{number}"), &reply(), &pull);
+                }
+                script.pause = 50 * ROUND_PAUSE;
+            }
             M::Monitoring | M::Restores => unreachable!("they use other clients"),
         }
     }

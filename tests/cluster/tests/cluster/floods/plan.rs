@@ -8,6 +8,9 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::client::{Reading, Transport};
 
+/// One seed in this many has the last multiplier, which takes long to prepare.
+const RARE_EVERY: u64 = 20;
+
 macro_rules! multipliers {
     ($($name:ident,)*) => {
         /// Something that clients can ask for many times over.
@@ -24,14 +27,17 @@ multipliers! {
     Pulls, Pushes, OrderKeys, DeadLetters, WaitingPulls, Watchers, Acks,
     ApiGets, DirectGets, DirectBatches, Listings, Monitoring, Snapshots, Restores, LargeRequests,
     FanOut, Subscriptions, Connections, Publishes, AtomicBatches, Purges,
-    Subjects, MessageIds, Schedules, Streams, Durables, Mirrors,
+    Subjects, MessageIds, Schedules, Streams, Durables, Mirrors, IdleConsumers,
 }
 
 impl Multiplier {
     /// Whether it leaves something in memory that only its owner can remove.
     pub(super) fn stores(self) -> bool {
         use Multiplier as M;
-        matches!(self, M::Subjects | M::MessageIds | M::Schedules | M::Streams | M::Durables | M::Mirrors)
+        matches!(
+            self,
+            M::Subjects | M::MessageIds | M::Schedules | M::Streams | M::Durables | M::Mirrors | M::IdleConsumers
+        )
     }
 }
 
@@ -58,7 +64,11 @@ impl Plan {
     pub(super) fn of(seed: u64, only: Option<&str>) -> Self {
         let random = &mut StdRng::seed_from_u64(seed);
         let count = random.random_range(2..=3);
-        let drawn = ALL.choose_multiple(random, count).copied().collect();
+        let (rare, common) = ALL.split_last().unwrap();
+        let mut drawn: Vec<_> = common.choose_multiple(random, count).copied().collect();
+        if seed.is_multiple_of(RARE_EVERY) {
+            drawn[0] = *rare;
+        }
         let named =
             |name| *ALL.iter().find(|it| format!("{it:?}") == name).unwrap_or_else(|| panic!("{name}? {ALL:?}"));
         Self {

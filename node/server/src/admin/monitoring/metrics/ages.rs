@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use headwater_core::consumer::OldestMessages;
 use headwater_core::ids::Timestamp;
-use headwater_protocol::api::consumer::ConsumerInfo;
 use headwater_replica::Replica;
 use tokio::time::Instant;
 
+use super::consumer::Consumer;
 use crate::admin::streams::consumers;
 use crate::runtime::TimeSlice;
 use crate::shard::LocalStreams;
@@ -40,10 +40,9 @@ struct Backlog {
 pub(super) struct Backlogs(HashMap<String, Backlog>);
 
 impl Backlogs {
-    pub(super) fn new(all: &[ConsumerInfo]) -> Self {
-        let backlog = |c: &ConsumerInfo| Backlog { paused: c.paused, ack_floor: c.ack_floor.stream_seq, ages: None };
-        let behind = all.iter().filter(|c| c.num_pending > 0 || c.num_ack_pending > 0);
-        Self(behind.map(|c| (c.name.clone(), backlog(c))).collect())
+    pub(super) fn new(all: &[Consumer]) -> Self {
+        let backlog = |c: &Consumer| Backlog { paused: c.paused, ack_floor: c.ack_floor, ages: None };
+        Self(all.iter().filter(|c| c.has_backlog()).map(|c| (c.name.clone(), backlog(c))).collect())
     }
 
     /// The consumers that are furthest behind come first, because they decide the maximum. Paused ones come last.
@@ -104,7 +103,7 @@ pub(super) async fn read(streams: &LocalStreams, mut all: Vec<(&Replica, &mut Ba
 
 #[cfg(test)]
 mod tests {
-    use headwater_protocol::api::consumer::SequenceInfo;
+    use headwater_protocol::api::consumer::{ConsumerInfo, SequenceInfo};
 
     use super::*;
 
@@ -116,12 +115,15 @@ mod tests {
     }
 
     fn backlogs() -> Backlogs {
-        Backlogs::new(&[
-            consumer("idle", 0, 9),
-            ConsumerInfo { num_ack_pending: 1, ..consumer("busy", 0, 8) },
-            consumer("late", 5, 4),
-            ConsumerInfo { paused: true, ..consumer("paused", 9, 0) },
-        ])
+        Backlogs::new(
+            &[
+                consumer("idle", 0, 9),
+                ConsumerInfo { num_ack_pending: 1, ..consumer("busy", 0, 8) },
+                consumer("late", 5, 4),
+                ConsumerInfo { paused: true, ..consumer("paused", 9, 0) },
+            ]
+            .map(Consumer::of),
+        )
     }
 
     fn stored(name: &str, undelivered_ms: Option<u64>, unacknowledged_ms: Option<u64>) -> (String, OldestMessages) {

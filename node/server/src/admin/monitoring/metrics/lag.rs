@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicU64;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-use headwater_protocol::api::consumer::ConsumerInfo;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 use super::ages::{self, Backlogs};
+use super::consumer::{Consumer, MEASURES, PENDING, Values};
 use super::{Replica, label, whole};
 use crate::admin::streams::consumers;
 use crate::meta::nodes::Nodes;
@@ -25,28 +25,10 @@ const ENTRY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500)
 /// Durable consumers per node that get series of their own. Ephemeral ones never do: their names keep changing.
 const LABELED_MAX: usize = 1000;
 
-/// Name, help text and value.
-type Measure = (&'static str, &'static str, fn(&ConsumerInfo) -> u64);
-
-const MEASURES: [Measure; 4] = [
-    ("pending_messages", "Messages not yet delivered", |c| c.num_pending),
-    ("ack_pending_messages", "Messages delivered but not acknowledged", |c| c.num_ack_pending),
-    ("redelivered_messages", "Unacknowledged messages delivered more than once", |c| c.num_redelivered),
-    ("waiting_pulls", "Pull requests waiting for messages", |c| c.num_waiting),
-];
-
-type Values = [u64; MEASURES.len()];
-
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ConsumerLabels {
     stream: String,
     consumer: String,
-}
-
-struct Durable {
-    name: String,
-    paused: bool,
-    values: Values,
 }
 
 pub(super) struct StreamLag {
@@ -55,13 +37,13 @@ pub(super) struct StreamLag {
     totals: Values,
     pending_max: u64,
     /// Oldest first, so a new consumer does not displace the series of an older one of its stream.
-    durables: Vec<Durable>,
+    durables: Vec<Consumer>,
     omitted: u64,
     backlogs: Backlogs,
 }
 
 impl StreamLag {
-    fn labels(&self, durable: &Durable) -> ConsumerLabels {
+    fn labels(&self, durable: &Consumer) -> ConsumerLabels {
         ConsumerLabels { stream: self.stream.clone(), consumer: label(&durable.name) }
     }
 }
@@ -74,7 +56,7 @@ pub(super) async fn collect(nodes: &Arc<Nodes>, streams: &LocalStreams) -> Vec<S
             && tokio::time::timeout(ENTRY_TIMEOUT, replica.between_entries()).await.is_ok()
         {
             let stream = headwater_admin::qualified_name(&replica.spec().account, &replica.spec().name);
-            lags.push(summarize(&stream, &consumers::list(nodes, streams, &replica).await));
+            lags.push(summarize(&stream, consumers::list(nodes, streams, &replica, Consumer::of).await));
             replicas.push(replica);
         }
         slice.yield_if_spent().await;
@@ -84,23 +66,20 @@ pub(super) async fn collect(nodes: &Arc<Nodes>, streams: &LocalStreams) -> Vec<S
     lags
 }
 
-fn summarize(stream: &str, all: &[ConsumerInfo]) -> StreamLag {
-    let mut durables: Vec<&ConsumerInfo> = all.iter().filter(|c| !c.config.durable_name.is_empty()).collect();
-    durables.sort_by_key(|c| c.created.ns());
-    let durable = |c: &ConsumerInfo| Durable {
-        name: c.name.clone(),
-        paused: c.paused,
-        values: MEASURES.map(|(_, _, read)| read(c)),
-    };
-    StreamLag {
+fn summarize(stream: &str, mut all: Vec<Consumer>) -> StreamLag {
+    let mut lag = StreamLag {
         stream: label(stream),
         consumers: all.len() as u64,
-        totals: MEASURES.map(|(_, _, read)| all.iter().map(read).sum()),
-        pending_max: all.iter().map(|c| c.num_pending).max().unwrap_or(0),
-        durables: durables.into_iter().map(durable).collect(),
+        totals: std::array::from_fn(|measure| all.iter().map(|c| c.values[measure]).sum()),
+        pending_max: all.iter().map(|c| c.values[PENDING]).max().unwrap_or(0),
+        durables: Vec::new(),
         omitted: 0,
-        backlogs: Backlogs::new(all),
-    }
+        backlogs: Backlogs::new(&all),
+    };
+    all.retain(|c| c.is_durable);
+    all.sort_by_key(|c| c.created_ns);
+    lag.durables = all;
+    lag
 }
 
 /// Shares [`LABELED_MAX`] evenly. Small streams go first and leave what they do not need to the larger ones.
@@ -124,7 +103,7 @@ pub(super) fn register(mut streams: Vec<StreamLag>, registry: &mut Registry) {
         }
         family
     };
-    let per_consumer = |read: &dyn Fn(&Durable) -> u64| {
+    let per_consumer = |read: &dyn Fn(&Consumer) -> u64| {
         let family = Family::<ConsumerLabels, Gauge>::default();
         for lag in &streams {
             for durable in &lag.durables {
