@@ -106,7 +106,7 @@ soak: ## CYCLES=500 kills and power cuts of real nodes under load, audited (8 s 
 	@$(MAKE) --no-print-directory floods flood-seeds
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=rounds ROUNDS=$(or $(ROUNDS),50)
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=dead_nodes,leaders_even,canary_,broken_tls,encryption_,a_schedule
-	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=a_newer_build,a_bad_image_is,interrupted_roll,is_drained,pvc_is_deleted,a_wiped_pod,scales_to,a_reinstall,a_deleted_namespace
+	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=a_newer_build,a_bad_image_is,interrupted_roll,is_drained,pvc_is_deleted,a_wiped_pod,scales_to,a_reinstall,a_deleted_namespace,a_stopped_cluster,safeguards
 	@tests/tools/install all
 	@HEADWATER_LONG=1 tests/kubernetes/apiserver/run
 	@HEADWATER_LONG=1 $(MAKE) --no-print-directory e2e ONLY=logs_in_with_its_secret,users_are_enabled

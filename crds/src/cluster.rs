@@ -130,7 +130,7 @@ pub use window::{RolloutWindow, Weekday};
 )]
 #[x_kube(
     validation = Rule::new(
-        "!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes) || has(self.websocket))"
+        "!has(self.external) || !(has(self.replicas) || has(self.stopped) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes) || has(self.websocket))"
     ).message("external excludes every other field but allowedNamespaces, awaitRestore and streamPolicy: nodes that run elsewhere are not the operator's to run").field_path(".external"),
     validation = Rule::new(
         "!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) \
@@ -198,6 +198,11 @@ pub struct StreamClusterSpec {
     #[schemars(range(min = 1, max = 9))]
     #[x_kube(validation = Rule::new("self in [1, 3, 5, 7, 9]").message("replicas must be 1, 3, 5, 7 or 9: an even number tolerates no more failures than the odd one below it"))]
     pub replicas: Option<i32>,
+
+    /// Stops all pods at once, which empties in-memory streams. Volumes, Services and Secrets stay. Changes to pods and
+    /// volumes wait for the start. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<bool>,
 
     /// Image of the nodes, as `repository[:tag][@digest]`. Default: the operator's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -342,6 +347,12 @@ impl StreamClusterSpec {
     /// The number of nodes that the operator runs; 0 for an external cluster.
     pub fn replicas(&self) -> i32 {
         if self.external.is_some() { 0 } else { self.replicas.unwrap_or(DEFAULT_REPLICAS) }
+    }
+
+    /// Whether the cluster is to have no pods for now.
+    #[doc(hidden)]
+    pub fn is_stopped(&self) -> bool {
+        self.stopped == Some(true)
     }
 
     /// The security settings, or their defaults.

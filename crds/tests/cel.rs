@@ -209,6 +209,7 @@ fn clusters_that_are_refused_with_a_message_that_names_the_field() {
         (json!({"podServices": {"advertise": "nats.example.com:4222"}}), "needs {pod} or {ordinal}"),
         (json!({"podServices": {"advertise": "{pod}.example.com"}}), "must be HOST:PORT"),
         (json!({"podServices": {"advertise": "{pod}.{zone}.example.com:4222"}}), "only placeholders are"),
+        (json!({"external": external()["external"], "stopped": true}), "external excludes every other field"),
         (json!({"external": external()["external"], "podServices": {}}), "external excludes every other field"),
         (json!({"podLabels": {"app.kubernetes.io/name": "x"}}), "podLabels starting with headwater.dev/ or"),
         (json!({"podAnnotations": {"headwater.dev/x": "x"}}), "podAnnotations starting with headwater.dev/"),

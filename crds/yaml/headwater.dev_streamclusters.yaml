@@ -632,6 +632,11 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
+              stopped:
+                description: |-
+                  Stops all pods at once, which empties in-memory streams. Volumes, Services and Secrets stay. Changes to pods and
+                  volumes wait for the start. Default: false.
+                type: boolean
               storage:
                 description: Persistent volume of each node.
                 properties:
@@ -873,7 +878,7 @@ spec:
             x-kubernetes-validations:
             - fieldPath: .external
               message: 'external excludes every other field but allowedNamespaces, awaitRestore and streamPolicy: nodes that run elsewhere are not the operator''s to run'
-              rule: '!has(self.external) || !(has(self.replicas) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes) || has(self.websocket))'
+              rule: '!has(self.external) || !(has(self.replicas) || has(self.stopped) || has(self.image) || has(self.imagePullPolicy) || has(self.imagePullSecrets) || has(self.storage) || has(self.resources) || has(self.affinity) || has(self.nodeSelector) || has(self.tolerations) || has(self.topology) || has(self.topologySpreadConstraints) || has(self.podLabels) || has(self.podAnnotations) || has(self.config) || has(self.tls) || has(self.auth) || has(self.users) || has(self.rollout) || has(self.networkPolicy) || has(self.podTemplate) || has(self.service) || has(self.podServices) || has(self.security) || has(self.remotes) || has(self.websocket))'
             - fieldPath: .users
               message: 'this cluster admits clients without credentials: set users.allowAnonymous to true to keep them, or to false to lock them out'
               rule: '!has(self.users) || !self.users.enabled || has(self.users.allowAnonymous) || has(oldSelf.auth) || (has(oldSelf.users) && oldSelf.users.enabled)'

@@ -40,7 +40,7 @@ data:
     if not current then
       return {status = "Progressing", message = "the operator has yet to see this spec"}
     end
-    if because("Ready", "Suspended") or because("Ready", "Paused") then
+    if because("Ready", "Suspended") or because("Ready", "Paused") or because("Ready", "Stopped") then
       return health("Suspended", "Ready")
     end
     -- A pause does not hide an outage.

@@ -15,7 +15,7 @@ groups:
           description: Prometheus cannot scrape any of its nodes.
       # Pods that are deleted or unscheduled are not scrape targets, so only the operator can report them.
       - alert: HeadwaterClusterNotReady
-        expr: sum by (namespace) (headwater_operator_conditions{kind="streamcluster", condition="Ready", status="False", reason!~"Starting|NotReconciled"}) > 0
+        expr: sum by (namespace) (headwater_operator_conditions{kind="streamcluster", condition="Ready", status="False", reason!~"Starting|NotReconciled|Stopping|Stopped"}) > 0
         for: 20s
         labels: {severity: critical}
         annotations:

@@ -33,6 +33,7 @@ pub(crate) async fn run(kubernetes: &Kubernetes, args: &ReplaceArgs) -> anyhow::
     let spec = kubernetes.cluster(cluster).await?.spec;
     let scope = if spec.allowed_namespaces.is_empty() { format!("-n {namespace}") } else { "-A".to_owned() };
     ensure!(spec.external.is_none(), "StreamCluster {cluster} is external, so it has no pods");
+    ensure!(!spec.is_stopped(), "StreamCluster {cluster} is stopped; set spec.stopped to false first");
     let found =
         Box::pin(survey(&kubernetes.client, namespace, cluster)).await.context("pods and volumes cannot be read")?;
     let member = found.members.iter().find(|member| member.name == *pod);

@@ -34,6 +34,9 @@ pub(crate) async fn dry_run(
     output: Output,
 ) -> anyhow::Result<String> {
     check_managed(cluster)?;
+    if cluster.spec.is_stopped() {
+        bail!("the StreamCluster is stopped, so no pod restarts: set spec.stopped to false to start it");
+    }
     let (view, set, pods) = observe(kubernetes, cluster).await?;
     let (rollout, now) = (cluster.spec.rollout(), now());
     let mut state = set.as_ref().map(|set| Revisions::of(set, 1)).unwrap_or_default();

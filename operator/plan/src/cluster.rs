@@ -11,6 +11,8 @@ pub mod pod_status;
 pub mod rotation;
 pub mod security;
 #[doc(hidden)]
+pub mod stop;
+#[doc(hidden)]
 pub mod template;
 #[doc(hidden)]
 pub mod volumes;

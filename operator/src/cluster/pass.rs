@@ -12,6 +12,7 @@ mod restart;
 mod rollout;
 mod scaling;
 mod security;
+mod stop;
 mod volumes;
 
 use std::time::Duration;
@@ -63,9 +64,9 @@ pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) -> kub
     Pass { context, cluster, namespace, name, uid, security, certificates }.run().await
 }
 
-/// The number of pods that the StatefulSet asks for.
+/// The number of pods that the StatefulSet asks for, or that a start restores.
 fn pods_wanted(set: Option<&StatefulSet>) -> Option<i32> {
-    set?.spec.as_ref()?.replicas
+    headwater_plan::cluster::stop::size(set?)
 }
 
 /// Everything that one pass has found out.
@@ -99,12 +100,16 @@ impl Pass<'_> {
     async fn run(mut self) -> kube_client::Result<Next> {
         let sets: Api<StatefulSet> = Api::namespaced(self.context.client.clone(), &self.namespace);
         let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
+        if self.cluster.spec.is_stopped() {
+            return Box::pin(self.stop(set.as_ref())).await;
+        }
         self.security = Box::pin(self.plan_security(set.as_ref())).await?;
         self.certificates = self.maintain_certificates(None).await?;
         let mut rollout = Box::pin(self.resume_rollout(set.as_ref())).await?;
         let problem = self.ensure_objects(set.as_ref(), &rollout).await?;
         // The template may just have changed.
         let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
+        Box::pin(self.start(set.as_ref())).await?;
         let observation = self.context.observer.poll_now(self.cluster).await;
         observation.check()?;
         self.renew_token(&observation).await;

@@ -16,7 +16,11 @@ use crate::reconciler::context::Context;
 /// Replaces at most one pod. A failure becomes an event, so that the rest of the reconcile still runs.
 pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) {
     let rollout = cluster.spec.rollout();
-    let Some(after_ms) = rollout.replace_after_ms().filter(|_| Pause::of(cluster).is_none()) else { return };
+    let Some(after_ms) =
+        rollout.replace_after_ms().filter(|_| Pause::of(cluster).is_none() && !cluster.spec.is_stopped())
+    else {
+        return;
+    };
     let blocked = match replace_one(context, cluster, after_ms).await {
         Ok(blocked) => blocked,
         Err(error) if code(&error) == Some(403) => Some(format!(

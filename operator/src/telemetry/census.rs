@@ -14,6 +14,7 @@ use headwater_crds::conditions::{AccessReason, RunReason};
 use headwater_crds::{
     Backup, ClusterReason, Condition, ConditionType, Reason, StreamCluster, StreamClusterSpec, StreamClusterStatus,
 };
+use headwater_plan::cluster::stop;
 use headwater_plan::failure;
 
 use crate::kubernetes::watches::Guarded;
@@ -187,7 +188,7 @@ fn reason(kind: Kind, text: &str) -> &'static str {
         }
         // A StreamCluster's conditions use reasons from both sets.
         Kind::StreamCluster => {
-            let own = ClusterReason::ALL.iter().map(|reason| reason.as_str());
+            let own = ClusterReason::ALL.iter().map(|reason| reason.as_str()).chain([stop::STOPPING, stop::STOPPED]);
             own.chain(Reason::ALL.iter().map(|reason| reason.as_str())).find(|reason| *reason == text)
         }
     };
@@ -206,7 +207,7 @@ struct Pods {
 impl Pods {
     fn add(&mut self, spec: &StreamClusterSpec, status: &StreamClusterStatus) {
         let count = |count: Option<i32>| i64::from(count.unwrap_or_default());
-        self.wanted += i64::from(spec.replicas());
+        self.wanted += if spec.is_stopped() { 0 } else { i64::from(spec.replicas()) };
         self.ready += count(status.ready_replicas);
         self.recovered += count(status.recovered_replicas);
         self.updated += count(status.updated_replicas);

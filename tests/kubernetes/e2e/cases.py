@@ -23,6 +23,7 @@ import disaster
 import encryption
 import like_nats
 import remotes
+import safeguards
 import scheduled_backups
 import spreading
 import tutorial
@@ -502,6 +503,22 @@ def all_pods_are_deleted_at_once_and_recover(world):
     world.settled(120)
     all_new(world, before)
     expect(not (crashed := [name for name in before if restarts(name)]), f"restarted after their start: {crashed}")
+
+
+@case
+def a_stopped_cluster_starts_with_its_data(world):
+    """spec.stopped ends all pods, as plan says; a start serves the same data, and in the long form rolls out what was edited meanwhile"""
+    cluster_id = world.cluster()["status"]["clusterId"]
+    safeguards.stops_and_starts(world, edits=LONG)
+    return found_again(world, cluster_id)
+
+
+@long_only
+@case
+def safeguards_hold_on_real_nodes(_world):
+    """the nodes enforce the floor and keep a pause without an operator, and a removal is planned, confirmed and reported"""
+    with trial("guarded"):
+        safeguards.hold("guarded")
 
 
 # A publisher can stay on that machine, or return to it, through all 10 s of flapping. TCP's retransmissions can miss every

@@ -10,6 +10,7 @@
   series:
     'headwater_operator_conditions{kind="streamcluster",condition="Ready",status="False",reason="Unschedulable"}': [0, 1]
     'headwater_operator_conditions{kind="streamcluster",condition="Ready",status="False",reason="Starting"}': [1, 1]
+    'headwater_operator_conditions{kind="streamcluster",condition="Ready",status="False",reason="Stopped"}': [1, 1]
 - alert: HeadwaterCatalogueWithoutLeader
   within: 30
   series:

@@ -318,7 +318,10 @@ impl<'a> Predictor<'a> {
         let running = Running::new(&old.spec, set.as_ref());
         entry.restarts = restart::causes(&old.spec, &new.spec, &running);
         let mut view = None;
-        if !entry.restarts.is_empty() {
+        if new.spec.is_stopped() && !old.spec.is_stopped() {
+            entry.restarts.push("spec.stopped".to_owned());
+            emptied(Stop::Together, cluster, entry).await;
+        } else if !entry.restarts.is_empty() && !old.spec.is_stopped() {
             if cluster.nodes.is_ok() {
                 view = Box::pin(roll::observe(kubernetes, old)).await.ok().map(|(view, ..)| view);
             }

@@ -103,9 +103,10 @@ impl Entry {
         lines.extend(self.removals.iter().map(|removed| format!("warning: {}", removed.text)));
         lines.extend(waits.iter().map(|wait| format!("waits: {wait}")));
         lines.extend(stalled.iter().map(|why| format!("stalled: {why}")));
-        if !self.restarts.is_empty() {
+        let has_step = |kind| steps.iter().any(|step| step.kind == kind);
+        if !self.restarts.is_empty() && !has_step("Stop") {
             lines.push(format!("pods restart, because of {}", self.restarts.join(", ")));
-        } else if self.action == Action::Update {
+        } else if self.action == Action::Update && !has_step("Stop") && !has_step("Start") {
             lines.push("no pod restarts".to_owned());
         }
         match after {

@@ -136,11 +136,12 @@ fn cluster_state(cluster: &StreamCluster) -> State {
     let conditions = status.map_or(&[][..], |status| &status.conditions);
     let goals: &[ConditionType] = match cluster.spec.external {
         Some(_) => &[ConditionType::Ready],
+        None if cluster.spec.is_stopped() => &[],
         None => &[ConditionType::RolloutComplete, ConditionType::Ready],
     };
     let current = Current { generation: cluster.metadata.generation, conditions };
     match (current.state(&cluster.metadata, goals), status.and_then(|status| status.updated_replicas)) {
-        (State::Waiting(reason, message), Some(updated)) if message != UNSEEN => {
+        (State::Waiting(reason, message), Some(updated)) if message != UNSEEN && !cluster.spec.is_stopped() => {
             State::Waiting(reason, format!("{updated} of {} pods are updated; {message}", cluster.spec.replicas()))
         }
         (state, _) => state,

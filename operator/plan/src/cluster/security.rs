@@ -115,7 +115,7 @@ pub fn plan(cluster: &StreamCluster, origin: Origin<'_>, pods: &[Pod]) -> Securi
             let good = Revisions::of(set, 1).good;
             present.extend(set.spec.as_ref().and_then(|spec| spec.template.metadata.clone()));
             present.extend(good.as_ref().and_then(|good| ObjectMeta::deserialize(&good.template["metadata"]).ok()));
-            has_peers |= set.spec.as_ref().and_then(|spec| spec.replicas) > Some(1);
+            has_peers |= super::stop::size(set) > Some(1);
             let has_served =
                 good.is_some() || cluster.status.as_ref().is_some_and(|status| status.cluster_id.is_some());
             set.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(PEER_TLS_DEFAULT_ANNOTATION))

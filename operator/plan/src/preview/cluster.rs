@@ -27,6 +27,32 @@ pub fn forecast(
     view: Option<ClusterView>,
     now: Now,
 ) -> Forecast {
+    let (edits, mut forecast) = (edits(stored, new, running, view, now), Forecast::default());
+    match (stored.map(|stored| stored.spec.is_stopped()), new.spec.is_stopped()) {
+        (Some(false), true) => {
+            forecast.push("Stop", "stop all pods at once; the PVCs, Services and Secrets stay".into())
+        }
+        (Some(true), false) => {
+            forecast.push("Start", "start all pods, then apply any edits made since the stop".into())
+        }
+        _ => {}
+    }
+    if new.spec.is_stopped() && !edits.steps.is_empty() {
+        forecast.waits.push("the cluster's pods and volumes change only once spec.stopped is false".to_owned());
+    }
+    forecast.steps.extend(edits.steps);
+    forecast.waits.extend(edits.waits);
+    Forecast { stalled: edits.stalled, ..forecast }
+}
+
+/// As [`forecast`], for a cluster that runs.
+fn edits(
+    stored: Option<&StreamCluster>,
+    new: &StreamCluster,
+    running: &Running,
+    view: Option<ClusterView>,
+    now: Now,
+) -> Forecast {
     let mut forecast = Forecast::default();
     if new.spec.external.is_some() {
         return forecast;

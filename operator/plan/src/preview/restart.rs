@@ -42,7 +42,7 @@ pub const IN_TEMPLATE: &[&str] = &[
 ];
 /// The fields whose change restarts no pod.
 pub const NOT_IN_TEMPLATE: &[&str] =
-    &["allowedNamespaces", "awaitRestore", "external", "networkPolicy", "rollout", "service", "topology"];
+    &["allowedNamespaces", "awaitRestore", "external", "networkPolicy", "rollout", "service", "stopped", "topology"];
 /// Empty, these render as if they were absent.
 const EMPTY_IS_ABSENT: [&str; 7] = [
     "/config/limits",

@@ -113,6 +113,17 @@ fn a_cluster_scales_and_rolls_in_the_operators_order() {
 }
 
 #[test]
+fn the_edits_of_a_stopped_cluster_wait_for_its_start() {
+    let steps = |from: &str, to: &str| kinds(&cluster_forecast(from, to)).join(" ");
+    assert_eq!(steps("", "stopped: true, image: b"), "Stop Roll");
+    assert_eq!(steps("stopped: true", "stopped: true, replicas: 5"), "Grow");
+    assert!(cluster_forecast("stopped: true", "stopped: true, replicas: 5").waits[0].contains("spec.stopped"));
+    assert!(cluster_forecast("", "stopped: true").waits.is_empty());
+    assert_eq!(steps("stopped: true", "image: b"), "Start Roll");
+    assert_eq!(steps("", "stopped: false"), "");
+}
+
+#[test]
 fn an_unknown_time_zone_stalls_the_cluster() {
     let stalled = |zone: &str| {
         cluster_forecast("", &format!("rollout: {{window: {{start: '02:00', duration: 4h, timeZone: {zone}}}}}"))

@@ -48,24 +48,37 @@ impl Pass<'_> {
         }
     }
 
-    /// Writes the status if it has changed enough. `due` forces the write, because the status records the next step.
+    /// As [`write_status`](Self::write_status), with the events for what has changed.
     pub(super) async fn publish(&self, computed: StreamClusterStatus, due: bool) -> kube_client::Result<()> {
+        let published = self.cluster.status.clone().unwrap_or_default();
+        if let Some(written) = Box::pin(self.write_status(computed, due)).await? {
+            for events in cluster_events::between(&published, &written) {
+                self.publish_event(events).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the status if it has changed enough, and then returns it. `due` forces the write, because the status
+    /// records the next step.
+    pub(super) async fn write_status(
+        &self,
+        computed: StreamClusterStatus,
+        due: bool,
+    ) -> kube_client::Result<Option<StreamClusterStatus>> {
         let computed = crate::kubernetes::definitions::storable("StreamCluster", computed);
         let published = self.cluster.status.clone().unwrap_or_default();
         let recently =
             self.context.note(&self.uid, |note| note.status_written.is_some_and(|at| at.elapsed() < WORDING_PAUSE));
         let differs = headwater_plan::cluster::node_status::differs(&published, &computed);
         if !due && (published == computed || (!differs && recently)) {
-            return Ok(());
+            return Ok(None);
         }
         let written = write_status_at(&self.context.client, self.cluster, &computed).await;
         Box::pin(crate::cluster::fallback::after(written, self.context, self.cluster, &computed)).await?;
         self.context.metrics.status_written(Kind::StreamCluster);
         self.context.note(&self.uid, |note| note.status_written = Some(Instant::now()));
-        for events in cluster_events::between(&published, &computed) {
-            self.publish_event(events).await;
-        }
-        Ok(())
+        Ok(Some(computed))
     }
 
     pub(super) async fn publish_event(&self, events: ClusterEvent) {

@@ -5,7 +5,7 @@ use headwater_crds::{ClusterReason, Condition, ConditionStatus, ConditionType};
 use super::{Details, Findings, Numbers, diagnosis, has_recovered};
 use crate::cluster::node_status::{cluster_ids, full};
 use crate::cluster::pause::Pause;
-use crate::cluster::{Problem, TokenProblem};
+use crate::cluster::{Problem, TokenProblem, stop};
 use crate::roll::{Decision, PodState, RollStep, RollWait};
 use crate::wording::{cluster_message, roll_waits};
 use crate::{NodeAnswer, Now};
@@ -117,8 +117,8 @@ fn awaited(found: Findings<'_>, numbers: Numbers, pod: Option<Problem>) -> Optio
         return pod;
     }
     if numbers.ready < numbers.wanted {
-        let never = found.cluster.status.as_ref().is_none_or(|status| status.cluster_id.is_none());
-        let reason = if never { ClusterReason::Starting } else { ClusterReason::NodesMissing };
+        let reason =
+            if stop::is_starting(found.cluster) { ClusterReason::Starting } else { ClusterReason::NodesMissing };
         let unready: Vec<String> = found.answers.iter().filter_map(|answer| unready(answer, found)).collect();
         let why = format!("{} of {} pods are ready; {}", numbers.ready, numbers.wanted, unready.join("; "));
         return Some(Problem::new(reason, why));
