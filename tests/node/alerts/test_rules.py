@@ -83,7 +83,8 @@ class Rules(unittest.TestCase):
         """The operator's series need Kubernetes, so they are read from its source. The apiserver tier scrapes them."""
         exported = node_series()
         operator = {metric.name: metric.labels for metric in metrics.of_operator(ROOT)}
-        words = set(re.findall(r"\w+", rust(ROOT, "operator/src/telemetry/*.rs", "node/admin/src/conditions.rs")))
+        sources = ("operator/src/telemetry/*.rs", "node/admin/src/conditions.rs", "operator/plan/src/cluster/stop.rs")
+        words = set(re.findall(r"\w+", rust(ROOT, *sources)))
         words |= {yaml.safe_load(crd.read_text())["metadata"]["name"] for crd in (ROOT / "crds/yaml").glob("*.yaml")}
         for name, labels in (parse(series) for case in CASES for series in case["series"]):
             labels.pop("pod", None)
