@@ -143,7 +143,7 @@ impl MemoryBudget {
         // The headroom for copies stops growth, also at the leaders that this node follows. It never stops readers.
         let pressure = level(used).max(level(used.saturating_add(self.copy_bytes())).min(Pressure::High));
         if pressure < Pressure::Critical {
-            self.first_uses.at_critical.store(0, Relaxed);
+            self.first_uses.renew_allowance();
         }
         self.used.store(used, Relaxed);
         self.pressure.store(pressure.code(), Relaxed);

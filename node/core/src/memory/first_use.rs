@@ -24,8 +24,17 @@ const ORDERED_DELIVERY_BYTES: u64 = 4 << 10;
 #[derive(Debug, Default)]
 pub(super) struct FirstUses {
     unallocated: AtomicU64,
-    /// Allocated since the node was last measured below `critical`.
-    pub(super) at_critical: AtomicU64,
+    /// Allocated since the node was last measured below `critical`, by consumers that it still leads.
+    at_critical: AtomicU64,
+    /// Counts those measurements.
+    period: AtomicU64,
+}
+
+impl FirstUses {
+    pub(super) fn renew_allowance(&self) {
+        self.period.fetch_add(1, Relaxed);
+        self.at_critical.store(0, Relaxed);
+    }
 }
 
 /// What decides how long a consumer may still start at `critical`.
@@ -44,38 +53,70 @@ impl Standing {
     }
 }
 
-/// What one consumer has yet to allocate.
+/// What one consumer has yet to allocate, and what it has taken of the allowance at `critical`.
 #[derive(Debug)]
 pub(crate) struct FirstUse {
     node: Arc<MemoryBudget>,
     pull_bytes: u64,
     delivery_bytes: u64,
+    taken_bytes: u64,
+    taken_in_period: u64,
 }
 
 impl FirstUse {
     pub(crate) fn new(node: &Arc<MemoryBudget>, is_ordered: bool) -> Self {
         let delivery_bytes = if is_ordered { ORDERED_DELIVERY_BYTES } else { DELIVERY_BYTES };
         node.first_uses.unallocated.fetch_add(PULL_BYTES + delivery_bytes, Relaxed);
-        Self { node: Arc::clone(node), pull_bytes: PULL_BYTES, delivery_bytes }
+        Self { node: Arc::clone(node), pull_bytes: PULL_BYTES, delivery_bytes, taken_bytes: 0, taken_in_period: 0 }
     }
 
     /// Whether the consumer may take a pull.
     pub(crate) fn admit_pull(&mut self, standing: Standing) -> bool {
-        if self.pull_bytes > 0 && self.node.admit_first_use(self.pull_bytes, standing) {
-            self.node.first_uses.unallocated.fetch_sub(std::mem::take(&mut self.pull_bytes), Relaxed);
+        if self.pull_bytes > 0 && self.allocate(self.pull_bytes, standing) {
+            self.pull_bytes = 0;
         }
         self.pull_bytes == 0
     }
 
-    /// Whether the consumer may deliver. If so, the caller drops this.
+    /// Whether the consumer may deliver.
     pub(crate) fn admit_delivery(&mut self, standing: Standing) -> bool {
-        self.node.admit_first_use(self.pull_bytes + self.delivery_bytes, standing)
+        if self.delivery_bytes > 0 && self.allocate(self.pull_bytes + self.delivery_bytes, standing) {
+            (self.pull_bytes, self.delivery_bytes) = (0, 0);
+        }
+        self.delivery_bytes == 0
+    }
+
+    /// Whether it has delivered, so that nothing more can be refused.
+    pub(crate) fn is_over(&self) -> bool {
+        self.delivery_bytes == 0
+    }
+
+    fn allocate(&mut self, bytes: u64, standing: Standing) -> bool {
+        let uses = &self.node.first_uses;
+        if !self.node.has_headroom(Growth::Reader, 0) {
+            let allowance = standing.allowance(self.node.limit());
+            let take = |taken: u64| (taken < allowance).then_some(taken + bytes);
+            if uses.at_critical.fetch_update(Relaxed, Relaxed, take).is_err() {
+                return false;
+            }
+            (self.taken_bytes, self.taken_in_period) = (self.still_taken() + bytes, uses.period.load(Relaxed));
+        }
+        uses.unallocated.fetch_sub(bytes, Relaxed);
+        self.node.count_allocation(bytes);
+        true
+    }
+
+    fn still_taken(&self) -> u64 {
+        if self.taken_in_period == self.node.first_uses.period.load(Relaxed) { self.taken_bytes } else { 0 }
     }
 }
 
 impl Drop for FirstUse {
     fn drop(&mut self) {
-        self.node.first_uses.unallocated.fetch_sub(self.pull_bytes + self.delivery_bytes, Relaxed);
+        let (uses, taken) = (&self.node.first_uses, self.still_taken());
+        uses.unallocated.fetch_sub(self.pull_bytes + self.delivery_bytes, Relaxed);
+        // Otherwise short-lived readers would use the allowance up. A renewal may just have emptied the sum.
+        _ = uses.at_critical.fetch_update(Relaxed, Relaxed, |sum| Some(sum.saturating_sub(taken)));
     }
 }
 
@@ -84,16 +125,5 @@ impl MemoryBudget {
     #[doc(hidden)]
     pub fn first_use_bytes(&self) -> u64 {
         self.first_uses.unallocated.load(Relaxed)
-    }
-
-    fn admit_first_use(&self, bytes: u64, standing: Standing) -> bool {
-        let allowance = standing.allowance(self.limit());
-        let take = |taken: u64| (taken < allowance).then_some(taken + bytes);
-        let is_admitted = self.has_headroom(Growth::Reader, 0)
-            || self.first_uses.at_critical.fetch_update(Relaxed, Relaxed, take).is_ok();
-        if is_admitted {
-            self.count_allocation(bytes);
-        }
-        is_admitted
     }
 }

@@ -208,7 +208,6 @@ pub struct ConsumerPump {
     /// Of the oldest undelivered and the oldest unacknowledged message.
     known_times: [lag::KnownTime; 2],
     budget: Option<GroupBudget>,
-    /// `None` once it has delivered.
     first_use: Option<FirstUse>,
 }
 

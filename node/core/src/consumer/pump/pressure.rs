@@ -85,7 +85,8 @@ impl ConsumerPump {
 
     /// Whether there is memory for the queues of pulls. Counts a rejection if not.
     pub(super) fn admit_first_pull(&mut self, state: &ConsumerState, view: &dyn MessageView) -> bool {
-        let (Some(first_use), Some(budget)) = (&mut self.first_use, &self.budget) else { return true };
+        let first_use = self.first_use.as_mut().filter(|first_use| !first_use.is_over());
+        let (Some(first_use), Some(budget)) = (first_use, &self.budget) else { return true };
         let has_message = state.pending_count() > 0 || (!self.is_counting && self.cursor.pending(state, view) > 0);
         let is_admitted = first_use.admit_pull(standing(has_message, view));
         if !is_admitted {
@@ -100,8 +101,9 @@ impl ConsumerPump {
 
     /// Whether there is memory for the tables of deliveries.
     pub(super) fn admit_first_delivery(&mut self, view: &dyn MessageView) -> bool {
-        self.first_use.take_if(|first_use| first_use.admit_delivery(standing(true, view)));
-        self.first_use.is_none()
+        self.first_use
+            .as_mut()
+            .is_none_or(|first_use| first_use.is_over() || first_use.admit_delivery(standing(true, view)))
     }
 
     pub(super) fn ack_pending_max(&self, config: &ConsumerConfig) -> u64 {

@@ -289,6 +289,18 @@ fn at_critical_idle_consumers_leave_memory_to_busy_ones_and_those_to_other_strea
 }
 
 #[test]
+fn readers_that_come_and_go_at_critical_leave_the_allowance_to_the_next() {
+    let (mut leader, budget) = source(1, 8 << 20);
+    budget.node().observe(7 << 20);
+    for nth in 0..300 {
+        let id = leader.create(json!({}));
+        leader.pull(id, "a", 1);
+        assert_eq!(leader.run(0).len(), 1, "reader {nth}");
+        drop(leader.pumps.remove(id));
+    }
+}
+
+#[test]
 fn a_first_delivery_waits_for_memory() {
     let (mut leader, budget) = source(0, 8 << 20);
     let ids = [(); 200].map(|()| leader.create(json!({})));

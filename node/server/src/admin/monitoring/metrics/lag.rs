@@ -78,6 +78,7 @@ fn summarize(stream: &str, mut all: Vec<Consumer>) -> StreamLag {
     };
     all.retain(|c| c.is_durable);
     all.sort_by_key(|c| c.created_ns);
+    all.shrink_to_fit();
     lag.durables = all;
     lag
 }
