@@ -45,6 +45,10 @@ WITNESSES: dict[str, list[str]] = {
     "storage/wal_volume::tests::a_raised_mark": ["storage::wal_volume::advance_mark:sync_data"],
     "storage/wal_volume::tests::a_removed_wal": ["storage::wal_volume::remove:sync_dir"],
     "storage/wal_volume::tests::a_power_loss_while_a_store": ["storage::wal_volume::set_aside:sync_dir"],
+    "storage/wal_volume::relocate::tests::a_power_loss_at_any_step": [
+        "storage::wal_volume::relocate::resume:sync_dir",
+        "storage::wal_volume::relocate::resume:sync_dir:2",
+    ],
     # The WAL
     "storage/wal::tests::during_sync::an_fsync_acknowledges": ["storage::wal::shared::end_sync:sync_data"],
     "storage/wal::tests::crash::a_crash_at_every_operation_keeps_acknowledged_writes_below": [

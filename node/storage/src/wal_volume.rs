@@ -6,9 +6,12 @@
 //! Peers detect an older copy of a store by its WAL, which here may be current although the rest is not. So both
 //! places hold a counter, the *mark*, which rises in the store first. The WAL's is then never ahead of the store's.
 
+mod relocate;
+
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use self::relocate::resume as resume_move;
 use crate::disk::{Disk, publish};
 use crate::layout;
 use crate::set_aside;
@@ -44,7 +47,7 @@ pub enum WalVolumeError {
     )]
     StaleStore(PathBuf),
     /// The store has its WAL inside, and it has not been moved yet.
-    #[error("the store has its WAL in {0}; move it with `mv -T {0} {1}`", inside.display(), wanted.display())]
+    #[error("the store has its WAL in {0}; move it with --existing-wal move, or with `mv -T {0} {1}`", inside.display(), wanted.display())]
     Inside {
         /// Where the WAL is.
         inside: PathBuf,
@@ -64,6 +67,29 @@ pub enum WalVolumeError {
         /// The one on the volume.
         wanted: PathBuf,
     },
+    /// A move failed, and the next start tries again.
+    #[error("the WAL cannot be moved to {}: {source}", volume.display())]
+    Move {
+        /// The volume.
+        volume: PathBuf,
+        /// The error.
+        source: io::Error,
+    },
+    /// A move was interrupted after the copy, and the copy is gone.
+    #[error("the WAL was moved to {}, which is missing. Check that its volume is mounted", .0.display())]
+    MovedAway(PathBuf),
+}
+
+/// What happens to a WAL that is not on the volume yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExistingWal {
+    /// It is an error.
+    Fail,
+    /// It stays in the store, where a new store also creates its WAL. So the volume can still be taken away.
+    Keep,
+    /// It is moved to the volume.
+    Move,
 }
 
 /// The directory of a store's WAL, unchecked.
@@ -95,9 +121,34 @@ pub fn locate(disk: &dyn Disk, store: &Path, volume: &Path, incarnation: u64) ->
     }
 }
 
-/// Whether the store has ever run with its WAL elsewhere.
+/// As [`locate`], but treats a WAL in the store as `existing` says. `None` if the WAL stays in the store. It must follow
+/// [`resume_move`].
+///
+/// # Errors
+/// As [`locate`], or if the move fails.
+pub fn place(
+    disk: &dyn Disk,
+    store: &Path,
+    volume: &Path,
+    incarnation: u64,
+    existing: ExistingWal,
+) -> Result<Option<PathBuf>, WalVolumeError> {
+    match (locate(disk, store, volume, incarnation), existing) {
+        (Err(WalVolumeError::Inside { .. }), ExistingWal::Keep) => Ok(None),
+        (Err(WalVolumeError::Inside { wanted, .. }), ExistingWal::Move) => {
+            relocate::relocate(disk, store, volume, incarnation).map(|()| Some(wanted))
+        }
+        (Ok(wanted), ExistingWal::Keep) => match Wal::newest_on_disk(disk, &wanted) {
+            Ok(newest) => Ok((newest.is_some() || was_used(disk, store)).then_some(wanted)),
+            Err(source) => Err(WalVolumeError::Io { path: wanted, source }),
+        },
+        (located, _) => located.map(Some),
+    }
+}
+
+/// Whether the store has ever had its WAL elsewhere.
 pub fn was_used(disk: &dyn Disk, store: &Path) -> bool {
-    matches!(read_mark(disk, store), Ok(Some(_)))
+    matches!(read_mark(disk, store), Ok(Some(_))) || disk.list(&relocate::moved_dir(store)).is_ok()
 }
 
 /// `None` before the first mark.
@@ -187,7 +238,10 @@ mod tests {
             (&["/v/wal.corrupt-8/0000000001.wal"], "/v/wal-9"),
             (&[other], "/v/wal-8 is the WAL of another store"),
             (&[own, other], "/v/wal-8 is the WAL of another store"),
-            (&[inside], "the store has its WAL in /s/wal; move it with `mv -T /s/wal /v/wal-9`"),
+            (
+                &[inside],
+                "the store has its WAL in /s/wal; move it with --existing-wal move, or with `mv -T /s/wal /v/wal-9`",
+            ),
             (&[inside, own], "the store has a WAL both in /s/wal and in /v/wal-9"),
         ];
         for (files, expected) in cases {

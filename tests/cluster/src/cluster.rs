@@ -187,12 +187,21 @@ impl Cluster {
     /// As [`Cluster::start`], or if one can't be mounted.
     pub async fn with_wal_volumes(bytes: u64) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::prepare(3)?;
-        for node in &mut cluster.nodes {
-            cluster.disks.push(SmallDisk::mount(&node.wal_volume(), bytes)?);
-            node.env.push(("HEADWATER_WAL_DIR", node.wal_volume().display().to_string()));
-        }
+        cluster.add_wal_volumes(bytes)?;
         cluster.start_all().await?;
         Ok(cluster)
+    }
+
+    /// Gives all nodes' next processes such a volume.
+    ///
+    /// # Errors
+    /// If one can't be mounted.
+    pub fn add_wal_volumes(&mut self, bytes: u64) -> anyhow::Result<()> {
+        for node in &mut self.nodes {
+            self.disks.push(SmallDisk::mount(&node.wal_volume(), bytes)?);
+            node.env.push(("HEADWATER_WAL_DIR", node.wal_volume().display().to_string()));
+        }
+        Ok(())
     }
 
     /// `count` nodes, each with its store on an image of `bytes` whose power can be cut. Needs root.

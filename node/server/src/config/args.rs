@@ -152,6 +152,10 @@ pub struct NodeArgs {
     /// node alone. New messages are rejected when its volume has less than 160 MiB free [default: in --store-dir]
     #[arg(long, env = "HEADWATER_WAL_DIR", value_name = "DIR", help_heading = "Storage")]
     pub(crate) wal_dir: Option<String>,
+    /// What to do if --wal-dir is set and the WAL is still in --store-dir: `fail`, `move` it at the start, or `keep` it
+    /// there, as a new store then does too [default: fail]
+    #[arg(long, env = "HEADWATER_EXISTING_WAL", value_name = "ACTION", help_heading = "Storage")]
+    pub(crate) existing_wal: Option<String>,
     /// Reject new messages and streams when the store's file system has fewer free bytes than this; 0 disables the
     /// check [default: 167772160, or a quarter of the file system if that is less]
     #[arg(long, env = "HEADWATER_MIN_FREE_SPACE", value_name = "BYTES", allow_negative_numbers = true)]
@@ -249,7 +253,7 @@ pub(crate) struct NeedsTls13 {
 
 impl NodeArgs {
     /// Every setting that a file may hold, by its key.
-    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 59] {
+    pub(super) fn fields(&mut self) -> [(&'static str, &mut Option<String>); 60] {
         let Self {
             config: _,
             needs_tls13: _,
@@ -260,6 +264,7 @@ impl NodeArgs {
             peers,
             store_dir,
             wal_dir,
+            existing_wal,
             client_advertise,
             cluster_advertise,
             admin_token_file,
@@ -321,6 +326,7 @@ impl NodeArgs {
             ("peers", peers),
             ("store-dir", store_dir),
             ("wal-dir", wal_dir),
+            ("existing-wal", existing_wal),
             ("client-advertise", client_advertise),
             ("cluster-advertise", cluster_advertise),
             ("admin-token-file", admin_token_file),

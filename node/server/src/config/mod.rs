@@ -64,6 +64,7 @@ pub struct NodeConfig {
     pub(crate) store_dir: PathBuf,
     /// `None` if the WAL is in the store.
     pub(crate) wal_dir: Option<PathBuf>,
+    pub(crate) existing_wal: headwater_storage::wal_volume::ExistingWal,
     pub(crate) client_advertise: String,
     pub(crate) cluster_advertise: String,
     /// The tokens for mutating admin requests.

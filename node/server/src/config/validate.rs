@@ -11,6 +11,7 @@ use headwater_core::memory::MemoryBudget;
 use headwater_host::watched_files::{Watched, WatchedFile};
 use headwater_protocol::size;
 use headwater_raft::timing::ROUND_TRIP_MS;
+use headwater_storage::wal_volume::ExistingWal;
 use headwater_transport::ClusterSecret;
 
 use super::{
@@ -28,6 +29,16 @@ const MAX_PAYLOAD_LIMIT: u64 = headwater_core::message_size::PAYLOAD_BYTES_MAX a
 const THREADS_MAX: usize = 64;
 
 const LOOKUP_FAILED: &str = "the host name does not resolve";
+
+fn existing_wal(given: Option<&str>, has_wal_dir: bool) -> Result<ExistingWal, String> {
+    match given {
+        Some(_) if !has_wal_dir => Err("--existing-wal: needs --wal-dir".to_owned()),
+        None | Some("fail") => Ok(ExistingWal::Fail),
+        Some("keep") => Ok(ExistingWal::Keep),
+        Some("move") => Ok(ExistingWal::Move),
+        Some(other) => Err(format!("--existing-wal {other:?}: use fail, keep or move")),
+    }
+}
 
 /// Whether the same settings may be valid later, because all that failed is a look-up of a host name.
 pub fn are_transient(problems: &[String]) -> bool {
@@ -120,6 +131,10 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
         }
         _ => {}
     }
+    let existing_wal = existing_wal(args.existing_wal.as_deref(), wal_dir.is_some()).unwrap_or_else(|why| {
+        problems.push(why);
+        ExistingWal::Fail
+    });
     let mut advertise = |flag: &str, given: Option<String>, bound: SocketAddr, default: String| match given {
         Some(a) if !(host_port(&a) || bound.port() == 0 && a.ends_with(":0")) => {
             problems.push(format!("{flag} {a:?}: not HOST:PORT"));
@@ -261,6 +276,7 @@ pub(super) fn validate(args: NodeArgs) -> Result<NodeConfig, Vec<String>> {
             peers,
             store_dir,
             wal_dir,
+            existing_wal,
             client_advertise,
             cluster_advertise,
             admin_tokens,

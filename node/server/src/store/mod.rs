@@ -25,7 +25,7 @@ use crate::runtime::{Machine, blocking};
 pub(crate) struct Store {
     machine: Arc<dyn Machine>,
     dir: PathBuf,
-    /// `--wal-dir`.
+    /// `--wal-dir`, if the WAL is there.
     wal_volume: Option<PathBuf>,
     _wal_volume_lock: Option<Box<dyn LockGuard>>,
     disk: Arc<dyn Disk>,

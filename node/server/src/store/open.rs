@@ -93,7 +93,11 @@ pub(crate) fn open_store(
     let volume_lock = volume.map(|volume| lock_dir(volume, &volume_shown)).transpose()?;
     let found = HardState::load(&*disk, &store)
         .with_context(|| format!("--store-dir {shown}: the hard state cannot be read"))?;
-    // This comes first, because emptying or repairing the store would discard another store's WAL.
+    if let Some((volume, state)) = volume.zip(found.as_ref()) {
+        wal_volume::resume_move(&*disk, &store, volume, state.node_incarnation)
+            .map_err(|error| anyhow!("{volume_shown}: {error}"))?;
+    }
+    // This comes early, because emptying or repairing the store would discard another store's WAL.
     let is_owner_recorded = found.as_ref().map_or(Ok(false), |state| check_wal_owner(&*disk, &store, volume, state));
     let is_owner_recorded = is_owner_recorded.with_context(|| format!("--store-dir {shown}"))?;
     let ban = found.as_ref().and_then(|s| s.refused.as_deref()).map(Ban::decode);
@@ -196,11 +200,10 @@ pub(crate) fn open_store(
             }
         }
     };
-    let wal_dir = match volume {
-        Some(volume) => wal_volume::locate(&*disk, &store, volume, state.node_incarnation)
-            .map_err(|error| anyhow!("{volume_shown}: {error}"))?,
-        None => layout::wal_dir(&store),
-    };
+    let place = |volume| wal_volume::place(&*disk, &store, volume, state.node_incarnation, config.existing_wal);
+    let on_volume = volume.map_or(Ok(None), place).map_err(|error| anyhow!("{volume_shown}: {error}"))?;
+    let volume = volume.filter(|_| on_volume.is_some());
+    let wal_dir = on_volume.unwrap_or_else(|| layout::wal_dir(&store));
     state.save(&*disk, &store).with_context(|| format!("--store-dir {shown}: the hard state cannot be written"))?;
     // The failure note is a file that tells the next start that the page cache cannot be trusted, although the
     // operating system has not rebooted.
@@ -251,7 +254,7 @@ pub(crate) fn open_store(
         note_failure(&note, &failure.to_string());
     }
     let (wal, scan) = opened.with_context(|| format!("--store-dir {shown}: the WAL cannot be opened"))?;
-    tracing::info!(end = ?scan.end, groups = scan.groups.len(), "WAL scanned");
+    tracing::info!(end = ?scan.end, groups = scan.groups.len(), dir = %wal_dir.display(), "WAL scanned");
     // On a volume of its own, the WAL keeps acknowledgements from waiting for the streams' volume.
     if volume.is_none() {
         wal.allow_sideloading();
@@ -283,7 +286,7 @@ pub(crate) fn open_store(
     Ok(Store {
         machine: Arc::clone(machine),
         dir: store,
-        wal_volume: config.wal_dir.clone(),
+        wal_volume: volume.map(Path::to_owned),
         _wal_volume_lock: volume_lock,
         identity,
         disk,

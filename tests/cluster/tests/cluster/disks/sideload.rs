@@ -60,6 +60,26 @@ fn a_power_cut_of_all_nodes_loses_no_more_of_a_busy_stream_than_its_mode_allows(
 }
 
 #[test]
+fn killed_nodes_move_their_wals_to_volumes_with_what_they_had_sideloaded() {
+    run(async |cluster| {
+        let ledger = Ledger::new();
+        cluster.create_stream(Cluster::stream_config("R3", 3)).await?;
+        let load = Load::start(cluster, "R3", &ledger, bulk("R3")).await?;
+        await_sideloads(cluster, 0, 4.0).await?;
+        cluster.kill_all()?;
+        ensure!(!links(cluster, 0)?.is_empty());
+        cluster.add_wal_volumes(1 << 30)?;
+        cluster.set_env("HEADWATER_EXISTING_WAL", "move");
+        cluster.start_all().await?;
+        cluster.wait_all_recovered(TIMEOUT).await?;
+        load.finish().await?;
+        ensure!(cluster.nodes().iter().all(|node| !node.store().join("wal").exists()));
+        cluster.wait_replicas("R3").await?;
+        cluster.audit_each_leader("R3", &ledger).await
+    });
+}
+
+#[test]
 fn a_busy_stream_loses_nothing_to_a_failover_and_resizes_and_leaves_no_link() {
     run(async |cluster| {
         let mut config = Cluster::stream_config("BULK", 3);

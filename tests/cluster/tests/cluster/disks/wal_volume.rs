@@ -177,6 +177,21 @@ fn a_corrupt_record_of_the_wals_owner_is_replaced_with_a_warning() {
 }
 
 #[test]
+fn a_wal_is_not_moved_to_a_volume_on_which_the_node_would_reject_publishes() {
+    run(async |cluster| {
+        cluster.stop(0)?;
+        cluster.add_wal_volumes(200 << 20)?;
+        cluster.set_env("HEADWATER_EXISTING_WAL", "move");
+        expect_refusal(cluster, 0, "less than 160 MiB would be free").await?;
+        cluster.set_env("HEADWATER_EXISTING_WAL", "keep");
+        cluster.restart(0)?;
+        cluster.wait_all_recovered(RECOVERED).await?;
+        ensure!(entries(&cluster.nodes()[0].wal_volume(), "wal")?.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
 fn full_wal_volumes_reject_publishes_until_they_have_space_again() {
     run_on(Cluster::with_wal_volumes(VOLUME_BYTES / 4), async |cluster| {
         cluster.create_stream(Cluster::stream_config("R3", 3)).await?;
