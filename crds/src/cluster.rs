@@ -126,7 +126,12 @@ pub use window::{RolloutWindow, Weekday};
     ).message("spec.auth.secretName names the Secret that users.enabled generates; give your own file another name"),
     validation = Rule::new(
         "has(self.spec.external) || (size(self.metadata.name) <= 50 && !self.metadata.name.contains('.'))"
-    ).message("metadata.name may have at most 50 characters and no dot: pods and Services are called after it")
+    ).message("metadata.name may have at most 50 characters and no dot: pods and Services are called after it"),
+    validation = Rule::new(
+        "(has(self.spec.storage) && has(self.spec.storage.wal)) || !(has(oldSelf.spec.storage) && has(oldSelf.spec.storage.wal)) \
+         || (has(oldSelf.status) && has(oldSelf.status.rollout) && has(oldSelf.status.rollout.walVolume) \
+         && oldSelf.status.rollout.walVolume == 'Mounting')"
+    ).message("spec.storage.wal can be removed only while status.rollout.walVolume is Mounting: otherwise its volumes may hold the WALs")
 )]
 #[x_kube(
     validation = Rule::new(
@@ -178,8 +183,6 @@ pub use window::{RolloutWindow, Weekday};
     validation = Rule::new(
         "(has(self.storage) && has(self.storage.storageClassName) ? self.storage.storageClassName : '') == (has(oldSelf.storage) && has(oldSelf.storage.storageClassName) ? oldSelf.storage.storageClassName : '')"
     ).message("storage.storageClassName is immutable").field_path(".storage"),
-    validation = Rule::new("(has(self.storage) && has(self.storage.wal)) == (has(oldSelf.storage) && has(oldSelf.storage.wal))")
-        .message("storage.wal can neither be added nor removed: a StatefulSet's volumes are fixed").field_path(".storage"),
     validation = Rule::new(
         "!(has(self.storage) && has(self.storage.wal) && has(oldSelf.storage) && has(oldSelf.storage.wal)) \
          || (has(self.storage.wal.storageClassName) ? self.storage.wal.storageClassName : '') \

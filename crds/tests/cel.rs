@@ -249,8 +249,8 @@ fn what_may_change_of_a_cluster_and_what_may_not() {
         (json!({}), class("fast"), "storageClassName is immutable"),
         (class("fast"), json!({}), "storageClassName is immutable"),
         (wal(json!({})), wal(json!({"size": "20Gi"})), ""),
-        (json!({}), wal(json!({})), "storage.wal can neither be added nor removed"),
-        (wal(json!({})), size("10Gi"), "storage.wal can neither be added nor removed"),
+        (json!({}), wal(json!({})), ""),
+        (wal(json!({})), size("10Gi"), "storage.wal can be removed only while"),
         (wal(json!({})), wal(json!({"storageClassName": "fast"})), "storage.wal.storageClassName is immutable"),
         (json!({}), external(), "external can neither be added nor removed"),
         (external(), json!({}), "external can neither be added nor removed"),
@@ -263,6 +263,17 @@ fn what_may_change_of_a_cluster_and_what_may_not() {
             assert!(verdict.contains(expected), "{old} to {new}: {verdict:?}");
         }
     }
+}
+
+#[test]
+fn a_wal_volume_may_be_removed_only_before_it_holds_a_wal() {
+    let object = |storage: Value, stage: &str| {
+        let status = json!({"rollout": {"revision": "r", "walVolume": stage}});
+        json!({"metadata": {"name": "hw"}, "spec": {"storage": storage}, "status": status})
+    };
+    let removal = |stage| verdict(&crd::cluster(), &object(json!({}), stage), Some(&object(json!({"wal": {}}), stage)));
+    assert_eq!(removal("Mounting"), "");
+    assert!(removal("Moving").contains("storage.wal can be removed only while"));
 }
 
 /// Each rule above is one that the schema has: a rule without a test would go unnoticed.

@@ -652,7 +652,7 @@ spec:
                     minLength: 1
                     type: string
                   wal:
-                    description: 'A second volume of each node, for its write-ahead log. It can be neither added nor removed later. Default: none.'
+                    description: 'A second volume of each node, for its write-ahead log. It can be added later, but not removed. Default: none.'
                     properties:
                       size:
                         description: 'Volume size, at least 1Gi. A larger one expands the volumes. Default: 10Gi.'
@@ -912,9 +912,6 @@ spec:
             - fieldPath: .storage
               message: storage.storageClassName is immutable
               rule: '(has(self.storage) && has(self.storage.storageClassName) ? self.storage.storageClassName : '''') == (has(oldSelf.storage) && has(oldSelf.storage.storageClassName) ? oldSelf.storage.storageClassName : '''')'
-            - fieldPath: .storage
-              message: 'storage.wal can neither be added nor removed: a StatefulSet''s volumes are fixed'
-              rule: (has(self.storage) && has(self.storage.wal)) == (has(oldSelf.storage) && has(oldSelf.storage.wal))
             - fieldPath: .storage
               message: storage.wal.storageClassName is immutable
               rule: '!(has(self.storage) && has(self.storage.wal) && has(oldSelf.storage) && has(oldSelf.storage.wal)) || (has(self.storage.wal.storageClassName) ? self.storage.wal.storageClassName : '''') == (has(oldSelf.storage.wal.storageClassName) ? oldSelf.storage.wal.storageClassName : '''')'
@@ -1256,6 +1253,10 @@ spec:
                   revision:
                     description: Revision that the spec describes.
                     type: string
+                  walVolume:
+                    description: 'Present while `storage.wal` is being added: `Mounting`, in which it may still be removed, and then `Moving`.'
+                    maxLength: 16
+                    type: string
                   windowOpensAt:
                     description: When `rollout.window` opens next. Present only while a rolling restart waits for it.
                     format: date-time
@@ -1319,6 +1320,8 @@ spec:
           rule: '!(has(self.spec.users) && self.spec.users.enabled && has(self.spec.auth)) || self.spec.auth.secretName != self.metadata.name + ''-auth-file'''
         - message: 'metadata.name may have at most 50 characters and no dot: pods and Services are called after it'
           rule: has(self.spec.external) || (size(self.metadata.name) <= 50 && !self.metadata.name.contains('.'))
+        - message: 'spec.storage.wal can be removed only while status.rollout.walVolume is Mounting: otherwise its volumes may hold the WALs'
+          rule: (has(self.spec.storage) && has(self.spec.storage.wal)) || !(has(oldSelf.spec.storage) && has(oldSelf.spec.storage.wal)) || (has(oldSelf.status) && has(oldSelf.status.rollout) && has(oldSelf.status.rollout.walVolume) && oldSelf.status.rollout.walVolume == 'Mounting')
     served: true
     storage: true
     subresources:

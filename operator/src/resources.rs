@@ -15,6 +15,7 @@ mod restart_tests;
 mod revision;
 mod secrets;
 mod security;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod websocket;
@@ -25,6 +26,7 @@ use serde_json::{Map, Value, json};
 use headwater_crds::{StreamCluster, StreamClusterSpec};
 use headwater_plan::cluster::names::CLIENT_PORT;
 use headwater_plan::cluster::security::SecurityPlan;
+use headwater_plan::cluster::volumes::addition::WalStage;
 use headwater_plan::roll::Budget;
 
 pub(crate) use config::ConfigProblem;
@@ -37,6 +39,7 @@ pub(crate) use pods::{bootstrap_size, pvc_size, security_context};
 pub(crate) use remotes::REMOTES_KEY;
 pub(crate) use revision::WantedSet;
 pub(crate) use secrets::{GeneratedSecret, admin_secret, generated_secrets, retained_metadata};
+pub(crate) use standby::{from_standby, standby, standby_name};
 pub(crate) use websocket::own_tls as websocket_own_tls;
 
 /// The label that marks an object as created by the operator.
@@ -72,6 +75,7 @@ pub(crate) struct Blueprint<'a> {
     pub(crate) pvc_size: Option<&'a str>,
     /// The same for the WAL's volume.
     pub(crate) wal_size: Option<&'a str>,
+    pub(crate) wal_stage: WalStage,
     pub(crate) security: SecurityPlan,
 }
 
@@ -93,6 +97,11 @@ impl Blueprint<'_> {
     /// The PodDisruptionBudget. Unlike the other objects, it depends on the pods' health as well as the spec.
     pub(crate) fn disruption_budget(&self, budget: Budget) -> Manifest {
         pods::disruption_budget(self, budget)
+    }
+
+    /// Whether the pods mount a volume for the WAL.
+    fn mounts_wal(&self) -> bool {
+        pods::has_wal_volume(self.spec) && self.wal_stage != WalStage::Postponed
     }
 
     /// Name of the Service by which the nodes find each other.

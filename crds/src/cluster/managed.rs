@@ -54,12 +54,12 @@ pub struct VolumeSettings {
     /// operator's chart value `rbac.deleteVolumes`. Default: Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_scaled: Option<VolumeRetention>,
-    /// A second volume of each node, for its write-ahead log. It can be neither added nor removed later. Default: none.
+    /// A second volume of each node, for its write-ahead log. It can be added later, but not removed. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal: Option<WalVolume>,
 }
 
-/// A second volume of each node, for its write-ahead log. It can be neither added nor removed later. Default: none.
+/// A second volume of each node, for its write-ahead log. It can be added later, but not removed. Default: none.
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]

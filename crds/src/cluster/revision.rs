@@ -22,6 +22,10 @@ pub struct RolloutStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     pub window_opens_at: Option<String>,
+    /// Present while `storage.wal` is being added: `Mounting`, in which it may still be removed, and then `Moving`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16))]
+    pub wal_volume: Option<String>,
 }
 
 /// The failure of a canary pod.

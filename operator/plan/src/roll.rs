@@ -43,6 +43,7 @@ mod view;
 
 pub use budget::{Budget, budget};
 pub use canary::PROVISIONING_MS;
+pub(crate) use candidate::ordinal;
 pub use decide::decide;
 pub use lint::{RollRule, RollViolation, lint};
 pub use operation::{Operation, PodRef, Stage};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use headwater_plan::Now;
+use headwater_plan::cluster::volumes::addition::mounts_claim;
 use headwater_plan::replace::{Member, dead_since};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Node, NodeSelectorTerm, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -32,7 +33,7 @@ pub async fn survey(client: &Client, namespace: &str, cluster: &str) -> kube_cli
     let volumes = Api::<PersistentVolume>::all(client.clone());
     let mut survey = Survey::default();
     let spec = set.and_then(|set| set.spec).unwrap_or_default();
-    let has_wal = spec.volume_claim_templates.iter().flatten().any(|claim| claim.name_any() == "wal");
+    let claims_wal = spec.volume_claim_templates.iter().flatten().any(|claim| claim.name_any() == "wal");
     for ordinal in 0..spec.replicas.unwrap_or(0) {
         let name = format!("{cluster}-{ordinal}");
         let mut member = Member { name: name.clone(), ..Member::default() };
@@ -45,6 +46,8 @@ pub async fn survey(client: &Client, namespace: &str, cluster: &str) -> kube_cli
             let unready_since = unready_since(pod);
             member.ready = unready_since.is_none();
             let mut storage = vec![(pvc, Some(volume))];
+            // While the volume is being added, a pod has it before its StatefulSet does.
+            let has_wal = claims_wal || mounts_claim(pod);
             if has_wal && let Some(pvc) = pvcs.get_opt(&format!("wal-{name}")).await? {
                 let volume = match pvc.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) {
                     Some(bound) => volumes.get_opt(bound).await?,

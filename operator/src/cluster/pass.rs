@@ -7,6 +7,7 @@
 mod addresses;
 mod details;
 mod objects;
+mod recreation;
 mod report;
 mod restart;
 mod rollout;
@@ -20,13 +21,14 @@ use std::time::Duration;
 use futures::future::join_all;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
-use kube_client::{Api, ResourceExt as _};
+use kube_client::ResourceExt as _;
 
 use headwater_crds::{ClusterOperation, ClusterReason, StreamCluster};
 use headwater_plan::cluster::pause::Pause;
 use headwater_plan::cluster::pod_status::{self, Details, Findings};
 use headwater_plan::cluster::rotation::Nodes;
 use headwater_plan::cluster::security::SecurityPlan;
+use headwater_plan::cluster::volumes::addition::WalStage;
 use headwater_plan::cluster::{Problem, operation};
 use headwater_plan::roll::{self, ClusterView, Decision, NodeAnswers, Operation, PodView, Settings};
 use headwater_plan::scale::ScaleStep;
@@ -40,7 +42,6 @@ use crate::clock::now;
 use crate::cluster::apply::refused_pods;
 use crate::cluster::controller::IDLE_POLL;
 use crate::observer::Observation;
-use crate::ownership::is_ours;
 use crate::reconciler::context::Context;
 use crate::reconciler::requeue::Next;
 use crate::telemetry::metrics::Outcome;
@@ -60,8 +61,8 @@ const STALLED: Duration = Duration::from_secs(4);
 pub(crate) async fn reconcile(context: &Context, cluster: &StreamCluster) -> kube_client::Result<Next> {
     let namespace = cluster.namespace().unwrap_or_default();
     let (name, uid) = (cluster.name_any(), cluster.uid().unwrap_or_default());
-    let (security, certificates) = (SecurityPlan::default(), Certificates::default());
-    Pass { context, cluster, namespace, name, uid, security, certificates }.run().await
+    let (security, certificates, wal_stage) = (SecurityPlan::default(), Certificates::default(), WalStage::default());
+    Pass { context, cluster, namespace, name, uid, security, certificates, wal_stage }.run().await
 }
 
 /// The number of pods that the StatefulSet asks for, or that a start restores.
@@ -91,24 +92,27 @@ struct Pass<'a> {
     namespace: String,
     name: String,
     uid: String,
-    /// These two are set first, because the pod template depends on them.
+    /// These three are set first, because the pod template depends on them.
     security: SecurityPlan,
     certificates: Certificates,
+    wal_stage: WalStage,
 }
 
 impl Pass<'_> {
     async fn run(mut self) -> kube_client::Result<Next> {
-        let sets: Api<StatefulSet> = Api::namespaced(self.context.client.clone(), &self.namespace);
-        let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
+        Box::pin(self.finish_recreation()).await?;
+        let set = self.read_set(&self.name).await?;
         if self.cluster.spec.is_stopped() {
             return Box::pin(self.stop(set.as_ref())).await;
         }
-        self.security = Box::pin(self.plan_security(set.as_ref())).await?;
+        let pods = self.list_pods().await?;
+        self.wal_stage = WalStage::of(&self.cluster.spec, set.as_ref(), &pods);
+        self.security = Box::pin(self.plan_security(set.as_ref(), &pods)).await?;
         self.certificates = self.maintain_certificates(None).await?;
         let mut rollout = Box::pin(self.resume_rollout(set.as_ref())).await?;
         let problem = self.ensure_objects(set.as_ref(), &rollout).await?;
         // The template may just have changed.
-        let set = sets.get_opt(&self.name).await?.filter(|set| is_ours(&set.metadata, &self.name));
+        let set = self.read_set(&self.name).await?;
         Box::pin(self.start(set.as_ref())).await?;
         let observation = self.context.observer.poll_now(self.cluster).await;
         observation.check()?;
@@ -220,6 +224,9 @@ impl Pass<'_> {
             operation: operation.as_ref(),
         };
         let mut computed = pod_status::report_with(findings, &details, now());
+        if let Some(rollout) = &mut computed.rollout {
+            rollout.wal_volume = self.wal_stage.status(&seen.rollout.state).map(str::to_owned);
+        }
         let is_rolling = decision.operation.is_some();
         let spread =
             Box::pin(crate::cluster::topology::reconcile(self.context, self.cluster, observation, is_rolling)).await;

@@ -32,7 +32,7 @@ pub(super) fn settings(cluster: &Blueprint<'_>) -> Result<String, ConfigProblem>
     set("http", format!("0.0.0.0:{HTTP_PORT}").into());
     set("cluster-listen", format!("0.0.0.0:{CLUSTER_PORT}").into());
     set("store-dir", super::pods::STORE.into());
-    if super::pods::has_wal_volume(cluster.spec) {
+    if cluster.mounts_wal() {
         set("wal-dir", super::pods::WAL_DIR.into());
     }
     set("peers", peers(cluster).into());

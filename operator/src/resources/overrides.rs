@@ -13,13 +13,19 @@ use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::{ObjectOverride, WAL_VOLUME};
 
 use super::pod_services::ADVERTISE_ENV;
-use super::pods::{STORE, WAL_DIR, has_wal_volume};
+use super::pods::{EXISTING_WAL_ENV, STORE, WAL_DIR, has_wal_volume};
 use super::{CLIENT_PORT, config, labels};
 
 const DIRECTIVE: &str = "$patch";
 /// Variables that would change a node's identity, data or membership.
-const RESERVED_ENV: [&str; 5] =
-    ["HEADWATER_NAME", "HEADWATER_STORE_DIR", "HEADWATER_WAL_DIR", "HEADWATER_PEERS", "HEADWATER_CLUSTER_ADVERTISE"];
+const RESERVED_ENV: [&str; 6] = [
+    "HEADWATER_NAME",
+    "HEADWATER_STORE_DIR",
+    "HEADWATER_WAL_DIR",
+    EXISTING_WAL_ENV,
+    "HEADWATER_PEERS",
+    "HEADWATER_CLUSTER_ADVERTISE",
+];
 /// Prefixes of the variables that would contradict `spec.security`.
 const SECURITY_ENV: [&str; 3] = ["HEADWATER_CLUSTER_TLS_", "HEADWATER_HTTP_TLS_", "HEADWATER_ADMIN_TOKEN_FOR_READS"];
 

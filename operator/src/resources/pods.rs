@@ -10,6 +10,7 @@ use headwater_crds::StreamClusterSpec;
 use headwater_crds::cluster::{Quantity, RawObject, Resources, WAL_VOLUME};
 use headwater_plan::cluster::security::PEER_TLS_DEFAULT_ANNOTATION;
 use headwater_plan::cluster::template::{BOOTSTRAP_SIZE_ANNOTATION, DEFAULT_REQUESTS};
+use headwater_plan::cluster::volumes::addition::EXISTING_WAL_LABEL;
 use headwater_plan::roll::Budget;
 
 use super::config::{self, CONFIG_DIR, FILE};
@@ -23,6 +24,7 @@ use super::{
 pub(super) const STORE: &str = "/data";
 /// Where it keeps its WAL, if `storage.wal` is set.
 pub(super) const WAL_DIR: &str = "/wal";
+pub(super) const EXISTING_WAL_ENV: &str = "HEADWATER_EXISTING_WAL";
 /// The non-root user of distroless images. The image has no other.
 const USER: u32 = 65532;
 /// The mode of configuration and credential files: not readable by other users.
@@ -87,7 +89,7 @@ pub(super) fn stateful_set(cluster: &Blueprint<'_>, settings: &str) -> Manifest 
     };
     let class = storage.storage_class_name.as_ref();
     let mut pvcs = vec![pvc("data", class, cluster.pvc_size.unwrap_or(storage.size()))];
-    if let Some(wal) = &storage.wal {
+    if let Some(wal) = storage.wal.as_ref().filter(|_| cluster.mounts_wal()) {
         pvcs.push(pvc(WAL_VOLUME, wal.storage_class_name.as_ref().or(class), cluster.wal_size.unwrap_or(wal.size())));
     }
     let spec = json!({
@@ -118,7 +120,12 @@ fn template(cluster: &Blueprint<'_>, settings: &str) -> Value {
     merge(&mut metadata, json!({"annotations": spec.pod_annotations.clone().unwrap_or_default()}));
     merge(&mut metadata, json!({"labels": labels(cluster.name), "annotations": {(config::ANNOTATION): settings}}));
     merge(&mut metadata["labels"], security::labels(cluster));
-    let node = websocket::listening(spec, pod_services::advertising(cluster, container(cluster)));
+    let mut node = websocket::listening(spec, pod_services::advertising(cluster, container(cluster)));
+    if let (Some(action), Value::Array(env)) = (cluster.wal_stage.setting(), &mut node["env"]) {
+        metadata["labels"][EXISTING_WAL_LABEL] = json!(action);
+        // Not in the file, where release 0.2.0 would reject it even in a new cluster.
+        env.push(json!({"name": EXISTING_WAL_ENV, "value": action}));
+    }
     json!({"metadata": metadata, "spec": {
         "serviceAccountName": cluster.name,
         "imagePullSecrets": spec.image_pull_secrets,
@@ -167,7 +174,7 @@ fn container(cluster: &Blueprint<'_>) -> Value {
         json!({"name": "data", "mountPath": STORE}),
         json!({"name": "settings", "mountPath": CONFIG_DIR, "readOnly": true}),
     ];
-    mounts.extend(has_wal_volume(spec).then(|| json!({"name": WAL_VOLUME, "mountPath": WAL_DIR})));
+    mounts.extend(cluster.mounts_wal().then(|| json!({"name": WAL_VOLUME, "mountPath": WAL_DIR})));
     json!({
         "name": "node",
         "image": spec.image.as_deref().unwrap_or(cluster.default_image),

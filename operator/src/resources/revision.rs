@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use headwater_crds::cluster::WAL_VOLUME;
+use headwater_plan::cluster::volumes::addition::withholds_claim;
 use headwater_plan::roll::revisions::{REVISION_ANNOTATION, Revisions, STATE_ANNOTATION};
 
 use super::Manifest;
@@ -35,6 +37,11 @@ impl WantedSet {
         let mut manifest = self.manifest.clone();
         if let Some(good) = state.held() {
             manifest.object["spec"]["template"] = good.template.clone();
+            if withholds_claim(self.template(), &good.template)
+                && let Value::Array(claims) = &mut manifest.object["spec"]["volumeClaimTemplates"]
+            {
+                claims.retain(|claim| claim["metadata"]["name"] != WAL_VOLUME);
+            }
         }
         manifest.object["metadata"]["annotations"][STATE_ANNOTATION] = json!(state).to_string().into();
         manifest

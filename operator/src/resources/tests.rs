@@ -27,6 +27,7 @@ pub(super) fn blueprint(spec: &StreamClusterSpec) -> Blueprint<'_> {
         replicas: spec.replicas(),
         pvc_size: None,
         wal_size: None,
+        wal_stage: WalStage::Unchanged,
         security: SecurityPlan::default(),
     }
 }
@@ -139,6 +140,27 @@ fn a_wal_volume_is_claimed_mounted_and_configured_and_keeps_its_first_size() {
     let mounts = set["template"]["spec"]["containers"][0]["volumeMounts"].as_array().unwrap();
     assert!(mounts.iter().any(|mount| mount["name"] == "wal" && mount["mountPath"] == "/wal"));
     assert!(config::settings(&blueprint).unwrap().contains("wal-dir = \"/wal\""));
+}
+
+#[test]
+fn a_wal_volume_that_is_being_added_is_claimed_only_together_with_its_template() {
+    use headwater_plan::roll::revisions::{Good, Revisions, Window};
+
+    let (old, new) = (spec("{}"), spec("{storage: {wal: {}}}"));
+    let wanted = |spec, wal_stage| {
+        WantedSet::new(Blueprint { wal_stage, ..blueprint(spec) }.manifests().unwrap().pop().unwrap())
+    };
+    let claims = |good: &WantedSet, next: &WantedSet, window: Option<Window>| {
+        let good = Good { revision: good.revision.clone(), template: good.template().clone(), ..Good::default() };
+        let state = Revisions { wanted: next.revision.clone(), good: Some(good), window, ..Revisions::default() };
+        next.manifest(&state).object["spec"]["volumeClaimTemplates"].as_array().unwrap().len()
+    };
+    let before = wanted(&old, WalStage::Unchanged);
+    let [postponed, mounting, moving] =
+        [WalStage::Postponed, WalStage::Mounting, WalStage::Moving].map(|stage| wanted(&new, stage));
+    assert_eq!((&postponed.revision, claims(&before, &postponed, None)), (&before.revision, 1));
+    assert_eq!([None, Some(Window::default())].map(|window| claims(&before, &mounting, window)), [1, 2]);
+    assert_eq!(claims(&mounting, &moving, None), 2);
 }
 
 #[test]

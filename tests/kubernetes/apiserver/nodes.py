@@ -7,6 +7,7 @@ import subprocess
 from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 
+import wal_volume
 from cases import CLUSTERS, IS_LONG, STREAMS, case, long_case, shard
 from harness import World, apply, helm_template
 from lib.kube import TIMEOUT, condition, get, kubectl, told
@@ -173,7 +174,7 @@ def a_wal_volume_grows_and_is_replaced_with_its_store(world: World) -> None:
     wait_until(2 * TIMEOUT, "the WAL's PVC grows", lambda: requests() == ["3Gi", "2Gi"])
     removal = '{"spec": {"storage": {"wal": null}}}'
     refusal = kubectl("patch", CLUSTERS, name, "-n", SPACE, "--type=merge", "-p", removal, ok=False)[1]
-    expect("storage.wal can neither be added nor removed" in refusal, refusal)
+    expect("storage.wal can be removed only while" in refusal, refusal)
 
     old = {pvc["metadata"]["uid"] for pvc in pvcs()}
     said = kubectl("headwater", "replace", f"{name}-0", "-n", SPACE, "--accept-loss")[0]
@@ -218,6 +219,11 @@ def a_recreated_cluster_cannot_add_a_wal_volume(world: World) -> None:
     is_refused(f"PVC data-{name}-0 exists without wal-{name}-0")
     expect(not get("statefulset", name, SPACE), "a StatefulSet was created")
     kubectl("delete", "-n", SPACE, f"{CLUSTERS}/{name}", f"pvc/data-{name}-0", f"pv/{name}", "--wait=false")
+
+
+def a_running_cluster_adds_a_wal_volume(world: World) -> None:
+    """each pod restarts twice, as plan says, and keeps its data; an interrupted recreation of the StatefulSet resumes"""
+    wal_volume.add(world, namespace())
 
 
 def a_large_cluster_advertises_each_pod(world: World) -> None:
@@ -332,6 +338,7 @@ shard("nodes")
 case(a_failed_expansion_can_be_rolled_back)
 case(a_wal_volume_grows_and_is_replaced_with_its_store)
 case(a_recreated_cluster_cannot_add_a_wal_volume)
+case(a_running_cluster_adds_a_wal_volume)
 case(a_large_cluster_advertises_each_pod)
 case(a_roll_waits_for_its_window)
 case(a_scale_in_removes_pvcs_and_services)

@@ -85,7 +85,9 @@ class Pods:
         node.store = directories[settings["store-dir"]]
         self._world.nodes = self.nodes[: len(settings["peers"].split(","))]
         wal = [f"--wal-dir={directories[settings['wal-dir']]}"] if "wal-dir" in settings else []
-        node.start(f"--client-advertise={_environment(pod)['HEADWATER_CLIENT_ADVERTISE']}", *wal)
+        env = _environment(pod)
+        wal += [f"--existing-wal={env['HEADWATER_EXISTING_WAL']}"] if "HEADWATER_EXISTING_WAL" in env else []
+        node.start(f"--client-advertise={env['HEADWATER_CLIENT_ADVERTISE']}", *wal)
         self.uids[node.name] = pod["metadata"]["uid"]
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         status = {

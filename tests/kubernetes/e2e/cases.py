@@ -28,6 +28,7 @@ import scheduled_backups
 import spreading
 import tutorial
 import user_objects
+import wal_volume
 from client import Client, LoginRefused, certificate, takes_changes
 from changed_stream import recovers_as_always
 from dead_nodes import replace_pods
@@ -519,6 +520,14 @@ def safeguards_hold_on_real_nodes(_world):
     """the nodes enforce the floor and keep a pause without an operator, and a removal is planned, confirmed and reported"""
     with trial("guarded"):
         safeguards.hold("guarded")
+
+
+@long_only
+@case
+def a_wal_volume_is_added_pod_by_pod(_world):
+    """a volume that the last pod cannot get is rolled back; then all WALs move, although a pod is deleted meanwhile"""
+    with trial("second"):
+        return wal_volume.add("second")
 
 
 # A publisher can stay on that machine, or return to it, through all 10 s of flapping. TCP's retransmissions can miss every

@@ -2,6 +2,7 @@
 //!
 //! The PVCs are patched directly, because a StatefulSet's `volumeClaimTemplates` are immutable.
 
+pub mod addition;
 mod layout;
 mod removal;
 mod size;

@@ -68,7 +68,8 @@ fn edits(
         forecast.push("ExpandVolumes", description);
     }
     let wal_size = |spec: &StreamClusterSpec| Some(spec.storage.as_ref()?.wal.as_ref()?.size().to_owned());
-    if let Some(size) = wal_size(&new.spec).filter(|size| wal_size(old).as_ref() != Some(size)) {
+    let added_wal = wal_size(&new.spec).filter(|_| wal_size(old).is_none());
+    if let Some(size) = wal_size(&new.spec).filter(|size| wal_size(old).is_some_and(|old| old != *size)) {
         forecast.push("ExpandVolumes", format!("request {size} for each WAL PVC that is smaller; no volume shrinks"));
     }
     let count = |spec: &StreamClusterSpec| usize::try_from(spec.replicas()).unwrap_or_default();
@@ -78,10 +79,16 @@ fn edits(
     let (peers, others): (Vec<_>, Vec<_>) =
         causes(old, &new.spec, running).into_iter().partition(|field| field == "spec.replicas");
     first.iter().for_each(|step| forecast.push(step.kind(), step.to_string()));
-    if !others.is_empty() {
-        restarts(&mut forecast, new, view, now);
+    if let Some(size) = &added_wal {
+        forecast.push("AddVolumes", format!("request {size} for a WAL PVC of each pod"));
     }
-    if running.has_peer_tls(old) != running.has_peer_tls(&new.spec) && have.max(want) > 1 {
+    if !others.is_empty() {
+        restarts(&mut forecast, new, view, added_wal.is_some(), now);
+    }
+    if added_wal.is_some() {
+        forecast
+            .push("Roll", "restart each pod again, to move its WAL; storage.wal can then not be removed".to_owned());
+    } else if running.has_peer_tls(old) != running.has_peer_tls(&new.spec) && have.max(want) > 1 {
         forecast.push("Roll", "restart each pod again, because TLS between nodes is optional in between".to_owned());
     }
     last.iter().for_each(|step| forecast.push(step.kind(), step.to_string()));
@@ -152,7 +159,7 @@ pub fn emptied_by(stop: Stop, node: &FullReport, streams: Option<&[ListedStream]
     report.groups.iter().filter(is_emptied).map(counted).collect()
 }
 
-fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, now: Now) {
+fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterView>, by_ordinal: bool, now: Now) {
     forecast.waits.extend(Pause::of(new).map(|pause| pause.message()));
     forecast.waits.extend(Deferral::of(new, NEXT_REVISION, now).map(|deferral| deferral.cause()));
     if new.spec.rollout().strategy() == RolloutStrategy::Manual {
@@ -164,7 +171,10 @@ fn restarts(forecast: &mut Forecast, new: &StreamCluster, view: Option<ClusterVi
     };
     view.revision = Some(NEXT_REVISION.to_owned());
     (view.settings.paused, view.settings.manual) = (false, false);
-    let decision = roll::decide(&view, None, now);
+    let mut decision = roll::decide(&view, None, now);
+    if by_ordinal {
+        decision.order.sort_by_key(|pod| roll::ordinal(pod));
+    }
     forecast.push("Roll", format!("restart each pod, one at a time; the order is now {}", decision.order.join(", ")));
     if let RollStep::Wait { why } = &decision.step {
         forecast.waits.push(crate::wording::roll_waits(why));

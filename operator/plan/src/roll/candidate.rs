@@ -56,7 +56,7 @@ pub(super) fn leads(pod: &PodView, now: Now) -> usize {
 }
 
 /// The number at the end of a StatefulSet's pod's name; `headwater-10` comes after `headwater-9`.
-fn ordinal(name: &str) -> u64 {
+pub(crate) fn ordinal(name: &str) -> u64 {
     name.rsplit('-').next().and_then(|last| last.parse().ok()).unwrap_or(0)
 }
 

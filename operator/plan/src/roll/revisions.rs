@@ -26,7 +26,8 @@ pub const STATE_ANNOTATION: &str = "headwater.dev/revisions";
 /// On a template and its pods: the revision.
 pub const REVISION_ANNOTATION: &str = "headwater.dev/revision";
 /// Set on the template by `kubectl rollout restart`, which owns it.
-const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
+#[doc(hidden)]
+pub const RESTART_ANNOTATION: &str = "kubectl.kubernetes.io/restartedAt";
 /// The revision of a template without the annotation, as release 0.1.0 (format level 2) wrote it.
 const UNVERSIONED: &str = "unversioned";
 
@@ -68,7 +69,7 @@ pub struct Good {
 }
 
 impl Good {
-    fn is_usable(&self) -> bool {
+    pub(crate) fn is_usable(&self) -> bool {
         !self.is_obsolete && !self.template.is_null()
     }
 }

@@ -12,6 +12,7 @@ use super::revisions::Revisions;
 use super::{ClusterView, Decision, Operation, PodView, RollStep, RollWait, Trial, decide, lint};
 use crate::NodeAnswer;
 use crate::cluster::Problem;
+use crate::cluster::volumes::addition::{WalStage, roll_by_ordinal};
 use crate::time::Now;
 
 /// What one reconcile knows about a cluster that has a StatefulSet.
@@ -35,6 +36,8 @@ pub struct Course<'a> {
     pub is_step_refused: bool,
     /// The mode of TLS between nodes in the wanted template.
     pub peer_mode: PeerTlsMode,
+    /// What the wanted template does about `storage.wal`.
+    pub wal_stage: WalStage,
     /// Set while `rollout.window` is closed.
     pub deferral: Option<&'a Deferral>,
 }
@@ -74,9 +77,14 @@ impl<'a> Course<'a> {
     pub fn steer(&self, state: &mut Revisions) -> Checked {
         let Self { trial, recorded, .. } = *self;
         self.update(state);
-        let aimed = trial.aim(state);
+        let mut aimed = trial.aim(state);
+        let mounts_wal = self.wal_stage == WalStage::Mounting && self.wanted.is_ok() && state.abandoned().is_none();
+        let advice = mounts_wal.then(|| roll_by_ordinal(&mut aimed, trial.pods)).flatten();
         let Checked { mut decision, veto } =
             Checked::new(&aimed, recorded, decide(&aimed, recorded, trial.now), trial.now);
+        if let (Some(advice), RollStep::Wait { why }) = (advice, &mut decision.step) {
+            why.insert(0, RollWait::Busy { why: advice });
+        }
         if let Some(deferral) = self.deferral {
             decision = deferral.apply(&trial, state, recorded, decision);
         }
@@ -89,10 +97,12 @@ impl<'a> Course<'a> {
             Err(_) => {}
             Ok(_) => decision = trial.gate(state, decision, recorded),
         }
-        let is_halfway = self.peer_mode == PeerTlsMode::Optional && state.abandoned().is_none();
+        let changes_tls = self.peer_mode == PeerTlsMode::Optional;
+        let is_halfway = (changes_tls || self.wal_stage.is_halfway()) && state.abandoned().is_none();
         if is_halfway && self.wanted.is_ok() && decision.step == RollStep::Done {
+            let field = if changes_tls { "security.peerTLS" } else { "storage.wal" };
             // `helm --wait` must not see a complete rollout between the two.
-            decision.step = busy("security.peerTLS needs a second rolling restart".to_owned());
+            decision.step = busy(format!("{field} needs a second rolling restart"));
             decision.operation = recorded.cloned();
         }
         if *state != *self.stored && decision.step.pod().is_some() {

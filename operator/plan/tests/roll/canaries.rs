@@ -2,13 +2,15 @@
 
 mod deferrals;
 mod steering;
+mod wal_volume;
 
 use k8s_openapi::api::core::v1::Pod;
 use proptest::prelude::*;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use headwater_crds::cluster::PeerTlsMode;
 use headwater_plan::Now;
+use headwater_plan::cluster::volumes::addition::{EXISTING_WAL_LABEL, WalStage};
 use headwater_plan::roll::deferral::Deferral;
 use headwater_plan::roll::revisions::{REVISION_ANNOTATION, Revisions};
 use headwater_plan::roll::steer::{Checked, Course};
@@ -45,10 +47,25 @@ struct Model {
     /// A pod that behaves as in the third field while it has the second as its revision.
     quirk: Option<(usize, &'static str, &'static str)>,
     deferral: Option<Deferral>,
+    /// How long the controller has left pods missing.
+    blocked_seconds: i64,
 }
 
 fn at(second: i64) -> Now {
     Now::from_unix_ms(second * 1_000)
+}
+
+/// Whether the revision adds a volume for the WAL.
+fn mounts(revision: &str) -> bool {
+    revision.starts_with("mounts")
+}
+
+fn labels(revision: &str) -> Value {
+    let mut labels = json!({"controller-revision-hash": revision});
+    if mounts(revision) {
+        labels[EXISTING_WAL_LABEL] = json!("keep");
+    }
+    labels
 }
 
 impl Model {
@@ -67,6 +84,7 @@ impl Model {
             refuses_evictions: false,
             quirk: None,
             deferral: None,
+            blocked_seconds: 0,
         };
         model.run(2);
         model.state.want(next);
@@ -94,7 +112,7 @@ impl Model {
         let pod = json!({
             "metadata": {"name": name, "uid": uid, "creationTimestamp": since,
                 "deletionTimestamp": gone_at.map(|second| at(second).to_string()),
-                "labels": {"controller-revision-hash": revision}, "annotations": {REVISION_ANNOTATION: revision}},
+                "labels": labels(revision), "annotations": {REVISION_ANNOTATION: revision}},
             "status": {"containerStatuses": [{"name": "node", "state": state}], "conditions": [
                 {"type": "Ready", "status": truth(is_up && revision != "unready"), "lastTransitionTime": since},
                 {"type": "PodScheduled", "status": truth(revision != "unschedulable"), "reason": "Unschedulable"},
@@ -140,6 +158,7 @@ impl Model {
             refused_pod: None,
             is_step_refused: self.refuses_evictions,
             peer_mode: PeerTlsMode::Disabled,
+            wal_stage: if mounts(&self.state.wanted) { WalStage::Mounting } else { WalStage::Unchanged },
             deferral: self.deferral.as_ref(),
         })
     }
@@ -148,8 +167,17 @@ impl Model {
     fn tick(&mut self) {
         self.second += 1;
         let (second, template) = (self.second, self.template());
-        for member in self.members.iter_mut().filter(|member| member.gone_at == Some(second)) {
-            *member = Member { revision: template.clone(), created: second, gone_at: None };
+        let mut is_blocked = false;
+        for member in &mut self.members {
+            if member.gone_at != Some(second) {
+                // The controller fails to give this pod the claim, and does not get to the others.
+                is_blocked |= mounts(&template) && !mounts(&member.revision);
+            } else if is_blocked {
+                member.gone_at = Some(second + 1);
+                self.blocked_seconds += 1;
+            } else {
+                *member = Member { revision: template.clone(), created: second, gone_at: None };
+            }
         }
         let (Checked { decision, veto }, state) = self.with_course(|course| {
             let mut state = course.stored.clone();

@@ -37,6 +37,7 @@ impl Pass<'_> {
             replicas,
             pvc_size: set.and_then(|set| resources::pvc_size(set, "data")),
             wal_size: set.and_then(|set| resources::pvc_size(set, headwater_crds::cluster::WAL_VOLUME)),
+            wal_stage: self.wal_stage,
             security: self.security,
         }
     }
@@ -47,11 +48,8 @@ impl Pass<'_> {
         set: Option<&StatefulSet>,
         rollout: &Rollout,
     ) -> kube_client::Result<Option<Problem>> {
-        if let Some(problem) = Box::pin(self.wal_conflict(set)).await? {
-            return Ok(Some(problem));
-        }
         let blueprint = self.current_blueprint(set);
-        let Wanted { set, others: mut manifests } = match Wanted::new(&blueprint, &rollout.secrets) {
+        let Wanted { set, others: mut manifests } = match Wanted::new(&blueprint, &rollout.prerequisites) {
             Ok(wanted) => wanted,
             Err(problem) => return Ok(Some(problem)),
         };
@@ -76,7 +74,7 @@ impl Pass<'_> {
         Ok(problem)
     }
 
-    async fn wal_conflict(&self, set: Option<&StatefulSet>) -> kube_client::Result<Option<Problem>> {
+    pub(super) async fn wal_conflict(&self, set: Option<&StatefulSet>) -> kube_client::Result<Option<Problem>> {
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.context.client.clone(), &self.namespace);
         let pvcs = if set.is_none() { api.list(&ListParams::default()).await?.items } else { Vec::new() };
         Ok(wal_conflict(self.cluster, set, &pvcs))
@@ -118,7 +116,11 @@ impl Pass<'_> {
             if self.is_applied(manifest) {
                 continue;
             }
-            if let Err(problem) = apply(client, &self.namespace, manifest).await? {
+            let applied = match manifest.resource.kind == StatefulSet::kind(&()) {
+                true => Box::pin(self.apply_set(manifest)).await?,
+                false => apply(client, &self.namespace, manifest).await?,
+            };
+            if let Err(problem) = applied {
                 return Ok(Some(problem));
             }
             self.record(|applied| applied.manifests.push(manifest.clone()));

@@ -19,7 +19,7 @@ use headwater_plan::roll::{ClusterView, Decision, Operation, Trial, decide};
 
 use super::{Pass, pods_wanted};
 use crate::clock::now;
-use crate::cluster::apply::{apply, check_secrets};
+use crate::cluster::apply::check_secrets;
 use crate::observer::Observation;
 use crate::ownership::is_numbered;
 use crate::resources::{self, Blueprint, Manifest, WantedSet};
@@ -32,8 +32,8 @@ const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(4);
 /// What a reconcile knows about the cluster's revisions.
 pub(super) struct Rollout {
     pub(super) state: Revisions,
-    /// Whether a node would accept the Secrets that the spec names.
-    pub(super) secrets: Result<(), Problem>,
+    /// Whether a node would accept the Secrets that the spec names, and find its WAL.
+    pub(super) prerequisites: Result<(), Problem>,
     /// Set once the step has been decided, if the roll waits for `rollout.window`.
     pub(super) deferred: Option<Deferral>,
 }
@@ -45,8 +45,8 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    pub(super) fn new(blueprint: &Blueprint<'_>, secrets: &Result<(), Problem>) -> Result<Self, Problem> {
-        secrets.clone()?;
+    pub(super) fn new(blueprint: &Blueprint<'_>, prerequisites: &Result<(), Problem>) -> Result<Self, Problem> {
+        prerequisites.clone()?;
         resources::check_overrides(blueprint.spec)
             .map_err(|why| Problem::new(ClusterReason::InvalidSpec, why.to_string()))?;
         let mut others =
@@ -79,13 +79,14 @@ impl Pass<'_> {
             Ok(()) => crate::access::auth_file::ensure(self.context, self.cluster).await?,
             problem => problem,
         };
+        let prerequisites = Box::pin(self.wal_conflict(set)).await?.map_or(secrets, Err);
         let was_open = state.window.is_some();
-        match Wanted::new(&blueprint, &secrets) {
+        match Wanted::new(&blueprint, &prerequisites) {
             Ok(wanted) => state.want(&wanted.set.revision),
             Err(_) => state.window = None,
         }
         self.watch_window(&mut state, usize::try_from(blueprint.replicas).unwrap_or_default()).await?;
-        let rollout = Rollout { state, secrets, deferred: None };
+        let rollout = Rollout { state, prerequisites, deferred: None };
         if was_open && rollout.state.window.is_none() {
             // A refusal is reported when all objects are applied, which comes next.
             self.store(set, &rollout).await?;
@@ -117,7 +118,7 @@ impl Pass<'_> {
     /// Writes the state to the StatefulSet, with the template that it calls for.
     async fn store(&self, set: Option<&StatefulSet>, rollout: &Rollout) -> kube_client::Result<Option<Problem>> {
         let blueprint = self.current_blueprint(set);
-        let mut wanted = Wanted::new(&blueprint, &rollout.secrets);
+        let mut wanted = Wanted::new(&blueprint, &rollout.prerequisites);
         if wanted.is_err() && rollout.state.held().is_some() {
             // Returning to the last good template needs nothing else from an unusable spec.
             let spec = StreamClusterSpec { storage: self.cluster.spec.storage.clone(), ..StreamClusterSpec::default() };
@@ -126,7 +127,7 @@ impl Pass<'_> {
         match wanted {
             Ok(wanted) if self.context.tenure.holds() => {
                 self.context.note(&self.uid, |note| note.applied = None);
-                Ok(apply(&self.context.client, &self.namespace, &wanted.set.manifest(&rollout.state)).await?.err())
+                Ok(Box::pin(self.apply_set(&wanted.set.manifest(&rollout.state))).await?.err())
             }
             wanted => Ok(wanted.err()),
         }
@@ -145,7 +146,7 @@ impl Pass<'_> {
             return Ok((self.log_veto(checked), None));
         };
         let stored = Revisions::of(live, self.known_format_level(None));
-        let wanted = Wanted::new(&self.current_blueprint(set), &rollout.secrets);
+        let wanted = Wanted::new(&self.current_blueprint(set), &rollout.prerequisites);
         let canary_ms = self.cluster.spec.rollout().canary_duration_ms();
         let (written, is_step_refused) =
             self.context.note(&self.uid, |note| (note.test_writes.clone(), note.step_refused.is_some()));
@@ -160,6 +161,7 @@ impl Pass<'_> {
             refused_pod: refused,
             is_step_refused,
             peer_mode: self.security.peer_mode,
+            wal_stage: self.wal_stage,
             deferral: deferral.as_ref(),
         };
         let decision = self.log_veto(course.steer(&mut rollout.state));

@@ -56,7 +56,7 @@ impl Pass<'_> {
             ScaleStep::Forget { node } => MembershipChange::Forget(node),
             ScaleStep::Grow { to } | ScaleStep::Resume { to } | ScaleStep::Shrink { to, .. } => {
                 let replicas = i32::try_from(*to).unwrap_or(i32::MAX);
-                let wanted = Wanted::new(&self.blueprint(set, replicas), &seen.rollout.secrets);
+                let wanted = Wanted::new(&self.blueprint(set, replicas), &seen.rollout.prerequisites);
                 let mut state = seen.rollout.state.clone();
                 if let Ok(wanted) = &wanted
                     && wanted.set.revision != state.wanted

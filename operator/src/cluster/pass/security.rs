@@ -1,7 +1,7 @@
 //! Reads what the security plan needs, and keeps the certificates' Secret current.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Secret};
 use kube_client::api::PostParams;
 use kube_client::{Api, ResourceExt as _};
 use tracing::info;
@@ -36,7 +36,11 @@ impl Pass<'_> {
         Api::namespaced(self.context.client.clone(), &self.namespace)
     }
 
-    pub(super) async fn plan_security(&self, set: Option<&StatefulSet>) -> kube_client::Result<SecurityPlan> {
+    pub(super) async fn plan_security(
+        &self,
+        set: Option<&StatefulSet>,
+        pods: &[Pod],
+    ) -> kube_client::Result<SecurityPlan> {
         let origin = match set {
             Some(set) => Origin::Running(set),
             None if self.has_volumes().await? => {
@@ -45,7 +49,7 @@ impl Pass<'_> {
             }
             None => Origin::New,
         };
-        Ok(security::plan(self.cluster, origin, &self.list_pods().await?))
+        Ok(security::plan(self.cluster, origin, pods))
     }
 
     /// By name, because PVCs that were restored from a backup may have no labels.

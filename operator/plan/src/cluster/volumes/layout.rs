@@ -1,5 +1,6 @@
 //! Whether a recreated StreamCluster agrees with its predecessor on `storage.wal`. The API server compares only the
-//! versions of one object, and a node does not start if its WAL is not where its settings say.
+//! versions of one object, and a node does not start if its WAL is not where its settings say. Only a cluster that
+//! runs can [add](super::addition) the volume, because a failure is then rolled back.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use headwater_crds::cluster::WAL_VOLUME;
 use headwater_crds::{ClusterReason, StreamCluster};
 
+use super::addition::{has_claim, may_hold_wals};
 use super::name;
 use crate::cluster::Problem;
 use crate::cluster::names::CLUSTER_LABEL;
@@ -26,21 +28,24 @@ pub fn wal_conflict(
     let wants_wal = cluster.spec.storage.as_ref().is_some_and(|storage| storage.wal.is_some());
     // Another application's StatefulSet is a conflict of names, which is reported elsewhere.
     let why = match set.filter(|set| is_labelled(&set.metadata, own)) {
-        Some(set) => {
-            let mut templates = set.spec.iter().flat_map(|spec| spec.volume_claim_templates.iter().flatten());
-            match (wants_wal, templates.any(|template| name(template) == WAL_VOLUME)) {
-                (true, false) => format!("is set, but StatefulSet {own} has no volume for the WAL; {WITHOUT}"),
-                (false, true) => format!("is not set, but StatefulSet {own} has a volume for the WAL; {WITH}"),
-                _ => return None,
-            }
+        Some(set) if wants_wal && !has_claim(set) && !is_adopted(set, cluster) => {
+            format!("is set, but StatefulSet {own} has no volume for the WAL; {WITHOUT}")
         }
+        Some(set) if !wants_wal && may_hold_wals(set) => {
+            format!("is not set, but StatefulSet {own} has a volume for the WAL; set it again")
+        }
+        Some(_) => return None,
         None => in_pvcs(own, usize::try_from(cluster.spec.replicas()).ok()?, wants_wal, pvcs)?,
     };
     Some(Problem::new(ClusterReason::Refused, format!("spec.storage.wal {why}")))
 }
 
-const WITH: &str = "delete this StreamCluster, and create it again with storage.wal";
-const WITHOUT: &str = "delete this StreamCluster, and create it again without storage.wal";
+const WITHOUT: &str =
+    "delete this StreamCluster, and create it again without storage.wal, which you can add afterwards";
+
+fn is_adopted(set: &StatefulSet, cluster: &StreamCluster) -> bool {
+    set.metadata.owner_references.iter().flatten().any(|owner| Some(&owner.uid) == cluster.metadata.uid.as_ref())
+}
 
 fn is_labelled(object: &ObjectMeta, cluster: &str) -> bool {
     object.labels.as_ref().is_some_and(|labels| labels.get(CLUSTER_LABEL).is_some_and(|it| it == cluster))
@@ -62,14 +67,16 @@ fn in_pvcs(cluster: &str, replicas: usize, wants_wal: bool, pvcs: &[PersistentVo
     let first = stores.first()?;
     if wants_wal {
         let why = format!(
-            "is set, but PVC data-{cluster}-{first} exists without {WAL_VOLUME}-{cluster}-{first}, so it holds its own \
+            "is set, but PVC data-{cluster}-{first} exists without {WAL_VOLUME}-{cluster}-{first} being bound, so it holds its own \
              WAL; {WITHOUT}"
         );
-        stores.is_disjoint(&ordinals(WAL_VOLUME, &|_| true)).then_some(why)
+        // One that the StatefulSet has created in vain is left from an attempt to add the volume.
+        let may_hold_wal = |pvc: &PersistentVolumeClaim| was_used(pvc) || !is_labelled(&pvc.metadata, cluster);
+        stores.is_disjoint(&ordinals(WAL_VOLUME, &may_hold_wal)).then_some(why)
     } else {
         let why = format!(
-            "is not set, but the existing PVC data-{cluster}-{first} has its WAL in {WAL_VOLUME}-{cluster}-{first}; \
-             {WITH}; deleting the WAL's PVCs instead can lose messages"
+            "is not set, but the existing PVC data-{cluster}-{first} may have its WAL in {WAL_VOLUME}-{cluster}-{first}; \
+             set it again; deleting the WAL's PVCs instead can lose messages"
         );
         stores.is_subset(&ordinals(WAL_VOLUME, &was_used)).then_some(why)
     }
@@ -83,7 +90,7 @@ mod tests {
 
     fn cluster(has_wal: bool) -> StreamCluster {
         let storage = if has_wal { json!({"wal": {}}) } else { json!({}) };
-        serde_json::from_value(json!({"metadata": {"name": "hw"}, "spec": {"storage": storage}})).unwrap()
+        serde_json::from_value(json!({"metadata": {"name": "hw", "uid": "1"}, "spec": {"storage": storage}})).unwrap()
     }
 
     /// `NAME` is bound and labelled. With `?` it is pending, and with `!` it has no label.
@@ -101,7 +108,7 @@ mod tests {
             ("data-hw-0 data-hw-1", true, false),
             ("data-hw-0 data-hw-1 wal-hw-0 wal-hw-1", false, true),
             ("data-hw-0 data-hw-1 wal-hw-1", true, true),
-            ("data-hw-0 wal-hw-0?", true, true),
+            ("data-hw-0 wal-hw-0?", true, false),
             ("data-hw-0 wal-hw-0!", true, true),
             ("data-hw-0? data-hw-1!", true, true),
             ("data-hw-2-0 wal-hw-0", true, true),
@@ -123,5 +130,8 @@ mod tests {
         assert!(wal_conflict(&cluster(false), Some(&set), &pvcs).is_none());
         let why = wal_conflict(&cluster(true), Some(&set), &pvcs).unwrap().why;
         assert!(why.starts_with("spec.storage.wal is set, but StatefulSet hw has no volume"), "{why}");
+        let owner = json!([{"apiVersion": "", "kind": "StreamCluster", "name": "hw", "uid": "1"}]);
+        set.metadata.owner_references = serde_json::from_value(owner).unwrap();
+        assert!(wal_conflict(&cluster(true), Some(&set), &[]).is_none(), "the cluster that runs it adds the volume");
     }
 }
