@@ -222,7 +222,7 @@ def a_recreated_cluster_cannot_add_a_wal_volume(world: World) -> None:
 
 
 def a_running_cluster_adds_a_wal_volume(world: World) -> None:
-    """each pod restarts twice, as plan says, and keeps its data; an interrupted recreation of the StatefulSet resumes"""
+    """each pod restarts twice, as plan says, and keeps its data; an interrupted StatefulSet recreation resumes"""
     wal_volume.add(world, namespace())
 
 

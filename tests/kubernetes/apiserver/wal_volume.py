@@ -17,8 +17,7 @@ RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 
 def add(world: World, space: str) -> None:
     kubectl("create", "secret", "generic", f"{NAME}-admin", "-n", space, f"--from-literal=token={world.token}")
-    spec = {"rollout": {"canaryDuration": "1s"}}
-    declare("StreamCluster", NAME, space=space, **spec)
+    declare("StreamCluster", NAME, space=space, rollout={"canaryDuration": "1s"})
     pods = Pods(world, space, NAME)
 
     def cluster() -> Any:
@@ -43,7 +42,7 @@ def add(world: World, space: str) -> None:
     manifest = {key: cluster()[key] for key in ("apiVersion", "kind")}
     manifest |= {"metadata": {"name": NAME}, "spec": cluster()["spec"] | {"storage": {"wal": {}}}}
     planned = kubectl("headwater", "plan", "-f", "-", "-n", space, stdin=json.dumps(manifest))[0]
-    expect(f"{NAME}-0, {NAME}-1, {NAME}-2" in planned and "again, to move its WAL" in planned, planned)
+    expect(planned.count("restart each pod") == 2 and "again, to move its WAL" in planned, planned)
 
     # The finalizer interrupts the first recreation of the StatefulSet, which a later reconcile must finish.
     patch(CLUSTERS, {"spec": {"rollout": {"paused": True}}})

@@ -56,7 +56,7 @@ def _reaches(kind: str, name: str, space: str, wanted: str, status: str, text: s
     wait_until(120, f"{name} has {wanted}={status} {text}", probe)
 
 
-def stops_and_starts(world: World, *, edits: bool) -> None:
+def stops_and_starts(world: Any, *, edits: bool) -> None:
     """With `edits`, the spec changes while the cluster is stopped, and one start has a spec that cannot be applied."""
     world.ledger.publish()
     cache = {"name": "CACHE", "storage": "memory", "num_replicas": 3, "metadata": {"headwater.in_memory": "true"}}
