@@ -28,7 +28,7 @@ rules:
     resources: [streams/finalizers, consumers/finalizers, keyvalues/finalizers, objectstores/finalizers, streamclusters/finalizers]
     verbs: [update]
   # What a StreamCluster consists of. Adopting an orphan needs delete where the API server enforces the permission of
-  # owner references. The operator never deletes a StatefulSet or a Secret.
+  # owner references. The operator deletes no Secret, and a StatefulSet only to add storage.wal, keeping its pods.
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, patch, delete]
