@@ -136,11 +136,16 @@ mod tests {
     #[test]
     fn a_power_loss_at_any_step_of_a_move_leaves_one_whole_wal() {
         let before = with_wal_inside();
-        for (step, seed) in (0..STEPS).flat_map(|step| (0..8).map(move |seed| (step, seed))) {
+        for (step, seed) in (0..STEPS).flat_map(|step| (0..12).map(move |seed| (step, seed))) {
             let disk = before.fork();
             disk.stop_after(step);
             let moved = start(&disk, ExistingWal::Move);
             assert!(moved.is_ok() || step < STEPS - 1, "the steps do not cover the whole operation");
+            // Either file system may have written its names back by itself.
+            if let Some(dir) = [None, Some("/s"), Some("/v")][seed as usize % 3] {
+                disk.kill();
+                disk.sync_dir(Path::new(dir)).unwrap();
+            }
             disk.crash(seed);
             let kept = start(&disk, ExistingWal::Keep).unwrap();
             assert!(is_whole(&disk, &kept), "step {step}, seed {seed}");
