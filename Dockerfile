@@ -5,10 +5,10 @@
 #
 # Meant to be the same whenever it is built: dependencies are locked, and tests/tools/rootfs gives all files one time.
 # By itself it is not, for two reasons:
-# - The tag of the base image moves. Name it by digest: `--build-arg RUST_IMAGE=rust:1.95-bookworm@sha256:…`.
+# - The tag of the base image moves. Name it by digest: `--build-arg RUST_IMAGE=rust:1.100-bookworm@sha256:…`.
 # - The image says when it was made, unless BuildKit (0.13 or later) is told a time: `docker buildx build --provenance=false
 #   --build-arg SOURCE_DATE_EPOCH=0 --output type=oci,dest=headwater.tar,rewrite-timestamp=true .`
-ARG RUST_IMAGE=rust:1.95-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 FROM ${RUST_IMAGE} AS build
 WORKDIR /src
 COPY . .

@@ -61,6 +61,7 @@ fn completions(shell: clap_complete::Shell) -> String {
 fn run_until_stopped(settings: &Settings) -> ExitCode {
     start_log(settings.log_format);
     // Both HTTP clients take the process-wide provider; a second installation would fail, and there is none before.
+    #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
     if rustls::crypto::ring::default_provider().install_default().is_err() {
         print_error("a TLS provider was installed already");
         return ExitCode::FAILURE;

@@ -52,7 +52,6 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-#[expect(clippy::print_stdout, reason = "the program's output")]
 fn expect(step: &str, got: &[u8], want: &[u8]) {
     let text = String::from_utf8_lossy;
     assert!(got == want, "{step}: got \"{:.40}\", want \"{:.40}\"", text(got), text(want));

@@ -167,7 +167,7 @@ pub(super) fn read_routed(body: &[u8]) -> Option<Routed<'_>> {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

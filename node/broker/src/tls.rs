@@ -270,6 +270,7 @@ mod tests {
         ) -> TlsConnector {
             let mut roots = RootCertStore::empty();
             roots.add(self.0.as_ref().der().clone()).unwrap();
+            #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
             let provider = Arc::new(rustls::crypto::ring::default_provider());
             let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(versions).unwrap();
             let builder = builder.with_root_certificates(roots);

@@ -32,11 +32,10 @@ fn read(bytes: &[u8]) -> u64 {
 /// A hash of a byte string that is the same in every process. Tables use [`seeded`].
 pub fn bytes(input: &[u8]) -> u64 {
     let mut state = fold(input.len() as u64 ^ K0, K1);
-    let mut chunks = input.chunks_exact(16);
-    for chunk in &mut chunks {
+    let (chunks, rest) = input.as_chunks::<16>();
+    for chunk in chunks {
         state = fold(read(&chunk[..8]) ^ state, read(&chunk[8..]) ^ K0);
     }
-    let rest = chunks.remainder();
     let (low, high) = rest.split_at(rest.len().min(8));
     fold(fold(read(low) ^ state, read(high) ^ K1), K0)
 }

@@ -32,6 +32,11 @@ fn text(texts: &[String], file: usize) -> &str {
     texts.get(file).map_or("", String::as_str)
 }
 
+fn provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
+    rustls::crypto::ring::default_provider()
+}
+
 fn certified_key(texts: &[String], provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, Blame> {
     let chain = certificates(text(texts, CHAIN)).map_err(blame(CHAIN))?;
     if parse_x509_certificate(&chain[0]).is_ok_and(|(_, own)| own.version() != X509Version::V3) {
@@ -77,7 +82,7 @@ pub fn server_config_for(
     texts: &[String],
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ServerConfig, Blame> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(provider());
     let own = Arc::new(SingleCertAndKey::from(certified_key(texts, &provider)?));
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(versions).map_err(blame(CHAIN))?;
@@ -101,7 +106,7 @@ fn without_resumption(mut config: ServerConfig) -> ServerConfig {
 /// # Errors
 /// As [`server_config`].
 pub fn client_config(texts: &[String]) -> Result<ClientConfig, Blame> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(provider());
     let by_chain = WebPkiServerVerifier::builder_with_provider(trust(texts, &provider)?.0, Arc::clone(&provider));
     let verifier = ServerTrust {
         bundle: certificates(text(texts, AUTHORITIES)).map_err(blame(AUTHORITIES))?,
@@ -124,7 +129,7 @@ pub fn client_config(texts: &[String]) -> Result<ClientConfig, Blame> {
 /// # Errors
 /// As [`server_config`], and if peers with this CA bundle would reject the certificate for any reason but its dates.
 pub fn peer_configs(texts: &[String]) -> Result<(ServerConfig, ClientConfig, CertificateDer<'static>), Blame> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = provider();
     // Every replicated byte is encrypted, and this is the cheapest cipher on processors with AES instructions.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     let provider = Arc::new(provider);

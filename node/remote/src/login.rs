@@ -69,6 +69,7 @@ impl Settings {
         if roots.is_empty() {
             return Err(LoadError::NoSystemCertificates);
         }
+        #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let builder = builder.with_safe_default_protocol_versions().map_err(LoadError::Tls)?;
         let builder = builder.with_root_certificates(roots);

@@ -16,11 +16,10 @@ pub struct Clocks {
 #[inline]
 #[must_use]
 pub fn is_active() -> bool {
-    #[cfg(feature = "sim")]
-    if crate::sim::is_active() {
-        return true;
+    cfg_select! {
+        feature = "sim" => crate::sim::is_active(),
+        _ => false,
     }
-    false
 }
 
 /// The simulated data thread that the calling task belongs to.

@@ -212,7 +212,7 @@ fn split_frame(bytes: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, 
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

@@ -115,7 +115,7 @@ const ACCEPTOR: &str = "acceptor";
 fn introduction(own: NodeId) -> [u8; INTRODUCTION_BYTES] {
     let mut introduction = [0; INTRODUCTION_BYTES];
     let (nonce, id) = introduction.split_at_mut(NONCE_BYTES);
-    rand::RngCore::fill_bytes(&mut rand::rng(), nonce);
+    rand::Rng::fill_bytes(&mut rand::rng(), nonce);
     id.copy_from_slice(&own.get().to_le_bytes());
     introduction
 }

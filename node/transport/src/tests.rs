@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use headwater_core::ban::Ban;
 use headwater_core::format_level::FormatLevel;
-use rand::RngCore as _;
+use rand::Rng as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
@@ -23,7 +23,7 @@ impl ServerIdentity {
         for certificate in crate::tls_files::certificates(bundle)? {
             roots.add(certificate)?;
         }
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), default_provider().into()).build()?;
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider().into()).build()?;
         Ok(Self { verifier, name: name.to_owned().try_into()? })
     }
 
@@ -37,7 +37,7 @@ impl ServerIdentity {
     }
 
     pub(crate) fn into_config(self) -> ClientConfig {
-        ClientConfig::builder_with_provider(default_provider().into())
+        ClientConfig::builder_with_provider(provider().into())
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
             .dangerous()
@@ -79,4 +79,9 @@ impl ServerCertVerifier for ServerIdentity {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.verifier.supported_verify_schemes()
     }
+}
+
+fn provider() -> CryptoProvider {
+    #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
+    rustls::crypto::ring::default_provider()
 }

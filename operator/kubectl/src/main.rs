@@ -95,6 +95,7 @@ fn completions(shell: clap_complete::Shell) -> String {
 
 fn run(cli: &Cli) -> anyhow::Result<ExitCode> {
     // The HTTP clients use the process-wide provider, and none has been installed yet.
+    #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(Box::pin(ask(cli)))

@@ -22,7 +22,8 @@ pub(crate) fn client(mut config: Config) -> anyhow::Result<Client> {
         return Ok(Client::try_from(config)?);
     };
     let unsupported = "the proxy in HTTPS_PROXY or proxy-url must be an http:// or socks5:// URL";
-    let proxy = Matcher::builder().all(url.to_string()).build().intercept(&config.cluster_url).context(unsupported)?;
+    let proxy =
+        Matcher::builder().all(url.to_string()).build_lossy().intercept(&config.cluster_url).context(unsupported)?;
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_connect_timeout(config.connect_timeout);
@@ -83,7 +84,7 @@ fn is_exempt(server: &Uri, no_proxy: &str) -> bool {
         .map(|entry| entry.strip_suffix(port.as_str()).unwrap_or(entry))
         .map(|entry| entry.trim_start_matches("*.").trim_matches(['[', ']']))
         .collect();
-    let matcher = Matcher::builder().https("http://proxy").no(entries.join(",")).build();
+    let matcher = Matcher::builder().https("http://proxy").no(entries.join(",")).build_lossy();
     entries.contains(&"*") || matcher.intercept(server).is_none()
 }
 

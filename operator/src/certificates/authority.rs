@@ -84,7 +84,8 @@ impl Authority {
 
 /// Derived from the key, so that two CAs in one bundle have different names.
 fn common_name(key: &KeyPair) -> String {
-    format!("Headwater CA {:.16x}", Sha256::digest(key.public_key_raw()))
+    let id: String = Sha256::digest(key.public_key_raw()).iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    format!("Headwater CA {id}")
 }
 
 fn ca_params(key: &KeyPair) -> CertificateParams {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use k8s_openapi::jiff::Timestamp;
 use kube_client::api::{Api, PostParams};
 use thiserror::Error;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -214,7 +215,7 @@ impl Elector {
             if let Some(spec) = &mut lease.spec {
                 spec.holder_identity = Some(String::new());
                 spec.lease_duration_seconds = Some(1);
-                spec.renew_time = Some(MicroTime(jiff::Timestamp::now()));
+                spec.renew_time = Some(MicroTime(Timestamp::now()));
             }
             match self.api.replace(&self.name, &PostParams::default(), &lease).await {
                 // A renewal that was cancelled can still have been written, and anyone can change a label.
@@ -256,7 +257,7 @@ impl Elector {
     }
 
     fn claim(&self, transitions: i32) -> LeaseSpec {
-        let now = MicroTime(jiff::Timestamp::now());
+        let now = MicroTime(Timestamp::now());
         LeaseSpec {
             holder_identity: Some(self.me.clone()),
             lease_duration_seconds: Some(i32::try_from(self.timing.duration.as_secs()).unwrap_or(i32::MAX)),
@@ -314,7 +315,7 @@ impl Held {
         let api = &self.elector.api;
         let mut next = self.lease.clone();
         if let Some(spec) = &mut next.spec {
-            spec.renew_time = Some(MicroTime(jiff::Timestamp::now()));
+            spec.renew_time = Some(MicroTime(Timestamp::now()));
         }
         match api.replace(&self.elector.name, &PostParams::default(), &next).await {
             Ok(lease) => {

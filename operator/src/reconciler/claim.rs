@@ -121,6 +121,7 @@ mod tests {
     #[tokio::test]
     async fn a_namespaced_operator_takes_precedence_over_a_cluster_wide_one() {
         // Another test may have installed it.
+        #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut nowhere = Config::new("http://127.0.0.1:1".parse().unwrap());
         nowhere.default_retry = false;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use rand::RngCore as _;
+use rand::Rng as _;
 
 pub(crate) use headwater_plan::cluster::names::admin_secret;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 
 /// Incompressible bytes. The same `seed` gives the same bytes.
 pub fn noise(seed: u64, len: usize) -> Bytes {

@@ -36,6 +36,7 @@ pub(crate) fn connect(
     bucket: &str,
     prefix: object_store::path::Path,
 ) -> Result<Bucket> {
+    #[expect(deprecated, reason = "ring, as everywhere: see Cargo.toml")]
     let _already_set = rustls::crypto::ring::default_provider().install_default();
     if !is_plain(&location.region) {
         return Err(Reason::Rejected.error(format_args!("--s3-region {:?} is not a region", location.region)));

@@ -54,8 +54,7 @@ impl Broker {
         let router = self.router(&identity.account).into_owned();
         let local_max =
             identity.limits.max_connections.map_or(u64::MAX, |max| max.saturating_sub(router.remote_connections()));
-        let counted =
-            router.inner.connections.fetch_update(Relaxed, Relaxed, |now| (now < local_max).then_some(now + 1));
+        let counted = router.inner.connections.try_update(Relaxed, Relaxed, |now| (now < local_max).then_some(now + 1));
         counted.map_err(|_| WireError::AccountConnectionsExceeded)?;
         self.note_connections(&identity);
         conn.0.join(router, login, identity);

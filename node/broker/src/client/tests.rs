@@ -615,7 +615,7 @@ async fn a_session_stops_reading_under_backpressure_unless_it_has_added_little_t
 
 #[tokio::test]
 async fn random_bytes_close_only_their_own_connection() {
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
     let server = server();
     let mut healthy = Client::new(&server).await;
     let mut random = rand::rngs::StdRng::seed_from_u64(99);

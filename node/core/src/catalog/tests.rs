@@ -496,7 +496,7 @@ proptest! {
                     prop_assert!(groups.insert(group), "group ids are never reused");
                 }
                 CatalogResponse::Refused(_) => {
-                    let mut same = before.clone();
+                    let mut same = before;
                     same.applied = log.catalog.applied;
                     same.clock = log.catalog.clock;
                     prop_assert_eq!(&same, &log.catalog, "a refusal changes nothing");

@@ -96,7 +96,7 @@ impl FirstUse {
         if !self.node.has_headroom(Growth::Reader, 0) {
             let allowance = standing.allowance(self.node.limit());
             let take = |taken: u64| (taken < allowance).then_some(taken + bytes);
-            if uses.at_critical.fetch_update(Relaxed, Relaxed, take).is_err() {
+            if uses.at_critical.try_update(Relaxed, Relaxed, take).is_err() {
                 return false;
             }
             (self.taken_bytes, self.taken_in_period) = (self.still_taken() + bytes, uses.period.load(Relaxed));
@@ -116,7 +116,7 @@ impl Drop for FirstUse {
         let (uses, taken) = (&self.node.first_uses, self.still_taken());
         uses.unallocated.fetch_sub(self.pull_bytes + self.delivery_bytes, Relaxed);
         // Otherwise short-lived readers would use the allowance up. A renewal may just have emptied the sum.
-        _ = uses.at_critical.fetch_update(Relaxed, Relaxed, |sum| Some(sum.saturating_sub(taken)));
+        _ = uses.at_critical.try_update(Relaxed, Relaxed, |sum| Some(sum.saturating_sub(taken)));
     }
 }
 

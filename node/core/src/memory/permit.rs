@@ -180,7 +180,7 @@ impl Permit {
         let Some(more @ 1..) = bytes.checked_sub(self.bytes) else { return true };
         let bound = self.budget.granted_below(self.purpose, self.account.as_deref());
         let grow = |reserved: usize| reserved.checked_add(more).filter(|_| reserved < bound);
-        let is_granted = self.budget.permits[self.purpose as usize].fetch_update(Relaxed, Relaxed, grow).is_ok();
+        let is_granted = self.budget.permits[self.purpose as usize].try_update(Relaxed, Relaxed, grow).is_ok();
         if is_granted {
             self.bytes = bytes;
             if let Some(account) = &self.account {

@@ -63,7 +63,7 @@ impl AccountWatch {
         let Some(credentials) = self.broker.credentials() else { return };
         let sizes = async {
             let (mut changes, mut pruned_at) = (credentials.subscribe(), None);
-            for count in 0_u64.. {
+            for count in 0..u64::MAX {
                 let repeats = count.is_multiple_of(REPEAT_POLLS)
                     | self.has_new_peer.swap(false, Ordering::Relaxed)
                     | changes.borrow_and_update().has_changed();

@@ -31,7 +31,7 @@ pub(crate) async fn log(config: NodeConfig) {
         tracing::warn!("the memory limit is below 16 times max_payload: receivers of large messages may be closed");
     }
     let mut logged = Vec::new();
-    for count in 0_u64.. {
+    for count in 0..u64::MAX {
         let now_s = headwater_host::clock::now().get() / 1_000_000_000;
         let mut expired = expiries(&config);
         expired.retain(|(_, at_s)| *at_s <= now_s);

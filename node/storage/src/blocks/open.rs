@@ -211,7 +211,7 @@ impl StreamStore {
                 }
             }
             None => {
-                let mut index = Some(BlockIndexBuilder::new(self.stream, extent.block.get())).filter(|_| !has_index);
+                let mut index = (!has_index).then(|| BlockIndexBuilder::new(self.stream, extent.block.get()));
                 self.adopt(extent, &mut |offset, scanned| {
                     match (&scanned, &mut index) {
                         (Scanned::Frame(frame), Some(index)) => index.add(offset, frame),

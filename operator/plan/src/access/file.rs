@@ -155,7 +155,7 @@ struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     fn new(object: &'a ObjectMeta, status: Option<&AccessStatus>, text: String, account: Option<&'a str>) -> Self {
-        let hash = format!("{:.16x}", Sha256::digest(&text));
+        let hash = Sha256::digest(&text).iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>();
         let rank = status.and_then(|status| status.entry.as_ref()).map_or(2, |entry| u8::from(entry.hash != hash));
         Self { object, text, admitted: Admitted { hash, unresolved: None }, account, rank, tenant: None }
     }

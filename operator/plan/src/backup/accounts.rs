@@ -2,9 +2,9 @@
 
 use headwater_crds::conditions::RunReason;
 use headwater_crds::{Account, Condition, ConditionType};
-use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::jiff::Timestamp;
 
 use super::runs::Run;
 use super::{Obstacle, Task};

@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use headwater_crds::backup::{BackupStorage, JobSettings, RunStatus};
 use headwater_crds::{Backup, GoDuration, Restore};
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::jiff::Timestamp;
 
 use crate::Now;
 

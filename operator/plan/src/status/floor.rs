@@ -38,7 +38,7 @@ pub fn cluster_floor_warning<'a>(
     }
     for (group, in_memory) in replicas.filter(|(group, _)| !group.stream.is_empty()) {
         // A replica that is still opening reports the weakest promise, in place of one that it does not know.
-        let promise = Some(group.promise).filter(|_| group.knows_promise());
+        let promise = group.knows_promise().then_some(group.promise);
         // Voters come and go during a repair, so only the catalog says how many replicas a stream has.
         let (floor, replicas) = (Floor { replicas: None, ..floor }, group.voters.len());
         for durability in [group.desired].into_iter().chain(promise) {

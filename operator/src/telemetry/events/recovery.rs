@@ -6,6 +6,7 @@
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use k8s_openapi::jiff::Timestamp;
 use kube_client::Api;
 use kube_client::api::PostParams;
 use sha2::{Digest as _, Sha256};
@@ -59,7 +60,7 @@ impl Events {
             action: Some("Recover".to_owned()),
             note: Some(format!("{node} {record}")),
             regarding: Some(about.clone()),
-            event_time: Some(MicroTime(jiff::Timestamp::now())),
+            event_time: Some(MicroTime(Timestamp::now())),
             reporting_controller: Some(self.reporter.controller.clone()),
             reporting_instance: self.reporter.instance.clone(),
             ..Event::default()

@@ -69,7 +69,7 @@ fn a_missing_acknowledged_message_is_lost() {
 fn a_message_removed_on_purpose_is_not_lost() {
     let (ledger, state, view) = correct(3);
     let state = NodeState { messages: 2, num_subjects: 2, num_deleted: 1, ..state };
-    let mut audit = Audit::new(&ledger, vec![2..=2], false);
+    let mut audit = Audit::new(&ledger, std::iter::once(2..=2).collect(), false);
     audit.view("n1", &state, &[view[0].clone(), view[2].clone()]);
     let report = audit.finish(0.0);
     assert!(report.is_clean(), "{report}");

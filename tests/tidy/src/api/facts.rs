@@ -289,7 +289,7 @@ impl Facts<'_> {
         };
         let mut involved = Involved(Vec::new());
         syn::visit_mut::VisitMut::visit_type_mut(&mut involved, &mut block.self_ty.clone());
-        if let Some((_, implemented, _)) = &block.trait_ {
+        if let Some((implemented, _)) = &block.trait_ {
             syn::visit_mut::VisitMut::visit_path_mut(&mut involved, &mut implemented.clone());
         }
         let involved: Vec<_> = involved.0.iter().filter_map(defined).collect();
@@ -297,7 +297,7 @@ impl Facts<'_> {
         let owner = named(&block.self_ty).and_then(defined).and_then(|id| speller.paths.get(&id));
         let cfg = condition(&block.attrs);
         let (parameters, clause) = speller.generics(&block.generics);
-        let Some((_, implemented, _)) = &block.trait_ else {
+        let Some((implemented, _)) = &block.trait_ else {
             let Some(owner) = owner else { return };
             let own = speller.ty(&block.self_ty);
             let scope = if own.contains('<') { format!(" in impl{parameters} {own}{clause}") } else { String::new() };

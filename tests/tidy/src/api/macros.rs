@@ -18,9 +18,9 @@ pub(super) fn expand(rules: &TokenStream, input: &TokenStream) -> Option<TokenSt
         _ => None,
     });
     let input: Vec<_> = input.clone().into_iter().collect();
-    groups.collect::<Vec<_>>().chunks_exact(2).find_map(|rule| {
+    groups.collect::<Vec<_>>().as_chunks().0.iter().find_map(|[pattern, body]| {
         let mut bound = Vec::new();
-        bind(&rule[0], &input, &[], &mut bound)?.is_empty().then(|| transcribe(&rule[1], &[], &bound))
+        bind(pattern, &input, &[], &mut bound)?.is_empty().then(|| transcribe(body, &[], &bound))
     })
 }
 

@@ -50,7 +50,7 @@ impl Speller<'_> {
     /// Without the names of the arguments, which no caller depends on.
     pub(super) fn signature(self, signature: &Signature) -> String {
         let inputs = signature.inputs.iter().map(|input| match input {
-            FnArg::Receiver(receiver) => format!("self: {}", Speller { own: None, ..self }.ty(&receiver.ty)),
+            FnArg::Receiver(receiver) => format!("self: {}", Speller { own: None, ..self }.ty(&type_of(receiver))),
             FnArg::Typed(argument) => self.ty(&argument.ty),
         });
         let inputs = inputs.collect::<Vec<_>>().join(", ");
@@ -60,8 +60,16 @@ impl Speller<'_> {
         };
         let (parameters, clause) = self.generics(&signature.generics);
         let asyncness = if signature.asyncness.is_some() { " async" } else { "" };
-        let safety = if signature.unsafety.is_some() { " unsafe" } else { "" };
+        let safety = if matches!(signature.safety, syn::Safety::Unsafe(_)) { " unsafe" } else { "" };
         format!("fn{parameters}({inputs}){asyncness}{safety}{output}{clause}")
+    }
+}
+
+fn type_of(receiver: &syn::Receiver) -> Type {
+    match &receiver.kind {
+        syn::ReceiverKind::Reference(_, lifetime, mutability) => syn::parse_quote!(&#lifetime #mutability Self),
+        syn::ReceiverKind::Typed(_, ty) => (**ty).clone(),
+        _ => syn::parse_quote!(Self),
     }
 }
 
@@ -106,7 +114,7 @@ impl VisitMut for Speller<'_> {
             }
             _ => return,
         };
-        let arguments = path.segments.pop().map(|last| last.into_value().arguments).unwrap_or_default();
+        let arguments = path.segments.pop().map(|last| last.arguments).unwrap_or_default();
         path.leading_colon = None;
         path.segments = names.iter().map(|name| PathSegment::from(format_ident!("{name}"))).collect();
         if let Some(last) = path.segments.last_mut() {

@@ -1,7 +1,5 @@
 //! Prints the snapshot of a source tree's public Rust API, or what the tree breaks in a snapshot.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command")]
-
 use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;

@@ -4,7 +4,7 @@ mod backpressure;
 mod requests;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::compressor::deflate;
 use super::decoder::{Decoder, End};

@@ -89,7 +89,7 @@ impl ConsumerPump {
                     // Its delivery fails and terminates it.
                     Readable::Nowhere if self.must_settle_lost(state, view) => {
                         // A delivery that waits for its entry may be given back, which refunds it.
-                        unsendable = Some(seq).filter(|_| self.tracking == Tracking::LoggedAfter);
+                        unsendable = (self.tracking == Tracking::LoggedAfter).then_some(seq);
                         lost += 1;
                         seq..=seq
                     }

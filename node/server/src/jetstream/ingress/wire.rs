@@ -133,7 +133,7 @@ impl<'a> Frame<'a> {
             WITHDRAW => {
                 let (ticket, is_final) = (from.u64()?, from.u8()? == 1);
                 let (seq, cseq) = (StreamSeq::new(from.u64()?), ConsumerSeq::new(from.u64()?));
-                let received = Some(Dispatch { ticket, seq, cseq, deliveries: from.u32()? }).filter(|_| seq.get() > 0);
+                let received = (seq.get() > 0).then_some(Dispatch { ticket, seq, cseq, deliveries: from.u32()? });
                 let consumer = str::from_utf8(from.rest()).map_err(|_| DecodeError::Unknown("consumer name"))?;
                 let withdrawal = Withdrawal { ticket, received, is_final };
                 Self::Report(StreamId::new(number), Report::Withdraw { consumer, withdrawal })

@@ -4,7 +4,7 @@ use std::fmt;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::client::{Reading, Transport};
 
@@ -65,7 +65,7 @@ impl Plan {
         let random = &mut StdRng::seed_from_u64(seed);
         let count = random.random_range(2..=3);
         let (rare, common) = ALL.split_last().unwrap();
-        let mut drawn: Vec<_> = common.choose_multiple(random, count).copied().collect();
+        let mut drawn: Vec<_> = common.sample(random, count).copied().collect();
         if seed.is_multiple_of(RARE_EVERY) {
             drawn[0] = *rare;
         }

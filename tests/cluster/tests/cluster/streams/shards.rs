@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use futures::future::try_join_all;
 use headwater_cluster_tests::{Cluster, api};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::{run, run_on};

@@ -1,7 +1,5 @@
 //! Summaries and indexes are derived: losing them costs time, and they never hide a lost block or an erased subject.
 
-use headwater_core::stream::Records as _;
-
 use super::*;
 use crate::checkpoint::BlockNumber;
 use crate::disk::read_file;
