@@ -26,9 +26,7 @@ class Pair(NamedTuple):
     after: float
 
 
-def steps_of(
-    args: argparse.Namespace, client: Path, scenario: str, binary: str
-) -> Generator[tuple[str, Sample], None, None]:
+def steps_of(args: argparse.Namespace, client: Path, scenario: str, binary: str) -> Generator[tuple[str, Sample]]:
     nodes = args.replicas or SCENARIOS[scenario]
     with scenario_servers(args, client, nodes, "headwater", binary) as (cluster, command):
         try:

@@ -86,7 +86,7 @@ def evict_from_page_cache(directory: Path) -> None:
 
 def measure_steps(
     command: list[str], cluster: Cluster, on_start: Callable[[], None] = lambda: None
-) -> Generator[tuple[str, Sample], None, None]:
+) -> Generator[tuple[str, Sample]]:
     """Yields each step's sample while the client waits. Raises CalledProcessError if the client fails."""
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
         assert client.stdin and client.stdout

@@ -58,7 +58,7 @@ def find_headwater(profiles: Sequence[str] = ("debug", "release")) -> str:
 def go(module: Path, *args: str | Path) -> str:
     """Runs a Go command with the versions that the module pins, and returns its output. Exits if it fails."""
     if not shutil.which("go"):
-        sys.exit(f"Go 1.26 or newer is needed to build {module}")
+        sys.exit(f"Go 1.27 or newer is needed to build {module}")
     env = os.environ | {"GOFLAGS": "-mod=readonly -buildvcs=false", "CGO_ENABLED": "0", "GOWORK": "off"}
     done = subprocess.run(["go", *args], cwd=module, env=env, stdout=subprocess.PIPE, text=True)
     if done.returncode:

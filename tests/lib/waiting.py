@@ -5,9 +5,8 @@ import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 Errors = tuple[type[Exception], ...]
 # What a probe may keep between its calls in one `wait_until`. None outside of a wait.
 wait_memory: ContextVar[dict[str, Any] | None] = ContextVar("wait_memory", default=None)
@@ -22,7 +21,7 @@ def expect(true: object, text: object) -> None:
         raise Failed(text)
 
 
-def poll(
+def poll[T](
     read: Callable[[], T],
     seconds: float,
     until: Callable[[T], object] = bool,
@@ -42,14 +41,14 @@ def poll(
         time.sleep(interval)
 
 
-def eventually(check: Callable[[], T], seconds: float = 30) -> T:
+def eventually[T](check: Callable[[], T], seconds: float = 30) -> T:
     """Repeats `check`, through failed assertions and I/O errors, until it returns something true."""
     result = poll(check, seconds, retry=(AssertionError, OSError))
     assert result, f"still {result!r}"
     return result
 
 
-def wait_until(seconds: float, what: str, probe: Callable[[], T], interval: float = 0.1, retry: Errors = ()) -> T:
+def wait_until[T](seconds: float, what: str, probe: Callable[[], T], interval: float = 0.1, retry: Errors = ()) -> T:
     """Repeats `probe` until it returns something true, or raises `Failed`. The probe may raise it to explain itself."""
     errors: Errors = (Failed, *retry)
     outer = wait_memory.set({})

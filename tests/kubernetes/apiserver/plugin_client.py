@@ -54,7 +54,7 @@ class Space:
     def roll_out(self, *args: str, code: int = 0) -> tuple[str, str]:
         return self.plugin("rollout", "status", f"--timeout={ROLLOUT}s", *args, code=code)
 
-    def team(self, world: World) -> "Space":
+    def team(self, world: World) -> Space:
         """The same namespace, for a user who may touch nothing but its Streams."""
         kubectl("create", "serviceaccount", "team", "-n", self.name)
         verbs = "--verb=get,list,watch,create,patch"

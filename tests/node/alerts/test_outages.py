@@ -64,7 +64,7 @@ class Cluster(Servers):
             if self.running["n0"].poll() is None:
                 try:
                     self.api("STREAM.UPDATE.S", name="S", description=str(time.monotonic()))
-                except (NotYet, OSError):
+                except NotYet, OSError:
                     self.running["n0"].wait(60)
                 else:
                     raise NotYet("the WAL still works")

@@ -28,7 +28,7 @@ class Consumer:
     def pending(self) -> set[int]:
         return set(self.unacked) - self.given_up
 
-    def keeping(self, sequences: set[int]) -> "Consumer":
+    def keeping(self, sequences: set[int]) -> Consumer:
         """A copy in which only these messages can still be unacknowledged."""
         unacked = {seq: count for seq, count in self.unacked.items() if seq in sequences}
         naked, given_up = self.naked & set(unacked), self.given_up & set(unacked)
@@ -43,9 +43,9 @@ class Ledger:
     subjects: dict[int, str] = field(default_factory=dict)
     consumers: dict[str, Consumer] = field(default_factory=dict)
     # Each step so far, with the ledger before it.
-    past: tuple[tuple[Json, "Ledger"], ...] = ()
+    past: tuple[tuple[Json, Ledger], ...] = ()
 
-    def history(self) -> Iterator[tuple[Json, "Ledger", "Ledger"]]:
+    def history(self) -> Iterator[tuple[Json, Ledger, Ledger]]:
         """Each step so far, the newest first, with the ledgers before and after it."""
         after = self
         for step, before in reversed(self.past):
@@ -158,7 +158,7 @@ class Ledger:
             if kind.startswith("+TERM") and seq not in self.after_acks(step, index).pending
         ]
 
-    def after(self, step: Json, reply: Any, state: Json) -> "Ledger":
+    def after(self, step: Json, reply: Any, state: Json) -> Ledger:
         """The ledger once a step has had this outcome."""
         op, name = step["op"], step.get("consumer", "")
         subjects, consumers = dict(self.subjects), dict(self.consumers)

@@ -30,7 +30,7 @@ class Delivery:
     pending: int
 
     @staticmethod
-    def parse(ack_subject: str) -> "Delivery":
+    def parse(ack_subject: str) -> Delivery:
         count, seq, consumer_seq, _, pending = map(int, ack_subject.split(".")[-5:])
         return Delivery(ack_subject, count, seq, consumer_seq, pending)
 

@@ -18,7 +18,7 @@ class Key:
         run([find_nats_cli(), "auth", "nkey", "gen", kind, "--output", file])
         self.public = run([find_nats_cli(), "auth", "nkey", "show", file]).strip()
 
-    def issue(self, to: "Key", **claims: object) -> str:
+    def issue(self, to: Key, **claims: object) -> str:
         body = {"iss": self.public, "sub": to.public, "nats": {"type": to.kind, "version": 2, **claims}}
         text = ".".join(encoded(json.dumps(part).encode()) for part in ({"typ": "JWT", "alg": "ed25519-nkey"}, body))
         (unsigned := self.file.with_suffix(".claims")).write_text(text)

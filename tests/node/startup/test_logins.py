@@ -16,7 +16,7 @@ from lib.waiting import eventually
 def admits(name="", **how):
     try:
         Client(4222, name, **how).close()
-    except (Closed, OSError):
+    except Closed, OSError:
         return False
     return True
 

@@ -17,7 +17,7 @@ def rights(name="", **how):
             info = client.request("$JS.API.INFO")
             client.publish("closed")
             return isinstance(info, dict) and "error" not in info, not client.take_errors()
-    except (Closed, OSError):
+    except Closed, OSError:
         return None
 
 

@@ -46,7 +46,7 @@ def install() -> Path:
         shutil.rmtree(staging, ignore_errors=True)
         staging.mkdir(parents=True)
         # A module below the CLI's path may import its internal packages, as its tests do.
-        (staging / "go.mod").write_text(f"module {CLI}/standin\n\ngo 1.26.0\n\nrequire {CLI} {version}\n")
+        (staging / "go.mod").write_text(f"module {CLI}/standin\n\ngo 1.27.0\n\nrequire {CLI} {version}\n")
         for suite in SUITES:
             _build(suite, staging)
         # The CLI's tests run `../nats`.

@@ -20,7 +20,7 @@ def admits(headers=None, tls=None, **login):
     try:
         with Socket(headers, tls=tls) as client:
             return client.login(**login)
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return False
 
 

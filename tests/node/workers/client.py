@@ -20,7 +20,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import nats
 from nats.aio.client import Client
@@ -30,7 +30,6 @@ from nats.js.api import ConsumerConfig, RetentionPolicy
 from nats.js.errors import KeyNotFoundError
 from nats.js.kv import KeyValue
 
-T = TypeVar("T")
 NAME, DIRECTORY, URLS = sys.argv[1], Path(sys.argv[2]), sys.argv[3].split(",")
 LEDGER = (DIRECTORY / f"{NAME}.ledger").open("w", buffering=1)
 ERRORS = (nats.errors.Error, OSError)
@@ -53,7 +52,7 @@ async def ignore(_: Exception) -> None:
     """Replaces the SDK's handler, which logs a traceback for every lost connection."""
 
 
-async def retry(request: Callable[[], Awaitable[T]]) -> T:
+async def retry[T](request: Callable[[], Awaitable[T]]) -> T:
     """Repeats a request until it succeeds, and prints each error for the report of a failed test."""
     while True:
         try:

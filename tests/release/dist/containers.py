@@ -63,7 +63,7 @@ class Image:
         return run(["env", f"PATH={HOST_PATH}", *self._contained(command, None)], code)
 
     @contextlib.contextmanager
-    def node(self, command: Sequence[str] | None = None, entrypoint: Sequence[str] | None = None) -> Iterator["Node"]:
+    def node(self, command: Sequence[str] | None = None, entrypoint: Sequence[str] | None = None) -> Iterator[Node]:
         """A container that has opened its client port. Afterwards, /data and /tmp are empty again."""
         try:
             with serving(self._contained(command, entrypoint), {"PATH": HOST_PATH}) as process:

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from common import TIMEOUT, SurfaceError, binary
 from lib.connection import request_json
@@ -15,7 +15,6 @@ from lib.ports import free_port
 from lib.processes import Process, node_command
 from lib.waiting import poll
 
-T = TypeVar("T")
 HOST = "127.0.0.1"
 
 
