@@ -1,6 +1,6 @@
 //! Reaches the API server through a proxy where kubectl would.
 //!
-//! kube 5.0's own support compares `NO_PROXY` with the proxy's address instead of the server's.
+//! Unlike kube's own support, this applies `NO_PROXY` only to `HTTPS_PROXY`, and exempts loopback addresses.
 
 use std::net::IpAddr;
 

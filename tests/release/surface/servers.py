@@ -81,7 +81,7 @@ class Servers(ExitStack):
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text()
 
-    def wait(self, read: Callable[[], T]) -> T:
+    def wait[T](self, read: Callable[[], T]) -> T:
         transient = (NotYet, ConnectionError, TimeoutError)
 
         def read_unless_exited() -> T:

@@ -16,7 +16,7 @@ use headwater_protocol::rfc3339::ApiTime;
 use headwater_replica::Export;
 
 use super::transfers::Work;
-use super::{Backups, Caller};
+use super::{Backups, Caller, copies};
 use crate::jetstream::streams::leader_of;
 use crate::runtime::spawn;
 
@@ -87,7 +87,8 @@ impl Backups {
         if !self.budget.admit(Growth::Reader) {
             return Err(unavailable("the stream's leader is near its memory limit"));
         }
-        let id = self.transfers.open(self.nodes.own_id(), caller)?;
+        let copy_bytes = replica.read(|view| copies::bytes_of(view.state));
+        let id = self.transfers.open(self.nodes.own_id(), caller, copy_bytes, &self.budget)?;
         // Only a client can ask for nats-server's archive.
         let may_be_nats = with_consumers && !caller.is_admin;
         let export = self.streams.at_home(&replica, move |replica| async move {
@@ -103,6 +104,7 @@ impl Backups {
             Ok((pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)?, starts))
         });
         let (export, transfer) = (export.await, Transfer { id: id.clone(), url: None });
+        self.transfers.record_copy(&id, &self.budget);
         let start = move |work: &mut Work| {
             let (export, starts) = export?;
             let pinned = PinnedStream { transfer, stream: describe(&export, live)?, image_bytes: export.image().len() };

@@ -42,7 +42,7 @@ impl Backups {
     }
 
     pub(super) async fn stage(&self, caller: Caller, options: RestoreOptions) -> Result<Transfer, ApiError> {
-        let id = self.transfers.open(self.nodes.own_id(), &caller)?;
+        let id = self.transfers.open(self.nodes.own_id(), &caller, 0, &self.budget)?;
         let reserved = self.reserve(&id).await;
         let in_account = self.accounts.limits(&caller.account).and_then(|limits| limits.max_consumers);
         let memory = self.budget.limit();

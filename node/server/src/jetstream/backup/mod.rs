@@ -3,6 +3,7 @@
 //! A *transfer* lives on the node that has the files: the stream's leader for a backup, and the first replica for a
 //! restore. Any node takes an [`Operation`] and relays it there.
 
+mod copies;
 mod export;
 mod import;
 mod memory_shares;

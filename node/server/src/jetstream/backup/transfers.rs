@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use headwater_core::ids::{NodeId, StreamId};
+use headwater_core::memory::{Growth, MemoryBudget};
 use headwater_protocol::api::backup::unavailable;
 use headwater_protocol::api::error::ApiError;
 use headwater_replica::panics::contain;
@@ -13,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::Caller;
+use super::copies::Copies;
 use super::export::Backup;
 use super::staging::Staging;
 use crate::runtime::blocking;
@@ -36,6 +38,9 @@ struct Entry {
     caller: Caller,
     last_used: Instant,
     reserved: Option<StreamId>,
+    /// The size of a backup's copy of the state.
+    copy_bytes: u64,
+    is_copied: bool,
     work: Arc<tokio::sync::Mutex<Work>>,
 }
 
@@ -54,16 +59,41 @@ pub(crate) fn node_of(id: &str) -> Option<NodeId> {
 }
 
 impl Transfers {
-    /// Returns the id of a new transfer.
-    pub(super) fn open(&self, node: NodeId, caller: &Caller) -> Result<String, ApiError> {
+    /// Returns the id of a new transfer, which will hold a copy of `copy_bytes` if it is a backup.
+    pub(super) fn open(
+        &self,
+        node: NodeId,
+        caller: &Caller,
+        copy_bytes: u64,
+        budget: &MemoryBudget,
+    ) -> Result<String, ApiError> {
         let mut entries = self.entries.lock();
         let alike = || entries.values().filter(|entry| entry.caller.is_admin == caller.is_admin);
         let in_account = alike().filter(|entry| entry.caller.account == caller.account).count();
         if alike().count() >= TRANSFERS_MAX || (!caller.is_admin && in_account >= TRANSFERS_PER_ACCOUNT_MAX) {
             return Err(unavailable("too many backups and restores are in progress"));
         }
+        let copies = Copies {
+            unallocated: entries.values().filter(|entry| !entry.is_copied).map(|entry| entry.copy_bytes).sum(),
+            of_clients: entries.values().filter(|entry| !entry.caller.is_admin).map(|entry| entry.copy_bytes).sum(),
+        };
+        if copy_bytes > 0 && !copies.admit(budget, copy_bytes, caller.is_admin) {
+            budget.count_rejection(Growth::Reader);
+            return Err(unavailable(format_args!(
+                "the stream's leader lacks {} MiB of memory for a copy of the stream's state; wait for other backups \
+                 to end, or raise its memory limit",
+                copy_bytes.div_ceil(1 << 20)
+            )));
+        }
         let id = format!("{}-{:032x}", node.get(), rand::random::<u128>());
-        let entry = Entry { caller: caller.clone(), last_used: Instant::now(), reserved: None, work: Arc::default() };
+        let entry = Entry {
+            caller: caller.clone(),
+            last_used: Instant::now(),
+            reserved: None,
+            copy_bytes,
+            is_copied: false,
+            work: Arc::default(),
+        };
         entries.insert(id.clone(), entry);
         Ok(id)
     }
@@ -107,6 +137,14 @@ impl Transfers {
         for id in ids {
             tracing::warn!("a backup or restore timed out");
             self.close(&id).await;
+        }
+    }
+
+    /// Moves a backup's copy from what is expected to what the node uses.
+    pub(super) fn record_copy(&self, id: &str, budget: &MemoryBudget) {
+        if let Some(entry) = self.entries.lock().get_mut(id) {
+            budget.count_allocation(entry.copy_bytes);
+            entry.is_copied = true;
         }
     }
 
