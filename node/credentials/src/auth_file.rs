@@ -66,7 +66,7 @@ pub type ConnectionTypes = HashMap<String, Vec<ConnectionType>>;
 pub enum Password {
     /// Plain text.
     Plain(String),
-    /// A well-formed bcrypt hash.
+    /// Text with the shape of a bcrypt hash.
     Bcrypt(String),
 }
 
@@ -219,8 +219,15 @@ fn classify(secret: Spanned<String>, what: &str) -> Result<Password, Problem> {
     if !["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|start| text.starts_with(start)) {
         return Ok(Password::Plain(text));
     }
-    match text.parse::<bcrypt::HashParts>() {
-        Ok(_) => Ok(Password::Bcrypt(text)),
-        Err(_) => Err(Problem::at(at, format!("{what}: invalid bcrypt hash"))),
-    }
+    bcrypt_hash(&text).map(Password::Bcrypt).ok_or_else(|| Problem::at(at, format!("{what}: invalid bcrypt hash")))
+}
+
+/// The hash with the two-digit cost that the library needs. Only its shape is checked, so that one which no password
+/// matches locks out its user, and not all users.
+fn bcrypt_hash(text: &str) -> Option<String> {
+    const SALT_AND_HASH_LEN: usize = 53;
+    let parts: Vec<&str> = text.split('$').filter(|part| !part.is_empty()).collect();
+    let [version, cost, rest] = parts[..] else { return None };
+    let cost: u32 = cost.parse().ok()?;
+    (rest.len() == SALT_AND_HASH_LEN).then(|| format!("${version}${cost:02}${rest}"))
 }

@@ -139,3 +139,15 @@ fn the_cause_of_a_pasted_files_syntax_error_is_named() {
         assert!(message.starts_with(why), "{message}");
     }
 }
+
+#[test]
+fn a_hash_needs_only_the_shape_of_bcrypt() {
+    let read = |hash: &str| match classify(Spanned::new(0..0, hash.to_owned()), "password") {
+        Ok(Password::Bcrypt(hash)) => Some(hash),
+        _ => None,
+    };
+    let (locked, rest) = (format!("$2a$11${}", "!".repeat(53)), "a".repeat(53));
+    assert_eq!(read(&locked).as_ref(), Some(&locked));
+    assert_eq!(read(&format!("$2a$4${rest}")), Some(format!("$2a$04${rest}")));
+    assert_eq!([format!("$2a$x${rest}"), format!("$2a$04${rest}a")].map(|hash| read(&hash)), [None, None]);
+}
