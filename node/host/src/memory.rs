@@ -34,8 +34,8 @@ fn anonymous_bytes() -> Option<u64> {
 
 /// Makes the allocator return its free pages, and those of the calling thread, to the kernel.
 ///
-/// mimalloc does that by itself only after a second and only while the process keeps freeing. It has no safe call for
-/// it, but it collects before it fails an allocation, and this one exceeds the address space.
+/// mimalloc does that by itself only after a second and only while the process keeps freeing. Only the binary links it,
+/// but it collects before it fails an allocation, and this one exceeds the address space.
 pub fn release_free_pages() {
     let mut probe = Vec::<u8>::new();
     let _always_fails = probe.try_reserve_exact(usize::MAX >> 2);
