@@ -496,7 +496,8 @@ proptest! {
                     prop_assert!(groups.insert(group), "group ids are never reused");
                 }
                 CatalogResponse::Refused(_) => {
-                    let mut same = before;
+                    #[expect(clippy::redundant_clone, reason = "`before` is read again below")]
+                    let mut same = before.clone();
                     same.applied = log.catalog.applied;
                     same.clock = log.catalog.clock;
                     prop_assert_eq!(&same, &log.catalog, "a refusal changes nothing");

@@ -9,6 +9,7 @@ const SMALL_COPIES_DIVISOR: u64 = 32;
 const ID_BYTES_MAX: usize = 8 << 20;
 
 /// The memory of the checkpoint that a backup reads, and of the state that it decodes from it.
+/// Consumers are decoded even if the backup leaves them out.
 pub(super) fn bytes_of(state: &StreamState) -> u64 {
     let used = state.memory_use(false);
     let decoded = (used.consumers + used.dead_letters + used.message_ids.min(ID_BYTES_MAX)) as u64;

@@ -104,7 +104,9 @@ impl Backups {
             Ok((pinned.map_err(|_| failed("the checkpoint timed out"))?.map_err(failed)?, starts))
         });
         let (export, transfer) = (export.await, Transfer { id: id.clone(), url: None });
-        self.transfers.record_copy(&id, &self.budget);
+        if export.is_ok() {
+            self.transfers.record_copy(&id, &self.budget);
+        }
         let start = move |work: &mut Work| {
             let (export, starts) = export?;
             let pinned = PinnedStream { transfer, stream: describe(&export, live)?, image_bytes: export.image().len() };

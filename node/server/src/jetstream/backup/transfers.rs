@@ -80,8 +80,8 @@ impl Transfers {
         if copy_bytes > 0 && !copies.admit(budget, copy_bytes, caller.is_admin) {
             budget.count_rejection(Growth::Reader);
             return Err(unavailable(format_args!(
-                "the stream's leader lacks {} MiB of memory for a copy of the stream's state; wait for other backups \
-                 to end, or raise its memory limit",
+                "the stream's leader has no memory for a copy of the stream's state ({} MiB); wait for other \
+                 backups to end, or raise its memory limit",
                 copy_bytes.div_ceil(1 << 20)
             )));
         }
