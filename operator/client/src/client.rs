@@ -16,6 +16,7 @@ use headwater_plan::wire::{
     DetailedReport, Fence, FenceRequest, GroupRecover, GroupRecovered, Maintenance, MemoryReport, NodeChange,
     NodeReport, NodesReport, RecoveryReport, RestartCheck, StreamReport,
 };
+use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::{Method, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,16 @@ impl AdminToken {
     /// Surrounding white space is trimmed.
     pub fn new(text: &str) -> Self {
         Self(text.trim().to_owned())
+    }
+
+    /// Unlike `bearer_auth`, this takes a token that is not ASCII.
+    fn authorize(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
+        let Ok(mut value) = HeaderValue::from_bytes(format!("Bearer {}", self.0).as_bytes()) else {
+            // The request then fails, and says why.
+            return request.bearer_auth(&self.0);
+        };
+        value.set_sensitive(true);
+        request.header(AUTHORIZATION, value)
     }
 
     /// The first token in a token file, or in the Secret that is mounted as one.
@@ -437,7 +448,7 @@ impl AdminClient {
         url.set_query(query);
         let mut request = self.http.get(url).timeout(GATHER_DEADLINE);
         if let Some(token) = &self.token {
-            request = request.bearer_auth(&token.0);
+            request = token.authorize(request);
         }
         let unreachable = |e| ClientError::Unreachable { url: without_login(node), why: cause(&e, GATHER_DEADLINE) };
         request.send().await.map_err(unreachable)
@@ -455,7 +466,7 @@ impl AdminClient {
         let malformed = |why: String| ClientError::Malformed { url: without_login(node), why };
         let mut request = request.timeout(limit);
         if let Some(token) = &self.token {
-            request = request.bearer_auth(&token.0);
+            request = token.authorize(request);
         }
         let mut answer = request.send().await.map_err(unreachable)?;
         let status = answer.status();
@@ -516,6 +527,13 @@ mod tests {
         let file = "\u{feff}# tokens\r\nnew\r\nold\r\n";
         assert_eq!(AdminToken::from_file(file.as_bytes()), Ok(AdminToken::new("new")));
         assert_eq!(AdminToken::from_file(b"\na\x1bb"), Err(credential_file::Error::ControlCharacter(2)));
+    }
+
+    #[test]
+    fn a_token_need_not_be_ascii() {
+        let request = AdminClient::new(None).unwrap().http.get("http://127.0.0.1:8222");
+        let request = AdminToken::new("tökén").authorize(request).build().unwrap();
+        assert_eq!(request.headers()[AUTHORIZATION].as_bytes(), "Bearer tökén".as_bytes());
     }
 
     #[test]

@@ -225,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_token_need_not_be_ascii() {
-        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, "Bearer tökén".parse().unwrap())]);
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, "Bearer tökén".as_bytes().try_into().unwrap())]);
         assert!(authorize(Some(&AdminTokens::parse("tökén").unwrap()), &headers, None).is_ok());
     }
 
