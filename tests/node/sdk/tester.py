@@ -102,7 +102,7 @@ class Tester:
                 self.nodes[request["name"]].wait_ready()
                 return {"started": True}
             case "tester.update.server":
-                _allow(request, "name", "snippets")
+                _allow(request, "instance_id", "name", "snippets")
                 node = self.nodes[request["name"]]
                 node.settings = Settings(node.settings.jetstream, request.get("snippets", {}))
                 return {"updated": True}

@@ -204,7 +204,8 @@ pub(super) fn assemble(
     let api_stats = ApiStats::new();
     let ingress = Ingress::new(node_id, &transport, &broker, &meta, &streams, &config.budget, &shutdown);
     let remotes = Remotes::new(&config);
-    let stream_infos = StreamInfos::new(&transport, &meta, &nodes, &streams, &config.budget);
+    let stream_infos =
+        StreamInfos::new(&transport, &meta, &nodes, &streams, &config.budget, config.nats.domain.as_deref());
     let stream_catalog = StreamCatalog::new(
         &meta,
         &nodes,

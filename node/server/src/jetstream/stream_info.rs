@@ -64,6 +64,8 @@ pub(crate) struct StreamInfos {
     nodes: Arc<Nodes>,
     streams: Arc<LocalStreams>,
     budget: Arc<MemoryBudget>,
+    /// The JetStream domain, or empty.
+    domain: String,
 }
 
 impl StreamInfos {
@@ -73,6 +75,7 @@ impl StreamInfos {
         nodes: &Arc<Nodes>,
         streams: &Arc<LocalStreams>,
         budget: &Arc<MemoryBudget>,
+        domain: Option<&str>,
     ) -> Arc<Self> {
         Arc::new(Self {
             transport: transport.clone(),
@@ -80,6 +83,7 @@ impl StreamInfos {
             nodes: Arc::clone(nodes),
             streams: Arc::clone(streams),
             budget: Arc::clone(budget),
+            domain: domain.unwrap_or_default().to_owned(),
         })
     }
 
@@ -331,6 +335,7 @@ impl StreamInfos {
             )));
         }
         info.cluster = self.with_leader(self.nodes.cluster_of(replica));
+        info.domain.clone_from(&self.domain);
         let (response_type, origins) = (route.response_type(), self.origins_and_alternates(replica));
         let encode = move || {
             let mut page =
@@ -405,7 +410,10 @@ impl StreamInfos {
             match replica.read(|view| {
                 if can_describe(view) { Ok(describe_view(view)) } else { Err(view.store.take_pending_read()) }
             }) {
-                Ok(info) => return Some(StreamInfo { cluster: self.nodes.cluster_of(replica), ..info? }),
+                Ok(info) => {
+                    let (cluster, domain) = (self.nodes.cluster_of(replica), self.domain.clone());
+                    return Some(StreamInfo { cluster, domain, ..info? });
+                }
                 Err(Some(read)) => read.await,
                 Err(None) => tokio::task::yield_now().await,
             }
