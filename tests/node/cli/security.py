@@ -21,7 +21,7 @@ class Authority:
 
     def __init__(self, directory):
         self.directory = directory
-        self.ca = self.make("ca", "-x509")
+        self.ca = self.make("ca", "-x509", "-addext", "keyUsage=critical,keyCertSign")
 
     def make(self, name, *how):
         key, certificate = self.directory / f"{name}.key", self.directory / f"{name}.crt"

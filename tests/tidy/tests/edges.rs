@@ -35,8 +35,9 @@ fn linked(metadata: &Value, root: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 fn metadata() -> Value {
+    // Crates for browsers bring runtimes that no build of Headwater links.
     let out = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--locked"])
+        .args(["metadata", "--format-version", "1", "--locked", "--filter-platform", "host-tuple"])
         .output()
         .expect("cargo metadata");
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));

@@ -134,7 +134,7 @@ pub fn needs_recreation(live: &StatefulSet, wanted: &Value) -> bool {
 }
 
 /// Makes the pods behind the first one without the volume appear up to date. `pods` are those of `view`. Returns what to
-/// say if one of them is broken, because only its replacement could mend it.
+/// say if one of them is broken, because only its replacement could fix it.
 pub(crate) fn roll_by_ordinal(view: &mut ClusterView, pods: &[Pod]) -> Option<String> {
     let lacking = view.pods.iter().zip(pods).enumerate().filter(|(_, (_, object))| label(&object.metadata).is_none());
     let (last, first) = lacking.map(|(at, (pod, _))| (ordinal(&pod.name), at)).min()?;
