@@ -168,7 +168,7 @@ impl Machine {
         let Loaded { state, store, head, is_installed, replayed, .. } = loaded;
         let mut machine = Self {
             rewinds: Rewinds::after_loading(&state),
-            headroom: Headroom::new(unflushed.budget(), state.copy_bytes()),
+            headroom: Headroom::new(unflushed.budget(), 0),
             log: Log::new(&spec, head.clone(), mark),
             budget: GroupBudget::of_account(Arc::clone(unflushed.budget()), &spec.account),
             spec,
@@ -192,8 +192,14 @@ impl Machine {
             reads: Reads::default(),
             tags: Arc::default(),
         };
+        machine.declare_headroom();
         machine.forget_history();
         machine
+    }
+
+    fn declare_headroom(&mut self) {
+        self.headroom.set(self.state.copy_bytes());
+        self.headroom.set_consumers(self.state.consumers().len());
     }
 
     pub(crate) fn view(&self) -> View<'_> {

@@ -85,6 +85,7 @@ pub struct MemoryBudget {
     limit: AtomicU64,
     used: AtomicU64,
     pub(super) copies: AtomicU64,
+    pub(super) consumers: AtomicU64,
     pub(super) first_uses: FirstUses,
     pressure: AtomicU8,
     peer_pressure: AtomicU8,
@@ -104,6 +105,7 @@ impl MemoryBudget {
             limit: limit.into(),
             used: AtomicU64::default(),
             copies: AtomicU64::default(),
+            consumers: AtomicU64::default(),
             first_uses: FirstUses::default(),
             pressure: AtomicU8::default(),
             peer_pressure: AtomicU8::default(),
@@ -142,6 +144,11 @@ impl MemoryBudget {
         let level = |used| self.pressure().next(used, self.limit());
         // The headroom for copies stops growth, also at the leaders that this node follows. It never stops readers.
         let pressure = level(used).max(level(used.saturating_add(self.copy_bytes())).min(Pressure::High));
+        // Readers can still grow at `high`, and must leave the memory that a checkpoint of all consumers takes.
+        let pressure = match level(used) {
+            Pressure::High => level(used.saturating_add(self.consumer_copy_bytes())),
+            _ => pressure,
+        };
         if pressure < Pressure::Critical {
             self.first_uses.renew_allowance();
         }

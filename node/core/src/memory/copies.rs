@@ -14,6 +14,10 @@ pub(crate) const STREAM_COPIES: u64 = 2;
 /// As for a stream, but the new catalog holds each configuration twice: as JSON, and parsed.
 pub(crate) const CATALOG_COPIES: u64 = 3;
 
+/// An election, a checkpoint and a snapshot transfer each handle all of a stream's consumers at once. Together they
+/// briefly take about this much for each.
+pub(super) const CONSUMER_HEADROOM_BYTES: u64 = 1536;
+
 /// A message id up to this size needs no headroom.
 pub(crate) const ORDINARY_ID_BYTES: usize = 64;
 /// A consumer's configuration up to this size needs no headroom beyond that for the number of consumers.
@@ -26,12 +30,13 @@ pub(crate) const ORDINARY_STREAM_BYTES: usize = 4096;
 pub struct Headroom {
     budget: Arc<MemoryBudget>,
     bytes: u64,
+    consumers: u64,
 }
 
 impl Headroom {
     /// Keeps `bytes` of `budget` free.
     pub fn new(budget: &Arc<MemoryBudget>, bytes: u64) -> Self {
-        let mut headroom = Self { budget: Arc::clone(budget), bytes: 0 };
+        let mut headroom = Self { budget: Arc::clone(budget), bytes: 0, consumers: 0 };
         headroom.set(bytes);
         headroom
     }
@@ -45,11 +50,23 @@ impl Headroom {
             self.bytes = bytes;
         }
     }
+
+    /// Records how many consumers the owner has. Their copies do not reject writes, but end readers' growth earlier.
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_consumers(&mut self, count: usize) {
+        let count = count as u64;
+        if count != self.consumers {
+            self.budget.consumers.fetch_add(count.wrapping_sub(self.consumers), Relaxed);
+            self.consumers = count;
+        }
+    }
 }
 
 impl Drop for Headroom {
     fn drop(&mut self) {
         self.set(0);
+        self.set_consumers(0);
     }
 }
 
@@ -58,5 +75,9 @@ impl MemoryBudget {
     #[doc(hidden)]
     pub fn copy_bytes(&self) -> u64 {
         self.copies.load(Relaxed)
+    }
+
+    pub(super) fn consumer_copy_bytes(&self) -> u64 {
+        self.consumers.load(Relaxed).saturating_mul(CONSUMER_HEADROOM_BYTES)
     }
 }

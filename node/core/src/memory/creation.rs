@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use headwater_protocol::api::error::{self, ApiError};
 
+use super::copies::CONSUMER_HEADROOM_BYTES;
 use super::{
     CATALOG_COPIES, GroupBudget, Growth, Headroom, Limit, MemoryBudget, ORDINARY_CONSUMER_BYTES, ORDINARY_STREAM_BYTES,
     Pressure, Reading, STREAM_COPIES,
@@ -17,9 +18,6 @@ const NO_MEMORY_FOR_CONSUMER: ApiError =
 
 /// A stream with fewer consumers takes an ephemeral one at any pressure, so that it can always be read.
 pub(super) const READERS_RESERVED: usize = 8;
-/// An election, a checkpoint and a snapshot transfer each handle all of a stream's consumers at once. Together they
-/// briefly take about this much for each.
-const CONSUMER_HEADROOM_BYTES: u64 = 1536;
 /// A sleeping Raft group takes about this much more when all groups elect leaders or catch up at once.
 const GROUP_HEADROOM_BYTES: u64 = 96 << 10;
 /// A smaller configuration can always be updated, for example to lower its limits.

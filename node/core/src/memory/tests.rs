@@ -179,3 +179,19 @@ fn large_consumer_configurations_leave_headroom_for_their_copies() {
     assert_eq!([true, false].map(admits), [[true, false]; 2]);
     assert_eq!([100_010, 200_000].map(|new| group.admit_consumer_update(100_000, new).is_ok()), [true, false]);
 }
+
+#[test]
+fn many_consumers_make_a_full_node_critical_earlier() {
+    let pressure_at = |used_mib: u64, consumers: usize| {
+        let budget = MemoryBudget::new(256 << 20, Limits::default());
+        let mut headroom = Headroom::new(&budget, 0);
+        headroom.set_consumers(consumers);
+        let with_them = budget.observe(used_mib << 20);
+        drop(headroom);
+        assert_eq!(budget.consumer_copy_bytes(), 0);
+        with_them
+    };
+    assert_eq!([170, 185, 200].map(|used| pressure_at(used, 17_000)), [Elevated, High, Critical]);
+    assert_eq!(pressure_at(200, 1_000), High);
+    assert_eq!(pressure_at(170, 100_000), Elevated);
+}

@@ -172,7 +172,7 @@ impl Machine {
         // A panic here recurs on every replica and at every start. It must end one stream, not all nodes.
         let applied = contain(|| self.state.apply_slice(at, frame, &self.store, budget))
             .map_err(|panic| Failure::permanent(format!("entry {}: {panic}", at.index)))?;
-        self.headroom.set(self.state.copy_bytes());
+        self.declare_headroom();
         match (applied, self.take_read_error(now), &self.log) {
             (Ok(applied), None, _) | (Ok(applied), Some(_), Log::Local(_)) => Ok(applied),
             // Like an R1 stream, a sole voter has no peer to take over, and continues without the unreadable message.
@@ -279,7 +279,7 @@ impl Machine {
             fx.push(Effect::Discard(replaced));
         }
         (self.state, self.store, self.members) = (loaded.state, loaded.store, head.members.clone());
-        self.headroom.set(self.state.copy_bytes());
+        self.declare_headroom();
         self.flush.installed(head);
         self.forget_history();
         self.note_snapshot();
