@@ -1,6 +1,6 @@
 //! The transfers in progress on this node, and their limits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ use crate::runtime::blocking;
 /// backup.
 const TRANSFERS_MAX: usize = 32;
 const TRANSFERS_PER_ACCOUNT_MAX: usize = 4;
+/// Enough for all transfers to fail at once.
+const FAILURES_MAX: usize = 2 * TRANSFERS_MAX;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
@@ -47,6 +49,8 @@ struct Entry {
 #[derive(Default)]
 pub(crate) struct Transfers {
     entries: Mutex<BTreeMap<String, Entry>>,
+    /// Why the latest transfers failed. Steps overlap, and the client may see the answer to any of them first.
+    failures: Arc<Mutex<VecDeque<(String, ApiError)>>>,
     /// Read-locked from the request for a reservation until it is recorded here, so that the sweep does not abandon it
     /// in between.
     pub(super) reserving: tokio::sync::RwLock<()>,
@@ -98,7 +102,8 @@ impl Transfers {
         Ok(id)
     }
 
-    /// Runs a step off the data thread, after the transfer's earlier steps. An error ends the transfer.
+    /// Runs a step off the data thread, after the transfer's earlier steps. An error ends the transfer, and is the
+    /// answer to its later steps too.
     pub(super) async fn with<T: Send + 'static>(
         &self,
         id: &str,
@@ -108,18 +113,30 @@ impl Transfers {
             entry.last_used = Instant::now();
             Arc::clone(&entry.work)
         });
-        let work =
-            work.ok_or_else(|| unavailable("the transfer has failed or timed out, or its node has restarted"))?;
+        let Some(work) = work else {
+            self.check_not_failed(id)?;
+            return Err(unavailable("the transfer has failed or timed out, or its node has restarted"));
+        };
         let mut work = work.lock_owned().await;
+        self.check_not_failed(id)?;
+        let (failures, failed_id) = (Arc::clone(&self.failures), id.to_owned());
         let result = blocking(move || {
-            let result = contain(|| step(&mut work)).unwrap_or_else(|panic| Err(unavailable(panic)));
-            result.inspect_err(|_| *work = Work::None)
+            contain(|| step(&mut work)).unwrap_or_else(|panic| Err(unavailable(panic))).inspect_err(|error| {
+                *work = Work::None;
+                let mut failures = failures.lock();
+                failures.truncate(FAILURES_MAX - 1);
+                failures.push_front((failed_id, error.clone()));
+            })
         });
         let result = result.await;
         if result.is_err() {
             self.close(id).await;
         }
         result
+    }
+
+    fn check_not_failed(&self, id: &str) -> Result<(), ApiError> {
+        self.failures.lock().iter().find(|(failed, _)| failed == id).map_or(Ok(()), |(_, error)| Err(error.clone()))
     }
 
     pub(super) async fn close(&self, id: &str) {
@@ -156,5 +173,24 @@ impl Transfers {
 
     pub(super) fn is_restoring(&self, stream: StreamId) -> bool {
         self.entries.lock().values().any(|entry| entry.reserved == Some(stream))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use headwater_protocol::api::backup::rejected;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_steps_behind_a_failed_one_get_its_error() {
+        let (transfers, caller) = (Transfers::default(), Caller { account: "A".to_owned(), is_admin: true });
+        let open = || transfers.open(NodeId::new(1), &caller, 0, &MemoryBudget::unlimited()).unwrap();
+        let (id, other) = (open(), open());
+        let (failed, queued) =
+            tokio::join!(transfers.with(&id, |_| Err(rejected("no memory"))), transfers.with(&id, |_| Ok(())));
+        let late = transfers.with(&id, |_| Ok(())).await;
+        assert_eq!([failed, queued, late], [(); 3].map(|()| Err(rejected("no memory"))));
+        assert_eq!(transfers.with(&other, |_| Ok(())).await, Ok(()));
     }
 }
