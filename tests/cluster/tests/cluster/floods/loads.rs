@@ -166,16 +166,14 @@ impl Scene {
             let request = json!({"stream_name": "DATA", "config": config});
             (number, api(&self.client, &format!("CONSUMER.CREATE.DATA.I{number}"), &request).await)
         };
-        let mut answers = futures::stream::iter(0..).map(create).buffered(128);
-        loop {
-            match answers.next().await.expect("there are more numbers") {
-                (_, Ok(answer)) if answer.get("error").is_none() => {}
-                (number, answer) => {
-                    ensure!(number > 5000 && format!("{answer:?}").contains("memory limit"), "I{number}: {answer:?}");
-                    return Ok(number);
-                }
+        let mut answers = futures::stream::iter(0..self.plan.idle_consumers_max()).map(create).buffered(128);
+        while let Some((number, answer)) = answers.next().await {
+            if !answer.as_ref().is_ok_and(|answer| answer.get("error").is_none()) {
+                ensure!(number > 5000 && format!("{answer:?}").contains("memory limit"), "I{number}: {answer:?}");
+                return Ok(number);
             }
         }
+        Ok(self.plan.idle_consumers_max())
     }
 
     async fn snapshot_and_delete(&self, stream: &str) -> anyhow::Result<Vec<Bytes>> {

@@ -24,7 +24,6 @@ use self::plan::{Multiplier, Plan};
 
 const ONLY: &str = "HEADWATER_FLOOD_ONLY";
 const LIMIT: u64 = 256 << 20;
-const FLOOD_TIME: Duration = Duration::from_secs(4);
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -86,7 +85,7 @@ async fn survive(
 
     let bystander = Bystander::start(cluster).await?;
     tokio::select! {
-        lines = join_all(plan.multipliers.iter().map(|it| loads::run(*it, &scene, FLOOD_TIME))) => report.extend(lines),
+        lines = join_all(plan.multipliers.iter().map(|it| loads::run(*it, &scene, plan.time()))) => report.extend(lines),
         () = report_holders(cluster, report), if std::env::var_os(ONLY).is_some() => {}
     }
     let seen = bystander.stop()?;

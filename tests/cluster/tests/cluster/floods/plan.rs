@@ -1,6 +1,7 @@
 //! What a seed does.
 
 use std::fmt;
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -10,6 +11,9 @@ use super::client::{Reading, Transport};
 
 /// One seed in this many has the last multiplier, which takes long to prepare.
 const RARE_EVERY: u64 = 20;
+const TIME: Duration = Duration::from_secs(4);
+/// Millions of deliveries and a checkpoint of them take this long.
+const RARE_TIME: Duration = Duration::from_secs(15);
 
 macro_rules! multipliers {
     ($($name:ident,)*) => {
@@ -83,6 +87,15 @@ impl Plan {
             node: pick(random, [None, Some(0), Some(1), Some(2)]),
             transport: pick(random, [Transport::Tcp, Transport::Tcp, Transport::WebSocket, Transport::Compressed]),
         }
+    }
+
+    pub(super) fn time(&self) -> Duration {
+        if self.multipliers.contains(&Multiplier::IdleConsumers) { RARE_TIME } else { TIME }
+    }
+
+    /// Fewer consumers than a node admits leave more memory for their pending messages.
+    pub(super) fn idle_consumers_max(&self) -> usize {
+        if self.seed.is_multiple_of(2 * RARE_EVERY) { 6000 } else { usize::MAX }
     }
 }
 
