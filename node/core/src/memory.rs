@@ -27,7 +27,7 @@ pub use capacity::{Capacity, Waiter};
 #[doc(hidden)]
 pub use copies::Headroom;
 pub(crate) use copies::{
-    CATALOG_COPIES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES, ORDINARY_STREAM_BYTES, STREAM_COPIES,
+    CATALOG_COPIES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES, ORDINARY_STREAM_BYTES, PENDING_RESERVED, STREAM_COPIES,
 };
 pub use creation::NO_MEMORY_FOR_STREAM;
 pub(crate) use first_use::{FirstUse, Standing};

@@ -199,7 +199,16 @@ impl Machine {
 
     fn declare_headroom(&mut self) {
         self.headroom.set(self.state.copy_bytes());
-        self.headroom.set_consumers(self.state.consumers().len());
+        self.headroom.set_consumers(self.state.consumers().len(), self.state.consumers().pending_count());
+    }
+
+    /// Why this replica limits its consumers' pending messages, if it leads and those of the whole node are the cause.
+    pub(crate) fn why_pending_is_limited(&self) -> Option<String> {
+        let max = self.leader.as_ref().and_then(|_| self.state.consumers().limited_by_pending(&self.budget))?;
+        Some(format!(
+            "consumers with {max} or more unacknowledged messages get no new ones, because the leader's node has no \
+             memory for more; acknowledge them, delete unused consumers or raise the memory limit"
+        ))
     }
 
     pub(crate) fn view(&self) -> View<'_> {

@@ -46,6 +46,8 @@ pub(super) struct Lookup {
     pub(super) superseded: BTreeMap<ConsumerId, RoaringTreemap>,
     /// The sum of what each configuration has beyond the ordinary size. It changes together with the filters.
     pub(super) excess_config_bytes: u64,
+    /// The pending messages of all consumers.
+    pub(super) pending_count: usize,
 }
 
 fn excess_of(state: &ConsumerState) -> u64 {
@@ -64,6 +66,7 @@ impl PartialEq for Lookup {
 impl Lookup {
     pub(super) fn add(&mut self, id: ConsumerId, state: &ConsumerState) {
         self.add_filters(id, state);
+        self.pending_count += state.pending_count();
         self.pending.extend(state.iter_pending().map(|entry| (entry.seq.get() / CHUNK, id)));
         self.note_exhausted(id, state);
     }
@@ -94,6 +97,7 @@ impl Lookup {
 
     pub(super) fn remove(&mut self, id: ConsumerId, state: &ConsumerState) {
         self.remove_filters(id, state);
+        self.pending_count -= state.pending_count();
         for entry in state.iter_pending() {
             self.pending.remove(&(entry.seq.get() / CHUNK, id));
         }
@@ -146,7 +150,9 @@ impl Lookup {
             std::iter::successors(from(first.get() / CHUNK), |chunk| from(chunk + 1)).collect::<SmallVec<[u64; 4]>>()
         };
         let before = chunks(state);
+        self.pending_count -= state.pending_count();
         change(state);
+        self.pending_count += state.pending_count();
         let after = chunks(state);
         for chunk in before.iter().filter(|chunk| after.binary_search(chunk).is_err()) {
             self.pending.remove(&(*chunk, id));

@@ -76,6 +76,12 @@ impl ConsumerSet {
         self.consumers.len()
     }
 
+    /// The pending messages of all consumers.
+    #[doc(hidden)]
+    pub fn pending_count(&self) -> usize {
+        self.lookup.pending_count
+    }
+
     /// Whether there are no consumers.
     pub fn is_empty(&self) -> bool {
         self.consumers.is_empty()

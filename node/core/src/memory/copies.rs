@@ -5,9 +5,10 @@
 //! replica and the catalog declare what their copies would take beyond that, and growth ends that much earlier.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::MemoryBudget;
+use super::{MemoryBudget, Pressure};
 
 /// A snapshot install holds the file and the new state beside the old state. A checkpoint and a restart take less.
 pub(crate) const STREAM_COPIES: u64 = 2;
@@ -17,6 +18,15 @@ pub(crate) const CATALOG_COPIES: u64 = 3;
 /// An election, a checkpoint and a snapshot transfer each handle all of a stream's consumers at once. Together they
 /// briefly take about this much for each.
 pub(super) const CONSUMER_HEADROOM_BYTES: u64 = 1536;
+
+/// A checkpoint copies and then encodes each pending message.
+const PENDING_COPY_BYTES: u64 = 80;
+/// The copies of so many pending messages take less than a sixth of the limit, and need no headroom.
+const LIMIT_BYTES_PER_PENDING: u64 = 512;
+/// A consumer that has begun to deliver can always have this many pending messages.
+pub(crate) const PENDING_RESERVED: u64 = 16;
+/// An owner declares its pending messages in steps, so that most deliveries and acks write no shared counter.
+const PENDING_STEP: u64 = 64;
 
 /// A message id up to this size needs no headroom.
 pub(crate) const ORDINARY_ID_BYTES: usize = 64;
@@ -31,12 +41,13 @@ pub struct Headroom {
     budget: Arc<MemoryBudget>,
     bytes: u64,
     consumers: u64,
+    pending: u64,
 }
 
 impl Headroom {
     /// Keeps `bytes` of `budget` free.
     pub fn new(budget: &Arc<MemoryBudget>, bytes: u64) -> Self {
-        let mut headroom = Self { budget: Arc::clone(budget), bytes: 0, consumers: 0 };
+        let mut headroom = Self { budget: Arc::clone(budget), bytes: 0, consumers: 0, pending: 0 };
         headroom.set(bytes);
         headroom
     }
@@ -44,29 +55,33 @@ impl Headroom {
     /// Records that the owner's copies would now take `bytes`.
     #[inline]
     pub fn set(&mut self, bytes: u64) {
-        if bytes != self.bytes {
-            // The addition wraps, so it also subtracts.
-            self.budget.copies.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
-            self.bytes = bytes;
-        }
+        declare(&self.budget.copies, &mut self.bytes, bytes);
     }
 
-    /// Records how many consumers the owner has. Their copies do not reject writes, but end readers' growth earlier.
+    /// Records how many consumers the owner has, and how many pending messages they have together. Their copies end
+    /// readers' growth earlier. They reject writes only as far as the pending messages exceed their share.
     #[doc(hidden)]
     #[inline]
-    pub fn set_consumers(&mut self, count: usize) {
-        let count = count as u64;
-        if count != self.consumers {
-            self.budget.consumers.fetch_add(count.wrapping_sub(self.consumers), Relaxed);
-            self.consumers = count;
-        }
+    pub fn set_consumers(&mut self, count: usize, pending: usize) {
+        declare(&self.budget.consumers, &mut self.consumers, count as u64);
+        declare(&self.budget.pending, &mut self.pending, pending as u64 / PENDING_STEP * PENDING_STEP);
+    }
+}
+
+/// Replaces an owner's `part` of `sum`.
+#[inline]
+fn declare(sum: &AtomicU64, part: &mut u64, new: u64) {
+    if new != *part {
+        // The addition wraps, so it also subtracts.
+        sum.fetch_add(new.wrapping_sub(*part), Relaxed);
+        *part = new;
     }
 }
 
 impl Drop for Headroom {
     fn drop(&mut self) {
         self.set(0);
-        self.set_consumers(0);
+        self.set_consumers(0, 0);
     }
 }
 
@@ -74,10 +89,29 @@ impl MemoryBudget {
     /// The sum of every [`Headroom`]. All streams may be copied at once, as when the node starts or catches up.
     #[doc(hidden)]
     pub fn copy_bytes(&self) -> u64 {
-        self.copies.load(Relaxed)
+        let excess_pending = self.pending.load(Relaxed).saturating_sub(self.pending_share());
+        self.copies.load(Relaxed).saturating_add(excess_pending * PENDING_COPY_BYTES)
     }
 
     pub(super) fn consumer_copy_bytes(&self) -> u64 {
-        self.consumers.load(Relaxed).saturating_mul(CONSUMER_HEADROOM_BYTES)
+        self.consumers.load(Relaxed) * CONSUMER_HEADROOM_BYTES + self.pending.load(Relaxed) * PENDING_COPY_BYTES
+    }
+
+    /// How many pending messages the node's replicas can have together at any pressure.
+    pub(crate) fn pending_share(&self) -> u64 {
+        self.limit() / LIMIT_BYTES_PER_PENDING
+    }
+
+    /// Whether they have more. Up to half of the share is left for the first few of each consumer.
+    #[inline]
+    pub(crate) fn is_pending_share_full(&self) -> bool {
+        let reserved = (self.consumers.load(Relaxed) * PENDING_RESERVED).min(self.pending_share() / 2);
+        self.pending.load(Relaxed) + reserved > self.pending_share()
+    }
+
+    /// Whether the node would still be `normal` during a checkpoint, after all of its consumers had begun to deliver.
+    pub(crate) fn has_spare_memory(&self) -> bool {
+        let consumers = self.consumers.load(Relaxed) * CONSUMER_HEADROOM_BYTES + self.first_use_bytes();
+        self.used().saturating_add(self.copy_bytes()) + consumers < Pressure::Elevated.threshold(self.limit())
     }
 }

@@ -185,7 +185,7 @@ fn many_consumers_make_a_full_node_critical_earlier() {
     let pressure_at = |used_mib: u64, consumers: usize| {
         let budget = MemoryBudget::new(256 << 20, Limits::default());
         let mut headroom = Headroom::new(&budget, 0);
-        headroom.set_consumers(consumers);
+        headroom.set_consumers(consumers, 0);
         let with_them = budget.observe(used_mib << 20);
         drop(headroom);
         assert_eq!(budget.consumer_copy_bytes(), 0);
@@ -194,4 +194,19 @@ fn many_consumers_make_a_full_node_critical_earlier() {
     assert_eq!([170, 185, 200].map(|used| pressure_at(used, 17_000)), [Elevated, High, Critical]);
     assert_eq!(pressure_at(200, 1_000), High);
     assert_eq!(pressure_at(170, 100_000), Elevated);
+}
+
+#[test]
+fn pending_messages_beyond_their_share_leave_headroom_for_their_copies() {
+    let pressure_at = |used_mib: u64, pending: usize| {
+        let budget = MemoryBudget::new(256 << 20, Limits::default());
+        let mut headroom = Headroom::new(&budget, 0);
+        headroom.set_consumers(1, pending);
+        let with_them = budget.observe(used_mib << 20);
+        drop(headroom);
+        assert_eq!((budget.copy_bytes(), budget.consumer_copy_bytes()), (0, 0));
+        with_them
+    };
+    assert_eq!([500_000, 800_000, 1_500_000].map(|pending| pressure_at(130, pending)), [Normal, Elevated, High]);
+    assert_eq!([100_000, 500_000].map(|pending| pressure_at(190, pending)), [High, Critical]);
 }

@@ -158,7 +158,8 @@ impl Replica {
                 .or_else(|| machine.awaits_memory_for_letters().then(|| NO_MEMORY_FOR_LETTERS.to_owned()))
                 .or_else(|| if is_serving { machine.why_letters_block() } else { None })
                 .or_else(|| self.0.has_slow_syncs(machine).then(|| OVERDUE.to_owned()))
-                .or_else(|| machine.why_letters_pause().filter(|_| is_serving)),
+                .or_else(|| machine.why_letters_pause().filter(|_| is_serving))
+                .or_else(|| machine.why_pending_is_limited().filter(|_| is_serving)),
             losses: health.losses.since(state.first_seq()).map(report::loss).collect(),
             effective: report::durability(machine.promised_mode()),
             desired: report::durability(modes.desired()),

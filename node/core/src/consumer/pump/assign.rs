@@ -5,7 +5,7 @@ use super::super::view::{MessageView, Readable};
 use super::cursor::Stall;
 use super::key_queues::Key;
 use super::permits::{FRAMING_BYTES, TURN_BYTES};
-use super::pressure::MEMORY_PAUSE_NS;
+use super::pressure::{MEMORY_PAUSE_NS, PENDING_PAUSE_NS};
 use super::requests::{Ending, Waiting};
 use super::turn::Decided;
 use super::{Assigned, ConsumerEvent, ConsumerPump, Listeners, PumpAction, Tracking};
@@ -220,8 +220,14 @@ impl ConsumerPump {
             }
             self.redelivery.ready.pop_front();
         }
-        if config.tracks_acks() && ack_pending >= self.ack_pending_max(config) {
-            return None;
+        if config.tracks_acks() {
+            if config.max_ack_pending.is_some_and(|max| ack_pending >= u64::from(max)) {
+                return None;
+            }
+            if ack_pending >= self.ack_pending_max(view) {
+                self.paced_until = Some(now.plus_ns(PENDING_PAUSE_NS));
+                return None;
+            }
         }
         if config.dead_letter_stream.is_some()
             && let Some(stream) = view.stream()

@@ -2,18 +2,18 @@
 //!
 //! A termination is never rejected, so the leader bounds the memory of held dead letters by what it delivers (ADR 77).
 
-use super::super::config::ConsumerConfig;
 use super::super::op::ConsumerId;
 use super::super::set::ConsumerSet;
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
 use super::{Ack, AckVerb, ConsumerPump, GroupRequest, PullRequest, PumpSet};
-use crate::memory::{FirstUse, GroupBudget, Growth, Permit, Pressure, Purpose, Standing};
+use crate::memory::{FirstUse, GroupBudget, Growth, PENDING_RESERVED, Permit, Pressure, Purpose, Standing};
 use crate::stream::StreamState;
 
 /// The default of `max_ack_pending`, so most consumers notice nothing.
 const ACK_PENDING_HIGH: u64 = 1_000;
-const ACK_PENDING_CRITICAL: u64 = 16;
+/// Below `high`, the limit on a node's pending messages spares the streams that hold less than this part of the share.
+const SPARED_STREAM_DIVISOR: u64 = 16;
 /// Pulls that may always wait. SDKs send the next pull before the previous one is complete.
 const PULLS_RESERVED: usize = 4;
 /// Their inboxes and group names are at most this long.
@@ -28,8 +28,26 @@ const LETTER_BYTES: usize = 300;
 const LIMIT_BYTES_PER_PENDING_LETTER: u64 = 4096;
 /// How often a consumer that waits for memory checks again. No event reports that there is more.
 pub(super) const MEMORY_PAUSE_NS: u64 = 250_000_000;
+/// The same for one that waits for acks too, of which there can be tens of thousands.
+pub(super) const PENDING_PAUSE_NS: u64 = 4 * MEMORY_PAUSE_NS;
 
 impl ConsumerSet {
+    /// The most pending messages of each consumer, if those of the node's replicas leave no memory for more. This begins
+    /// before `high`, so that messages that nobody acknowledges stop no publisher.
+    #[doc(hidden)]
+    pub fn limited_by_pending(&self, budget: &GroupBudget) -> Option<u64> {
+        let node = budget.node();
+        if !node.is_pending_share_full() {
+            return None;
+        }
+        let spared = match budget.pressure() {
+            Pressure::Normal if node.has_spare_memory() => return None,
+            Pressure::Normal | Pressure::Elevated => node.pending_share() / SPARED_STREAM_DIVISOR,
+            Pressure::High | Pressure::Critical => PENDING_RESERVED,
+        };
+        (self.pending_count() as u64 >= spared).then_some(PENDING_RESERVED)
+    }
+
     /// The most pending messages of a consumer that has a dead-letter stream. All of them can become letters at once.
     fn pending_letters_max(&self, budget: &GroupBudget) -> u64 {
         let consumers = self.letters_per_message().max(1) as u64;
@@ -71,7 +89,7 @@ impl PumpSet {
         let mut refused = consumers.lookup.with_letters.iter().filter(is_refused).filter_map(|id| consumers.get(*id));
         let limited = refused.find(|state| {
             let configured = state.config().max_ack_pending.map_or(u64::MAX, u64::from);
-            (ACK_PENDING_CRITICAL..configured).contains(&(state.pending_count() as u64))
+            (PENDING_RESERVED..configured).contains(&(state.pending_count() as u64))
         })?;
         Some(limited.config().name.as_str())
     }
@@ -106,13 +124,15 @@ impl ConsumerPump {
             .is_none_or(|first_use| first_use.is_over() || first_use.admit_delivery(standing(true, view)))
     }
 
-    pub(super) fn ack_pending_max(&self, config: &ConsumerConfig) -> u64 {
-        let configured = config.max_ack_pending.map_or(u64::MAX, u64::from);
-        match self.budget.as_ref().map(GroupBudget::pressure) {
-            Some(Pressure::Critical) => configured.min(ACK_PENDING_CRITICAL),
-            Some(Pressure::High) => configured.min(ACK_PENDING_HIGH),
-            _ => configured,
-        }
+    /// The most pending messages that there is memory for.
+    pub(super) fn ack_pending_max(&self, view: &dyn MessageView) -> u64 {
+        let Some(budget) = &self.budget else { return u64::MAX };
+        let by_pressure = match budget.pressure() {
+            Pressure::Normal | Pressure::Elevated => u64::MAX,
+            Pressure::High => ACK_PENDING_HIGH,
+            Pressure::Critical => PENDING_RESERVED,
+        };
+        view.stream().and_then(|stream| stream.consumers().limited_by_pending(budget)).unwrap_or(by_pressure)
     }
 
     pub(super) fn pending_letters_max(&self, stream: &StreamState) -> u64 {
@@ -182,5 +202,5 @@ fn standing(has_message: bool, view: &dyn MessageView) -> Standing {
 
 /// Every consumer may have a few pending messages without a permit, so that no other can stop it.
 fn reserved_letter_bytes(pending: u64) -> usize {
-    (pending.saturating_sub(ACK_PENDING_CRITICAL) as usize).saturating_mul(LETTER_BYTES)
+    (pending.saturating_sub(PENDING_RESERVED) as usize).saturating_mul(LETTER_BYTES)
 }

@@ -118,6 +118,8 @@ fn check(leader: &mut Leader, id: ConsumerId, subjects: &[String], seed: u64) {
     assert_eq!(info.num_pending, ahead.count() as u64, "seed {seed}");
     assert!(state.iter_pending().all(|entry| stream.is_live(entry.seq)), "seed {seed}");
     let reopened = ConsumerSet::from_image(&consumers.image()).unwrap();
+    let pending: usize = consumers.iter().map(|(_, state)| state.pending_count()).sum();
+    assert_eq!([consumers, &reopened].map(ConsumerSet::pending_count), [pending; 2], "seed {seed}");
     for seq in stream.live_from(StreamSeq::FIRST) {
         let is_needed = consumers.iter().any(|(_, state)| state.needs(seq, subject(seq)));
         assert_eq!([consumers, &reopened].map(|set| set.needs(seq, subject(seq))), [is_needed; 2], "seed {seed}");
