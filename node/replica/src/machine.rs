@@ -204,10 +204,10 @@ impl Machine {
 
     /// Why this replica limits its consumers' pending messages, if it leads and those of the whole node are the cause.
     pub(crate) fn why_pending_is_limited(&self) -> Option<String> {
-        let max = self.leader.as_ref().and_then(|_| self.state.consumers().limited_by_pending(&self.budget))?;
+        let (name, max) = self.leader.as_ref().and_then(|_| self.state.consumers().limited_by_pending(&self.budget))?;
         Some(format!(
-            "consumers with {max} or more unacknowledged messages get no new ones, because the leader's node has no \
-             memory for more; acknowledge them, delete unused consumers or raise the memory limit"
+            "consumer {name} gets no new messages while {max} are pending, because those of all streams fill their \
+             share of its leader's memory; acknowledge them, delete unused consumers or raise the memory limit"
         ))
     }
 

@@ -30,7 +30,7 @@ const VERSION_WITH_RETAINED: u8 = 4;
 /// Added to the version while a consumer has superseded messages, which takes format level 5.
 const WITH_SUPERSEDED: u8 = 128;
 /// More than a pending message takes on average, whatever its sequences and times.
-const PENDING_BYTES: usize = 32;
+const ENCODED_PENDING_BYTES: usize = 32;
 /// The most exhausted messages of one consumer that an image may list. This bounds the memory that a corrupt image can
 /// allocate, which is a few dozen bytes for every 65 536 messages of a run.
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
@@ -68,7 +68,8 @@ impl ConsumerSet {
     /// Appends what precedes the [letters](HeldLetters::image_parts).
     pub(crate) fn append_image_start(&self, out: &mut Vec<u8>) {
         // A buffer that grows is held twice for a moment, while capacity that stays unused takes no memory.
-        let most = |state: &ConsumerState| 512 + 2 * state.config_json.len() + PENDING_BYTES * state.pending_count();
+        let most =
+            |state: &ConsumerState| 512 + 2 * state.config_json.len() + ENCODED_PENDING_BYTES * state.pending_count();
         out.reserve(self.consumers.values().map(most).sum());
         let version = match (self.letters.was_used(), self.has_backfill()) {
             (true, _) if self.letters.has_retained() => VERSION_WITH_RETAINED,

@@ -109,7 +109,12 @@ impl MemoryBudget {
         self.pending.load(Relaxed) + reserved > self.pending_share()
     }
 
-    /// Whether the node would still be `normal` during a checkpoint, after all of its consumers had begun to deliver.
+    /// What each consumer can still have then. All together can add a quarter of the share.
+    pub(crate) fn fair_pending(&self) -> u64 {
+        (self.pending_share() / 4 / self.consumers.load(Relaxed).max(1)).max(PENDING_RESERVED)
+    }
+
+    /// Whether the node would be `normal` if it used all of its headroom, including that for consumers.
     pub(crate) fn has_spare_memory(&self) -> bool {
         let consumers = self.consumers.load(Relaxed) * CONSUMER_HEADROOM_BYTES + self.first_use_bytes();
         self.used().saturating_add(self.copy_bytes()) + consumers < Pressure::Elevated.threshold(self.limit())

@@ -12,8 +12,10 @@ use crate::stream::StreamState;
 
 /// The default of `max_ack_pending`, so most consumers notice nothing.
 const ACK_PENDING_HIGH: u64 = 1_000;
-/// Below `high`, the limit on a node's pending messages spares the streams that hold less than this part of the share.
+/// The limit on a node's pending messages spares the streams that hold less than this part of the share.
 const SPARED_STREAM_DIVISOR: u64 = 16;
+/// It does so while the node is this part of its memory limit below `high`.
+const SPARED_MARGIN_DIVISOR: u64 = 20;
 /// Pulls that may always wait. SDKs send the next pull before the previous one is complete.
 const PULLS_RESERVED: usize = 4;
 /// Their inboxes and group names are at most this long.
@@ -32,20 +34,33 @@ pub(super) const MEMORY_PAUSE_NS: u64 = 250_000_000;
 pub(super) const PENDING_PAUSE_NS: u64 = 4 * MEMORY_PAUSE_NS;
 
 impl ConsumerSet {
-    /// The most pending messages of each consumer, if those of the node's replicas leave no memory for more. This begins
-    /// before `high`, so that messages that nobody acknowledges stop no publisher.
-    #[doc(hidden)]
-    pub fn limited_by_pending(&self, budget: &GroupBudget) -> Option<u64> {
+    /// The most pending messages of each consumer, if those of the node's replicas fill their share. This begins
+    /// before `high`, where messages that nobody acknowledges would stop publishers.
+    fn crowded_pending_max(&self, budget: &GroupBudget) -> Option<u64> {
         let node = budget.node();
         if !node.is_pending_share_full() {
             return None;
         }
-        let spared = match budget.pressure() {
-            Pressure::Normal if node.has_spare_memory() => return None,
-            Pressure::Normal | Pressure::Elevated => node.pending_share() / SPARED_STREAM_DIVISOR,
-            Pressure::High | Pressure::Critical => PENDING_RESERVED,
+        let is_spared = || {
+            (self.pending_count() as u64) < node.pending_share() / SPARED_STREAM_DIVISOR
+                && node.has_headroom(Growth::Message, node.copy_bytes() + node.limit() / SPARED_MARGIN_DIVISOR)
         };
-        (self.pending_count() as u64 >= spared).then_some(PENDING_RESERVED)
+        match budget.pressure() {
+            Pressure::Normal if node.has_spare_memory() => None,
+            Pressure::Normal | Pressure::Elevated => (!is_spared()).then(|| node.fair_pending()),
+            Pressure::High | Pressure::Critical => Some(PENDING_RESERVED),
+        }
+    }
+
+    /// The name of a consumer whose pending messages this limits more than its `max_ack_pending` does, and the limit.
+    #[doc(hidden)]
+    pub fn limited_by_pending(&self, budget: &GroupBudget) -> Option<(&str, u64)> {
+        let max = self.crowded_pending_max(budget)?;
+        let (_, limited) = self.iter().find(|(_, state)| {
+            let configured = state.config().max_ack_pending.map_or(u64::MAX, u64::from);
+            (max..configured).contains(&(state.pending_count() as u64))
+        })?;
+        Some((limited.config().name.as_str(), max))
     }
 
     /// The most pending messages of a consumer that has a dead-letter stream. All of them can become letters at once.
@@ -132,7 +147,7 @@ impl ConsumerPump {
             Pressure::High => ACK_PENDING_HIGH,
             Pressure::Critical => PENDING_RESERVED,
         };
-        view.stream().and_then(|stream| stream.consumers().limited_by_pending(budget)).unwrap_or(by_pressure)
+        view.stream().and_then(|stream| stream.consumers().crowded_pending_max(budget)).unwrap_or(by_pressure)
     }
 
     pub(super) fn pending_letters_max(&self, stream: &StreamState) -> u64 {

@@ -50,13 +50,15 @@ fn pending_messages_beyond_the_nodes_share_limit_the_streams_that_hold_many_firs
         budget.node().observe((used_percent << 20) / 100);
         let id = leader.create(json!({}));
         leader.pull(id, "b", 100);
-        leader.run(0).len()
+        let delivered = leader.run(0).len();
+        assert_eq!(leader.state.consumers().limited_by_pending(&budget).is_some(), delivered < 100);
+        delivered
     };
-    assert_eq!([40, 60].map(|used| delivered(200, (1, 2112), used)), [100, 16]);
+    assert_eq!([40, 60, 70].map(|used| delivered(200, (10, 2112), used)), [100, 51, 16]);
     assert_eq!(delivered(200, (1, 1984), 60), 100);
+    assert_eq!([60, 66].map(|used| delivered(20, (10, 2112), used)), [100, 51]);
     // Many consumers halve the share, and their copies need the spare memory.
     assert_eq!([1024, 1088].map(|held| delivered(200, (200, held), 40)), [100, 16]);
-    assert_eq!([60, 70].map(|used| delivered(20, (1, 2112), used)), [100, 16]);
 }
 
 #[test]
