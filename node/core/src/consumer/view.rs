@@ -68,7 +68,7 @@ pub trait MessageView: LiveMessages {
         true
     }
 
-    /// About the same as [`message_len`](Self::message_len), if that is known without a read.
+    /// [`message_len`](Self::message_len), if that is known without a read. With `headers_only` it is a little less.
     #[doc(hidden)]
     fn known_len(&self, _seq: StreamSeq, _headers_only: bool) -> Option<usize> {
         None

@@ -71,10 +71,11 @@ impl ConsumerPump {
                 self.requests.remove(request);
                 continue;
             }
-            let bytes_left = waiting.bytes_left;
+            let (bytes_left, granted) = (waiting.bytes_left, self.permits.unused_bytes(request, waiting));
             // A large message is not loaded before there is capacity for it.
             let known_len = view.known_len(seq, headers_only);
-            if known_len.is_some_and(|len| !self.reserve_or_set_aside(len, state, view, listeners)) {
+            let lacking = known_len.filter(|len| len + FRAMING_BYTES > granted);
+            if lacking.is_some_and(|len| !self.reserve_or_set_aside(len, state, view, listeners)) {
                 continue;
             }
             if !readable.contains(&seq) {
@@ -101,7 +102,9 @@ impl ConsumerPump {
                 };
             }
             let is_new = matches!(source, Source::New | Source::InOrder(_));
-            let len = || view.message_len(seq, headers_only);
+            // A range that goes on is a frame that was read, so the store need not find the message again.
+            let exact_len = known_len.filter(|_| !headers_only && seq < *readable.end());
+            let len = || exact_len.map(|len| len as u64).or_else(|| view.message_len(seq, headers_only));
             let content_len = known_len.or_else(|| view.known_len(seq, headers_only));
             let content_len = content_len.unwrap_or_else(|| len().unwrap_or(0) as usize);
             if known_len.is_none() && !self.reserve_or_set_aside(content_len, state, view, listeners) {

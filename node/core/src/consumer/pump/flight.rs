@@ -235,6 +235,7 @@ impl ConsumerPump {
         }
         out.extend(flight.events.into_iter().map(PumpAction::Event));
         out.extend(flight.replies.into_iter().map(|to| PumpAction::AckReply { to }));
+        out.reserve(flight.deliveries.len());
         for assigned in &flight.deliveries {
             let wanted = !tracked || state.pending(assigned.seq).is_some();
             let overtakes = self.redelivery.returned.first_key_value().is_some_and(|(seq, _)| *seq < assigned.seq);

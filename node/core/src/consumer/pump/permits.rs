@@ -32,6 +32,11 @@ pub(super) struct TurnPermits {
 }
 
 impl TurnPermits {
+    /// What a request can be sent without another [`reserve`](Self::reserve).
+    pub(super) fn unused_bytes(&self, request: u64, waiting: &Waiting) -> usize {
+        self.grants.get(waiting.grant).filter(|grant| grant.request == request).map_or(0, |grant| grant.unused_bytes)
+    }
+
     /// Whether there is capacity to send `bytes` to a request. `expected` counts the messages that may follow in this
     /// turn.
     pub(super) fn reserve(
