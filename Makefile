@@ -242,7 +242,7 @@ floods: ## flood three nodes in memory cgroups until they reject; PARTS=subjects
 	@HEADWATER_BIN=$(SHIPPED) $(if $(filter-out file,$(origin PARTS)),ONLY=$(PARTS)) \
 	  $(RUNNER) $(CARGO) run --release --locked -q -p headwater-cluster-tests --example floods
 
-flood-seeds: ## random floods of three nodes in memory cgroups; FLOOD_SEEDS=300 (7 s each) from FIRST=1 on, with THREADS=1; needs root
+flood-seeds: ## random floods of three nodes in memory cgroups; FLOOD_SEEDS=300 (9 s each) from FIRST=1 on, with THREADS=1; needs root
 	@$(BUILD_SHIPPED)
 	@HEADWATER_BIN=$(SHIPPED) HEADWATER_THREADS=$(THREADS) HEADWATER_FLOOD_SEEDS=$(or $(FLOOD_SEEDS),300) HEADWATER_FLOOD_FIRST=$(FIRST) \
 	  $(CARGO) test --workspace --locked -q --test cluster -- --nocapture floods::

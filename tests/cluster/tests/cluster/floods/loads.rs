@@ -158,7 +158,8 @@ impl Scene {
         acks.into_iter().collect()
     }
 
-    /// Creates consumers of `DATA` until one is rejected, and returns their number. Some seeds give them an order key.
+    /// Creates consumers of `DATA` up to the plan's limit or the node's, and returns their number. Some seeds give them an
+    /// order key.
     async fn fill_with_consumers(&self) -> anyhow::Result<usize> {
         let metadata = if self.plan.seed.is_multiple_of(3) { json!({"headwater.order_key": "2"}) } else { json!({}) };
         let create = async |number: usize| {
