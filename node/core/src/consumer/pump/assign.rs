@@ -102,7 +102,7 @@ impl ConsumerPump {
                 };
             }
             let is_new = matches!(source, Source::New | Source::InOrder(_));
-            // A range that goes on is a frame that was read, so the store need not find the message again.
+            // A range that continues is a frame that was read, so the store need not find the message again.
             let exact_len = known_len.filter(|_| !headers_only && seq < *readable.end());
             let len = || exact_len.map(|len| len as u64).or_else(|| view.message_len(seq, headers_only));
             let content_len = known_len.or_else(|| view.known_len(seq, headers_only));
