@@ -14,6 +14,7 @@ mod group;
 mod limits;
 mod log_pins;
 mod peer;
+mod pending;
 mod permit;
 mod pressure;
 mod requests;
@@ -27,7 +28,7 @@ pub use capacity::{Capacity, Waiter};
 #[doc(hidden)]
 pub use copies::Headroom;
 pub(crate) use copies::{
-    CATALOG_COPIES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES, ORDINARY_STREAM_BYTES, PENDING_RESERVED, STREAM_COPIES,
+    CATALOG_COPIES, ORDINARY_CONSUMER_BYTES, ORDINARY_ID_BYTES, ORDINARY_STREAM_BYTES, STREAM_COPIES,
 };
 pub use creation::NO_MEMORY_FOR_STREAM;
 pub(crate) use first_use::{FirstUse, Standing};
@@ -36,6 +37,7 @@ pub use limits::{Limit, Limits};
 #[doc(hidden)]
 pub use log_pins::pinned_entries_max;
 pub use peer::{PeerMemory, Reading};
+pub(crate) use pending::{PENDING_RESERVED, PendingPermit};
 #[doc(hidden)]
 pub use permit::{Destination, Permit, Purpose};
 pub use pressure::{Growth, Pressure};

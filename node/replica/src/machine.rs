@@ -204,10 +204,10 @@ impl Machine {
 
     /// Why this replica limits its consumers' pending messages, if it leads and those of the whole node are the cause.
     pub(crate) fn why_pending_is_limited(&self) -> Option<String> {
-        let (name, max) = self.leader.as_ref().and_then(|_| self.state.consumers().limited_by_pending(&self.budget))?;
+        let name = self.leader.as_ref()?.pumps.set.short_of_pending_permits(self.state.consumers(), &self.budget)?;
         Some(format!(
-            "consumer {name} gets no new messages while {max} are pending, because those of all streams fill their \
-             share of its leader's memory; acknowledge them, delete unused consumers or raise the memory limit"
+            "consumer {name} waits for acks below its max_ack_pending: unacknowledged messages fill their share of \
+             its leader's memory; delete abandoned consumers or raise the memory limit"
         ))
     }
 

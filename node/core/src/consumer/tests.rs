@@ -10,6 +10,7 @@ mod many;
 mod model;
 mod no_wait;
 mod order;
+mod pending;
 mod pressure;
 mod pulls;
 mod pump_rules;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use super::first_use::FirstUses;
-use super::permit::AccountPermits;
+use super::permit::Held;
 use super::{Growth, Limit, Limits, Pressure, Purpose};
 
 /// Beyond this size the page cache serves reads as well, and the kernel can reclaim it.
@@ -92,7 +92,7 @@ pub struct MemoryBudget {
     peer_pressure: AtomicU8,
     pools: [AtomicUsize; Pool::ALL.len()],
     pub(super) permits: [AtomicUsize; Purpose::ALL.len()],
-    pub(super) accounts: Mutex<BTreeMap<String, Arc<AccountPermits>>>,
+    pub(super) accounts: Mutex<BTreeMap<String, Arc<Held>>>,
     pub(super) waiters: AtomicUsize,
     rejections: [AtomicU64; Growth::ALL.len()],
     limit_rejections: [AtomicU64; Limit::ALL.len()],

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{MemoryBudget, Pressure};
+use super::MemoryBudget;
 
 /// A snapshot install holds the file and the new state beside the old state. A checkpoint and a restart take less.
 pub(crate) const STREAM_COPIES: u64 = 2;
@@ -19,12 +19,8 @@ pub(crate) const CATALOG_COPIES: u64 = 3;
 /// briefly take about this much for each.
 pub(super) const CONSUMER_HEADROOM_BYTES: u64 = 1536;
 
-/// A checkpoint copies and then encodes each pending message.
+/// A checkpoint encodes each pending message, and copies those that change meanwhile.
 const PENDING_COPY_BYTES: u64 = 80;
-/// The copies of so many pending messages take less than a sixth of the limit, and need no headroom.
-const LIMIT_BYTES_PER_PENDING: u64 = 512;
-/// A consumer that has begun to deliver can always have this many pending messages.
-pub(crate) const PENDING_RESERVED: u64 = 16;
 /// An owner declares its pending messages in steps, so that most deliveries and acks write no shared counter.
 const PENDING_STEP: u64 = 64;
 
@@ -95,28 +91,5 @@ impl MemoryBudget {
 
     pub(super) fn consumer_copy_bytes(&self) -> u64 {
         self.consumers.load(Relaxed) * CONSUMER_HEADROOM_BYTES + self.pending.load(Relaxed) * PENDING_COPY_BYTES
-    }
-
-    /// How many pending messages the node's replicas can have together at any pressure.
-    pub(crate) fn pending_share(&self) -> u64 {
-        self.limit() / LIMIT_BYTES_PER_PENDING
-    }
-
-    /// Whether they have more. Up to half of the share is left for the first few of each consumer.
-    #[inline]
-    pub(crate) fn is_pending_share_full(&self) -> bool {
-        let reserved = (self.consumers.load(Relaxed) * PENDING_RESERVED).min(self.pending_share() / 2);
-        self.pending.load(Relaxed) + reserved > self.pending_share()
-    }
-
-    /// What each consumer can still have then. All together can add a quarter of the share.
-    pub(crate) fn fair_pending(&self) -> u64 {
-        (self.pending_share() / 4 / self.consumers.load(Relaxed).max(1)).max(PENDING_RESERVED)
-    }
-
-    /// Whether the node would be `normal` if it used all of its headroom, including that for consumers.
-    pub(crate) fn has_spare_memory(&self) -> bool {
-        let consumers = self.consumers.load(Relaxed) * CONSUMER_HEADROOM_BYTES + self.first_use_bytes();
-        self.used().saturating_add(self.copy_bytes()) + consumers < Pressure::Elevated.threshold(self.limit())
     }
 }

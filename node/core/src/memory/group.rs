@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::permit::AccountPermits;
+use super::permit::{Held, Holders};
 use super::{Growth, MemoryBudget, Permit, Pressure, Purpose};
 
 /// A node's budget, combined with the pressure on the other nodes of one stream. Followers must apply whatever the
@@ -12,31 +12,38 @@ use super::{Growth, MemoryBudget, Permit, Pressure, Purpose};
 #[derive(Clone, Debug)]
 pub struct GroupBudget {
     node: Arc<MemoryBudget>,
-    account: Option<Arc<AccountPermits>>,
+    /// Without the stream.
+    holders: Holders,
+    stream: Arc<Held>,
     peers: Arc<AtomicU8>,
 }
 
 impl GroupBudget {
     /// The budget of a stream whose other nodes report no pressure.
     pub fn new(node: Arc<MemoryBudget>) -> Self {
-        Self { node, account: None, peers: Arc::default() }
+        Self { node, holders: Holders::default(), stream: Arc::default(), peers: Arc::default() }
     }
 
     /// As [`new`](Self::new), but its permits count for `account`.
     #[doc(hidden)]
     pub fn of_account(node: Arc<MemoryBudget>, account: &str) -> Self {
-        Self { account: Some(node.permits_of(account)), ..Self::new(node) }
+        Self { holders: Holders { account: Some(node.permits_of(account)), stream: None }, ..Self::new(node) }
     }
 
     /// A permit for no bytes, which counts for the stream's account.
     #[doc(hidden)]
     pub fn permit(&self, purpose: Purpose) -> Permit {
-        Permit::of_account(&self.node, purpose, self.account.clone())
+        Permit::held_by(&self.node, purpose, self.holders.clone())
     }
 
     /// Whether such a permit could grow now.
     pub(crate) fn grants(&self, purpose: Purpose) -> bool {
-        self.node.grants(purpose, self.account.as_deref())
+        self.node.grants(purpose, &self.holders)
+    }
+
+    /// A permit that also counts for the stream, so that it leaves memory to the account's other streams.
+    pub(crate) fn stream_permit(&self, purpose: Purpose) -> Permit {
+        Permit::held_by(&self.node, purpose, Holders { stream: Some(Arc::clone(&self.stream)), ..self.holders.clone() })
     }
 
     /// This node's budget.

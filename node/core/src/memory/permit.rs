@@ -6,8 +6,9 @@ use std::sync::{Arc, PoisonError};
 
 use super::{MemoryBudget, Pool};
 
-/// An account gets no more once it has this many times the rest of a share. Alone, it can take four fifths.
-const ACCOUNT_TO_FREE_MAX: usize = 4;
+/// An account gets no more once it has this many times the rest of a share. Alone, it can take four fifths. A permit
+/// that also counts for its stream counts twice, so one stream can take two thirds.
+const HELD_TO_FREE_MAX: usize = 4;
 
 /// What a [`Permit`] is for. Each purpose has its own share of the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,11 +38,15 @@ pub enum Purpose {
     Gets,
     /// The first few messages of each consumer that wait for their order keys.
     FirstLookAhead,
+    /// The unacknowledged messages of consumers that have acknowledged others, while the node has too many.
+    Pending,
+    /// The same for consumers that have acknowledged nothing, and may never do so.
+    FirstPending,
 }
 
 impl Purpose {
     /// Every purpose, in declaration order.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::LookAhead,
         Self::Replies,
         Self::ShortReplies,
@@ -54,6 +59,8 @@ impl Purpose {
         Self::PendingLetters,
         Self::Gets,
         Self::FirstLookAhead,
+        Self::Pending,
+        Self::FirstPending,
     ];
 
     /// The name in metrics.
@@ -71,17 +78,20 @@ impl Purpose {
             Self::PendingLetters => "pending_letters",
             Self::Gets => "gets",
             Self::FirstLookAhead => "first_look_ahead",
+            Self::Pending => "pending",
+            Self::FirstPending => "first_pending",
         }
     }
 
     /// Deliveries only reserve space in a pool. Pending letters fit between the use at which writes are rejected and
-    /// the limit. The other shares add up to 31/64 of the limit, and the pools to about 3/8 once their caches have
-    /// shrunk. If all were full at once the node would be `critical`, where the queues shrink too.
+    /// the limit. Pending messages are a part of [their own bound](super::pending). The other shares add up to 31/64 of
+    /// the limit, and the pools to about 3/8 once their caches have shrunk. If all were full at once the node would be
+    /// `critical`, where the queues shrink too.
     fn share(self, budget: &MemoryBudget) -> usize {
         let share = usize::try_from(budget.limit() / 16).unwrap_or(usize::MAX);
         match self {
             Self::LookAhead | Self::Pages | Self::Pulls | Self::Acks => share,
-            Self::FirstLookAhead => share / 2,
+            Self::FirstLookAhead | Self::Pending | Self::FirstPending => share / 2,
             Self::LogReads => share.min(256 << 20),
             // Building more at once would only take more threads.
             Self::Replies => share.min(64 << 20),
@@ -92,25 +102,38 @@ impl Purpose {
     }
 }
 
-/// The bytes of one account's permits, by purpose.
+/// The bytes of the permits of one account or stream, by purpose.
 #[derive(Debug, Default)]
-pub(super) struct AccountPermits([AtomicUsize; Purpose::ALL.len()]);
+pub(super) struct Held([AtomicUsize; Purpose::ALL.len()]);
+
+/// Those for whom a permit counts.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Holders {
+    pub(super) account: Option<Arc<Held>>,
+    pub(super) stream: Option<Arc<Held>>,
+}
+
+impl Holders {
+    fn counters(&self, purpose: Purpose) -> impl Iterator<Item = &AtomicUsize> {
+        self.account.iter().chain(&self.stream).map(move |held| &held.0[purpose as usize])
+    }
+}
 
 impl MemoryBudget {
-    pub(super) fn permits_of(&self, account: &str) -> Arc<AccountPermits> {
+    pub(super) fn permits_of(&self, account: &str) -> Arc<Held> {
         let mut accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(accounts.entry(account.to_owned()).or_default())
     }
 
-    /// Whether `account` would get a permit now.
-    pub(super) fn grants(&self, purpose: Purpose, account: Option<&AccountPermits>) -> bool {
-        self.reserved(purpose) < self.granted_below(purpose, account)
+    /// Whether `holders` would get a permit now.
+    pub(super) fn grants(&self, purpose: Purpose, holders: &Holders) -> bool {
+        self.reserved(purpose) < self.granted_below(purpose, holders)
     }
 
-    /// The total of all permits at which `account` gets no more. So what it has must leave memory for the others.
-    fn granted_below(&self, purpose: Purpose, account: Option<&AccountPermits>) -> usize {
-        let own = account.map_or(0, |permits| permits.0[purpose as usize].load(Relaxed));
-        purpose.share(self).saturating_sub(own / ACCOUNT_TO_FREE_MAX)
+    /// The total of all permits at which `holders` get no more. So what they have must leave memory for the others.
+    fn granted_below(&self, purpose: Purpose, holders: &Holders) -> usize {
+        let own: usize = holders.counters(purpose).map(|held| held.load(Relaxed) / HELD_TO_FREE_MAX).sum();
+        purpose.share(self).saturating_sub(own)
     }
 }
 
@@ -139,7 +162,7 @@ impl Destination {
 pub struct Permit {
     budget: Arc<MemoryBudget>,
     purpose: Purpose,
-    account: Option<Arc<AccountPermits>>,
+    holders: Holders,
     destination: Option<Arc<Destination>>,
     bytes: usize,
 }
@@ -147,15 +170,11 @@ pub struct Permit {
 impl Permit {
     /// A permit for no bytes.
     pub fn new(budget: &Arc<MemoryBudget>, purpose: Purpose) -> Self {
-        Self::of_account(budget, purpose, None)
+        Self::held_by(budget, purpose, Holders::default())
     }
 
-    pub(super) fn of_account(
-        budget: &Arc<MemoryBudget>,
-        purpose: Purpose,
-        account: Option<Arc<AccountPermits>>,
-    ) -> Self {
-        Self { budget: Arc::clone(budget), purpose, account, destination: None, bytes: 0 }
+    pub(super) fn held_by(budget: &Arc<MemoryBudget>, purpose: Purpose, holders: Holders) -> Self {
+        Self { budget: Arc::clone(budget), purpose, holders, destination: None, bytes: 0 }
     }
 
     /// A permit for no bytes that also counts for `destination`.
@@ -163,10 +182,14 @@ impl Permit {
         Self {
             budget: Arc::clone(budget),
             purpose,
-            account: None,
+            holders: Holders::default(),
             destination: Some(Arc::clone(destination)),
             bytes: 0,
         }
+    }
+
+    pub(crate) fn purpose(&self) -> Purpose {
+        self.purpose
     }
 
     /// The bytes that it covers.
@@ -178,13 +201,13 @@ impl Permit {
     /// small requests cannot starve a large one.
     pub fn try_grow_to(&mut self, bytes: usize) -> bool {
         let Some(more @ 1..) = bytes.checked_sub(self.bytes) else { return true };
-        let bound = self.budget.granted_below(self.purpose, self.account.as_deref());
+        let bound = self.budget.granted_below(self.purpose, &self.holders);
         let grow = |reserved: usize| reserved.checked_add(more).filter(|_| reserved < bound);
         let is_granted = self.budget.permits[self.purpose as usize].try_update(Relaxed, Relaxed, grow).is_ok();
         if is_granted {
             self.bytes = bytes;
-            if let Some(account) = &self.account {
-                account.0[self.purpose as usize].fetch_add(more, Relaxed);
+            for held in self.holders.counters(self.purpose) {
+                held.fetch_add(more, Relaxed);
             }
             if let Some(destination) = &self.destination {
                 destination.reserved.fetch_add(more, Relaxed);
@@ -207,8 +230,8 @@ impl Permit {
     fn release(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.budget.permits[self.purpose as usize].fetch_sub(bytes, Relaxed);
-        if let Some(account) = &self.account {
-            account.0[self.purpose as usize].fetch_sub(bytes, Relaxed);
+        for held in self.holders.counters(self.purpose) {
+            held.fetch_sub(bytes, Relaxed);
         }
         if let Some(destination) = &self.destination {
             destination.reserved.fetch_sub(bytes, Relaxed);

@@ -227,7 +227,7 @@ impl ConsumerPump {
             if config.max_ack_pending.is_some_and(|max| ack_pending >= u64::from(max)) {
                 return None;
             }
-            if ack_pending >= self.ack_pending_max(view) {
+            if !self.reserve_for_pending(ack_pending, state, view) {
                 self.paced_until = Some(now.plus_ns(PENDING_PAUSE_NS));
                 return None;
             }

@@ -60,7 +60,7 @@ use super::state::{ConsumerState, SequencePair};
 use super::view::MessageView;
 use crate::budget::Budget;
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
-use crate::memory::{FirstUse, GroupBudget, Permit, Waiter};
+use crate::memory::{FirstUse, GroupBudget, PendingPermit, Permit, Waiter};
 
 /// A delivery that is assigned to a request and not yet sent.
 #[derive(Clone, Copy, Debug)]
@@ -188,6 +188,9 @@ pub struct ConsumerPump {
     permits: permits::TurnPermits,
     /// The memory of the acks that have come since the log last caught up, and the permit for it if that is much.
     ack_memory: (usize, Option<Permit>),
+    pending_permit: PendingPermit,
+    /// The last turn had a request and a new message, and that permit could not grow.
+    lacks_pending_permit: bool,
     /// For the dead letters that its pending messages can become.
     letters_permit: Option<Permit>,
     /// That permit could not grow when there last was a new message to deliver.
@@ -241,6 +244,8 @@ impl ConsumerPump {
             paced_until: None,
             permits: permits::TurnPermits::default(),
             ack_memory: (0, None),
+            pending_permit: PendingPermit::default(),
+            lacks_pending_permit: false,
             letters_permit: None,
             lacks_letters_permit: false,
             waiter: None,

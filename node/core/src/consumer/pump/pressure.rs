@@ -7,15 +7,12 @@ use super::super::set::ConsumerSet;
 use super::super::state::ConsumerState;
 use super::super::view::MessageView;
 use super::{Ack, AckVerb, ConsumerPump, GroupRequest, PullRequest, PumpSet};
+use crate::ids::Timestamp;
 use crate::memory::{FirstUse, GroupBudget, Growth, PENDING_RESERVED, Permit, Pressure, Purpose, Standing};
 use crate::stream::StreamState;
 
 /// The default of `max_ack_pending`, so most consumers notice nothing.
 const ACK_PENDING_HIGH: u64 = 1_000;
-/// The limit on a node's pending messages spares the streams that hold less than this part of the share.
-const SPARED_STREAM_DIVISOR: u64 = 16;
-/// It does so while the node is this part of its memory limit below `high`.
-const SPARED_MARGIN_DIVISOR: u64 = 20;
 /// Pulls that may always wait. SDKs send the next pull before the previous one is complete.
 const PULLS_RESERVED: usize = 4;
 /// Their inboxes and group names are at most this long.
@@ -34,35 +31,6 @@ pub(super) const MEMORY_PAUSE_NS: u64 = 250_000_000;
 pub(super) const PENDING_PAUSE_NS: u64 = 4 * MEMORY_PAUSE_NS;
 
 impl ConsumerSet {
-    /// The most pending messages of each consumer, if those of the node's replicas fill their share. This begins
-    /// before `high`, where messages that nobody acknowledges would stop publishers.
-    fn crowded_pending_max(&self, budget: &GroupBudget) -> Option<u64> {
-        let node = budget.node();
-        if !node.is_pending_share_full() {
-            return None;
-        }
-        let is_spared = || {
-            (self.pending_count() as u64) < node.pending_share() / SPARED_STREAM_DIVISOR
-                && node.has_headroom(Growth::Message, node.copy_bytes() + node.limit() / SPARED_MARGIN_DIVISOR)
-        };
-        match budget.pressure() {
-            Pressure::Normal if node.has_spare_memory() => None,
-            Pressure::Normal | Pressure::Elevated => (!is_spared()).then(|| node.fair_pending()),
-            Pressure::High | Pressure::Critical => Some(PENDING_RESERVED),
-        }
-    }
-
-    /// The name of a consumer whose pending messages this limits more than its `max_ack_pending` does, and the limit.
-    #[doc(hidden)]
-    pub fn limited_by_pending(&self, budget: &GroupBudget) -> Option<(&str, u64)> {
-        let max = self.crowded_pending_max(budget)?;
-        let (_, limited) = self.iter().find(|(_, state)| {
-            let configured = state.config().max_ack_pending.map_or(u64::MAX, u64::from);
-            (max..configured).contains(&(state.pending_count() as u64))
-        })?;
-        Some((limited.config().name.as_str(), max))
-    }
-
     /// The most pending messages of a consumer that has a dead-letter stream. All of them can become letters at once.
     fn pending_letters_max(&self, budget: &GroupBudget) -> u64 {
         let consumers = self.letters_per_message().max(1) as u64;
@@ -93,6 +61,19 @@ impl ConsumerSet {
 }
 
 impl PumpSet {
+    /// The name of a consumer that is asked for messages and has some, but gets no permit for them to be pending. Those
+    /// that acknowledge come first, because the others are more likely the cause.
+    #[doc(hidden)]
+    pub fn short_of_pending_permits<'a>(&self, consumers: &'a ConsumerSet, budget: &GroupBudget) -> Option<&'a str> {
+        if !budget.is_crowded() {
+            return None;
+        }
+        let refused = self.iter().filter(|pump| pump.lacks_pending_permit);
+        let refused = refused.filter_map(|pump| Some((pump, consumers.get(pump.id)?)));
+        let (_, named) = refused.min_by_key(|(pump, state)| !has_acked(pump.last_ack_at, state))?;
+        Some(named.config().name.as_str())
+    }
+
     /// The name of a consumer that has messages to deliver and may not, because the pending messages of all the node's
     /// consumers fill the share for their letters.
     #[doc(hidden)]
@@ -139,15 +120,26 @@ impl ConsumerPump {
             .is_none_or(|first_use| first_use.is_over() || first_use.admit_delivery(standing(true, view)))
     }
 
-    /// The most pending messages that there is memory for.
-    pub(super) fn ack_pending_max(&self, view: &dyn MessageView) -> u64 {
-        let Some(budget) = &self.budget else { return u64::MAX };
-        let by_pressure = match budget.pressure() {
-            Pressure::Normal | Pressure::Elevated => u64::MAX,
-            Pressure::High => ACK_PENDING_HIGH,
-            Pressure::Critical => PENDING_RESERVED,
+    /// Whether there is memory for one more message beside those that are `pending`.
+    pub(super) fn reserve_for_pending(&mut self, pending: u64, state: &ConsumerState, view: &dyn MessageView) -> bool {
+        let max = match self.budget.as_ref().map(GroupBudget::pressure) {
+            None | Some(Pressure::Normal | Pressure::Elevated) => u64::MAX,
+            Some(Pressure::High) => ACK_PENDING_HIGH,
+            Some(Pressure::Critical) => PENDING_RESERVED,
         };
-        view.stream().and_then(|stream| stream.consumers().crowded_pending_max(budget)).unwrap_or(by_pressure)
+        if pending >= max {
+            return false;
+        }
+        let is_covered = self.cover_pending(pending + 1, state);
+        self.lacks_pending_permit = !is_covered && self.cursor.pending(state, view) + self.waiting_count() > 0;
+        is_covered
+    }
+
+    /// Makes the permit follow the number of pending messages. Inherited ones count too, or each new leader would grant
+    /// the whole share again.
+    pub(super) fn cover_pending(&mut self, pending: u64, state: &ConsumerState) -> bool {
+        let Self { budget: Some(budget), pending_permit, last_ack_at, .. } = self else { return true };
+        pending_permit.cover(pending, || has_acked(*last_ack_at, state), budget)
     }
 
     pub(super) fn pending_letters_max(&self, stream: &StreamState) -> u64 {
@@ -209,6 +201,11 @@ impl ConsumerPump {
         }
         is_granted
     }
+}
+
+/// The ack floor survives a failover, but stays at zero behind a first message that fails.
+fn has_acked(last_ack_at: Option<Timestamp>, state: &ConsumerState) -> bool {
+    last_ack_at.is_some() || state.ack_floor().consumer.get() > 0
 }
 
 fn standing(has_message: bool, view: &dyn MessageView) -> Standing {

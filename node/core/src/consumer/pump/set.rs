@@ -93,6 +93,10 @@ impl PumpSet {
         self.slots.get(&id).map(|slot| &slot.pump)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ConsumerPump> {
+        self.slots.values().map(|slot| &slot.pump)
+    }
+
     /// A pump, for a change that needs no poll.
     pub fn get_mut(&mut self, id: ConsumerId) -> Option<&mut ConsumerPump> {
         self.slots.get_mut(&id).map(|slot| &mut slot.pump)

@@ -116,6 +116,7 @@ impl ConsumerPump {
         self.backlog = false;
         self.awaits_read = false;
         self.is_at_undeliverable = false;
+        self.lacks_pending_permit = false;
         if std::mem::take(&mut self.in_flight.refused) {
             self.hold_until = Some(now.plus_ns(REFUSED_PAUSE_NS));
         }
@@ -128,7 +129,9 @@ impl ConsumerPump {
         {
             out.push(PumpAction::Propose { token, ops });
         }
-        self.release_for_letters(current.pending_count() + self.in_flight.new_count);
+        let pending = current.pending_count() + self.in_flight.new_count;
+        self.release_for_letters(pending);
+        self.cover_pending(pending as u64, current);
         let mut work = Budget::slice();
         let is_asked = self.requests.wants()
             || !self.arrivals.is_empty()

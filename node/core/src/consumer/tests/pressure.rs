@@ -7,7 +7,7 @@ use serde_json::json;
 use super::leader::Leader;
 use super::world::{SECOND, request};
 use crate::consumer::{AckVerb, ConsumerId, GroupRequest, PullRequest};
-use crate::memory::{GroupBudget, Growth, Headroom, Limits, MemoryBudget, Pressure, Purpose};
+use crate::memory::{GroupBudget, Growth, Limits, MemoryBudget, Pressure, Purpose};
 use crate::stream::Settings;
 
 #[test]
@@ -29,36 +29,12 @@ fn pending_acks_and_waiting_pulls_stop_growing_while_delivery_continues() {
 }
 
 /// A leader with `messages`, on a node with this memory limit.
-fn source(messages: u64, limit: u64) -> (Leader, GroupBudget) {
+pub(super) fn source(messages: u64, limit: u64) -> (Leader, GroupBudget) {
     let mut leader = Leader::new(Settings::default());
     let budget = GroupBudget::new(MemoryBudget::new(limit, Limits::default()));
     leader.pumps.set_budget(budget.clone());
     (0..messages).for_each(|_| leader.publish("s", 1));
     (leader, budget)
-}
-
-#[test]
-fn pending_messages_beyond_the_nodes_share_limit_the_streams_that_hold_many_first() {
-    // The share is 2,048 messages, and a stream with fewer than 128 is spared.
-    let delivered = |held_here, (consumers, held_elsewhere), used_percent: u64| {
-        let (mut leader, budget) = source(300, 1 << 20);
-        let holder = leader.create(json!({}));
-        leader.pull(holder, "a", held_here);
-        leader.run(0);
-        let mut elsewhere = Headroom::new(budget.node(), 0);
-        elsewhere.set_consumers(consumers, held_elsewhere);
-        budget.node().observe((used_percent << 20) / 100);
-        let id = leader.create(json!({}));
-        leader.pull(id, "b", 100);
-        let delivered = leader.run(0).len();
-        assert_eq!(leader.state.consumers().limited_by_pending(&budget).is_some(), delivered < 100);
-        delivered
-    };
-    assert_eq!([40, 60, 70].map(|used| delivered(200, (10, 2112), used)), [100, 51, 16]);
-    assert_eq!(delivered(200, (1, 1984), 60), 100);
-    assert_eq!([60, 66].map(|used| delivered(20, (10, 2112), used)), [100, 51]);
-    // Many consumers halve the share, and their copies need the spare memory.
-    assert_eq!([1024, 1088].map(|held| delivered(200, (200, held), 40)), [100, 16]);
 }
 
 #[test]
