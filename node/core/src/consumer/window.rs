@@ -43,12 +43,12 @@ impl Pending {
 /// Entries at which a ring is full.
 const RING_LEN: usize = 512;
 
-/// The entries in sequence order, in rings of bounded size. Clones share the older rings until one changes them.
+/// The entries in sequence order, in rings of bounded size. Clones share each ring until one changes it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
     /// Each with the highest sequence that it may hold. None is empty.
     older: VecDeque<(StreamSeq, Arc<Ring>)>,
-    newest: Ring,
+    newest: Arc<Ring>,
     len: usize,
     redelivered: usize,
 }
@@ -97,7 +97,7 @@ impl Window {
     /// Adds an entry; one for the same message is replaced.
     pub(super) fn insert(&mut self, entry: Pending) {
         if let Some(last) = self.newest.last().map(|last| last.seq).filter(|_| self.newest.len() >= RING_LEN) {
-            self.older.push_back((last, Arc::new(std::mem::replace(&mut self.newest, Ring::with_capacity(RING_LEN)))));
+            self.older.push_back((last, std::mem::replace(&mut self.newest, Arc::new(Ring::with_capacity(RING_LEN)))));
         }
         self.change_rings(entry.seq, entry.seq, |ring| ring.insert(entry));
     }
@@ -147,6 +147,6 @@ impl Window {
                 return;
             }
         }
-        counted(&mut self.newest);
+        counted(Arc::make_mut(&mut self.newest));
     }
 }
