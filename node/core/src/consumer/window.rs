@@ -140,7 +140,6 @@ impl Window {
             if ring.len() == 0 {
                 self.older.remove(at);
             } else {
-                ring.shrink();
                 at += 1;
             }
             if last <= end {

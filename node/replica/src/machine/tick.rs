@@ -72,6 +72,7 @@ impl Machine {
         }
         leader.in_flight.shrink_to(16);
         leader.pumps.set.sweep(listeners, now);
+        leader.pumps.set.trim();
         self.await_missed_read(fx);
         self.wake_consumers_with_work(fx);
     }

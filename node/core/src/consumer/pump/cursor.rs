@@ -7,6 +7,7 @@ use roaring::RoaringTreemap;
 use super::super::config::Filters;
 use super::super::state::{ConsumerState, before};
 use super::super::view::MessageView;
+use super::trim::trim;
 use crate::budget::Budget;
 use crate::ids::StreamSeq;
 use crate::stream::StreamState;
@@ -337,6 +338,14 @@ impl Cursor {
         let mut seqs: RoaringTreemap = lasts.filter(|seq| self.next <= *seq).map(StreamSeq::get).collect();
         drop_superseded(&mut seqs, state, view);
         self.initial = Some(Initial { left: seqs.len(), seqs });
+    }
+
+    /// The matches that are dropped because memory `is_short` are searched for again.
+    pub(super) fn trim(&mut self, is_short: bool) {
+        if is_short {
+            self.ahead.truncate(AHEAD_MIN);
+        }
+        trim!(self.ahead);
     }
 
     fn end_initial(&mut self) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
+use super::trim::trim;
 use crate::ids::StreamSeq;
 
 /// The hash of a key's tokens. Keys that collide share one order, which costs only parallelism.
@@ -82,6 +83,10 @@ impl KeyQueues {
             seqs.extend(self.outstanding.keys().filter(|seq| (first..=last).contains(seq)));
         }
         seqs.into_iter().filter(|seq| is_gone(*seq)).for_each(|seq| self.release(seq));
+    }
+
+    pub(super) fn trim(&mut self) {
+        trim!(self.outstanding, self.busy);
     }
 
     fn stop_waiting(&mut self, seq: StreamSeq) {

@@ -30,6 +30,7 @@ mod requests;
 mod set;
 mod tickets;
 mod timers;
+mod trim;
 mod turn;
 mod types;
 

@@ -8,6 +8,7 @@ use hashbrown::HashMap;
 use super::super::config::ConsumerConfig;
 use super::super::status::{Status, Unserved};
 use super::no_wait::ProposalWait;
+use super::trim::trim;
 use super::{EndReason, GroupRequest, Listeners, PullRequest, PumpAction, Ticket};
 use crate::ids::{ConsumerSeq, StreamSeq, Timestamp};
 use crate::memory::Permit;
@@ -460,6 +461,10 @@ impl Requests {
     pub(super) fn remove(&mut self, id: u64) {
         self.open.remove(&id);
         self.leave_order(id);
+    }
+
+    pub(super) fn trim(&mut self) {
+        trim!(self.open, self.order, self.aside);
     }
 
     fn note_deadline(&mut self, deadline: Option<Timestamp>) {

@@ -10,7 +10,7 @@ use super::permits::HeldPermits;
 use super::{ConsumerPump, Listeners, Notice, PumpAction, Tracking};
 use crate::budget::Budget;
 use crate::ids::{StreamSeq, Timestamp};
-use crate::memory::GroupBudget;
+use crate::memory::{GroupBudget, Pressure};
 
 #[derive(Debug)]
 struct Slot {
@@ -21,6 +21,8 @@ struct Slot {
     last_match: StreamSeq,
     /// Whether messages were unacknowledged at the last poll.
     had_pending: bool,
+    /// Whether it is listed in `untrimmed`.
+    is_untrimmed: bool,
 }
 
 /// The pumps of all consumers of one stream, and which of them need a poll.
@@ -39,6 +41,10 @@ pub struct PumpSet {
     swept: u64,
     /// The pump that was polled last: the next turn begins after it.
     polled: Option<ConsumerId>,
+    /// The pumps that were polled since their buffers were last trimmed.
+    untrimmed: Vec<ConsumerId>,
+    /// Whether the node was short of memory at that time.
+    was_short: bool,
     parked: bool,
     budget: Option<GroupBudget>,
     permits: HeldPermits,
@@ -70,7 +76,10 @@ impl PumpSet {
         pump.set_budget(self.budget.clone());
         let id = pump.id();
         self.remove(id);
-        self.slots.insert(id, Box::new(Slot { pump, deadline: None, last_match: last_seq, had_pending: false }));
+        self.slots.insert(
+            id,
+            Box::new(Slot { pump, deadline: None, last_match: last_seq, had_pending: false, is_untrimmed: false }),
+        );
         self.due.insert(id);
     }
 
@@ -234,6 +243,20 @@ impl PumpSet {
         }
     }
 
+    /// Frees what bursts have left in the pumps' buffers. Call it on each tick.
+    #[doc(hidden)]
+    pub fn trim(&mut self) {
+        let is_short = self.budget.as_ref().is_some_and(|budget| budget.node().pressure() > Pressure::Normal);
+        if !std::mem::replace(&mut self.was_short, is_short) && is_short {
+            self.untrimmed = self.slots.keys().copied().collect();
+        }
+        for id in std::mem::take(&mut self.untrimmed) {
+            let Some(slot) = self.slots.get_mut(&id) else { continue };
+            slot.is_untrimmed = false;
+            slot.pump.trim(is_short);
+        }
+    }
+
     /// Polls the pumps that have something to do. Each assigns at most `turn_max` messages.
     pub fn poll(
         &mut self,
@@ -273,6 +296,9 @@ impl PumpSet {
                 self.reading.insert(id);
             }
             slot.had_pending = state.pending_count() > 0;
+            if !std::mem::replace(&mut slot.is_untrimmed, true) {
+                self.untrimmed.push(id);
+            }
             let deadline = slot.pump.next_deadline(state);
             if deadline != slot.deadline {
                 if let Some(old) = std::mem::replace(&mut slot.deadline, deadline) {

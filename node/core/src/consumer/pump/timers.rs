@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use super::super::state::ConsumerState;
+use super::trim::trim;
 use crate::ids::{StreamSeq, Timestamp};
 
 type Entry = (Timestamp, StreamSeq);
@@ -116,8 +117,9 @@ impl Timers {
         if self.popped < TURN_MAX && self.others.len() > most {
             self.others.retain(|Reverse(entry)| live(entry));
         }
-        if self.in_order.is_empty() {
-            self.in_order.shrink_to(STALE_MAX);
-        }
+    }
+
+    pub(super) fn trim(&mut self) {
+        trim!(self.in_order, self.others);
     }
 }

@@ -12,6 +12,8 @@ use crate::ids::StreamSeq;
 const TOMBSTONE: u32 = 0;
 /// Below this many slots tombstones are not worth a compaction.
 const COMPACT_MIN: usize = 64;
+/// A ring that empties keeps this many slots, so that single deliveries allocate nothing.
+const SLOTS_KEPT: usize = 4;
 
 /// Pending messages in sequence order. The first and last slots are never tombstones.
 #[derive(Clone, Debug, Default)]
@@ -97,13 +99,6 @@ impl Ring {
         debug_assert_eq!(self.live == 0, self.slots.is_empty(), "a ring without entries has no slots");
     }
 
-    /// Frees capacity if most of it is unused.
-    pub(super) fn shrink(&mut self) {
-        if self.slots.capacity() > 8 * self.slots.len() {
-            self.slots.shrink_to_fit();
-        }
-    }
-
     fn forget(&mut self, at: usize) {
         let slot = &mut self.slots[at];
         if slot.deliveries == TOMBSTONE {
@@ -123,6 +118,10 @@ impl Ring {
         }
         if self.slots.len() >= COMPACT_MIN && self.live * 2 < self.slots.len() {
             self.slots.retain(|slot| slot.deliveries != TOMBSTONE);
+        }
+        let needed = self.slots.len().max(SLOTS_KEPT);
+        if self.slots.capacity() > 4 * needed {
+            self.slots.shrink_to(needed);
         }
     }
 
