@@ -115,6 +115,16 @@ impl Reader {
         if rest.is_empty() { Ok(None) } else { Err(Error::invalid("the archive", "it continues after its end")) }
     }
 
+    /// The bytes that have arrived of the state and the consumers, and are not read yet.
+    #[doc(hidden)]
+    pub fn buffered_json_bytes(&self) -> usize {
+        if matches!(self.order.expected, Expected::Messages | Expected::Nothing) {
+            0
+        } else {
+            self.buffer.len() - self.at
+        }
+    }
+
     /// Checks that the archive has ended.
     pub fn finish(&self) -> Result<(), Error> {
         match self.order.expected {

@@ -43,6 +43,11 @@ impl<'a> Reader<'a> {
         self.0.varint().map_err(|_| self.fail(what))
     }
 
+    /// Passes over `count` numbers.
+    pub(super) fn skip(&mut self, what: &'static str, count: usize) -> Result<(), Malformed> {
+        (0..count).try_for_each(|_| self.u64(what).map(drop))
+    }
+
     pub(super) fn u32(&mut self, what: &'static str) -> Result<u32, Malformed> {
         let value = self.u64(what)?;
         u32::try_from(value).map_err(|_| self.fail(what))

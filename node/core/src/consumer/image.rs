@@ -35,6 +35,17 @@ const ENCODED_PENDING_BYTES: usize = 32;
 /// allocate, which is a few dozen bytes for every 65 536 messages of a run.
 pub(super) const EXHAUSTED_MAX: u64 = 1 << 32;
 
+/// The parts of an image that take far more memory when they are decoded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ImageCounts {
+    pub(crate) consumers: usize,
+    pub(crate) config_bytes: usize,
+    pub(crate) pending: usize,
+    pub(crate) letters: usize,
+    /// Their encoded size, with the messages that they hold copies of.
+    pub(crate) letter_bytes: usize,
+}
+
 impl ConsumerSet {
     /// A copy without the derived indexes, which is only good for [`Self::image`].
     pub(crate) fn clone_for_image(&self) -> Self {
@@ -93,6 +104,31 @@ impl ConsumerSet {
         }
     }
 
+    /// Counts what an image holds, without decoding it.
+    pub(crate) fn count_image(image: &[u8]) -> Result<ImageCounts, Malformed> {
+        let (mut from, mut counts) = (Reader::new(image), ImageCounts::default());
+        let (version, has_superseded) = read_version(&mut from)?;
+        from.skip("ids given", 1)?;
+        counts.consumers = from.count("consumer count", 8)?;
+        let skip_runs = |from: &mut Reader<'_>| from.count("run count", 2).and_then(|runs| from.skip("run", 2 * runs));
+        for _ in 0..counts.consumers {
+            from.skip("consumer id", 1)?;
+            counts.config_bytes += from.bytes("consumer config")?.len();
+            from.skip("consumer position", 5)?;
+            skip_runs(&mut from)?;
+            let pending = from.count("pending count", 5)?;
+            from.skip("pending message", 5 * pending)?;
+            counts.pending += pending;
+            for _ in 0..u8::from(version >= VERSION_WITH_BACKFILL) + u8::from(has_superseded) {
+                skip_runs(&mut from)?;
+            }
+        }
+        if version >= VERSION_WITH_LETTERS {
+            (counts.letters, counts.letter_bytes) = (HeldLetters::read_count(&mut from)?, from.remaining());
+        }
+        Ok(counts)
+    }
+
     /// Reads an image.
     pub fn from_image(image: &[u8]) -> Result<Self, Malformed> {
         Self::from_image_within(image, u64::MAX, None)
@@ -106,11 +142,7 @@ impl ConsumerSet {
         owner: Option<&Bytes>,
     ) -> Result<Self, Malformed> {
         let mut from = Reader::new(image);
-        let version = from.u8("image version")?;
-        let (version, has_superseded) = (version & !WITH_SUPERSEDED, version & WITH_SUPERSEDED != 0);
-        if !matches!(version, VERSION..=VERSION_WITH_RETAINED) {
-            return Err(from.fail("image version"));
-        }
+        let (version, has_superseded) = read_version(&mut from)?;
         let mut set = Self { ids_given: from.u64("ids given")?, ..Self::default() };
         // The counter will be incremented, so it must be far from overflowing.
         if set.ids_given > u64::MAX / 2 {
@@ -143,7 +175,21 @@ impl ConsumerSet {
         if !from.is_empty() {
             return Err(from.fail("image end"));
         }
+        debug_assert_eq!(
+            Self::count_image(image).map(|counts| (counts.consumers, counts.pending, counts.letters as u64)),
+            Ok((set.len(), set.pending_count(), set.letters.queues().map(|(_, queue)| queue.messages()).sum())),
+            "a restore can count every image"
+        );
         Ok(set)
+    }
+}
+
+/// The version, and whether it has the flag for superseded messages.
+fn read_version(from: &mut Reader<'_>) -> Result<(u8, bool), Malformed> {
+    let version = from.u8("image version")?;
+    match version & !WITH_SUPERSEDED {
+        known @ VERSION..=VERSION_WITH_RETAINED => Ok((known, version & WITH_SUPERSEDED != 0)),
+        _ => Err(from.fail("image version")),
     }
 }
 

@@ -249,6 +249,43 @@ impl ImageCapture {
     }
 }
 
+/// Checks the CRC and the magic. Returns a reader at the head, and the version.
+fn unseal(image: &[u8]) -> Result<(Reader<'_>, u8), DecodeError> {
+    let (content, crc) = image.split_last_chunk::<4>().ok_or(DecodeError::Truncated(image.len()))?;
+    if crc32c(content) != u32::from_le_bytes(*crc) {
+        return Err(DecodeError::Unknown("state image: crc mismatch"));
+    }
+    let mut read = Reader::new(content);
+    if read.raw(4)? != MAGIC {
+        return Err(DecodeError::Unknown("state image: magic"));
+    }
+    let version = read.u8()?;
+    if !matches!(version, IMAGE_VERSION | VERSION_WITH_TIMERS) {
+        return Err(DecodeError::Unknown("state image: version"));
+    }
+    Ok((read, version))
+}
+
+/// The number of an image's message ids and schedules, and the image of its consumers.
+pub(super) fn outline(image: &[u8]) -> Result<(usize, &[u8]), DecodeError> {
+    let (mut read, version) = unseal(image)?;
+    let skip = |read: &mut Reader<'_>, numbers: usize| (0..numbers).try_for_each(|_| read.varint().map(drop));
+    read.bytes()?;
+    if read.u8()? != 0 {
+        read.bytes()?;
+    }
+    let deleted_runs = read.count()?;
+    skip(&mut read, 2 * deleted_runs)?;
+    let ids = read.count()?;
+    for _ in 0..ids {
+        read.bytes()?;
+        skip(&mut read, 2)?;
+    }
+    let consumers = read.bytes()?;
+    let schedules = if version == VERSION_WITH_TIMERS { skip(&mut read, 1).and_then(|()| read.count())? } else { 0 };
+    Ok((ids + schedules, consumers))
+}
+
 impl StreamState {
     /// The image. Equal states have equal images.
     pub fn image(&self) -> Vec<u8> {
@@ -317,18 +354,7 @@ impl StreamState {
     /// `exhausted_max` bounds the sequences in the consumers' exhausted and backfill sets, which a forged image could
     /// otherwise expand to any size.
     fn from_image_within(image: &[u8], exhausted_max: u64, owner: Option<&Bytes>) -> Result<Self, DecodeError> {
-        let (content, crc) = image.split_last_chunk::<4>().ok_or(DecodeError::Truncated(image.len()))?;
-        if crc32c(content) != u32::from_le_bytes(*crc) {
-            return Err(DecodeError::Unknown("state image: crc mismatch"));
-        }
-        let mut read = Reader::new(content);
-        if read.raw(4)? != MAGIC {
-            return Err(DecodeError::Unknown("state image: magic"));
-        }
-        let version = read.u8()?;
-        if !matches!(version, IMAGE_VERSION | VERSION_WITH_TIMERS) {
-            return Err(DecodeError::Unknown("state image: version"));
-        }
+        let (mut read, version) = unseal(image)?;
         let head: Head =
             serde_json::from_slice(read.bytes()?).map_err(|_| DecodeError::Unknown("state image: head"))?;
         let last_msg_id = match read.u8()? {
@@ -390,6 +416,7 @@ impl StreamState {
             garbage: Vec::new(),
         };
         state.check_counters()?;
+        debug_assert!(Self::decoded_bytes(image).is_ok(), "a restore can measure every image");
         Ok(state)
     }
 

@@ -1,7 +1,9 @@
-//! Estimates of the memory that a stream's state takes, for an administrator who looks for the cause of pressure.
+//! Estimates of the memory that a stream's state takes, for an administrator who looks for the cause of pressure, and
+//! for a restore that must fit.
 
 use super::StreamState;
-use crate::consumer::ConsumerState;
+use crate::codec::DecodeError;
+use crate::consumer::{ConsumerSet, ConsumerState};
 
 /// A consumer on a follower, besides its configuration.
 const CONSUMER_BYTES: usize = 1536;
@@ -9,6 +11,8 @@ const CONSUMER_BYTES: usize = 1536;
 const PUMP_BYTES: usize = 1536;
 const PENDING_BYTES: usize = 64;
 const LETTER_BYTES: usize = 300;
+/// The id of a removed message, or a schedule, besides its bytes in the image.
+const ITEM_BYTES: usize = 80;
 
 /// In bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,6 +29,17 @@ pub struct MemoryUse {
 }
 
 impl StreamState {
+    /// What the state of `image` takes on a leader, without the indexes of its messages. It allocates nothing.
+    #[doc(hidden)]
+    pub fn decoded_bytes(image: &[u8]) -> Result<u64, DecodeError> {
+        let (items, consumers) = super::image::outline(image)?;
+        let counts = ConsumerSet::count_image(consumers).map_err(|_| DecodeError::Unknown("state image: consumers"))?;
+        let of_consumers = counts.consumers * (CONSUMER_BYTES + PUMP_BYTES) + 2 * counts.config_bytes;
+        let of_letters = counts.letters * LETTER_BYTES + counts.letter_bytes;
+        let of_rest = items * ITEM_BYTES + image.len() - consumers.len();
+        Ok((of_consumers + counts.pending * PENDING_BYTES + of_letters + of_rest) as u64)
+    }
+
     /// It takes one step for each consumer, and for each thousand subjects or message ids.
     #[doc(hidden)]
     pub fn memory_use(&self, leads: bool) -> MemoryUse {

@@ -20,6 +20,8 @@ use crate::ids::{StreamSeq, Timestamp};
 const PART_BYTES_MIN: usize = 256;
 /// A part ends with the letter that reaches this size, because a buffer that grows is held twice for a moment.
 const PART_BYTES: usize = 60 << 10;
+/// One for each field.
+const LETTER_BYTES_MIN: usize = 11;
 
 impl HeldLetters {
     /// A copy that shares the letters and lacks the indexes, which is only good for an image.
@@ -76,6 +78,13 @@ impl HeldLetters {
         parts
     }
 
+    /// Reads only as far as the number of letters.
+    pub(in crate::consumer) fn read_count(from: &mut Reader<'_>) -> Result<usize, Malformed> {
+        from.skip("last letter", 2)?;
+        from.u8("paused limit")?;
+        from.count("letter count", LETTER_BYTES_MIN)
+    }
+
     /// `owner` holds the bytes that `from` reads, if the letters may keep them.
     pub(in crate::consumer) fn read(from: &mut Reader<'_>, owner: Option<&Bytes>) -> Result<Self, Malformed> {
         let (epoch, last_number) = (from.u64("letter epoch")?, from.u64("last letter")?);
@@ -85,7 +94,7 @@ impl HeldLetters {
         }
         let mut held = Self { epoch, last_number, has_paused_limit: from.u8("paused limit")? != 0, ..Self::default() };
         let (mut numbers, mut copies) = (BTreeSet::new(), Copies { owner, bodies: BTreeMap::new(), bytes: 0 });
-        for _ in 0..from.count("letter count", 11)? {
+        for _ in 0..from.count("letter count", LETTER_BYTES_MIN)? {
             let number = from.u64("letter number")?;
             if !(epoch..=last_number).contains(&number) || !numbers.insert(number) {
                 return Err(from.fail("letter number"));

@@ -14,7 +14,7 @@ use headwater_protocol::api::origins::WithOrigins;
 use headwater_protocol::api::stream::StreamInfo;
 use headwater_protocol::rfc3339::ApiTime;
 
-use super::memory_shares::{ADMIN_MEMORY_DIVISOR, CLIENT_MEMORY_DIVISOR, FRAME_MEMORY_DIVISOR};
+use super::memory_shares::{ADMIN_MEMORY_DIVISOR, CLIENT_MEMORY_DIVISOR, FRAME_MEMORY_DIVISOR, StateMemory};
 use super::staging::{Limits, Staging};
 use super::transfers::Work;
 use super::{Backups, Caller, META_RESTORE, Operation};
@@ -54,8 +54,9 @@ impl Backups {
             format_level: self.formats.get(),
         };
         let store = Arc::clone(&self.store);
+        let memory = StateMemory { budget: Arc::clone(&self.budget), turn: Arc::clone(&self.transfers.decoding) };
         let start = move |work: &mut Work| {
-            *work = Work::Restore(Box::new(Staging::create(&store, reserved?, caller, options, limits)?));
+            *work = Work::Restore(Box::new(Staging::create(&store, reserved?, caller, options, limits, memory)?));
             Ok(())
         };
         self.transfers.with(&id, start).await?;

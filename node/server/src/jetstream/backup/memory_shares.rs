@@ -1,7 +1,11 @@
 //! The shares of the memory limit that a restore may take, and what to tell a user whose archive exceeds one.
 
+use std::sync::Arc;
+
+use headwater_core::memory::{Growth, MemoryBudget, NO_MEMORY_FOR_STREAM, Reading};
 use headwater_protocol::api::backup::rejected;
 use headwater_protocol::api::error::ApiError;
+use parking_lot::Mutex;
 
 /// The share of the memory limit that an archive's image, or one of its frames, may take.
 pub(super) const ADMIN_MEMORY_DIVISOR: u64 = 4;
@@ -38,6 +42,48 @@ impl Part {
         } else {
             format!("{what} takes {bytes} bytes; {}; {for_admins}", rule("nats stream restore", for_clients))
         }
+    }
+}
+
+/// Keeps restores from decoding more state than the node has memory for. It takes several times its encoded size, and
+/// is allocated faster than the node measures its use.
+pub(super) struct StateMemory {
+    pub(super) budget: Arc<MemoryBudget>,
+    /// One restore of the node decodes at a time, so that the next one sees what it has taken.
+    pub(super) turn: Arc<Mutex<()>>,
+}
+
+impl StateMemory {
+    pub(super) fn check(&self, bytes: u64) -> Result<(), ApiError> {
+        let node = Reading::of(&self.budget);
+        if node.has_reserve(bytes) {
+            return Ok(());
+        }
+        self.budget.count_rejection(Growth::Stream);
+        let description = format!(
+            "insufficient memory resources available: the stream's consumers, unacknowledged messages and held dead \
+             letters need {} MiB, and the node uses {} of {} MiB; raise its memory limit",
+            bytes.div_ceil(MIB),
+            node.used / MIB,
+            node.limit / MIB
+        );
+        Err(ApiError { description: description.into(), ..NO_MEMORY_FOR_STREAM })
+    }
+
+    /// Runs `decode`, which keeps `kept_bytes`, if there are `more_bytes` to spare beyond those. Blocking.
+    pub(super) fn decode<T>(
+        &self,
+        kept_bytes: u64,
+        more_bytes: u64,
+        decode: impl FnOnce() -> T,
+    ) -> Result<T, ApiError> {
+        let _turn = self.turn.lock();
+        self.check(kept_bytes + more_bytes)?;
+        let before = self.budget.used();
+        let decoded = decode();
+        // A measurement meanwhile has seen only a part.
+        self.budget.count_allocation((before + kept_bytes).saturating_sub(self.budget.used()));
+        Ok(decoded)
     }
 }
 

@@ -13,7 +13,7 @@ use headwater_core::archive::{ArchiveError, Decoder, Item};
 use headwater_core::format_level::FormatLevel;
 use headwater_core::frame::Frame;
 use headwater_core::ids::{Account, GroupId, StreamId, StreamSeq, Timestamp};
-use headwater_core::stream::{Restoration, RestorePoint};
+use headwater_core::stream::{Restoration, RestorePoint, StreamState};
 use headwater_protocol::api::backup::{RestoreOptions, WRITE_BYTES_MAX, bad_archive, rejected, unavailable};
 use headwater_protocol::api::error::ApiError;
 use headwater_protocol::api::in_memory;
@@ -28,7 +28,7 @@ use headwater_storage::layout;
 
 use self::nats::NatsStaging;
 use self::rules::{Rules, consumer_config};
-use super::memory_shares::Part;
+use super::memory_shares::{Part, StateMemory};
 use super::{Caller, json};
 use crate::jetstream::stream_catalog::restore::{StagedStream, replicated_size};
 use crate::store::Store;
@@ -50,6 +50,7 @@ pub(super) struct Staging {
     stream: StreamId,
     group: GroupId,
     rules: Rules,
+    memory: StateMemory,
     received: u64,
     /// A write that overtook the one before it, with its offset.
     early: Option<(u64, Vec<u8>)>,
@@ -85,6 +86,7 @@ impl Staging {
         caller: Caller,
         options: RestoreOptions,
         limits: Limits,
+        memory: StateMemory,
     ) -> Result<Self, ApiError> {
         let root = if in_memory::is_on(&options.config) { Path::new(MEMORY_ROOT) } else { store.dir() };
         let path = folders::restoring(&layout::stream_dir(root, stream));
@@ -94,6 +96,7 @@ impl Staging {
             stream,
             group,
             rules: Rules { caller, options, limits },
+            memory,
             received: 0,
             early: None,
             decoder: Decoder::new(limits.frame_bytes),
@@ -142,7 +145,7 @@ impl Staging {
         }
         self.received += data.len() as u64;
         if let Some(nats) = &mut self.nats {
-            nats.write(data, &self.rules, &mut self.blocks)?;
+            nats.write(data, &self.rules, &self.memory, &mut self.blocks)?;
         } else {
             self.decoder.push(data);
             while let Some(item) = self.decoder.pop().map_err(|why| self.explain(why))? {
@@ -177,8 +180,14 @@ impl Staging {
         let rules = &self.rules;
         let RestoreOptions { up_to_seq, up_to_time, no_consumers, .. } = &rules.options;
         let point = RestorePoint { seq: up_to_seq.map(StreamSeq::new), time: up_to_time.map(Timestamp::new) };
-        let mut restoration =
-            Restoration::new(image, point, rules.limits.item_bytes).map_err(|why| self.explain(why))?;
+        let (encoded, share) = (image.len() as u64, rules.limits.item_bytes);
+        if encoded > share {
+            return Err(self.explain(ArchiveError::TooLarge(encoded)));
+        }
+        let decoded = StreamState::decoded_bytes(image).map_err(|why| unreadable(why.into()))?;
+        // The state is encoded again for its checkpoint.
+        let restoration = self.memory.decode(decoded, encoded, || Restoration::new(image, point, share))?;
+        let mut restoration = restoration.map_err(|why| self.explain(why))?;
         rules.check_stream(Some((restoration.settings(), restoration.config_json())))?;
         let consumers = restoration.consumers_mut();
         if *no_consumers {
@@ -211,13 +220,16 @@ impl Staging {
             let settings = rules.settings(Some(restoration.settings()));
             restoration.finish(stream, settings, config_json, created).map_err(unreadable)?
         };
+        let (applied, digest, capture) = (state.applied(), state.digest(), state.capture_image());
+        // Encoding then frees the state before it joins the parts of the image.
+        drop(state);
         let state = CheckpointImage {
             group,
-            applied: state.applied(),
+            applied,
             membership: json(&Members::default()),
             snapshot: Bytes::new(),
-            image: state.image().into(),
-            digest: state.digest(),
+            image: capture.encode().into(),
+            digest,
         };
         let checkpoint = Checkpoint { stream, state, blocks: blocks.finish().map_err(not_written)? };
         checkpoint.publish(&*dir.disk, &dir.path).map_err(not_written)?;

@@ -55,6 +55,8 @@ pub(crate) struct Transfers {
     /// in between.
     pub(super) reserving: tokio::sync::RwLock<()>,
     pub(super) restore_ended: Notify,
+    /// Held while a restore decodes its state.
+    pub(super) decoding: Arc<Mutex<()>>,
 }
 
 /// The node that a transfer lives on.

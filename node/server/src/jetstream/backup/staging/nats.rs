@@ -13,10 +13,14 @@ use headwater_storage::blocks::bulk::BlockWriter;
 
 use super::rules::{Rules, bad_consumer, consumer_config};
 use super::write_frame;
-use crate::jetstream::backup::memory_shares::{ADMIN_MEMORY_DIVISOR, CLIENT_MEMORY_DIVISOR, FRAME_MEMORY_DIVISOR};
+use crate::jetstream::backup::memory_shares::{
+    ADMIN_MEMORY_DIVISOR, CLIENT_MEMORY_DIVISOR, FRAME_MEMORY_DIVISOR, StateMemory,
+};
 
 /// A state takes up to this many times more bytes as JSON than as an image: about 147 against 22 for a naked message.
 const JSON_FACTOR: u64 = 8;
+/// Parsing a consumer takes up to this many times its JSON, which has about ten bytes for a redelivered message.
+const PARSED_FACTOR: u64 = 4;
 const HOLDER_DESCRIPTION: &str =
     "Kept messages for a mirror or source in nats-server. Delete it once that stream is restored and has caught up";
 
@@ -40,8 +44,17 @@ impl NatsStaging {
         self.import.as_ref().map_or(0, NatsImport::bytes)
     }
 
-    pub(super) fn write(&mut self, data: &[u8], rules: &Rules, blocks: &mut BlockWriter) -> Result<(), ApiError> {
+    pub(super) fn write(
+        &mut self,
+        data: &[u8],
+        rules: &Rules,
+        memory: &StateMemory,
+        blocks: &mut BlockWriter,
+    ) -> Result<(), ApiError> {
         self.reader.push(data);
+        if let json_bytes @ 1.. = self.reader.buffered_json_bytes() as u64 {
+            memory.check(PARSED_FACTOR * json_bytes)?;
+        }
         while let Some(entry) = self.reader.pop().map_err(unreadable)? {
             match entry {
                 Entry::State(head) => {
