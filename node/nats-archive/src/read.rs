@@ -115,7 +115,7 @@ impl Reader {
         if rest.is_empty() { Ok(None) } else { Err(Error::invalid("the archive", "it continues after its end")) }
     }
 
-    /// The bytes that have arrived of the state and the consumers, and are not read yet.
+    /// The bytes that are not read yet, while the state or a consumer is still to come.
     #[doc(hidden)]
     pub fn buffered_json_bytes(&self) -> usize {
         if matches!(self.order.expected, Expected::Messages | Expected::Nothing) {

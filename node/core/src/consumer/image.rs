@@ -41,6 +41,8 @@ pub(crate) struct ImageCounts {
     pub(crate) consumers: usize,
     pub(crate) config_bytes: usize,
     pub(crate) pending: usize,
+    /// Of exhausted, backfill and superseded messages.
+    pub(crate) runs: usize,
     pub(crate) letters: usize,
     /// Their encoded size, with the messages that they hold copies of.
     pub(crate) letter_bytes: usize,
@@ -110,17 +112,20 @@ impl ConsumerSet {
         let (version, has_superseded) = read_version(&mut from)?;
         from.skip("ids given", 1)?;
         counts.consumers = from.count("consumer count", 8)?;
-        let skip_runs = |from: &mut Reader<'_>| from.count("run count", 2).and_then(|runs| from.skip("run", 2 * runs));
+        let skip_runs = |from: &mut Reader<'_>| {
+            let runs = from.count("run count", 2)?;
+            from.skip("run", 2 * runs).map(|()| runs)
+        };
         for _ in 0..counts.consumers {
             from.skip("consumer id", 1)?;
             counts.config_bytes += from.bytes("consumer config")?.len();
             from.skip("consumer position", 5)?;
-            skip_runs(&mut from)?;
+            counts.runs += skip_runs(&mut from)?;
             let pending = from.count("pending count", 5)?;
             from.skip("pending message", 5 * pending)?;
             counts.pending += pending;
             for _ in 0..u8::from(version >= VERSION_WITH_BACKFILL) + u8::from(has_superseded) {
-                skip_runs(&mut from)?;
+                counts.runs += skip_runs(&mut from)?;
             }
         }
         if version >= VERSION_WITH_LETTERS {

@@ -76,6 +76,8 @@ pub(super) fn id_copy_bytes(ids: &DedupWindow) -> u64 {
 /// image can allocate, since a run takes a few dozen bytes of memory per 65 536 sequences. A stream that keeps one old
 /// message and overwrites 10 000 messages a second reaches the limit in 3 years.
 const DELETED_MAX: u64 = 1 << 40;
+/// Runs of removed messages from this length on are listed before they are inserted.
+const LONG_RUN: u64 = 32;
 
 /// The rebuilt state does not match its image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -266,16 +268,25 @@ fn unseal(image: &[u8]) -> Result<(Reader<'_>, u8), DecodeError> {
     Ok((read, version))
 }
 
-/// The number of an image's message ids and schedules, and the image of its consumers.
-pub(super) fn outline(image: &[u8]) -> Result<(usize, &[u8]), DecodeError> {
+/// The parts of an image that take more memory when they are decoded.
+pub(super) struct Outline<'a> {
+    pub(super) long_runs: usize,
+    pub(super) ids_and_schedules: usize,
+    pub(super) consumers: &'a [u8],
+}
+
+pub(super) fn outline(image: &[u8]) -> Result<Outline<'_>, DecodeError> {
     let (mut read, version) = unseal(image)?;
     let skip = |read: &mut Reader<'_>, numbers: usize| (0..numbers).try_for_each(|_| read.varint().map(drop));
     read.bytes()?;
     if read.u8()? != 0 {
         read.bytes()?;
     }
-    let deleted_runs = read.count()?;
-    skip(&mut read, 2 * deleted_runs)?;
+    let mut long_runs = 0;
+    for _ in 0..read.count()? {
+        skip(&mut read, 1)?;
+        long_runs += usize::from(read.varint()? >= LONG_RUN);
+    }
     let ids = read.count()?;
     for _ in 0..ids {
         read.bytes()?;
@@ -283,7 +294,7 @@ pub(super) fn outline(image: &[u8]) -> Result<(usize, &[u8]), DecodeError> {
     }
     let consumers = read.bytes()?;
     let schedules = if version == VERSION_WITH_TIMERS { skip(&mut read, 1).and_then(|()| read.count())? } else { 0 };
-    Ok((ids + schedules, consumers))
+    Ok(Outline { long_runs, ids_and_schedules: ids + schedules, consumers })
 }
 
 impl StreamState {
@@ -585,7 +596,7 @@ fn read_runs(read: &mut Reader<'_>, first: StreamSeq, last: StreamSeq) -> Result
         if len == 0 || start <= first.get() || end - 1 > last.get() || total > DELETED_MAX {
             return Err(BAD);
         }
-        if len < 32 { set.extend(start..end) } else { long_runs.push(start..end) }
+        if len < LONG_RUN { set.extend(start..end) } else { long_runs.push(start..end) }
     }
     // Long runs are inserted only after all runs are validated, because a few bytes can describe a run that takes much
     // memory.
@@ -709,6 +720,29 @@ pub(super) mod tests {
             assert_eq!(state.copy_bytes(), expected);
             assert_eq!(StreamState::from_image(&state.image()).unwrap().copy_bytes(), expected);
         }
+    }
+
+    #[test]
+    fn the_decoded_size_counts_ids_and_long_runs() {
+        let growth = |change: &dyn Fn(&mut StreamState)| {
+            let mut state = sample();
+            change(&mut state);
+            let [before, after] = [sample(), state].map(|it| StreamState::decoded_bytes(&it.image()).unwrap());
+            (after - before) / 1000
+        };
+        let runs = |len: u64| {
+            move |state: &mut StreamState| {
+                (1..=1000).for_each(|nth| _ = state.deleted.insert_range(100 * nth..100 * nth + len))
+            }
+        };
+        assert_eq!([growth(&runs(1)), growth(&runs(50))], [2, 26]);
+        let ids = |state: &mut StreamState| {
+            state.first_seq = StreamSeq::new(5000);
+            state.deleted.clear();
+            (1000..2000_u64)
+                .for_each(|seq| state.dedup.insert(&seq.to_le_bytes(), StreamSeq::new(seq), Timestamp::new(7_000)));
+        };
+        assert_eq!(growth(&ids), 93);
     }
 
     /// A small image must not cause a large allocation.

@@ -2,6 +2,7 @@
 //! for a restore that must fit.
 
 use super::StreamState;
+use super::image::{Outline, outline};
 use crate::codec::DecodeError;
 use crate::consumer::{ConsumerSet, ConsumerState};
 
@@ -13,6 +14,8 @@ const PENDING_BYTES: usize = 64;
 const LETTER_BYTES: usize = 300;
 /// The id of a removed message, or a schedule, besides its bytes in the image.
 const ITEM_BYTES: usize = 80;
+/// A run of sequences while it is decoded, and in its set.
+const RUN_BYTES: usize = 24;
 
 /// In bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,11 +35,12 @@ impl StreamState {
     /// What the state of `image` takes on a leader, without the indexes of its messages. It allocates nothing.
     #[doc(hidden)]
     pub fn decoded_bytes(image: &[u8]) -> Result<u64, DecodeError> {
-        let (items, consumers) = super::image::outline(image)?;
+        let Outline { long_runs, ids_and_schedules, consumers } = outline(image)?;
         let counts = ConsumerSet::count_image(consumers).map_err(|_| DecodeError::Unknown("state image: consumers"))?;
         let of_consumers = counts.consumers * (CONSUMER_BYTES + PUMP_BYTES) + 2 * counts.config_bytes;
         let of_letters = counts.letters * LETTER_BYTES + counts.letter_bytes;
-        let of_rest = items * ITEM_BYTES + image.len() - consumers.len();
+        let of_rest =
+            ids_and_schedules * ITEM_BYTES + (long_runs + counts.runs) * RUN_BYTES + image.len() - consumers.len();
         Ok((of_consumers + counts.pending * PENDING_BYTES + of_letters + of_rest) as u64)
     }
 

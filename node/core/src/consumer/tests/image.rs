@@ -54,3 +54,16 @@ fn a_run_of_exhausted_messages_is_cheap_however_long() {
     assert!(!state.is_exhausted(StreamSeq::new(10 + EXHAUSTED_MAX)));
     assert!(far(EXHAUSTED_MAX + 1).is_err());
 }
+
+#[test]
+fn an_image_is_counted_without_decoding_it() {
+    let set = with(|state| {
+        state.delivered.stream = StreamSeq::new(100);
+        state.last_per_subject_through = Some(StreamSeq::new(100));
+        state.exhausted.extend([10, 12]);
+        state.backfill.extend([20, 21, 23]);
+        state.superseded.extend([30]);
+    });
+    let counts = ConsumerSet::count_image(&set.unwrap().image()).unwrap();
+    assert_eq!((counts.consumers, counts.pending, counts.runs, counts.letters), (1, 3, 5, 0));
+}

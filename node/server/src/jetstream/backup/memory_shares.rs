@@ -54,7 +54,7 @@ pub(super) struct StateMemory {
 }
 
 impl StateMemory {
-    pub(super) fn check(&self, bytes: u64) -> Result<(), ApiError> {
+    fn check(&self, bytes: u64) -> Result<(), ApiError> {
         let node = Reading::of(&self.budget);
         if node.has_reserve(bytes) {
             return Ok(());

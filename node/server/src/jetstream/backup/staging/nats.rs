@@ -52,9 +52,14 @@ impl NatsStaging {
         blocks: &mut BlockWriter,
     ) -> Result<(), ApiError> {
         self.reader.push(data);
-        if let json_bytes @ 1.. = self.reader.buffered_json_bytes() as u64 {
-            memory.check(PARSED_FACTOR * json_bytes)?;
+        match self.reader.buffered_json_bytes() as u64 {
+            0 => self.read(rules, blocks),
+            // What is kept takes the place of the JSON.
+            json_bytes => memory.decode(0, PARSED_FACTOR * json_bytes, || self.read(rules, blocks))?,
         }
+    }
+
+    fn read(&mut self, rules: &Rules, blocks: &mut BlockWriter) -> Result<(), ApiError> {
         while let Some(entry) = self.reader.pop().map_err(unreadable)? {
             match entry {
                 Entry::State(head) => {
